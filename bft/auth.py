@@ -49,9 +49,10 @@ from bft.core.new_view import valid_new_view, valid_view_change
 from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage
 from crypto import merkle
-from crypto.keys import InvalidKey, PrivateKey, PublicKey, verify
+from crypto.keys import InvalidKey, PrivateKey, PublicKey
 from crypto.pool import WORTHWHILE, Verification, VerifierPool
 from crypto.signatures import Domain
+from crypto.verifier import verify
 
 S = TypeVar("S", bound=SignedMessage)
 

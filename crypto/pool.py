@@ -15,8 +15,12 @@ WORTHWHILE = 4
 
 
 def default_threads() -> int:
-    """Cores this process may use, less the one of the event loop; 0 on a single core."""
-    return len(os.sched_getaffinity(0)) - 1
+    """Cores this process may use, less the one of the event loop.
+
+    Never one thread: the round waits for it, and `crypto.verifier` in the loop's own thread is quicker.
+    """
+    spare = len(os.sched_getaffinity(0)) - 1
+    return spare if spare > 1 else 0
 
 
 class VerifierPool:

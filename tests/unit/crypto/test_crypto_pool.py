@@ -83,7 +83,7 @@ def test_a_negative_number_of_threads_is_refused():
         VerifierPool(-1)
 
 
-@pytest.mark.parametrize(("cores", "threads"), [({0}, 0), ({1, 3}, 1), (set(range(8)), 7)])
-def test_one_usable_core_is_left_to_the_event_loop(monkeypatch, cores, threads):
+@pytest.mark.parametrize(("cores", "threads"), [({0}, 0), ({1, 3}, 0), ({0, 1, 3}, 2), (set(range(8)), 7)])
+def test_threads_verify_where_two_cores_are_free_beside_the_event_loop(monkeypatch, cores, threads):
     monkeypatch.setattr(os, "sched_getaffinity", lambda pid: cores)
     assert default_threads() == threads

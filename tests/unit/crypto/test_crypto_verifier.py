@@ -1,0 +1,62 @@
+"""Replicas verify with two libraries, which have to accept the same signatures."""
+
+import random
+from hashlib import sha512
+
+import pytest
+from nacl.bindings import crypto_core_ed25519_add, crypto_scalarmult_ed25519_base_noclamp
+
+from crypto import keys, verifier
+
+ORDER = 2**252 + 27742317777372353535851937790883648493
+NEUTRAL = (1).to_bytes(32, "little")
+OF_ORDER_4 = bytes(32)
+SECRET, NONCE, DATA = 12345, 678, b"a request"
+
+both = pytest.mark.parametrize("verify", [keys.verify, verifier.verify], ids=["libsodium", "dalek"])
+
+
+def point(scalar: int) -> bytes:
+    return crypto_scalarmult_ed25519_base_noclamp(scalar.to_bytes(32, "little"))
+
+
+def signature_with(r: bytes, nonce: int, *, added_to_s: int = 0) -> bytes:
+    """The key's owner signs with an R of their own choice.  RFC 8032 §5.1.6"""
+    k = int.from_bytes(sha512(r + point(SECRET) + DATA).digest(), "little")
+    return r + ((nonce + k * SECRET) % ORDER + added_to_s).to_bytes(32, "little")
+
+
+@both
+def test_a_signer_may_choose_its_nonce(verify):
+    assert verify(point(SECRET), DATA, signature_with(point(NONCE), NONCE))
+
+
+@both
+def test_r_has_to_lie_in_the_prime_order_subgroup(verify):
+    outside = crypto_core_ed25519_add(point(NONCE), OF_ORDER_4)
+    assert not verify(point(SECRET), DATA, signature_with(outside, NONCE))
+
+
+@pytest.mark.parametrize(
+    "signature",
+    [NEUTRAL + bytes(32), point(NONCE) + ORDER.to_bytes(32, "little"), b"", bytes(63), bytes(65)],
+    ids=["neutral R", "S too large", "empty", "short", "long"],
+)
+def test_a_malformed_signature_is_refused_without_asking_the_library(monkeypatch, signature):
+    monkeypatch.delattr(verifier, "Ed25519Signature")
+    assert not verifier.verify(point(SECRET), DATA, signature)
+
+
+@both
+def test_s_has_one_encoding(verify):
+    assert not verify(point(SECRET), DATA, signature_with(point(NONCE), NONCE, added_to_s=ORDER))
+
+
+def test_a_signature_verifies_until_any_one_bit_of_it_changes():
+    chance = random.Random(0)
+    for bit in range(512):
+        key, data = keys.PrivateKey(chance.randbytes(32)), chance.randbytes(bit)
+        signature = key.sign(data)
+        changed = (int.from_bytes(signature) ^ 1 << bit).to_bytes(64)
+        assert verifier.verify(key.public.raw, data, signature)
+        assert not verifier.verify(key.public.raw, data, changed)

@@ -108,14 +108,12 @@ def run_sim(seeds: Sequence[int], sizes: Sequence[int], *, jobs: int, draw: Draw
     if jobs == 1:
         yield from map(run_seed, tasks)
         return
-    from bft.testing.thawing import thaw
-
     # Ctrl-C reaches every process of a terminal.  Workers inherit that it is held back, and end with the pool.
     resource_tracker.ensure_running()  # which would let it pass again if the pool started it
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
         # spawned, not forked: a fresh interpreter a worker, whatever threads this one has
-        with multiprocessing.get_context("spawn").Pool(jobs, initializer=thaw) as pool:
+        with multiprocessing.get_context("spawn").Pool(jobs) as pool:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
             yield from pool.imap_unordered(run_seed, tasks)
     finally:

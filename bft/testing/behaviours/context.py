@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from random import Random
 
+from bft.core.frozen import dataclass
 from bft.core.messages import ReplicaId, Seq, View
 from bft.core.parameters import Parameters
 from bft.core.ports import Signer

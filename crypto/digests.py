@@ -25,5 +25,6 @@ def tagged(tag: bytes, *parts: bytes) -> bytes:
     pieces = [tag, b"\0"]
     for part in parts:
         length = len(part)
-        pieces += (_LENGTHS[length] if length < 256 else length.to_bytes(8, "big"), part)
+        pieces.append(_LENGTHS[length] if length < 256 else length.to_bytes(8, "big"))
+        pieces.append(part)
     return hashlib.sha256(b"".join(pieces)).digest()  # one call: for the usual short parts calls cost more than bytes

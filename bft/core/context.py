@@ -76,7 +76,7 @@ class Context:
 
     def sign(self, message: S) -> Authenticated[S]:
         """The statement, signed by this replica; no part may ask for it while the replica is mute."""
-        invariant(not self.mute, f"a mute replica signs a {type(message).__name__}")
+        invariant(not self.mute, "a mute replica signs")
         return self.signer.sign(message)
 
     # --- effects

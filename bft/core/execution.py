@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import islice
 from typing import TypeAlias
 
 from bft.core.context import Context
 from bft.core.convictions import Convictions
 from bft.core.effects import Rejection
+from bft.core.frozen import dataclass
 from bft.core.invariants import invariant
 from bft.core.messages import (
     SINCE_VERSION,
@@ -28,7 +28,6 @@ from bft.core.messages import (
     Reply,
     ReplyStatus,
     Request,
-    RequestId,
     RequestKind,
     Seq,
     SessionId,
@@ -273,7 +272,7 @@ class Execution:
         """The requests from there on that have one plain operation each, and are fresh whatever the others do."""
         found: list[_Fresh] = []
         given_up: dict[SessionId, int] = {}  # every number up to there, by the earlier ones
-        ids: set[RequestId] = set()
+        numbers: set[tuple[SessionId, int]] = set()
         for request in islice(requests, first, None):
             message = request.message
             session = self.sessions.find(message)
@@ -284,11 +283,12 @@ class Execution:
                 or not self._application.is_plain(message.operations[0])
                 or self.sessions.judge(message) is not Disposition.FRESH
                 or message.number <= given_up.get(session.id, 0)
-                or message.id in ids
+                or (session.id, message.number) in numbers
             ):
                 break
-            given_up[session.id] = max(given_up.get(session.id, 0), session.prefix_given(message))
-            ids.add(message.id)
+            if message.acked > session.contiguous:
+                given_up[session.id] = max(given_up.get(session.id, 0), session.prefix_given(message))
+            numbers.add((session.id, message.number))
             found.append((request, session))
         return found
 

@@ -47,6 +47,7 @@ class FairShare:
         self._began_ns = 0  # the current window
         self._took_ns: Counter[Party] = Counter()  # each client, in the current window
         self._before_ns: Counter[Party] = Counter()  # and in the window before
+        self._served: set[Party] = set()  # in one of these two
         self._total_ns = self._total_before_ns = 0  # of all clients
         self._rests_until_ns: dict[Party, int] = {}
         self._delays_since_ns: dict[Party, int] = {}  # a dear request that was executed and not charged yet
@@ -84,6 +85,7 @@ class FairShare:
     def _takes_more_than_its_part(self, client: Party, took_ns: int, now_ns: int) -> bool:
         """Count the time; True if others want theirs, and this client has a quarter more than its part."""
         self._turn_over(now_ns)
+        self._served.add(client)
         self._took_ns[client] += took_ns
         self._total_ns += took_ns
         own = self._took_ns[client] + self._before_ns[client]
@@ -92,16 +94,20 @@ class FairShare:
     @property
     def is_contended(self) -> bool:
         """More than one client was served lately, or waits."""
-        return self._clients > 1
+        if len(self._served) > 1 or len(self._waiting) > 1:
+            return True
+        return bool(self._served) and not self._served.issuperset(self._waiting)
 
     @property
     def _clients(self) -> int:
         """How many were served lately, or wait: one that waits for a dear request has not been served for long."""
         most = max(len(self._took_ns), len(self._before_ns), len(self._waiting))
-        return most if most > 1 else len({*self._took_ns, *self._before_ns, *self._waiting})
+        return most if most > 1 else len(self._served.union(self._waiting))
 
     def resting(self, now_ns: int) -> dict[Party, int]:
         """The clients that rest, and until when."""
+        if not self._rests_until_ns:
+            return {}
         resting = {client: self.rests_until_ns(client) for client in self._rests_until_ns}
         return {client: until_ns for client, until_ns in resting.items() if until_ns > now_ns}
 
@@ -124,6 +130,7 @@ class FairShare:
         self._before_ns = self._took_ns if is_next else Counter()
         self._total_before_ns = self._total_ns if is_next else 0
         self._took_ns, self._total_ns = Counter(), 0
+        self._served = set(self._before_ns)
         self._began_ns = now_ns
         lately_ns = now_ns - _LATELY_NS
         self._rests_until_ns = {client: until for client, until in self._rests_until_ns.items() if until > lately_ns}

@@ -89,11 +89,9 @@ class Log:
     def __init__(self, window: int, *, low: Seq = 0) -> None:
         self._window = window
         self._slots: dict[Seq, Slot] = {}
+        self._last: Seq = 0  # no slot lies above it
         self.low = low  # the low watermark: our stable checkpoint
-
-    @property
-    def high(self) -> Seq:
-        return self.low + self._window
+        self.high = low + window
 
     def __contains__(self, seq: Seq) -> bool:
         return self.low < seq <= self.high
@@ -108,6 +106,7 @@ class Log:
             if seq not in self:
                 raise KeyError(seq)
             slot = self._slots[seq] = Slot(seq)
+            self._last = max(self._last, seq)
         return slot
 
     @property
@@ -119,8 +118,11 @@ class Log:
         return self._slots.get(seq)
 
     def beyond(self, seq: Seq) -> list[Slot]:
-        """The slots above a sequence number, in any order: quicker than to go through all of them."""
-        return [slot for slot in self._slots.values() if slot.seq > seq]
+        """The slots above a sequence number, ascending; the slots below it cost nothing."""
+        if seq >= self._last:
+            return []
+        slots = self._slots
+        return [slots[later] for later in range(max(seq, self.low) + 1, self._last + 1) if later in slots]
 
     def __iter__(self) -> Iterator[Slot]:
         """Ascending by sequence number."""
@@ -130,5 +132,5 @@ class Log:
         """Raise the low watermark and forget what is below, which is returned; never backwards."""
         if low <= self.low:
             return []
-        self.low = low
+        self.low, self.high = low, low + self._window
         return [self._slots.pop(seq) for seq in sorted(self._slots) if seq <= low]

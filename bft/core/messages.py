@@ -8,13 +8,14 @@ and the signed statements inside them.  Views, sequence numbers and times are un
 from __future__ import annotations
 
 from enum import IntEnum
+from hashlib import sha256
 from struct import Struct
 from typing import Generic, TypeAlias, TypeVar
 
 from bft.core.frozen import dataclass
 from bft.core.lazy import lazy
 from bft.core.parameters import ORIGIN, Beginning
-from crypto.digests import sha256, tagged
+from crypto.digests import tagged
 
 View: TypeAlias = int
 Seq: TypeAlias = int
@@ -41,7 +42,9 @@ class Authenticated(Generic[M_co]):
     @lazy
     def digest(self) -> Digest:
         """Names these exact signed bytes; two signatures of one payload differ."""
-        return sha256(self.payload, self.signature)
+        digest = sha256(self.payload)
+        digest.update(self.signature)
+        return digest.digest()
 
 
 class RequestKind(IntEnum):
@@ -115,7 +118,7 @@ class Batch:
             parts.append(b"clock" + self.reading_ns.to_bytes(8, "big"))
         return tagged(b"bft-batch-v1", self.time_ns.to_bytes(8, "big"), *parts)
 
-    @property
+    @lazy
     def size(self) -> int:
         """Bytes of the payloads of the requests, and of the statements that the evidence is about."""
         proofs = sum(len(e.first.payload) + len(e.second.payload) for e in self.evidence)

@@ -64,6 +64,8 @@ class Ordering:
         many as recent batches held.  Without this rule small batches would follow each large one, because clients send
         their next requests one by one as the answers arrive.  No request waits for more than one batch.
         """
+        if self.next_seq == last_executed + 1:
+            return True
         slots = map(self.log.get, range(last_executed + 1, self.next_seq))
         in_flight = sum(len(slot.batch.requests) for slot in slots if slot is not None and slot.batch is not None)
         many = min(max(in_flight, self._requests_lately // 2), self._context.parameters.batch_requests_max)
@@ -180,8 +182,10 @@ class Ordering:
         slot = self.log.get(seq)
         if slot is not None and slot.header is not None:
             return False
-        before = [other for other in self.log.beyond(last_executed) if other.seq < seq]
-        return any(other.header is not None and other.batch is None for other in before)
+        for other in self.log.beyond(last_executed):
+            if other.seq < seq and other.header is not None and other.batch is None:
+                return True
+        return False
 
     def missing_bodies(self) -> list[Digest]:
         """Digests that the current view re-proposes and we hold no batch for."""
@@ -216,7 +220,7 @@ class Ordering:
 
     def unfinished(self, *, last_executed: Seq) -> list[Slot]:
         """Slots above ``last_executed`` about which we said something in this view, ascending."""
-        return [slot for slot in self.log if slot.seq > last_executed and slot.header is not None]
+        return [slot for slot in self.log.beyond(last_executed) if slot.header is not None]
 
     def own_votes(self, slot: Slot) -> list[Authenticated[Prepare] | Authenticated[Commit]]:
         """Our votes on a slot in this view, to send them again."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import islice
 from typing import TypeAlias
 
@@ -40,7 +40,9 @@ class RoundRobin:
         return len(self._queues.get(origin, ()))
 
     def add(self, origin: Origin, request_id: RequestId) -> None:
-        self._queues.setdefault(origin, OrderedDict())[request_id] = None
+        if origin not in self._queues:
+            self._queues[origin] = OrderedDict()
+        self._queues[origin][request_id] = None
 
     def lead(self, origin: Origin, request_id: RequestId) -> None:
         """Put this one before all others."""
@@ -83,15 +85,17 @@ class PendingRequest:
     """A request whose execution is owed; times monotonic."""
 
     request: Authenticated[Request]
+    id: RequestId
+    size: int  # the cost of executing it, in bytes that cost as much to store
     heard_ns: int
     origin: Origin  # in whose share it counts
     party: Party  # who asks
     proposed: bool  # in an accepted proposal of the current view
     shown_ns: int | None = None  # when this replica relayed it to the primary of this view
     held_against: bool = False  # the primary already has been blamed for this one
-    queued: list[Origin] = field(default_factory=list)  # in whose turns it may be proposed, while it is not
+    queued: tuple[Origin, ...] = ()  # in whose turns it may be proposed, while it is not
     in_flight: int = 0  # its size while it is in a proposal
-    brought_by: set[Origin] = field(default_factory=set)  # the links on which it came
+    brought_by: tuple[Origin, ...] = ()  # the links on which it came
 
 
 class PendingRequests:
@@ -117,9 +121,10 @@ class PendingRequests:
         self._brought = RoundRobin()  # the unproposed ones, each under the origin that brought it
         self._bytes = 0
         self._of_origin: dict[Origin, list[int]] = {}  # [requests, bytes] that each link brought
-        self._of_party: Counter[Party] = Counter()  # unproposed requests
-        self._owed: Counter[Party] = Counter()  # sizes of all requests
-        self._in_flight: Counter[Party] = Counter()  # sizes of requests in proposals
+        # No entry is 0.  These change several times for each request, and a `Counter` takes three times as long.
+        self._of_party: dict[Party, int] = {}  # unproposed requests
+        self._owed: dict[Party, int] = {}  # sizes of all requests
+        self._in_flight: dict[Party, int] = {}  # sizes of requests in proposals
         self._dear_since_ns: dict[Party, int] = {}  # when that became as much as a client may have
         # What a client's latest requests cost beyond their size; the client that had a dear one last comes last.
         self._costs: OrderedDict[Party, int] = OrderedDict()
@@ -137,13 +142,15 @@ class PendingRequests:
 
     def add(self, request: Authenticated[Request], *, origin: ClientKey | ReplicaId) -> bool:
         """Owe this request's execution; False if it was refused.  One that is known already is still owed."""
-        known = self._by_id.get(request.message.id)
+        request_id = request.message.id
+        known = self._by_id.get(request_id)
         if known is not None:
             if known.request.digest != request.digest:
                 self._context.refuse(origin, request, Rejection.CONFLICTING)
                 return False
             self._context.is_counted = origin not in known.brought_by
-            known.brought_by.add(origin)
+            if origin not in known.brought_by:
+                known.brought_by += (origin,)
             self._also_wanted_by(origin, known)
             return True
         party = self._party_of(request.message.client)
@@ -151,29 +158,29 @@ class PendingRequests:
         if is_too_much or not self._make_room(len(request.payload), origin):
             self._context.refuse(origin, request, Rejection.OVERLOADED)
             return False
-        self._insert(request, origin=origin, proposed=False)
-        self._by_id[request.message.id].brought_by.add(origin)
+        self._insert(request, request_id, origin=origin, proposed=False).brought_by = (origin,)
         self._context.is_counted = True
         return True
 
     def add_proposed(self, requests: Iterable[Authenticated[Request]]) -> None:
         """These are in an accepted proposal of the current view."""
         for request in requests:
-            known = self._by_id.get(request.message.id)
-            if known is None:
-                self._insert(request, origin=None, proposed=True)
+            request_id = request.message.id
+            entry = self._by_id.get(request_id)
+            if entry is None:
+                entry = self._insert(request, request_id, origin=None, proposed=True)
             else:
-                self._set_proposed(known)
-            self._send_off(self._by_id[request.message.id])
+                self._set_proposed(entry)
+            self._send_off(entry)
 
     def _owes_too_much(self, party: Party, size: int) -> bool:
         """Whether the primary could not work off all that this client asks for before a backup loses patience.
 
         Beside others a client rests after each dear request, so it may not have many of them waiting.
         """
-        owed = self._owed[party] + size
-        if self.shares.is_contended:
-            owed += self._of_party[party] * min(self._costs.get(party, 0), _DEAREST)
+        owed = self._owed.get(party, 0) + size
+        if party in self._costs and self.shares.is_contended:
+            owed += self._of_party.get(party, 0) * min(self._costs[party], _DEAREST)
         return owed > _OWED_MAX
 
     def _make_room(self, size: int, origin: Origin) -> bool:
@@ -213,8 +220,8 @@ class PendingRequests:
             and origin not in known.queued
             and self._turns.length(origin) < self._parameters.pending_per_origin_max
         ):
-            known.queued.append(origin)
-            self._turns.add(origin, known.request.message.id)
+            known.queued += (origin,)
+            self._turns.add(origin, known.id)
 
     # --- proposing
 
@@ -222,13 +229,15 @@ class PendingRequests:
     def ready_count(self) -> int:
         """How many requests may be proposed now."""
         held_back = self._held_back()
-        return len(self._unproposed) - sum([self._of_party[party] for party in held_back])
+        return len(self._unproposed) - sum([self._of_party.get(party, 0) for party in held_back])
 
     @property
     def ready_ns(self) -> int | None:
         """When the first client that rests may be served again; None if no request waits for that."""
         resting = self.shares.resting(self._context.now_ns)
-        return min([until_ns for party, until_ns in resting.items() if self._of_party[party]], default=None)
+        if not resting:
+            return None
+        return min([until_ns for party, until_ns in resting.items() if party in self._of_party], default=None)
 
     def _held_back(self) -> set[Party]:
         """The clients whose requests wait though there is room, because others want their share."""
@@ -256,7 +265,7 @@ class PendingRequests:
             self._set_proposed(entry)
             taken.append(entry.request)
             self._send_off(entry)
-            if self.shares.is_contended and self._in_flight[entry.party] >= _IN_FLIGHT_MAX:
+            if self._in_flight.get(entry.party, 0) >= _IN_FLIGHT_MAX and self.shares.is_contended:
                 held_back.add(entry.party)
         return tuple(taken)
 
@@ -285,7 +294,7 @@ class PendingRequests:
             self.oldest_since_ns = self._context.now_ns
         self._set_proposed(gone)
         self._land(gone)
-        _subtract(self._owed, gone.party, _size(gone.request))
+        _count(self._owed, gone.party, -gone.size)
         self._bytes -= len(gone.request.payload)
         share = self._of_origin[gone.origin]
         share[0] -= 1
@@ -375,7 +384,7 @@ class PendingRequests:
     def _may_be_held_back(self, party: Party) -> bool:
         """The primary may let this client wait for others, so its requests say nothing about the primary."""
         may_rest = self.shares.may_rest_elsewhere(party, self._context.now_ns)
-        is_dear = party in self._costs or self._owed[party] >= _IN_FLIGHT_MAX
+        is_dear = party in self._costs or self._owed.get(party, 0) >= _IN_FLIGHT_MAX
         return may_rest or (is_dear and self.shares.is_contended)
 
     @property
@@ -431,55 +440,56 @@ class PendingRequests:
         """It is in a proposal.  Backups note that too, so that they know which clients the primary lets rest."""
         party = entry.party
         if not entry.in_flight and party != NAMELESS:  # without a session no request is dear, however long it is
-            entry.in_flight = _size(entry.request) + self._costs.get(party, 0)
-            self._in_flight[party] += entry.in_flight
+            entry.in_flight = entry.size + self._costs.get(party, 0)
+            _count(self._in_flight, party, entry.in_flight)
             if self._in_flight[party] >= _IN_FLIGHT_MAX:
                 self._dear_since_ns.setdefault(party, self._context.now_ns)
 
     def _land(self, entry: PendingRequest) -> None:
         """It is in no proposal any more."""
         party = entry.party
-        _subtract(self._in_flight, party, entry.in_flight)
+        _count(self._in_flight, party, -entry.in_flight)
         entry.in_flight = 0
-        if party in self._dear_since_ns and self._in_flight[party] < _IN_FLIGHT_MAX:
+        if party in self._dear_since_ns and self._in_flight.get(party, 0) < _IN_FLIGHT_MAX:
             self.shares.delayed_others(party, since_ns=self._dear_since_ns.pop(party))
 
     def _set_proposed(self, entry: PendingRequest) -> None:
         if entry.proposed:
             return
         entry.proposed = True
-        request_id = entry.request.message.id
-        del self._unproposed[request_id]
-        _subtract(self._of_party, entry.party, 1)
-        self._brought.discard(entry.origin, request_id)
+        del self._unproposed[entry.id]
+        _count(self._of_party, entry.party, -1)
+        self._brought.discard(entry.origin, entry.id)
         for origin in entry.queued:
-            self._turns.discard(origin, request_id)
-        entry.queued = []
+            self._turns.discard(origin, entry.id)
+        entry.queued = ()
 
     def _set_unproposed(self, entry: PendingRequest) -> None:
         """It waits for the turn of the origin that brought it, and for no other."""
         self._land(entry)
         entry.proposed = False
-        entry.queued = [entry.origin]
-        self._of_party[entry.party] += 1
-        request_id = entry.request.message.id
-        self._unproposed[request_id] = None
-        self._turns.add(entry.origin, request_id)
-        self._brought.add(entry.origin, request_id)
+        entry.queued = (entry.origin,)
+        _count(self._of_party, entry.party, 1)
+        self._unproposed[entry.id] = None
+        self._turns.add(entry.origin, entry.id)
+        self._brought.add(entry.origin, entry.id)
 
-    def _insert(self, request: Authenticated[Request], *, origin: Origin, proposed: bool) -> None:
+    def _insert(
+        self, request: Authenticated[Request], request_id: RequestId, *, origin: Origin, proposed: bool
+    ) -> PendingRequest:
         if not self._by_id:
             self.oldest_since_ns = self._context.now_ns
         party = self._party_of(request.message.client)
-        entry = PendingRequest(request, self._context.now_ns, origin, party, proposed)
-        self._by_id[request.message.id] = entry
+        entry = PendingRequest(request, request_id, _size(request), self._context.now_ns, origin, party, proposed)
+        self._by_id[request_id] = entry
         if not proposed:
             self._set_unproposed(entry)
-        self._owed[party] += _size(request)
+        _count(self._owed, party, entry.size)
         self._bytes += len(request.payload)
         share = self._of_origin.setdefault(origin, [0, 0])
         share[0] += 1
         share[1] += len(request.payload)
+        return entry
 
 
 def _size(request: Authenticated[Request]) -> int:
@@ -487,7 +497,8 @@ def _size(request: Authenticated[Request]) -> int:
     return len(request.payload) + _OPERATION_BYTES * len(request.message.operations)
 
 
-def _subtract(counts: Counter[Party], party: Party, count: int) -> None:
-    counts[party] -= count
-    if not counts[party]:
-        del counts[party]
+def _count(counts: dict[Party, int], party: Party, change: int) -> None:
+    if count := counts.get(party, 0) + change:
+        counts[party] = count
+    else:
+        counts.pop(party, None)

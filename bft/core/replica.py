@@ -216,12 +216,17 @@ class Replica:
         due_ns = self._deadlines.earliest_ns
         if due_ns is not None and due_ns < self._context.now_ns:
             self._forgive_pause(self._context.now_ns - due_ns)
+        if isinstance(event, Received):
+            primary = self._context.quorums.primary(self._current.view)
+            self._suspicion.on_message(event.arrived_ns, from_primary=event.sender == primary)
+            self._on_message(event.sender, event.message)
+        elif isinstance(event, ClientRequest):
+            self._on_request(event.request.message.client, event.request)
+        else:
+            self._on_local_event(event)
+
+    def _on_local_event(self, event: Event) -> None:
         match event:
-            case Received(sender, message, arrived_ns):
-                self._suspicion.on_message(arrived_ns, from_primary=sender == self.primary)
-                self._on_message(sender, message)
-            case ClientRequest(request):
-                self._on_request(request.message.client, request)
             case Tick(primary_is_sending):
                 self._on_tick(primary_is_sending=primary_is_sending)
             case SnapshotSaved(seq):
@@ -409,7 +414,8 @@ class Replica:
         """The requests of an accepted batch that are still to be executed."""
         if seq <= self.last_executed:
             return []
-        return [r for r in batch.requests if not self._execution.already_executed(r.message)]
+        judge, executed = self._execution.judge, Disposition.EXECUTED
+        return [request for request in batch.requests if judge(request.message) is not executed]
 
     # --- execution and checkpoints (OSDI'99 §4.2, §4.3)
 

@@ -58,19 +58,22 @@ class Session:
     def mark(self, number: int, acked: int) -> None:
         """Number, not executed and inside the window, is executed; results up to ``acked`` are no longer needed."""
         # Skip first: ``number`` may be any 64-bit value whose distance is small only from the new prefix.
-        skipped = max(0, min(acked, number - 1) - self.contiguous)
-        self.window >>= min(skipped, self.window.bit_length())
-        self.contiguous += skipped
+        if acked > self.contiguous:
+            skipped = min(acked, number - 1) - self.contiguous
+            self.window >>= min(skipped, self.window.bit_length())
+            self.contiguous += skipped
         self.window |= 1 << (number - self.contiguous - 1)
         while self.window & 1:
             self.window >>= 1
             self.contiguous += 1
-        self._forget_up_to(acked)
+        if acked > self.none_up_to:
+            self._forget_up_to(acked)
 
     def keep(self, number: int, outcome: Outcome, *, most: int, bytes_max: int) -> None:
         """Cache a result; the lowest numbers give way when the session's results grow too many or too large."""
         self.outcomes[number] = outcome
-        self.none_up_to = min(self.none_up_to, number - 1)
+        if number <= self.none_up_to:
+            self.none_up_to = number - 1
         self.outcome_bytes += _size(outcome)
         while len(self.outcomes) > most or self.outcome_bytes > bytes_max:
             self._forget(min(self.outcomes))
@@ -86,7 +89,7 @@ class Session:
         for number in range(self.none_up_to + 1, acked + 1) if few else list(self.outcomes):
             if number <= acked and number in self.outcomes:
                 self._forget(number)
-        self.none_up_to = max(self.none_up_to, acked)
+        self.none_up_to = acked
 
     def _forget(self, number: int) -> None:
         self.outcome_bytes -= _size(self.outcomes.pop(number))

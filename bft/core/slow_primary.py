@@ -86,7 +86,7 @@ class SlowPrimaryDetector:
         if seq <= self._executed:
             return  # it came late and was caught up before: it says nothing
         in_turn = all(earlier in self._accepted_ns for earlier in range(self._executed + 1, seq))
-        tolerated_ns = self.tolerated_ns
+        tolerated_ns = self.tolerated_ns if self._pending.has_unproposed else None  # otherwise we relayed nothing
         if tolerated_ns is not None and arrived_ns - patient_from_ns > tolerated_ns:
             late = self._pending.judge(owed, in_turn=in_turn, shown_by_ns=arrived_ns - tolerated_ns)
             if late is not None:

@@ -31,11 +31,11 @@ _Statements = Sequence[Authenticated[Any]]
 
 def statements_in(what: PeerMessage | Record) -> _Statements:
     """The PRE-PREPAREs, PREPAREs, COMMITs, CHECKPOINTs and VIEW-CHANGEs in it, whoever signed them."""
+    if isinstance(what, Authenticated):  # most are votes, and `match` takes several times as long
+        return _with_nested(what)
     match what:
-        case Authenticated():
-            return _with_nested(what)
         case Proposal(header, batch):
-            return [header, *_in_evidence(batch.evidence)]
+            return [header, *_in_evidence(batch.evidence)] if batch.evidence else [header]
         case Batches(batches):
             return [statement for certified in batches for statement in _in_certified(certified)]
         case Bodies(batches):
@@ -68,16 +68,15 @@ def _in_record(record: object) -> _Statements:
 
 def _with_nested(statement: Authenticated[Any]) -> _Statements:
     message = statement.message
-    match message:
-        case Prepare():
-            return [message.header, statement]
-        case Commit() | Checkpoint() | PrePrepare():
-            return [statement]
-        case ViewChange():
-            prepared = [found for certificate in message.prepared for found in _in_prepared(certificate)]
-            return [*message.stable.checkpoints, *prepared, statement]
-        case NewView():  # two of these for one view are no proof, but their headers may be
-            return [*message.pre_prepares, *_all_nested(message.view_changes)]
+    if isinstance(message, Prepare):
+        return [message.header, statement]
+    if isinstance(message, (Commit, Checkpoint, PrePrepare)):
+        return [statement]
+    if isinstance(message, ViewChange):
+        prepared = [found for certificate in message.prepared for found in _in_prepared(certificate)]
+        return [*message.stable.checkpoints, *prepared, statement]
+    if isinstance(message, NewView):  # two of these for one view are no proof, but their headers may be
+        return [*message.pre_prepares, *_all_nested(message.view_changes)]
     return ()
 
 

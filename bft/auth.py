@@ -20,6 +20,7 @@ from bft.codec import (
     MessageType,
     SharedAnswers,
     decode_body,
+    decode_request,
     encode_payload,
     message_type,
 )
@@ -90,9 +91,9 @@ class VerifiedStatements:
         return len(self._entries)
 
     @staticmethod
-    def key(claim: Claim) -> bytes:
+    def key(kind: int, statement: Authenticated[Any]) -> bytes:
         """Covers kind, payload (which names the signer) and signature."""
-        return claim.statement.digest + _KINDS[claim.kind]
+        return statement.digest + _KINDS[kind]
 
     def add(self, key: bytes) -> None:
         """Remember a statement whose own signature holds, and which was not known."""
@@ -124,7 +125,7 @@ class KeySigner:
         self.made += 1
         statement = Authenticated(message, payload, self._key.sign(self._domain.signing_input(kind, payload)))
         if self._verified is not None and kind is not MessageType.BATCH_RESULT:  # nobody sends us that
-            self._verified.add(VerifiedStatements.key(Claim(kind, statement)))
+            self._verified.add(VerifiedStatements.key(kind, statement))
         return statement
 
 
@@ -133,7 +134,6 @@ class Plan:
     """The signatures that are still to be verified before a message is believed."""
 
     items: list[Verification]
-    claims: list[Claim]  # one an item
     keys: list[bytes]  # one an item
 
 
@@ -198,7 +198,7 @@ class Authenticator:
         if vote is not None:
             if is_redundant(vote.message):
                 return None
-            self._verify((Claim(MessageType(frame_type), vote),))
+            self._verify_one(frame_type, vote)
             return vote
         decoded = self._decode_peer(sender, frame_type, body)
         message = decoded.unverified
@@ -213,11 +213,11 @@ class Authenticator:
 
     def open_request(self, client_key: ClientKey, body: bytes) -> Authenticated[Request]:
         """The request in a REQUEST frame that came on the link of the client that TLS knows by `client_key`."""
-        decoded: Decoded[Authenticated[Request]] = decode_body(MessageType.REQUEST, body, self.limits)
-        if decoded.unverified.message.client != client_key:
+        request = decode_request(body, self.limits)
+        if request.message.client != client_key:
             raise InvalidMessage("a request of another client than the link's")
-        self._verify(decoded.claims)
-        return decoded.unverified
+        self._verify_one(MessageType.REQUEST, request)
+        return request
 
     # --- the SDK
 
@@ -241,8 +241,7 @@ class Authenticator:
     def verify_reply(self, reply: Reply) -> bool:
         """Whether the replica's signature covers the root, and the root the outcome, as a receipt needs."""
         result = reply.result
-        claim = Claim(MessageType.BATCH_RESULT, result)
-        if not (0 <= result.message.replica < self.limits.n and self._holds(claim)):
+        if not self.is_genuine(result):
             return False
         return merkle.verify_inclusion(result.message.root, reply.outcome.leaf, reply.index, reply.count, reply.path)
 
@@ -250,34 +249,32 @@ class Authenticator:
 
     def is_genuine(self, statement: Authenticated[Any]) -> bool:
         """Whether the replica that the statement names signed it.  Nested statements are not checked."""
-        claim = Claim(message_type(statement.message), statement)
-        return 0 <= statement.message.replica < self.limits.n and self._holds(claim)
+        message = statement.message
+        return 0 <= message.replica < self.limits.n and self._holds(message_type(message), statement)
 
     def plan(self, claims: Sequence[Claim]) -> Plan:
         """The claims that are not verified yet, in their order.  Raises InvalidMessage for a bad client key."""
-        plan = Plan([], [], [])
-        verified, signing_input = self._verified, self._domain.signing_input
-        for claim in claims:
-            key = VerifiedStatements.key(claim)
-            if not verified.knows(key):
-                statement = claim.statement
-                plan.items.append(
-                    (self._signer(claim), signing_input(claim.kind, statement.payload), statement.signature)
-                )
-                plan.claims.append(claim)
+        plan = Plan([], [])
+        for kind, statement in claims:
+            key = VerifiedStatements.key(kind, statement)
+            if not self._verified.knows(key):
+                signing_input = self._domain.signing_input(kind, statement.payload)
+                plan.items.append((self._signer(statement.message), signing_input, statement.signature))
                 plan.keys.append(key)
         return plan
 
     def _verify(self, claims: Sequence[Claim]) -> None:
         """Verify those that are not verified yet, up to the first that fails."""
-        verified = self._verified
-        for claim in claims:
-            key = VerifiedStatements.key(claim)
-            if not verified.knows(key):
-                self.verifications += 1
-                if not self._holds(claim):
-                    raise _forged(claim)
-                verified.add(key)
+        for kind, statement in claims:
+            self._verify_one(kind, statement)
+
+    def _verify_one(self, kind: int, statement: Authenticated[Any]) -> None:
+        key = VerifiedStatements.key(kind, statement)
+        if not self._verified.knows(key):
+            self.verifications += 1
+            if not self._holds(kind, statement):
+                raise _forged(statement.message)
+            self._verified.add(key)
 
     async def _verify_async(self, claims: Sequence[Claim]) -> None:
         plan = self.plan(claims) if self._pool is not None and len(claims) >= WORTHWHILE else None
@@ -286,18 +283,16 @@ class Authenticator:
             return
         self.verifications += len(plan.items)
         if not await self._pool.verify_all_async(plan.items):
-            raise _forged(*plan.claims)
+            raise InvalidMessage(f"one of {len(plan.items)} signatures does not verify")
         for key in plan.keys:
             self._verified.add(key)
 
-    def _holds(self, claim: Claim) -> bool:
-        statement = claim.statement
-        signing_input = self._domain.signing_input(claim.kind, statement.payload)
-        return verify(self._signer(claim), signing_input, statement.signature)
+    def _holds(self, kind: int, statement: Authenticated[Any]) -> bool:
+        signing_input = self._domain.signing_input(kind, statement.payload)
+        return verify(self._signer(statement.message), signing_input, statement.signature)
 
-    def _signer(self, claim: Claim) -> bytes:
+    def _signer(self, message: SignedMessage) -> bytes:
         """The raw public key that the statement must be signed with; the codec checked that the replica exists."""
-        message = claim.statement.message
         if not isinstance(message, Request):
             return self._keys[message.replica]
         if reason := self._client_key_refusal(message.client):
@@ -306,15 +301,18 @@ class Authenticator:
 
     # --- shape
 
-    def _unfounded(self, sender: ReplicaId, message: PeerMessage) -> str | None:
+    def _unfounded(self, sender: ReplicaId, message: PeerMessage) -> str | None:  # noqa: PLR0911 (one a reason)
         """Why this message would be bad even if all signatures were good; None if it could be good.
 
         Asked before any signature is verified, because a liar makes signed statements faster than we verify them.
         """
         quorums, parameters = self._quorums, self.limits.parameters
         match message:
-            case Proposal(header) if header.message.replica != sender:
-                return "a proposal that is not the sender's own"
+            case Proposal(header, batch):
+                if header.message.replica != sender:
+                    return "a proposal that is not the sender's own"
+                if not batch.evidence:
+                    return None
             case Authenticated(ViewChange() as view_change) if not valid_view_change(view_change, quorums, parameters):
                 return "a VIEW-CHANGE whose certificates prove nothing"
             case Authenticated(NewView() as new_view) if not valid_new_view(new_view, quorums, parameters):
@@ -362,10 +360,6 @@ def _client_key_refusal(raw: bytes) -> str | None:
     return None
 
 
-def _forged(*claims: Claim) -> InvalidMessage:
-    """The error for a claim that failed, or for several of which one failed."""
-    if len(claims) > 1:
-        return InvalidMessage(f"one of {len(claims)} signatures does not verify")
-    message: Any = claims[0].statement.message
+def _forged(message: SignedMessage) -> InvalidMessage:
     signer = "its client" if isinstance(message, Request) else f"replica {message.replica}"
     return InvalidMessage(f"a {type(message).__name__} that {signer} did not sign")

@@ -47,6 +47,7 @@ from bft.core.messages import (
     Reply,
     ReplyStable,
     ReplyStatus,
+    Request,
     StableCheckpoint,
     StateChunk,
     Statement,
@@ -82,6 +83,11 @@ def decode_body(frame_type: int, body: bytes, limits: Limits) -> Decoded[Any]:
     else:
         raise InvalidMessage(f"{frame_type} is not a type of frame")
     return Decoded(message, decoder.claims())
+
+
+def decode_request(body: bytes, limits: Limits) -> Authenticated[Request]:
+    """As `decode_body` for a REQUEST, the most frequent frame.  The caller has to verify its one signature."""
+    return Decoder(limits).unclaimed_request(unpack(body, fields=SIGNED_FIELDS, array_max=SIGNED_FIELDS))
 
 
 def _batch(d: Decoder, raw: Any, *, proven: bool = False) -> Batch:

@@ -4,6 +4,7 @@ The encoding is canonical, so a look-up by these bytes takes the place of decodi
 is not found here, and is read as any other message.
 """
 
+from collections import OrderedDict
 from typing import Any, Final
 
 from bft.codec.frames import encode_body
@@ -23,7 +24,7 @@ class ForeseenVotes:
 
     def __init__(self) -> None:
         # By what a frame's body has before the number: its type, the payload up to there, and the proposal's header.
-        self._votes: dict[bytes, tuple[MessageType, bytes, Authenticated[PrePrepare]]] = {}
+        self._votes: OrderedDict[bytes, tuple[MessageType, bytes, Authenticated[PrePrepare]]] = OrderedDict()
 
     def expect(self, header: Authenticated[PrePrepare]) -> None:
         """The protocol accepted the proposal with this header, whose signature is verified."""
@@ -34,7 +35,7 @@ class ForeseenVotes:
             kind, body = encode_body(Authenticated(vote, payload, bytes(-_SIGNATURE)))
             self._votes[body[:_NUMBER]] = kind, payload[:-1], header
         while len(self._votes) > KEPT:
-            del self._votes[next(iter(self._votes))]
+            self._votes.popitem(last=False)
 
     def find(
         self, sender: ReplicaId, frame_type: int, body: bytes

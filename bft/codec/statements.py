@@ -31,15 +31,11 @@ T = TypeVar("T")
 S = TypeVar("S", bound=SignedMessage)
 
 SIGNED_FIELDS: Final = 2  # payload, signature
-_ONLY_BYTES: Final = frozenset({bytes})
 _REQUEST_KINDS: Final = {int(kind): kind for kind in RequestKind}
 
 
-class Claim(NamedTuple):
-    """A signed statement found in a message; true only if its signature verifies."""
-
-    kind: MessageType
-    statement: Authenticated[SignedMessage]
+# A signed statement found in a message, and its kind; true only if its signature verifies.
+Claim: TypeAlias = tuple[MessageType, Authenticated[SignedMessage]]
 
 
 class Decoded(NamedTuple, Generic[T]):
@@ -143,7 +139,7 @@ class Decoder:
 
     def claims(self) -> tuple[Claim, ...]:
         """The statements read so far, an outer one before its inner ones: a forged envelope costs one verification."""
-        return tuple([claim for claim in self._claims if claim is not None])
+        return tuple(filter(None, self._claims))
 
     def reader(self, kind: int) -> Callable[[bytes], SignedMessage]:
         """The decoder for payloads of this kind."""
@@ -167,11 +163,11 @@ class Decoder:
         self._claims.append(None)
         statement = Authenticated(read(payload), payload, signature)
         self._seen[key] = statement
-        self._claims[place] = Claim(kind, statement)
+        self._claims[place] = kind, statement
         return statement
 
     def unclaimed_request(self, raw: Any) -> Authenticated[Request]:
-        """A signed request whose signature need not be verified: the digest of its batch is proven by a quorum."""
+        """A signed request that the caller verifies itself, or whose batch a quorum vouches for."""
         payload, signature = fields_of(raw, "signed request", SIGNED_FIELDS)
         if type(payload) is not bytes or type(signature) is not bytes or len(signature) != 64:
             raise InvalidMessage("a signed statement is not bytes and a signature of 64 bytes")
@@ -226,7 +222,7 @@ class Decoder:
             or type(client) is not bytes
             or len(client) != 32
             or not (type(session) is type(number) is type(acked) is int)
-            or min(session, number, acked) < 0
+            or session | number | acked < 0
         ):
             self._refuse_request(client, session, number, acked, kind)
         operations = self.items(operations, "operations", at_least=1, at_most=most)
@@ -244,9 +240,11 @@ class Decoder:
 
     def items(self, value: Any, name: str, *, at_least: int, at_most: int) -> tuple[bytes, ...]:
         """An array of bytes of any length."""
-        if not _ONLY_BYTES.issuperset(map(type, array(value, name, at_least=at_least, at_most=at_most))):
-            raise InvalidMessage(f"{name} are not bytes")
-        return cast("tuple[bytes, ...]", value)
+        items = array(value, name, at_least=at_least, at_most=at_most)
+        for item in items:
+            if type(item) is not bytes:
+                raise InvalidMessage(f"{name} are not bytes")
+        return items
 
     def pre_prepare(self, payload: bytes) -> PrePrepare:
         blob(payload, "pre-prepare", PRE_PREPARE)

@@ -12,9 +12,10 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import Final
 
 from bft.core.fair_share import FairShare
+from bft.core.frozen import dataclass
 from bft.net.link import Link
 
 TURNS_NS: Final = 2_000_000  # of one replica in a round; the last turn may go past it
@@ -27,7 +28,8 @@ REST_MAX_NS: Final = 500_000_000  # shorter than any time-out, even after a NEW-
 READING_NS: Final = 4
 
 
-class Frame(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Frame:
     """A frame and where it is from."""
 
     source: "Source"
@@ -146,15 +148,17 @@ class Inbox:
             source.paused.remove(link)
         _resume(source)
 
-    def take(self, *, from_replicas: int, from_clients: int) -> Iterator[Frame]:
+    def take(self, *, from_replicas: int, from_clients: int, longer_alone: int = 1) -> Iterator[Frame]:
         """The next round's frames, at most so many: one of each sender in turn, until its turns are over.
 
         The time until the caller asks for the next frame, or for no more, counts as the time that the frame took.
+        A client that keeps no other client waiting gets `longer_alone` times the frames and the time.
         """
-        return chain(
-            self._serve(self._replicas, from_replicas, turns_ns=TURNS_NS),
-            self._serve(self._clients, from_clients, turns_ns=CLIENT_TURNS_NS),
-        )
+        of_replicas = self._serve(self._replicas, from_replicas, turns_ns=TURNS_NS)
+        if not self._clients:
+            return of_replicas
+        times = 1 if len(self._clients) > 1 or self._shares.is_contended else longer_alone
+        return chain(of_replicas, self._serve(self._clients, times * from_clients, turns_ns=times * CLIENT_TURNS_NS))
 
     def _serve(self, circle: deque[Source], limit: int, *, turns_ns: int) -> Iterator[Frame]:
         if not circle:

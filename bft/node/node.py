@@ -111,6 +111,7 @@ StateFactory: TypeAlias = Callable[[StateMachine], ReplicatedState]
 
 _FROM_REPLICAS: Final = 128  # frames of a round, at most
 _FROM_CLIENTS: Final = 64
+_LONGER_ALONE: Final = 4  # so that the frames of one busy client fill a batch
 _ANSWERING_NS: Final = 2_000_000  # of a round, for queries, because the replicas' messages wait meanwhile
 _SMALL_BYTES: Final = 4096  # of a request that is taken also when the disk is short of room
 _REPEATED_BYTES: Final = 1 << 18  # of a round, for results that clients ask for again, which take 3 ms a megabyte
@@ -420,7 +421,9 @@ class Node:
             return None  # it wakes us
         now = self._now()
         if self._opening is None:
-            self._frames = self._inbox.take(from_replicas=_FROM_REPLICAS, from_clients=_FROM_CLIENTS)
+            self._frames = self._inbox.take(
+                from_replicas=_FROM_REPLICAS, from_clients=_FROM_CLIENTS, longer_alone=_LONGER_ALONE
+            )
             self._repeated_bytes = self._answers.took_ns = 0
         else:
             (frame, opening), self._opening = self._opening, None
@@ -453,8 +456,11 @@ class Node:
         rest_ns = self._inbox.rest_ns
         if rest_ns == 0 or self._local or self._answers:
             return 0
+        early_ns = self._answers.early_due_ns
+        if rest_ns is None and early_ns is None:
+            return self._core.next_deadline_ns
         rested_ns = None if rest_ns is None else time.monotonic_ns() + rest_ns
-        due = (self._core.next_deadline_ns, rested_ns, self._answers.early_due_ns)
+        due = (self._core.next_deadline_ns, rested_ns, early_ns)
         return min([due_ns for due_ns in due if due_ns is not None], default=None)
 
     def _consume(self, frame: Frame, opened: Opened, now: Instant) -> None:
@@ -545,29 +551,28 @@ class Node:
         outgoing, round_ = self._outgoing, self._round
         batches: list[Batch] = []
         answers: list[fx.SendReply] = []
-        for effect in effects:
-            match effect:
-                case fx.Persist(record):
-                    self._persist(record)
-                case fx.Broadcast(message):
-                    outgoing.send(round_, None, message)
-                case fx.Send(to, message):
-                    outgoing.send(round_, to, message)
-                case fx.SendReply():
-                    answers.append(effect)
-                case fx.Executed(seq, _, batch):
-                    batches.append(batch)
-                    outgoing.phases.passed(seq, Phase.EXECUTED)
-                    round_.executed.append(seq)
-                    self._observations.note(effect, in_view=self._core.view)
-                case fx.SaveSnapshot(seq):
-                    # None if a later checkpoint of this round is stable already: then that one is saved.
-                    if (state := self._state.trie_at(seq)) is not None:
-                        self._snapshots.want(seq, state)
-                case fx.TruncateLog(seq):
-                    round_.truncated = seq
-                case _:
-                    self._observations.note(effect, in_view=self._core.view)
+        for effect in effects:  # `match` takes three times as long for each class that it tries
+            if type(effect) is fx.SendReply:
+                answers.append(effect)
+            elif type(effect) is fx.Persist:
+                self._persist(effect.record)
+            elif type(effect) is fx.Broadcast:
+                outgoing.send(round_, None, effect.message)
+            elif type(effect) is fx.Send:
+                outgoing.send(round_, effect.to, effect.message)
+            elif type(effect) is fx.Executed:
+                batches.append(effect.batch)
+                outgoing.phases.passed(effect.seq, Phase.EXECUTED)
+                round_.executed.append(effect.seq)
+                self._observations.note(effect, in_view=self._core.view)
+            elif type(effect) is fx.SaveSnapshot:
+                # None if a later checkpoint of this round is stable already: then that one is saved.
+                if (state := self._state.trie_at(effect.seq)) is not None:
+                    self._snapshots.want(effect.seq, state)
+            elif type(effect) is fx.TruncateLog:
+                round_.truncated = effect.seq
+            else:
+                self._observations.note(effect, in_view=self._core.view)
         if answers:
             outgoing.reply(round_, answers)
             self._charge_clients(batches, answers, began_ns)

@@ -4,9 +4,9 @@ The times are of CLOCK_MONOTONIC, which all processes of a machine share.  Those
 """
 
 import time
+from collections import OrderedDict
 from enum import IntEnum
 from itertools import islice
-from statistics import median_low
 from typing import Any, Final
 
 from bft.core.effects import Accepted, Committed, Prepared, Record
@@ -25,11 +25,14 @@ class Phase(IntEnum):
     REPLIED = 4  # its records are on disk, its replies handed to the links
 
 
+_PHASES: Final = len(Phase)
+
+
 class Phases:
     """The times of each batch.  Marking one costs a dictionary access and a look at the clock."""
 
     def __init__(self) -> None:
-        self._stamps: dict[int, list[int]] = {}  # by sequence number, oldest first
+        self._stamps: OrderedDict[int, list[int]] = OrderedDict()  # by sequence number, oldest first
         self._proposed: dict[int, bytes] = {}  # the digest of the batch that the stamps are of, by sequence number
 
     def saw(self, record: Record) -> None:
@@ -52,10 +55,9 @@ class Phases:
         """
         stamps = self._stamps.get(seq)
         if stamps is None:
-            stamps = self._stamps[seq] = [0] * len(Phase)
+            stamps = self._stamps[seq] = [0] * _PHASES
             if len(self._stamps) > KEPT:
-                oldest = next(iter(self._stamps))
-                del self._stamps[oldest]
+                oldest, _ = self._stamps.popitem(last=False)
                 self._proposed.pop(oldest, None)
         if not stamps[phase]:
             now_ns = time.monotonic_ns()
@@ -70,8 +72,9 @@ class Phases:
         latest = [stamps for stamps in islice(reversed(self._stamps.values()), _LATEST) if stamps[Phase.REPLIED]]
         if not latest:
             return {}
+        middle = (len(latest) - 1) // 2  # to import `statistics` would cost each replica half a megabyte
         return {
-            phase.name.lower(): median_low([stamps[phase] - stamps[phase - 1] for stamps in latest]) // 1000
+            phase.name.lower(): sorted([stamps[phase] - stamps[phase - 1] for stamps in latest])[middle] // 1000
             for phase in Phase
             if phase
         }

@@ -195,7 +195,8 @@ class FileLog:
 
     def _write_inline(self, entries: Sequence[Entry], done: "asyncio.Future[None]") -> None:
         try:
-            self._commit(entries)
+            if entries:
+                self._write(GroupKind.DATA, entries)
         except OSError as error:
             self._resolve([done], self._failure(error), 0)
             self._hand_over(_Job(stops=True))

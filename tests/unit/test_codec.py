@@ -394,7 +394,7 @@ def test_a_statement_that_occurs_often_is_claimed_once():
     change = signed(ViewChange(9, CheckpointCertificate(()), (PreparedCertificate(HEADER, prepares),), 2))
     kind, body = encode_body(change)
     claims = decode_body(kind, body, LIMITS).claims
-    assert [c.statement for c in claims] == [change, HEADER, *prepares]
+    assert [each for _, each in claims] == [change, HEADER, *prepares]
 
 
 class TestProvenRequests:
@@ -406,7 +406,7 @@ class TestProvenRequests:
     @staticmethod
     def requests_claimed(message):
         kind, body = encode_body(message)
-        return [c.statement for c in decode_body(kind, body, LIMITS).claims if c.kind is MessageType.REQUEST]
+        return [each for kind, each in decode_body(kind, body, LIMITS).claims if kind is MessageType.REQUEST]
 
     def test_the_requests_of_a_proposal_are_claims(self):
         assert self.requests_claimed(Proposal(HEADER, self.BATCH)) == list(self.BATCH.requests)
@@ -417,7 +417,7 @@ class TestProvenRequests:
 
     def test_the_commits_of_a_certified_batch_are_claims(self):
         kind, body = encode_body(self.CARRIERS[1])
-        assert [c.statement for c in decode_body(kind, body, LIMITS).claims] == [signed(COMMIT)]
+        assert [each for _, each in decode_body(kind, body, LIMITS).claims] == [signed(COMMIT)]
 
     @pytest.mark.parametrize("signature", [b"", bytes(63), bytes(65)])
     def test_only_64_bytes_are_a_signature_here_too(self, signature):

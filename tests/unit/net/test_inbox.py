@@ -210,6 +210,18 @@ def test_what_a_sender_had_us_do_first_is_not_our_own_slowness(clock):
     assert waits_since_ns == [0, 0, 5]
 
 
+def test_a_client_has_longer_rounds_only_while_no_other_one_waits_or_was_served_lately(clock):
+    inbox = Inbox(lambda: None)
+
+    def next_round() -> int:
+        return len(list(inbox.take(from_replicas=0, from_clients=2, longer_alone=4)))
+
+    inbox.put(*source(None, items=100, key=b"busy")[:2], [(1, b"")] * 50)
+    assert next_round() == 8
+    inbox.put(*source(None, items=100, key=b"other")[:2], [(1, b"")])
+    assert [next_round(), next_round()] == [2, 2]
+
+
 def test_a_client_that_used_up_its_share_rests_while_others_are_served(clock):
     shares = FairShare()
     inbox = Inbox(lambda: None, shares)

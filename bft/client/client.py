@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, Self
 
@@ -15,6 +16,7 @@ from bft.client.kv import KeyValueClient
 from bft.client.lease import Lease, held_lease
 from bft.client.lock import Lock, held_lock, holder
 from bft.client.result import Consistency, Read, Result
+from bft.client.room import Room
 from bft.client.settings import ClientSettings
 from bft.client.stale_reads import Stored
 from bft.client.status import ClientStatus
@@ -22,12 +24,13 @@ from bft.client.tracing import somebody_records, traced, tracer
 from bft.config import ClusterConfig
 from bft.core.messages import RequestKind
 from bft.epochs import Epochs, load_epochs, store_beside
-from bft.errors import ApplicationError, Timeout
+from bft.errors import ApplicationError
 from bft.statemachine import kv
 from bft.statemachine.api import NO_QUERIES
 from bft.statemachine.kv import Entry, StoreStatus, prefix_end
 from bft.statemachine.results import Ok, decode_result
 
+_APPLICATION: Final = RequestKind.APPLICATION
 _LEAST_S: Final = 0.001
 _REVISION_MAX: Final = (1 << 64) - 1
 
@@ -90,7 +93,7 @@ class Client(KeyValueClient):
         self._connection = Connection(epochs, identity, self._settings, store=store)
         self._tracer = tracer() if self._settings.tracing else None
         self._has_spans = self._tracer is not None and somebody_records()  # refreshed once for each request
-        self._room = asyncio.Semaphore(self._settings.calls_max)
+        self._room = Room(self._settings.calls_max)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._flush_due = False
 
@@ -130,10 +133,16 @@ class Client(KeyValueClient):
         """
         loop, deadline = self._checked(operation, timeout)
         spans = self._tracer
-        if spans is None or not self._has_spans:
-            return await self._call(loop, operation, deadline)
-        cluster = self._cluster.cluster
-        return await traced(spans, lambda: self._call(loop, operation, deadline), cluster=cluster, operation=operation)
+        if spans is not None and self._has_spans:
+            call = partial(self._call, loop, operation, deadline, _APPLICATION)
+            return await traced(spans, call, cluster=self._cluster.cluster, operation=operation)
+        # As `_call`, without its coroutines: thousands of calls may be under way.
+        if not self._room.try_enter():
+            await self._room.enter(deadline)
+        try:
+            return await self._submit(loop, operation, deadline, _APPLICATION)
+        finally:
+            self._room.leave()
 
     def _checked(self, operation: bytes, timeout: float | None) -> tuple[asyncio.AbstractEventLoop, float]:
         """The event loop and the call's deadline.  Raises for arguments that cannot be sent."""
@@ -336,12 +345,12 @@ class Client(KeyValueClient):
         self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float
     ) -> Agreed | None:
         """The answer of a quorum; None if no quorum agrees in time."""
-        await self._wait_for_room(deadline)
+        await self._room.enter(deadline)
         try:
             wait_s = min(patience(self._connection.dispatcher.round_trip_s), deadline - loop.time())
             return await self._connection.fast_reads.read(operation, patience_s=wait_s) if wait_s > 0 else None
         finally:
-            self._room.release()
+            self._room.leave()
 
     async def prove_stored(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> Stored:
         """The value that the service stored under ``key`` at a stable checkpoint, with a proof.
@@ -357,34 +366,31 @@ class Client(KeyValueClient):
         (b'hello', True)
         """
         _, deadline = self._checked(key, timeout)
-        await self._wait_for_room(deadline)
+        await self._room.enter(deadline)
         try:
             return await self._connection.stale_reads.prove(key, max_age=max_age, deadline=deadline)
         finally:
-            self._room.release()
+            self._room.leave()
 
     async def _call(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        operation: bytes,
-        deadline: float,
-        kind: RequestKind = RequestKind.APPLICATION,
+        self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float, kind: RequestKind
     ) -> Result:
-        room = self._room
-        if room.locked():
-            await self._wait_for_room(deadline)
-        else:
-            await room.acquire()
+        await self._room.enter(deadline)
         try:
-            waiter: asyncio.Future[Result] = loop.create_future()
-            self._connection.dispatcher.submit(PendingCall(operation, deadline, waiter, kind))
-            if not self._flush_due:
-                # Later, so that all calls of this turn of the loop go out in one request.
-                self._flush_due = True
-                loop.call_soon(self._flush)
-            return await waiter
+            return await self._submit(loop, operation, deadline, kind)
         finally:
-            room.release()
+            self._room.leave()
+
+    def _submit(
+        self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float, kind: RequestKind
+    ) -> asyncio.Future[Result]:
+        waiter: asyncio.Future[Result] = loop.create_future()
+        self._connection.dispatcher.submit(PendingCall(operation, deadline, waiter, kind))
+        if not self._flush_due:
+            # Later, so that all calls of this turn of the loop go out in one request.
+            self._flush_due = True
+            loop.call_soon(self._flush)
+        return waiter
 
     async def watch(
         self, prefix: bytes = b"", *, key: bytes | None = None, since: int | None = None, previous: bool = False
@@ -484,14 +490,6 @@ class Client(KeyValueClient):
             fast_reads_given_up=reads.given_up,
             replicas=self._connection.replicas,
         )
-
-    async def _wait_for_room(self, deadline: float) -> None:
-        try:
-            async with asyncio.timeout_at(deadline):
-                await self._room.acquire()
-        except TimeoutError:
-            text = f"{self._settings.calls_max} calls were under way all the time; the operation was not sent"
-            raise Timeout(text, ambiguous=False) from None
 
     def _flush(self) -> None:
         self._flush_due = False

@@ -5,8 +5,8 @@ whose result a client knows, and every fast read meets one of these replicas (do
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
+from bft.core.frozen import dataclass
 from bft.core.messages import Authenticated, Outcome, ReplicaId, Reply, ReplyStatus, Request, View
 from bft.core.quorum import Quorums
 
@@ -54,9 +54,10 @@ class ReplyCollector:
         if not 0 <= sender < self._n or reply.result.message.replica != sender or not self._answers(reply.outcome):
             return None
         self._votes[sender] = reply
-        outcome = reply.outcome
-
-        equal = [vote for vote in self._votes.values() if vote.outcome == outcome]
+        if len(self._votes) < self._needed:
+            return None
+        outcome = reply.outcome  # mostly the very object that the others have, see `SharedAnswers`
+        equal = [vote for vote in self._votes.values() if vote.outcome is outcome or vote.outcome == outcome]
         return Accepted(outcome, tuple(equal)) if len(equal) >= self._needed else None
 
     def _answers(self, outcome: Outcome) -> bool:

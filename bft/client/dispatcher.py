@@ -6,6 +6,7 @@ when to call ``on_deadline``.
 
 import math
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 from weakref import WeakValueDictionary
@@ -37,7 +38,7 @@ from bft.core.messages import (
 from bft.core.ports import Signer
 from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, BftError, Overloaded, SessionLost, Timeout
-from bft.statemachine.results import Ok, decode_result
+from bft.statemachine.results import Error, decode_result, value_of
 
 _SESSION_ID_BYTES: Final = 8
 _TO_ALL: Final = 2  # the second sending goes to every replica
@@ -229,7 +230,7 @@ class Dispatcher:
         if self._views.report(sender, replies[0].result.message.view):
             for exchange in self._under_way():
                 self._links.send(self.primary, exchange.frame)
-        if is_news:
+        if is_news and (len(self._bundler) or self._window is None):
             self.flush(now)
 
     def _on_reply(self, sender: ReplicaId, reply: Reply, now: float) -> bool:
@@ -333,9 +334,10 @@ class Dispatcher:
         exchange.sent_at = now
         exchange.resend_at = now + exchange.backoff.next()
         self._due = min(self._due, exchange.earliest_deadline, exchange.resend_at)
-        exchange.to_all = not self._links.is_up(self.primary) or self._probe.chooses(under_way=len(self._exchanges))
+        primary = self._views.primary
+        exchange.to_all = not self._links.is_up(primary) or self._probe.chooses(under_way=len(self._exchanges))
         if not exchange.to_all:
-            self._links.send(self.primary, exchange.frame)
+            self._links.send(primary, exchange.frame)
         else:
             self._send_to_all(exchange)
 
@@ -502,12 +504,15 @@ def _answer(calls: list[PendingCall], outcome: Outcome, vouchers: Vouchers) -> N
         waiter = call.waiter
         if waiter.done():
             continue
-        try:
-            decoded = decode_result(encoded)
-        except ValueError:
-            waiter.set_exception(ApplicationError("bad_result", "the service's answer is not an encoded result"))
-            continue
-        if isinstance(decoded, Ok):
-            waiter.set_result(Result(decoded.value, seq, vouchers, position))
+        value = value_of(encoded)
+        if value is None:
+            waiter.set_exception(_error_in(encoded))
         else:
-            waiter.set_exception(ApplicationError(decoded.code, decoded.message or decoded.code))
+            waiter.set_result(Result(value, seq, vouchers, position))
+
+
+def _error_in(encoded: bytes) -> ApplicationError:
+    with suppress(ValueError):
+        if isinstance(error := decode_result(encoded), Error):
+            return ApplicationError(error.code, error.message or error.code)
+    return ApplicationError("bad_result", "the service's answer is not an encoded result")

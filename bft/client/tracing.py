@@ -1,5 +1,6 @@
 """OpenTelemetry spans of a client's calls.  They cost nothing if its API (the extra `tracing`) is not installed."""
 
+import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
@@ -24,8 +25,7 @@ def somebody_records() -> bool:
 
     Call it only if `tracer` found OpenTelemetry.
     """
-    from opentelemetry import trace  # noqa: PLC0415 (as above)
-
+    trace = sys.modules["opentelemetry.trace"]  # for each request, and `import` takes ten times as long
     return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 

@@ -17,7 +17,7 @@ from bft.statemachine.api import (
 )
 from bft.statemachine.keyspace import ReadView
 from bft.statemachine.quotas import Limits, Usage
-from bft.statemachine.results import encode_error, encode_ok
+from bft.statemachine.results import encode_all_ok, encode_error, encode_ok
 from bft.statemachine.rights import ROOT, Rights, shown
 from bft.statemachine.scrub import Scrub
 from bft.statemachine.store import Store, application_key, is_application_key, system_key
@@ -730,7 +730,7 @@ def _all_checked(values: list[bytes]) -> list[bytes]:
     """As `_checked` for each, which takes most of these calls away where the results are short."""
     if not _ONLY_BYTES.issuperset(map(type, values)) or sum(map(len, values)) > RESULT_BYTES_MAX:
         return [_checked(value) for value in values]
-    return list(map(encode_ok, values))
+    return encode_all_ok(values)
 
 
 def _checked(value: bytes) -> bytes:

@@ -32,9 +32,19 @@ def encode_ok(value: bytes) -> bytes:
     return _OK + value
 
 
+def encode_all_ok(values: list[bytes]) -> list[bytes]:
+    """As `encode_ok` for each."""
+    return [_OK + value for value in values]
+
+
 def encode_error(code: str, message: str) -> bytes:
     """Return the result of a refused operation; limits on both as for `ApplicationError`."""
     return _ERROR + bytes(msgpack.packb([code, message]))
+
+
+def value_of(encoded: bytes) -> bytes | None:
+    """Return what the service returned if the operation took effect; otherwise `decode_result` tells more."""
+    return encoded[1:] if encoded[:1] == _OK else None
 
 
 def decode_result(encoded: bytes) -> Ok | Error:

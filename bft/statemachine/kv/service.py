@@ -1,6 +1,6 @@
 """The built-in service: decodes an operation, carries it out, keeps its events."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -116,37 +116,31 @@ class KeyValue(StateMachine):
 
         Not when something has expired, nor where a key has a ttl or a lease.
         """
-        results: list[bytes] = []
         if not self._applies_many or operations[start][:2] != _PLAIN_PUT_HEAD:
-            return results
+            return []
         due_ns = next_expiry_ns(ctx.store)
         if due_ns is not None and due_ns <= ctx.time_ns:
-            return results
+            return []
         events: list[history.Change] = []
-        revision, grants = ctx.revision, ctx.grants
+        store, revision, grants = ctx.store, ctx.revision, ctx.grants
         begin: bytes = b""
         end: bytes | None = b""  # the keys that the client may write, around the last one that was looked up
-        for operation in islice(operations, start, None):
-            put = _plain_put(operation)
-            if put is None:
-                break
-            key, value = put
+        for key, value in _plain_puts(islice(operations, start, None)):
             if grants is not None and not (begin <= key and (end is None or key < end)):
                 granted = grants.around("write", key)
                 if granted is None:
                     break
                 begin, end = granted
-            event = put_lasting(ctx.store, revision, key, value)
+            event = put_lasting(store, revision, key, value)
             if event is None:
                 break
             events.append(event)
-            results.append(_pack(revision))
             revision += 1
         if events:
             work = ctx.store.work
             self._history.append(ctx.store, events, of_one_request=ctx.client != b"")
             ctx.store.work = work  # as in `apply`
-        return results
+        return list(map(_pack, range(ctx.revision, revision)))
 
     def is_plain(self, operation: bytes) -> bool:
         """Whether this is a put without a ttl."""
@@ -201,18 +195,19 @@ def _decode(operation: bytes) -> tuple[Any, ...]:
     return decoded
 
 
-def _plain_put(operation: bytes) -> tuple[bytes, bytes] | None:
-    """Return key and value if this is a put without a ttl that cannot be refused."""
-    if operation[:2] != _PLAIN_PUT_HEAD:
-        return None
-    try:
-        if len(operation) > _ARRAYS_COUNTED_FROM:
-            _, key, value = _unpack_flat(operation)
-        else:
-            _, key, value = msgpack.unpackb(operation, use_list=False, max_map_len=0)  # more limits only cost time
-    except _MALFORMED:
-        return None
-    return (key, value) if type(key) is bytes and type(value) is bytes and within_bounds(key, value) else None
+def _plain_puts(operations: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield key and value as long as the operations are puts without a ttl that cannot be refused."""
+    unpack = msgpack.unpackb
+    for operation in operations:
+        if operation[:2] != _PLAIN_PUT_HEAD:
+            return
+        try:  # limits on a short operation would only cost time
+            _, key, value = _unpack_flat(operation) if len(operation) > _ARRAYS_COUNTED_FROM else unpack(operation)
+        except _MALFORMED:
+            return
+        if type(key) is not bytes or type(value) is not bytes or not within_bounds(key, value):
+            return
+        yield key, value
 
 
 def _unpack_flat(operation: bytes) -> Any:

@@ -1,0 +1,58 @@
+"""Bounds the calls that one client has under way."""
+
+import asyncio
+from collections import OrderedDict
+
+from bft.errors import Timeout
+
+
+class Room:
+    """Places for calls, given out in the order of asking.
+
+    `asyncio.Semaphore` can only be awaited, which costs every call a coroutine although nearly none has to wait.
+    """
+
+    __slots__ = ("_free", "_places", "_waiting")
+
+    def __init__(self, places: int) -> None:
+        self._places = places
+        self._free = places  # 0 while a call waits
+        self._waiting: OrderedDict[asyncio.Future[None], None] = OrderedDict()
+
+    def try_enter(self) -> bool:
+        """Take a place if one is free."""
+        if not self._free:
+            return False
+        self._free -= 1
+        return True
+
+    async def enter(self, deadline: float) -> None:
+        """Take a place by `deadline`, in seconds of the event loop's clock.  Raises Timeout."""
+        if self.try_enter():
+            return
+        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiting[turn] = None
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._wait_for(turn)
+        except TimeoutError:
+            text = f"{self._places} calls were under way all the time; the operation was not sent"
+            raise Timeout(text, ambiguous=False) from None
+
+    def leave(self) -> None:
+        """Give a place back; the call that has waited longest gets it."""
+        while self._waiting:
+            turn, _ = self._waiting.popitem(last=False)
+            if not turn.cancelled():
+                turn.set_result(None)
+                return
+        self._free += 1
+
+    async def _wait_for(self, turn: asyncio.Future[None]) -> None:
+        try:
+            await turn
+        except asyncio.CancelledError:
+            self._waiting.pop(turn, None)
+            if not turn.cancelled():  # the place came at the same moment
+                self.leave()
+            raise

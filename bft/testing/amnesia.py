@@ -33,8 +33,8 @@ class Amnesia:
             ReplicaId, int
         ] = {}  # rolled back and not speaking yet: in which of its lives that happened
         self._heard: list[set[bytes]] = [set() for _ in range(n)]  # signatures that each had from their signers
-        # (peer, replica, nonce) of each answer from a peer that had heard what the replica lost
-        self._showing: set[tuple[ReplicaId, ReplicaId, int]] = set()
+        # (peer, replica, answer) for each answer from a peer that had heard what the replica lost
+        self._showing: set[tuple[ReplicaId, ReplicaId, ReplyStable]] = set()
         self._shown: set[ReplicaId] = set()  # unaware replicas that accepted such an answer
 
     def strike(self, host: Host, *, told: bool, kept: frozenset[bytes] = frozenset()) -> None:
@@ -79,13 +79,13 @@ class Amnesia:
         message = event.message
         if isinstance(message, ReplyStable):
             rejected = any(isinstance(effect, Rejected) for effect in effects)
-            if (event.sender, host.id, message.nonce) in self._showing and not rejected:
+            if (event.sender, host.id, message) in self._showing and not rejected:
                 self._shown.add(host.id)
         elif isinstance(message, QueryStable):
             if self._said.lost[event.sender] & self._heard[host.id]:
                 for effect in effects:
                     if isinstance(effect, Send) and isinstance(effect.message, ReplyStable):
-                        self._showing.add((host.id, event.sender, effect.message.nonce))
+                        self._showing.add((host.id, event.sender, effect.message))
         else:
             statement = message.header if isinstance(message, Proposal) else message
             if isinstance(statement, Authenticated) and not isinstance(statement.message, NewView):

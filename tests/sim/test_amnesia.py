@@ -74,3 +74,8 @@ def test_what_is_struck_and_who_is_faulty_stays_within_f():
         Options(seed=1, crash_stop=(1,), byzantine=((0, "silent"),))
     assert Options(seed=1, crash_stop=(1,)).spare == 0
     assert Options(seed=1, n=7, crash_stop=(1,)).spare == 1
+
+
+def test_a_replica_was_shown_nothing_if_the_telling_answer_was_lost_and_its_sender_restarted():
+    """Replica 0 answers the same question twice, and no longer knows the lost VIEW-CHANGE the second time."""
+    Simulation(Options.draw(910, 4)).run()

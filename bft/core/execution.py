@@ -280,7 +280,7 @@ class Execution:
                 session is None
                 or message.kind is not RequestKind.APPLICATION
                 or len(message.operations) != 1
-                or not self._application.is_plain(message.operations[0])
+                or not self._application.is_plain(message.operations[0], session.name)
                 or self.sessions.judge(message) is not Disposition.FRESH
                 or message.number <= given_up.get(session.id, 0)
                 or (session.id, message.number) in numbers

@@ -74,8 +74,8 @@ class Application(Protocol):
         """
         ...
 
-    def is_plain(self, operation: bytes) -> bool:
-        """Whether ``apply_plain`` probably takes this operation."""
+    def is_plain(self, operation: bytes, client_name: str) -> bool:
+        """Whether this client's operation may go to ``apply_plain``, which checks no rights."""
         ...
 
     def apply_plain(

@@ -206,8 +206,15 @@ class StateMachine(ABC):
     def is_plain(self, operation: bytes) -> bool:
         """Whether `apply_many` takes this operation, as a rule, and treats all clients alike.
 
-        While rights are off, operations of several clients then come in one call, with an empty `ctx.client`.  None of
-        them may make the store larger than by its own length and `PLAIN_GROWTH_MAX`.
+        Operations of several clients then come in one call, with an empty `ctx.client` and without `ctx.grants`.  None
+        of them may make the store larger than by its own length and `PLAIN_GROWTH_MAX`.
+        """
+        return False
+
+    def permits_plain(self, grants: "Grants", operation: bytes) -> bool:
+        """Whether a client with these rights may have this plain operation executed as if rights were off.
+
+        False, the default, refuses nothing: the operation is then executed by itself, with its client's `ctx.grants`.
         """
         return False
 

@@ -221,10 +221,11 @@ class ReplicatedState:
             room -= max(len(result), counted)
         return results, work
 
-    def is_plain(self, operation: bytes) -> bool:
-        """See `StateMachine.is_plain`."""
+    def is_plain(self, operation: bytes, client_name: str) -> bool:
+        """Whether `apply_plain` may get this client's operation; see `StateMachine.is_plain` and `permits_plain`."""
+        service, grants = self._service, self._rights.of(client_name)
         try:
-            return self._service.is_plain(operation)
+            return service.is_plain(operation) and (grants is None or service.permits_plain(grants, operation))
         except (MemoryError, RecursionError):
             raise
         except _BUGS:  # the same on every replica
@@ -233,13 +234,13 @@ class ReplicatedState:
     def apply_plain(self, asked: Sequence[tuple[bytes, bytes]], *, seq: int, time_ns: int, room: int) -> list[bytes]:
         """Execute the first of these plain operations of several clients together, until their results fill `room`.
 
-        None is executed unless the results are certain to be those of `apply_all` for one after the other.  So nobody
-        may have rights of his own or a quota, and the store has to have room for all of them.
+        `is_plain` has checked the rights for each.  None is executed unless the results are certain to be those of
+        `apply_all` for one after the other, so the store and the quotas have to have room for each of them.
         """
         store = self._store.application
         operations = [operation for _, operation in asked]
         size_max = store.size + sum(map(len, operations)) + PLAIN_GROWTH_MAX * len(operations)
-        if self._rights.enabled or self._rights.quotas or size_max > self.store_bytes_max:
+        if size_max > self.store_bytes_max:
             return []
         self._last_seq, self._last_time_ns, self._due_is_stale = seq, time_ns, True
         context = Context(
@@ -321,7 +322,9 @@ class ReplicatedState:
         is_dear = store.work > _FREE_WORK * (1 + len(results)) and (
             store.work > _FREE_WORK + sum(map(_free_work, operations[start:end]))
         )
-        if self._is_full() or store.excess or end > len(operations) or is_dear:
+        # Without a client these are several requests, and a later one must not make room for an earlier one.
+        is_over_quota = store.excess if context.client else store.was_over_quota
+        if self._is_full() or is_over_quota or end > len(operations) or is_dear:
             store.rollback()
             return None
         if sum(map(len, results)) >= room:

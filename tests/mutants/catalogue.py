@@ -1011,4 +1011,16 @@ MUTANTS = (
         "if r.message.kind in _MAY_UPGRADE]",
         "if False]",
     ),
+    Mutant(
+        "writes that are executed together need no rights",
+        _STATE,
+        " and (grants is None or service.permits_plain(grants, operation))",
+        "",
+    ),
+    Mutant(
+        "writes that are executed together pass a quota on the way",
+        _STATE,
+        "store.excess if context.client else store.was_over_quota",
+        "store.excess",
+    ),
 )

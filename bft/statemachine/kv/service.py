@@ -1,6 +1,6 @@
 """The built-in service: decodes an operation, carries it out, keeps its events."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -39,6 +39,7 @@ from bft.statemachine.kv.types import (
     Relation,
     Target,
 )
+from bft.statemachine.rights import Grants
 
 HISTORY_REVISIONS: Final = 10_000
 HISTORY_BYTES: Final = 32 << 20
@@ -125,7 +126,11 @@ class KeyValue(StateMachine):
         store, revision, grants = ctx.store, ctx.revision, ctx.grants
         begin: bytes = b""
         end: bytes | None = b""  # the keys that the client may write, around the last one that was looked up
-        for key, value in _plain_puts(islice(operations, start, None)):
+        for operation in islice(operations, start, None):
+            put = _plain_put(operation)
+            if put is None:
+                break
+            key, value = put
             if grants is not None and not (begin <= key and (end is None or key < end)):
                 granted = grants.around("write", key)
                 if granted is None:
@@ -145,6 +150,11 @@ class KeyValue(StateMachine):
     def is_plain(self, operation: bytes) -> bool:
         """Whether this is a put without a ttl."""
         return operation[:2] == _PLAIN_PUT_HEAD
+
+    def permits_plain(self, grants: Grants, operation: bytes) -> bool:
+        """Whether the client may write the key of this put."""
+        put = _plain_put(operation)
+        return put is not None and grants.around("write", put[0]) is not None
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         opcode, *arguments = _decode(operation)
@@ -195,19 +205,18 @@ def _decode(operation: bytes) -> tuple[Any, ...]:
     return decoded
 
 
-def _plain_puts(operations: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield key and value as long as the operations are puts without a ttl that cannot be refused."""
-    unpack = msgpack.unpackb
-    for operation in operations:
-        if operation[:2] != _PLAIN_PUT_HEAD:
-            return
-        try:  # limits on a short operation would only cost time
-            _, key, value = _unpack_flat(operation) if len(operation) > _ARRAYS_COUNTED_FROM else unpack(operation)
-        except _MALFORMED:
-            return
-        if type(key) is not bytes or type(value) is not bytes or not within_bounds(key, value):
-            return
-        yield key, value
+def _plain_put(operation: bytes) -> tuple[bytes, bytes] | None:
+    """Return key and value if this is a put without a ttl that cannot be refused."""
+    if operation[:2] != _PLAIN_PUT_HEAD:
+        return None
+    try:
+        if len(operation) > _ARRAYS_COUNTED_FROM:
+            _, key, value = _unpack_flat(operation)
+        else:
+            _, key, value = msgpack.unpackb(operation)  # limits would only cost time
+    except _MALFORMED:
+        return None
+    return (key, value) if type(key) is bytes and type(value) is bytes and within_bounds(key, value) else None
 
 
 def _unpack_flat(operation: bytes) -> Any:

@@ -3,6 +3,8 @@
 import random
 from dataclasses import replace
 
+import pytest
+
 from bft.core.messages import Request
 from bft.statemachine import kv
 from bft.statemachine.replicated import ReplicatedState
@@ -19,7 +21,7 @@ class Together(ReplicatedState):
 
 
 class OneByOne(ReplicatedState):
-    def is_plain(self, operation):
+    def is_plain(self, operation, client_name):
         return False
 
 
@@ -76,6 +78,34 @@ def test_a_client_without_rights_is_refused_among_others():
         told.append(script.batch("", *[script.call(name, kv.encode_put(b"a", b"1")) for name in NAMES]))
     assert told[0] == told[1]
     assert together.state.get_system(b"rights")
+
+
+def test_clients_with_different_rights_and_quotas_are_executed_together_as_one_after_the_other():
+    chance = random.Random(0)
+    together, apart = _pair()
+    orders: list[tuple[object, ...]] = [("grant-role", "admin", "root"), ("enable",), ("set-quota", b"k1", 9000, 2)]
+    for number, name in enumerate(NAMES[1:]):
+        permission = ("grant-permission", name, "readwrite", b"k%d" % number, b"k9")
+        orders += [("add-role", name), permission, ("grant-role", name, name)]
+    for script in (together, apart):
+        script.batch("", *map(script.register, NAMES))
+        for words in orders:
+            script.batch("", script.order("admin", *words))
+    for number in range(40):
+        requests = [_request(chance, together) for _ in range(16)]
+        assert together.batch("", *requests) == apart.batch("", *requests), number
+    assert together.state.joined > 50
+
+
+@pytest.mark.parametrize("limits", [(4500, None), (None, 1)], ids=["bytes", "keys"])
+def test_a_quota_refuses_a_request_whatever_a_later_one_writes(limits):
+    for script in _pair():
+        script.batch("", *map(script.register, NAMES))
+        script.batch("", script.order("admin", "set-quota", b"", *limits))
+        script.batch("", script.call("ada", kv.encode_put(b"a", bytes(3000))))
+        writes = (kv.encode_put(b"b", bytes(3000)), kv.encode_put(b"a", b""))
+        script.batch("", *[script.call("ada", write) for write in writes])
+        assert script.state.store_bytes < 1000
 
 
 def test_a_full_store_refuses_a_request_though_a_later_one_makes_room():

@@ -90,6 +90,7 @@ class Checker(Observer):
         self.weather = Weather()  # of the run, if anybody makes some
         self.authority = Authority()
         self._executed: dict[Seq, Digest] = {}  # the one history
+        self._answered: Seq = 0  # a correct replica sent a result of this batch: the history is final up to here
         self._executors: dict[Seq, set[ReplicaId]] = {}  # replicas that executed it, and did not lose that in a crash
         self._durable = [0] * n  # up to where each replica's log proves what it executed, and what it proves beyond:
         self._recoverable = [0] * n  # up to where each replica's log and durable snapshot lead
@@ -205,7 +206,7 @@ class Checker(Observer):
     def on_crash(self, host: Host) -> None:
         """The replica is about to lose its memory.
 
-        A batch that no log proves and no replica remembers was never said to have executed.
+        A batch did not happen if no log proves it, no replica remembers it, and no client was told of it.
         """
         core = host.core
         if core is None or not host.correct:
@@ -216,7 +217,7 @@ class Checker(Observer):
             executors = self._executors.get(seq)
             if executors is not None:
                 executors.discard(host.id)
-                if not executors:
+                if not executors and seq > self._answered:
                     self._forget(seq)
 
     def _forget(self, seq: Seq) -> None:
@@ -226,6 +227,11 @@ class Checker(Observer):
         self._outcomes = {request: known for request, known in self._outcomes.items() if known[0] != seq}
         self._clock = [entry for entry in self._clock if entry[0] < seq]
         self._proven.forget_root(seq)
+
+    def on_answered(self, host: Host, seq: Seq) -> None:
+        """A result of this batch leaves the replica, perhaps before its log says that the batch committed."""
+        if host.correct:
+            self._answered = max(self._answered, seq)
 
     def on_sent(self, host: Host, message: PeerMessage) -> None:
         if not host.correct:

@@ -69,6 +69,9 @@ class Observer(ABC):
     def on_sent(self, host: Host, message: PeerMessage) -> None: ...
 
     @abstractmethod
+    def on_answered(self, host: Host, seq: Seq) -> None: ...
+
+    @abstractmethod
     def on_crash(self, host: Host) -> None: ...
 
     @abstractmethod
@@ -445,6 +448,8 @@ class Host:
                 self._observer.on_sent(self, effect.message)
                 self._carrier.to_replica(self.address, effect.to, effect.message)
             case SendReply():
+                if isinstance(effect.reply, Reply):
+                    self._observer.on_answered(self, effect.reply.outcome.seq)
                 self._carrier.to_client(self.address, effect.client, effect.reply)
             case TruncateLog():
                 self.disk.truncate(effect.seq)

@@ -300,7 +300,7 @@ def test_a_restart_from_before_the_truncated_log_is_a_violation(world):
 
 
 def test_what_one_replica_executed_and_lost_in_a_crash_did_not_happen(world):
-    """Its reply had not left either: both wait for the disk."""
+    """Its reply had not left yet."""
     world.execute(0, 1, Batch(1, ()), b"one")
     world.checker.on_crash(world.hosts[0])
     world.hosts[0].core.last_executed = 0
@@ -308,6 +308,15 @@ def test_what_one_replica_executed_and_lost_in_a_crash_did_not_happen(world):
     world.execute(1, 1, Batch(2, ()), b"two")
     with pytest.raises(Violation, match="executed"):
         world.execute(0, 1, Batch(1, ()), b"one")
+
+
+def test_a_batch_of_which_a_client_was_told_outlives_the_crash(world):
+    """In seed 1211 the only correct replica that had executed a batch answered, and crashed."""
+    world.execute(0, 1, Batch(1, ()), b"one")
+    world.checker.on_answered(world.hosts[0], 1)
+    world.checker.on_crash(world.hosts[0])
+    with pytest.raises(Violation, match="executed"):
+        world.execute(1, 1, Batch(2, ()), b"two")
 
 
 def test_what_was_executed_and_is_durable_outlives_the_crash(world):

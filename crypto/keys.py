@@ -1,4 +1,4 @@
-"""Ed25519 keys.  Signing and verifying use libsodium, files use PKCS#8.  RFC 8032, RFC 8410"""
+"""Ed25519 keys, by libsodium and in PKCS#8 files; `crypto.verifier` verifies more quickly.  RFC 8032, RFC 8410"""
 
 import secrets
 from dataclasses import dataclass

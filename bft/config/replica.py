@@ -76,7 +76,7 @@ class ReplicaConfig:
     genesis: Path  # the restored state, if cluster.toml names its root
     first_start: Path  # marks a replica that never ran
     durability: Durability = Durability.FSYNC
-    verify_threads: int | None = None  # None: as many as this machine has cores to spare
+    verify_threads: int | None = None  # None: `crypto.pool.default_threads`
     log_level: str = "info"
     joins: bool = False
 

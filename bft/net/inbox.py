@@ -152,7 +152,8 @@ class Inbox:
         """The next round's frames, at most so many: one of each sender in turn, until its turns are over.
 
         The time until the caller asks for the next frame, or for no more, counts as the time that the frame took.
-        A client that keeps no other client waiting gets `longer_alone` times the frames and the time.
+        If only one client has asked for anything lately, it gets `longer_alone` times the frames and the time.  The
+        first frame of another client may wait for one such round.
         """
         of_replicas = self._serve(self._replicas, from_replicas, turns_ns=TURNS_NS)
         if not self._clients:

@@ -25,13 +25,13 @@ _PAUSE_S: Final = 0.005  # after an answer, until the last replica has executed 
 _VALUE: Final = bytes(100)
 # Calls for an operation, at the primary or at a backup: about a tenth more than when they were last measured.
 BUDGET: Final = {
-    "links": 300,
-    "messages": 430,
+    "links": 280,
+    "messages": 420,
     "protocol": 850,
-    "execution": 150,
-    "log": 140,
-    "shell": 320,
-    LIBRARIES: 290,
+    "execution": 120,
+    "log": 120,
+    "shell": 305,
+    LIBRARIES: 195,
 }
 
 

@@ -8,20 +8,18 @@ A hostile writer cannot make the reader allocate by claiming a length: the bytes
 array is checked before its slots are made.  The number of arrays is bounded too (`at_most`).
 """
 
-from collections.abc import Callable
 from enum import IntEnum, unique
 from typing import Any, Final
 
-from msgpack import Packer, UnpackException, unpackb
+from msgpack import UnpackException, unpackb
 
 from bft.errors import InvalidMessage
 from bft.statemachine.arrays import at_most
+from bft.statemachine.packing import encode
 
 TEXT_BYTES_MAX: Final = 1024
 ARRAYS_MIN: Final = 16  # arrays that any message may have, whatever it holds
 _ARRAYS_COUNTED_FROM: Final = 1024  # bytes: an array has one at least, so that a shorter message has few anyway
-# Shared, because making a packer costs more than encoding a vote.  It holds the interpreter's lock while it encodes.
-_encode: Final[Callable[[Any], bytes]] = Packer().pack
 
 
 @unique
@@ -66,7 +64,7 @@ def pack(value: tuple[Any, ...]) -> bytes:
 
     OverflowError or TypeError for anything else is the caller's bug.
     """
-    return _encode(value)
+    return encode(value)
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:
@@ -94,7 +92,7 @@ def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None =
     if type(value) is not tuple or len(value) != fields:
         raise InvalidMessage(f"not an array of {fields} fields")
     try:
-        canonical = _encode(value) == data
+        canonical = encode(value) == data
     except (ValueError, TypeError, OverflowError) as error:
         raise InvalidMessage("a value that has no place in any message") from error
     if not canonical:

@@ -36,12 +36,11 @@ from bft.statemachine.kv.types import (
     TxnPart,
     TxnResult,
 )
+from bft.statemachine.packing import encode
 
 _EVENTS_MAX: Final = ANSWER_BYTES_MAX // EVENT_OVERHEAD_BYTES + REVISION_EVENTS_MAX  # in one answer
 
 _PUT: Final = int(Opcode.PUT)
-# Shared, because making a packer costs more than using it.  It holds the interpreter's lock while it encodes bytes.
-_pack: Final[Callable[[Any], bytes]] = msgpack.Packer().pack
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
@@ -49,7 +48,7 @@ _pack: Final[Callable[[Any], bytes]] = msgpack.Packer().pack
 def encode_put(key: bytes, value: bytes, ttl: float | None = None, lease: int = 0) -> bytes:
     """Ask to write `value`, to be removed after `ttl` seconds, or when `lease` is over, if that is given."""
     if ttl is None and not lease and type(key) is type(value) is bytes:
-        return _pack((_PUT, key, value))
+        return encode((_PUT, key, value))
     return _packed([Opcode.PUT, key, value, *_end(ttl, lease)])
 
 

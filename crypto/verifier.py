@@ -1,4 +1,4 @@
-"""Verifies the signatures of messages with ed25519-dalek, which needs a quarter less time than libsodium.
+"""Verifies the signatures of messages with ed25519-dalek, which needs a fifth less time than libsodium.
 
 Every replica has to accept the same signatures, whichever library it asks.  Otherwise a client could sign a request
 that the primary accepts and the backups refuse.  RFC 8032 §5.1.7 leaves choices, so the rules stand here:
@@ -20,7 +20,7 @@ from crypto.keys import SIGNATURE_SIZE
 
 _ORDER: Final = 2**252 + 27742317777372353535851937790883648493
 _NEUTRAL: Final = (1).to_bytes(32, "little")
-_KEYS_KEPT: Final = 4096  # decoding a key takes a tenth of a verification
+_KEYS_KEPT: Final = 4096  # decoded, so that a signer pays for that once
 
 
 def verify(public_raw: bytes, data: bytes, signature: bytes) -> bool:

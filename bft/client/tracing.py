@@ -25,7 +25,7 @@ def somebody_records() -> bool:
 
     Call it only if `tracer` found OpenTelemetry.
     """
-    trace = sys.modules["opentelemetry.trace"]  # for each request, and `import` takes ten times as long
+    trace = sys.modules["opentelemetry.trace"]  # saves an `import` for each request
     return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 

@@ -121,7 +121,7 @@ class PendingRequests:
         self._brought = RoundRobin()  # the unproposed ones, each under the origin that brought it
         self._bytes = 0
         self._of_origin: dict[Origin, list[int]] = {}  # [requests, bytes] that each link brought
-        # No entry is 0.  These change several times for each request, and a `Counter` takes three times as long.
+        # No entry is 0.  These change several times for each request, and a `Counter` is slower.
         self._of_party: dict[Party, int] = {}  # unproposed requests
         self._owed: dict[Party, int] = {}  # sizes of all requests
         self._in_flight: dict[Party, int] = {}  # sizes of requests in proposals

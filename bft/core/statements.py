@@ -31,7 +31,7 @@ _Statements = Sequence[Authenticated[Any]]
 
 def statements_in(what: PeerMessage | Record) -> _Statements:
     """The PRE-PREPAREs, PREPAREs, COMMITs, CHECKPOINTs and VIEW-CHANGEs in it, whoever signed them."""
-    if isinstance(what, Authenticated):  # most are votes, and `match` takes several times as long
+    if isinstance(what, Authenticated):  # most are votes, and `match` is slower
         return _with_nested(what)
     match what:
         case Proposal(header, batch):

@@ -551,7 +551,7 @@ class Node:
         outgoing, round_ = self._outgoing, self._round
         batches: list[Batch] = []
         answers: list[fx.SendReply] = []
-        for effect in effects:  # `match` takes three times as long for each class that it tries
+        for effect in effects:  # `match` is slower
             if type(effect) is fx.SendReply:
                 answers.append(effect)
             elif type(effect) is fx.Persist:

@@ -6,13 +6,13 @@ whose result a client knows, and every fast read meets one of these replicas (do
 
 from collections.abc import Iterable
 
-from bft.core.frozen import dataclass
+from msgspec import Struct
+
 from bft.core.messages import Authenticated, Outcome, ReplicaId, Reply, ReplyStatus, Request, View
 from bft.core.quorum import Quorums
 
 
-@dataclass(frozen=True, slots=True)
-class Accepted:
+class Accepted(Struct, frozen=True):
     """An outcome that at least one correct replica reported."""
 
     outcome: Outcome

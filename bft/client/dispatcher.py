@@ -7,9 +7,10 @@ when to call ``on_deadline``.
 import math
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final
 from weakref import WeakValueDictionary
+
+from msgspec.structs import replace
 
 from bft.client.bundler import Bundler, PendingCall, Waiter
 from bft.client.collector import Accepted, ReplyCollector, ViewTracker, replies_needed

@@ -1,13 +1,12 @@
 """Messages that the core never sees: HELLO, REPLIES, and questions to one replica."""
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from bft.core.messages import Reply
 from crypto.certificates import Role
 
 
-@dataclass(frozen=True, slots=True)
-class Hello:
+class Hello(Struct, frozen=True):
     """HELLO: the first frame of each direction of every link; not signed, TLS vouches for the sender.
 
     Each side closes the link if the other one names another cluster or epoch, or an identity that its certificate does
@@ -20,8 +19,7 @@ class Hello:
     name: str  # a replica's is its number in decimal
 
 
-@dataclass(frozen=True, slots=True)
-class EpochLinks:
+class EpochLinks(Struct, frozen=True):
     """LINKS: what leads to a later epoch; see `bft.epochs`.
 
     It answers a HELLO that names an earlier epoch, and a replica sends it to its clients before it goes on.
@@ -30,23 +28,20 @@ class EpochLinks:
     links: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Replies:
+class Replies(Struct, frozen=True):
     """REPLIES: what a replica answers to one client after a batch, under one signature."""
 
     replies: tuple[Reply, ...]  # at least one, all with the same client, `result` and `count`
 
 
-@dataclass(frozen=True, slots=True)
-class Query:
+class Query(Struct, frozen=True):
     """QUERY: a client asks one replica to evaluate a read-only operation; not signed, not ordered."""
 
     nonce: int  # the answer repeats it
     operation: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class QueryAnswer:
+class QueryAnswer(Struct, frozen=True):
     """QUERY-ANSWER: what `operation` evaluates to in the sender's state after executing `seq`; not signed."""
 
     nonce: int
@@ -54,8 +49,7 @@ class QueryAnswer:
     result: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Watch:
+class Watch(Struct, frozen=True):
     """WATCH: a QUERY whose answer may wait for up to `wait_ms` until there is news; not signed, not ordered.
 
     The next WATCH on the link with the same `watch` replaces it: the earlier one gets no answer any more.
@@ -67,31 +61,27 @@ class Watch:
     operation: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Prove:
+class Prove(Struct, frozen=True):
     """PROVE: a client asks one replica what is stored under a key of the service's, with a proof; not signed."""
 
     nonce: int
     key: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Proof:
+class Proof(Struct, frozen=True):
     """PROOF: answers PROVE by the bytes of a `bft.state_proof.StateProof`; empty if the sender has none to give."""
 
     nonce: int
     proof: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Inspect:
+class Inspect(Struct, frozen=True):
     """INSPECT: an administrator asks one replica for its status; not signed."""
 
     nonce: int
 
 
-@dataclass(frozen=True, slots=True)
-class Inspection:
+class Inspection(Struct, frozen=True):
     """INSPECTION: answers INSPECT by the document that the administrators' port has at /status; not signed."""
 
     nonce: int

@@ -6,7 +6,9 @@ verifies before anybody else sees the message.
 """
 
 from collections.abc import Callable
-from typing import Any, Final, Generic, NamedTuple, NoReturn, TypeAlias, TypeVar, cast
+from typing import Any, Final, Generic, NoReturn, TypeAlias, TypeVar, cast
+
+from msgspec import Struct
 
 from bft.codec.limits import CHECKPOINT, COMMIT, PRE_PREPARE, PREPARE, Limits
 from bft.codec.wire import MessageType, array, blob, digest, fields_of, fixed, natural, pack, unpack
@@ -38,7 +40,7 @@ _REQUEST_KINDS: Final = {int(kind): kind for kind in RequestKind}
 Claim: TypeAlias = tuple[MessageType, Authenticated[SignedMessage]]
 
 
-class Decoded(NamedTuple, Generic[T]):
+class Decoded(Struct, Generic[T], frozen=True):
     """A well-formed message of which nothing is proven: believe it only after every claim was verified.
 
     The statements inside are typed `Authenticated` already, so that they need not be built twice.  Only `bft.auth`, and

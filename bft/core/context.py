@@ -69,7 +69,7 @@ class Context:
 
     def begin(self, now: Instant) -> list[Effect]:
         """Begin to handle an event at this time; returns the list to which its effects will be added."""
-        self.now_ns, self.wall_ns = now
+        self.now_ns, self.wall_ns = now.monotonic_ns, now.wall_ns
         self.effects = []
         self.is_counted = False
         return self.effects

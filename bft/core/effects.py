@@ -9,7 +9,8 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import TypeAlias
 
-from bft.core.frozen import dataclass
+from msgspec import Struct
+
 from bft.core.messages import (
     Authenticated,
     Batch,
@@ -34,73 +35,63 @@ from bft.core.messages import (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Accepted:
+class Accepted(Struct, frozen=True):
     """Record: this proposal binds (view, seq); ``prepare`` is the vote for it, absent at the primary."""
 
     proposal: Proposal
     prepare: Authenticated[Prepare] | None
 
 
-@dataclass(frozen=True, slots=True)
-class Prepared:
+class Prepared(Struct, frozen=True):
     """Record: the prepared certificate, and the COMMIT it allows."""
 
     certificate: PreparedCertificate
     commit: Authenticated[Commit]
 
 
-@dataclass(frozen=True, slots=True)
-class Committed:
+class Committed(Struct, frozen=True):
     """Record: a quorum of COMMITs; the batch is in the ``Accepted`` record with the same digest."""
 
     commits: tuple[Authenticated[Commit], ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Fetched:
+class Fetched(Struct, frozen=True):
     """Record: a batch that came, with its proof, from a peer."""
 
     certified: CertifiedBatch
 
 
-@dataclass(frozen=True, slots=True)
-class CheckpointTaken:
+class CheckpointTaken(Struct, frozen=True):
     """Record: our CHECKPOINT vote."""
 
     checkpoint: Authenticated[Checkpoint]
 
 
-@dataclass(frozen=True, slots=True)
-class Stable:
+class Stable(Struct, frozen=True):
     """Record: a stable checkpoint certificate."""
 
     certificate: CheckpointCertificate
 
 
-@dataclass(frozen=True, slots=True)
-class LeftView:
+class LeftView(Struct, frozen=True):
     """Record: our VIEW-CHANGE; we speak in no view below it any more."""
 
     view_change: Authenticated[ViewChange]
 
 
-@dataclass(frozen=True, slots=True)
-class EnteredView:
+class EnteredView(Struct, frozen=True):
     """Record: the NEW-VIEW by which we entered its view."""
 
     new_view: Authenticated[NewView]
 
 
-@dataclass(frozen=True, slots=True)
-class Proven:
+class Proven(Struct, frozen=True):
     """Record: evidence against a replica."""
 
     evidence: Evidence
 
 
-@dataclass(frozen=True, slots=True)
-class Asked:
+class Asked(Struct, frozen=True):
     """Record: a start fell mute, and these are the statements that we knew to have made.
 
     It counts for every further start until ``Spoke``, because a mute replica learns nothing about its own statements.
@@ -114,16 +105,14 @@ class Asked:
     committed: frozenset[Seq]  # COMMITs
 
 
-@dataclass(frozen=True, slots=True)
-class Silenced:
+class Silenced(Struct, frozen=True):
     """Record: we lost statements of our own, and stay silent until ``Spoke``, also after the next start."""
 
     until: Seq  # a checkpoint at or above everything we may have voted on; 0: not known yet
     above: View  # none of our statements is in a view above this one
 
 
-@dataclass(frozen=True, slots=True)
-class Spoke:
+class Spoke(Struct, frozen=True):
     """Record: the silence of this start, or the longer one of a replica that lost its disk, is over."""
 
 
@@ -143,46 +132,40 @@ Record: TypeAlias = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Persist:
+class Persist(Struct, frozen=True):
     """Make the record durable before anything of this round is sent."""
 
     record: Record
 
 
-@dataclass(frozen=True, slots=True)
-class Send:
+class Send(Struct, frozen=True):
     """Send to one peer."""
 
     to: ReplicaId
     message: PeerMessage
 
 
-@dataclass(frozen=True, slots=True)
-class Broadcast:
+class Broadcast(Struct, frozen=True):
     """Send to every other replica."""
 
     message: PeerMessage
 
 
-@dataclass(frozen=True, slots=True)
-class SendReply:
+class SendReply(Struct, frozen=True):
     """Answer a client."""
 
     client: ClientKey
     reply: Reply | Refusal
 
 
-@dataclass(frozen=True, slots=True)
-class SaveSnapshot:
+class SaveSnapshot(Struct, frozen=True):
     """Save the state at checkpoint ``seq`` durably, then report ``SnapshotSaved``."""
 
     seq: Seq
     root: Digest
 
 
-@dataclass(frozen=True, slots=True)
-class TruncateLog:
+class TruncateLog(Struct, frozen=True):
     """Everything at or below stable checkpoint ``seq`` is covered by a durable snapshot and its certificate."""
 
     seq: Seq
@@ -218,8 +201,7 @@ class Rejection(StrEnum):
     NO_RIGHT = "a backup takes the role root, because rights are on"
 
 
-@dataclass(frozen=True, slots=True)
-class Rejected:
+class Rejected(Struct, frozen=True):
     """Observation: a message was rejected."""
 
     sender: ReplicaId | ClientKey
@@ -227,8 +209,7 @@ class Rejected:
     reason: Rejection
 
 
-@dataclass(frozen=True, slots=True)
-class Executed:
+class Executed(Struct, frozen=True):
     """Observation: ``seq`` was executed."""
 
     seq: Seq
@@ -237,8 +218,7 @@ class Executed:
     operations: int  # executed for the first time, in this batch
 
 
-@dataclass(frozen=True, slots=True)
-class BecameStable:
+class BecameStable(Struct, frozen=True):
     """Observation: a stable checkpoint."""
 
     seq: Seq
@@ -259,39 +239,34 @@ class ViewChangeCause(StrEnum):
     LOST_DISK = "a replica that lost its disk rejoins in a later view"
 
 
-@dataclass(frozen=True, slots=True)
-class ViewChangeStarted:
+class ViewChangeStarted(Struct, frozen=True):
     """Observation: we left the view below ``view``."""
 
     view: View
     cause: ViewChangeCause
 
 
-@dataclass(frozen=True, slots=True)
-class ViewEntered:
+class ViewEntered(Struct, frozen=True):
     """Observation: normal operation in ``view``."""
 
     view: View
     primary: ReplicaId
 
 
-@dataclass(frozen=True, slots=True)
-class EvidenceFound:
+class EvidenceFound(Struct, frozen=True):
     """Observation: a replica is proven faulty."""
 
     evidence: Evidence
 
 
-@dataclass(frozen=True, slots=True)
-class Convicted:
+class Convicted(Struct, frozen=True):
     """Observation: executing ``seq`` put on record that a replica is proven faulty."""
 
     accused: ReplicaId
     seq: Seq
 
 
-@dataclass(frozen=True, slots=True)
-class Diverged:
+class Diverged(Struct, frozen=True):
     """Observation: our state at ``seq`` is not what a quorum certified; it is fetched from peers.
 
     Until then we execute nothing and say nothing that depends on the state.
@@ -302,8 +277,7 @@ class Diverged:
     certified: Digest
 
 
-@dataclass(frozen=True, slots=True)
-class Difference:
+class Difference(Struct, frozen=True):
     """One key of the state and the SHA-256 of its value, in ours and in the certified one; None: it is not there."""
 
     key: bytes
@@ -311,24 +285,21 @@ class Difference:
     certified: Digest | None
 
 
-@dataclass(frozen=True, slots=True)
-class Repaired:
+class Repaired(Struct, frozen=True):
     """Observation: the certified state at ``seq`` is in the place of our wrong one."""
 
     seq: Seq
     differences: tuple[Difference, ...]  # the first of them, in the order of the tree
 
 
-@dataclass(frozen=True, slots=True)
-class CannotRepair:
+class CannotRepair(Struct, frozen=True):
     """The replica has to stop: its state went wrong again soon after a repair, or there is none to repair it with."""
 
     seq: Seq
     repaired: Seq | None  # the checkpoint of the last repair
 
 
-@dataclass(frozen=True, slots=True)
-class CatchingUp:
+class CatchingUp(Struct, frozen=True):
     """Observation: state transfer to ``seq`` goes on; received is what came since it began, to whatever target."""
 
     seq: Seq
@@ -338,8 +309,7 @@ class CatchingUp:
     since_ns: int  # when it began, monotonic
 
 
-@dataclass(frozen=True, slots=True)
-class FellSilent:
+class FellSilent(Struct, frozen=True):
     """Observation: statements of our own are lost, so we sign nothing until checkpoint ``until`` is stable.
 
     Nor do we sign in a view up to ``above``.  Both are 0 while too few peers have answered.
@@ -349,8 +319,7 @@ class FellSilent:
     above: View
 
 
-@dataclass(frozen=True, slots=True)
-class Rejoined:
+class Rejoined(Struct, frozen=True):
     """Observation: we speak again."""
 
     was_silenced: bool  # False: nothing was missing

@@ -86,9 +86,9 @@ class EquivocationDetector:
     def __init__(self, context: Context) -> None:
         self._context = context
         n, window = context.quorums.n, context.parameters.window
-        self._limits = {PrePrepare: 2 * window, Prepare: 2 * window, Commit: 2 * window, Checkpoint: window}
-        self._limits[ViewChange] = _VIEW_CHANGES_MAX
-        self._seen = {kind: [_Memory(limit) for _ in range(n)] for kind, limit in self._limits.items()}
+        limits: dict[type, int] = {PrePrepare: 2 * window, Prepare: 2 * window, Commit: 2 * window, Checkpoint: window}
+        limits[ViewChange] = _VIEW_CHANGES_MAX
+        self._seen = {kind: [_Memory(limit) for _ in range(n)] for kind, limit in limits.items()}
         self._decisive: deque[dict[ReplicaId, Authenticated[ViewChange]]] = deque(maxlen=_NEW_VIEWS_MAX)
 
     def __len__(self) -> int:

@@ -11,10 +11,11 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import TypeAlias
 
+from msgspec import Struct
+
 from bft.core.context import Context
 from bft.core.convictions import Convictions
 from bft.core.effects import Rejection
-from bft.core.frozen import dataclass
 from bft.core.invariants import invariant
 from bft.core.messages import (
     SINCE_VERSION,
@@ -48,8 +49,7 @@ _IDLE_NS = SECOND // 2  # so long after a batch, the primary proposes an empty o
 _Fresh: TypeAlias = tuple[Authenticated[Request], Session]
 
 
-@dataclass(frozen=True, slots=True)
-class ExecutedBatch:
+class ExecutedBatch(Struct, frozen=True):
     """The results of executing one batch."""
 
     outcomes: tuple[Outcome, ...]  # one for each request, in order; if the results grew too large, the rest waits

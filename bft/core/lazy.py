@@ -20,6 +20,5 @@ class lazy(Generic[T]):  # noqa: N801 - used like `property`
         self.__doc__ = compute.__doc__
 
     def __get__(self, instance: Any, owner: type) -> T:
-        value = self._compute(instance)
-        setattr(instance, self._name, value)  # asking for `__dict__` would make one, and slow down every other field
+        value = instance.__dict__[self._name] = self._compute(instance)
         return value

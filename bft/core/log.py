@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from bft.core.messages import (
     NULL_BATCH,
@@ -21,8 +22,7 @@ from bft.core.messages import (
 )
 
 
-@dataclass(slots=True)
-class Slot:
+class Slot(Struct):
     """Everything known about one sequence number.
 
     ``header``, ``batch`` and the votes belong to the current view; ``prepared`` outlives it.

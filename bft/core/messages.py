@@ -7,12 +7,13 @@ and the signed statements inside them.  Views, sequence numbers and times are un
 
 from __future__ import annotations
 
+import struct
 from enum import IntEnum
 from hashlib import sha256
-from struct import Struct
 from typing import Generic, TypeAlias, TypeVar
 
-from bft.core.frozen import dataclass
+from msgspec import Struct
+
 from bft.core.lazy import lazy
 from bft.core.parameters import ORIGIN, Beginning
 from crypto.digests import tagged
@@ -25,11 +26,10 @@ ClientKey: TypeAlias = bytes  # raw Ed25519 public key, 32 bytes: this is who th
 SessionId: TypeAlias = int
 
 M_co = TypeVar("M_co", covariant=True)
-_FOUR_NUMBERS = Struct(">4Q")
+_FOUR_NUMBERS = struct.Struct(">4Q")
 
 
-@dataclass(frozen=True)
-class Authenticated(Generic[M_co]):
+class Authenticated(Struct, Generic[M_co], frozen=True, dict=True, weakref=True):
     """A statement whose signature, and every signature nested in it, was verified or made here.
 
     Only ``bft.auth`` and a ``Signer`` construct it, so the core checks only what the statement means.
@@ -68,8 +68,7 @@ class RequestKind(IntEnum):
 SINCE_VERSION = {kind: 2 for kind in RequestKind if kind > RequestKind.RIGHTS}
 
 
-@dataclass(frozen=True, slots=True)
-class Request:
+class Request(Struct, frozen=True):
     """REQUEST: a bundle of operations under one client signature, executed in order.  OSDI'99 §4.1
 
     Deviation (§4.1): the paper's timestamp is a (session, number) pair with a window, so that several requests of
@@ -91,8 +90,7 @@ class Request:
 RequestId: TypeAlias = tuple[ClientKey, SessionId, int]
 
 
-@dataclass(frozen=True)
-class Batch:
+class Batch(Struct, frozen=True, dict=True):
     """The content of one sequence number: requests, the time at which the primary proposed them, proofs."""
 
     time_ns: int  # the primary's wall clock, ns since 1970; 0 only in the null batch
@@ -130,8 +128,7 @@ NULL_BATCH = Batch(0, ())  # the null request: consumes its sequence number, exe
 NULL_DIGEST = NULL_BATCH.digest
 
 
-@dataclass(frozen=True, slots=True)
-class PrePrepare:
+class PrePrepare(Struct, frozen=True):
     """PRE-PREPARE: the primary of ``view`` assigns ``seq`` to the batch with ``digest``.  OSDI'99 §4.2
 
     The header only: the batch rides along in ``Proposal``, bound by the digest, so certificates stay small.
@@ -144,16 +141,14 @@ class PrePrepare:
     replica: ReplicaId  # view mod n
 
 
-@dataclass(frozen=True, slots=True)
-class Proposal:
+class Proposal(Struct, frozen=True):
     """A PRE-PREPARE with its batch; only the header is signed, ``batch.digest`` equals its digest."""
 
     header: Authenticated[PrePrepare]
     batch: Batch
 
 
-@dataclass(frozen=True, slots=True)
-class Prepare:
+class Prepare(Struct, frozen=True):
     """PREPARE: ``replica``, a backup, accepts the primary's proposal.  OSDI'99 §4.2
 
     Carries the primary's signed header: two backups that were told different things prove it the moment they talk.
@@ -175,8 +170,7 @@ class Prepare:
         return self.header.message.digest
 
 
-@dataclass(frozen=True, slots=True)
-class Commit:
+class Commit(Struct, frozen=True):
     """COMMIT: ``replica`` holds a prepared certificate for this (view, seq, digest).  OSDI'99 §4.2"""
 
     view: View
@@ -185,8 +179,7 @@ class Commit:
     replica: ReplicaId
 
 
-@dataclass(frozen=True, slots=True)
-class Checkpoint:
+class Checkpoint(Struct, frozen=True):
     """CHECKPOINT: after executing ``seq`` the replicated state has Merkle root ``root``.  OSDI'99 §4.3"""
 
     seq: Seq
@@ -194,8 +187,7 @@ class Checkpoint:
     replica: ReplicaId
 
 
-@dataclass(frozen=True, slots=True)
-class PreparedCertificate:
+class PreparedCertificate(Struct, frozen=True):
     """A header and matching PREPAREs of distinct backups: a quorum of votes in all.  OSDI'99 §4.2"""
 
     header: Authenticated[PrePrepare]
@@ -214,8 +206,7 @@ class PreparedCertificate:
         return self.header.message.digest
 
 
-@dataclass(frozen=True, slots=True)
-class CheckpointCertificate:
+class CheckpointCertificate(Struct, frozen=True):
     """A quorum of equal CHECKPOINTs of distinct replicas: a stable checkpoint.
 
     Empty only for the beginning of the epoch, which all know from the configuration.
@@ -236,8 +227,7 @@ class CheckpointCertificate:
 GENESIS = CheckpointCertificate(())
 
 
-@dataclass(frozen=True, slots=True)
-class CertifiedBatch:
+class CertifiedBatch(Struct, frozen=True):
     """A batch with a quorum of equal COMMITs of distinct replicas: proof that ``seq`` is this batch, for ever."""
 
     batch: Batch
@@ -252,8 +242,7 @@ class CertifiedBatch:
         return self.commits[0].message.view
 
 
-@dataclass(frozen=True, slots=True)
-class ViewChange:
+class ViewChange(Struct, frozen=True):
     """VIEW-CHANGE: ``replica`` left every view below ``view`` and proves what it had prepared.  OSDI'99 §4.4"""
 
     view: View
@@ -262,8 +251,7 @@ class ViewChange:
     replica: ReplicaId
 
 
-@dataclass(frozen=True, slots=True)
-class NewView:
+class NewView(Struct, frozen=True):
     """NEW-VIEW: the primary of ``view`` shows why it may begin and what it re-proposes.  OSDI'99 §4.4"""
 
     view: View
@@ -275,8 +263,7 @@ class NewView:
 Statement: TypeAlias = PrePrepare | Prepare | Commit | Checkpoint | ViewChange
 
 
-@dataclass(frozen=True, slots=True)
-class Evidence:
+class Evidence(Struct, frozen=True):
     """Two signatures of one replica over conflicting statements: proof of misbehaviour.
 
     Anyone with the replicas' public keys can verify it.  No schedule makes a correct replica sign both;
@@ -296,8 +283,7 @@ class Evidence:
         return tagged(b"bft-evidence-v1", self.first.digest, self.second.digest)
 
 
-@dataclass(frozen=True, slots=True)
-class Status:
+class Status(Struct, frozen=True):
     """STATUS: where the sender stands.  TOCS'02 §4.6 (retransmission by status messages)
 
     Deviation (TOCS'02 §4.6): not signed.  It only asks for retransmissions to its sender, whom the link authenticates.
@@ -312,59 +298,51 @@ class Status:
     clock_ns: int = 0  # the sender's reading of the agreed clock
 
 
-@dataclass(frozen=True, slots=True)
-class FetchBatches:
+class FetchBatches(Struct, frozen=True):
     """Asks one peer for the certified batches after ``after``, in order."""
 
     after: Seq
 
 
-@dataclass(frozen=True, slots=True)
-class Batches:
+class Batches(Struct, frozen=True):
     """Answers ``FetchBatches``: consecutive, each carrying its own proof."""
 
     batches: tuple[CertifiedBatch, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class FetchBodies:
+class FetchBodies(Struct, frozen=True):
     """Asks for the bodies of digests that a NEW-VIEW re-proposes and the sender lacks."""
 
     digests: tuple[Digest, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Bodies:
+class Bodies(Struct, frozen=True):
     """Answers ``FetchBodies``; each is proven by its digest."""
 
     batches: tuple[Batch, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class StableCheckpoint:
+class StableCheckpoint(Struct, frozen=True):
     """Shows a laggard the latest stable checkpoint, so that it can transfer the state."""
 
     certificate: CheckpointCertificate
 
 
-@dataclass(frozen=True, slots=True)
-class FetchState:
+class FetchState(Struct, frozen=True):
     """Asks for nodes of the Merkle tree of the state at stable checkpoint ``seq``."""
 
     seq: Seq
     paths: tuple[bytes, ...]  # nibbles, one a byte, from the root
 
 
-@dataclass(frozen=True, slots=True)
-class StateChunk:
+class StateChunk(Struct, frozen=True):
     """Answers ``FetchState``; each node is proven by the hash its parent holds.  Empty: checkpoint no longer held."""
 
     seq: Seq
     nodes: tuple[tuple[bytes, bytes], ...]  # (path, node encoding)
 
 
-@dataclass(frozen=True, slots=True)
-class QueryStable:
+class QueryStable(Struct, frozen=True):
     """QUERY-STABLE: a replica that restarted asks what it said before, and says how long it stays silent.
 
     TOCS'02 §4.3.2 (estimation of H_M).  Deviation: not signed; the link vouches for the asker, the nonce for the
@@ -376,8 +354,7 @@ class QueryStable:
     above: View  # and until it is in a view above this one
 
 
-@dataclass(frozen=True, slots=True)
-class ReplyStable:
+class ReplyStable(Struct, frozen=True):
     """REPLY-STABLE: where the sender stands, and the asker's own statements that the sender holds.
 
     ``stable`` and the statements are proven; ``view`` is a claim, and one true claim in a quorum is enough.
@@ -400,8 +377,7 @@ class ReplyStatus(IntEnum):
     REFUSED = 4  # a registration that is not acceptable; results = (reason,)
 
 
-@dataclass(frozen=True, slots=True)
-class BatchResult:
+class BatchResult(Struct, frozen=True):
     """Signed once a batch by each replica: the results of ``seq`` have Merkle root ``root``."""
 
     view: View  # the view the replica is in: tells the client who is primary
@@ -410,8 +386,7 @@ class BatchResult:
     replica: ReplicaId
 
 
-@dataclass(frozen=True)
-class Outcome:
+class Outcome(Struct, frozen=True):
     """The result of one request, the same everywhere; clients compare its ``leaf``, and receipts prove it."""
 
     client: ClientKey
@@ -422,15 +397,14 @@ class Outcome:
     status: ReplyStatus
     results: tuple[bytes, ...]  # one an operation; fewer: result_bytes_max was reached, the rest was not executed
 
-    @lazy
+    @property
     def leaf(self) -> bytes:
         """Merkle leaf that binds request, position and results."""
         numbers = _FOUR_NUMBERS.pack(self.session, self.number, self.seq, self.status)
         return tagged(b"bft-outcome-v1", self.client, numbers, self.request_digest, *self.results)
 
 
-@dataclass(frozen=True, slots=True)
-class Reply:
+class Reply(Struct, frozen=True):
     """REPLY: an outcome with its path to the replica's signed root.  OSDI'99 §4.1"""
 
     outcome: Outcome
@@ -440,8 +414,7 @@ class Reply:
     path: bytes  # the siblings' digests from the leaf to the root, joined
 
 
-@dataclass(frozen=True, slots=True)
-class Refusal:
+class Refusal(Struct, frozen=True):
     """Tells a client that this replica did not take its request (a hint from one replica, not an outcome)."""
 
     session: SessionId

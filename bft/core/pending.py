@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from itertools import islice
 from typing import TypeAlias
+
+from msgspec import Struct
 
 from bft.core.context import Context
 from bft.core.effects import Rejection
@@ -80,8 +81,7 @@ class RoundRobin:
         self._queues.clear()
 
 
-@dataclass(slots=True)
-class PendingRequest:
+class PendingRequest(Struct):
     """A request whose execution is owed; times monotonic."""
 
     request: Authenticated[Request]

@@ -14,8 +14,9 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Final
 
+from msgspec import Struct
+
 from bft.core.fair_share import FairShare
-from bft.core.frozen import dataclass
 from bft.net.link import Link
 
 TURNS_NS: Final = 2_000_000  # of one replica in a round; the last turn may go past it
@@ -28,8 +29,7 @@ REST_MAX_NS: Final = 500_000_000  # shorter than any time-out, even after a NEW-
 READING_NS: Final = 4
 
 
-@dataclass(frozen=True, slots=True)
-class Frame:
+class Frame(Struct, frozen=True):
     """A frame and where it is from."""
 
     source: "Source"

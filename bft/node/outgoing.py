@@ -7,8 +7,9 @@ them.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from typing import Final
+
+from msgspec import Struct, field
 
 from bft.codec import Replies, encode_frame
 from bft.core.effects import SendReply
@@ -30,8 +31,7 @@ _LARGE_BYTES: Final = 4096  # larger results travel alone, so that a frame of ma
 _LATE: Final = frozenset({RecordType.COMMITTED})
 
 
-@dataclass(slots=True)
-class Round:
+class Round(Struct):
     """The records and messages of one round, encoded already, so that encoding overlaps the disk's work."""
 
     entries: list[Entry] = field(default_factory=list)

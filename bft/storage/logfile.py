@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from crc32c import crc32c
+from msgspec import Struct
 
 from bft.errors import DataDirectoryError, ForeignDataError
 from bft.storage.records import Entry
@@ -101,7 +102,7 @@ class Header(NamedTuple):
     key: Key
 
 
-class Position(NamedTuple):
+class Position(Struct, frozen=True):
     """The place of an entry's payload in its file."""
 
     type: int

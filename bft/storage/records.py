@@ -5,7 +5,9 @@ Signatures are not verified again: the entries come from our own log, and their 
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+from msgspec import Struct
 
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.codec.statements import Decoder, prepared_fields, signed_fields
@@ -58,7 +60,7 @@ class RecordType(IntEnum):
     EPOCH = 14  # the entries before it are of earlier epochs, and bind nobody any more
 
 
-class Entry(NamedTuple):
+class Entry(Struct, frozen=True):
     """A record as the log holds it."""
 
     type: int

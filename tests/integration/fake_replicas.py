@@ -2,9 +2,10 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Self
+
+from msgspec.structs import replace
 
 from bft.codec import Limits, MessageType, Replies, decode_body, encode_frame, encode_payload
 from bft.config import ClusterConfig

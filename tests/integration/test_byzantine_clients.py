@@ -3,9 +3,9 @@
 import asyncio
 import random
 import time
-from dataclasses import replace
 
 import pytest
+from msgspec.structs import replace
 
 from bft.codec import encode_frame
 from bft.core.messages import Authenticated, Request

@@ -5,10 +5,10 @@ import json
 import os
 import sys
 from contextlib import AsyncExitStack
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 import bft
 from bft.cli import main

@@ -1,7 +1,8 @@
 """A cluster of four, its keys, and one genuine message of every kind, for the tests of the gate."""
 
-from dataclasses import replace
 from typing import Any, TypeVar
+
+from msgspec.structs import replace
 
 from bft.auth import Authenticator, KeySigner
 from bft.codec import Limits, encode_body

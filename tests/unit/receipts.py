@@ -1,6 +1,6 @@
 """Requests, and the replies of replicas that really sign, for tests of receipts."""
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from bft.auth import KeySigner
 from bft.config import ClusterConfig

@@ -1,8 +1,7 @@
 """What the SDK makes of a replica's answers: whose it is, and whether it is fit for a receipt."""
 
-from dataclasses import replace
-
 import pytest
+from msgspec.structs import replace
 
 from bft.codec import Replies, encode_body, encode_payload
 from bft.core.messages import Authenticated, BatchResult, Outcome, Refusal, Reply, ReplyStatus

@@ -1,11 +1,12 @@
 """The reader takes the one canonical encoding of a well-shaped message and nothing else."""
 
+import dataclasses
 import tracemalloc
-from dataclasses import replace
 from typing import Any
 
 import msgpack
 import pytest
+from msgspec.structs import replace
 
 from bft.codec import (
     FrameSplitter,
@@ -300,7 +301,7 @@ class TestCounts:
         )
 
     def test_a_single_request_may_be_larger_than_a_batch(self):
-        limits = Limits.of(replace(PARAMETERS, batch_bytes_max=10))
+        limits = Limits.of(dataclasses.replace(PARAMETERS, batch_bytes_max=10))
         kind, body = encode_body(Proposal(HEADER, Batch(1, (signed(REQUEST),))))
         assert decode_body(kind, body, limits).unverified.batch.size > 10
 

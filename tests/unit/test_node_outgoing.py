@@ -5,11 +5,11 @@ import errno
 import threading
 import time
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from msgspec.structs import replace
 
 from bft.codec import FrameSplitter, Limits, decode_body
 from bft.core.effects import SendReply

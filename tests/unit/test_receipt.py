@@ -10,6 +10,7 @@ import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import structs
 
 from bft.auth import KeySigner
 from bft.codec.wire import pack
@@ -337,7 +338,7 @@ def test_badly_signed_replies_are_passed_over():
 def test_a_reply_whose_path_leads_elsewhere_is_passed_over():
     request = signed_request(b"operation")
     outcome = outcome_of(request)
-    good, other = signed_reply(outcome, 0), signed_reply(replace(outcome, seq=6), 1)
+    good, other = signed_reply(outcome, 0), signed_reply(structs.replace(outcome, seq=6), 1)
     assert make_receipt(CLUSTER, request, outcome, position=0, vouched=vouched(good, other)) is None
 
 
@@ -353,6 +354,6 @@ def test_without_f_plus_one_good_replies_there_is_no_receipt():
 def test_a_reply_with_a_path_of_any_length_makes_no_trouble():
     request = signed_request(b"operation")
     outcome = outcome_of(request)
-    long = replace(signed_reply(outcome, 0), path=bytes(64 * 32), index=2**64 - 2, count=2**64 - 1)
+    long = structs.replace(signed_reply(outcome, 0), path=bytes(64 * 32), index=2**64 - 2, count=2**64 - 1)
     assert make_receipt(CLUSTER, request, outcome, position=0, vouched=vouched(long)) is None
     assert Voucher.of(vouched(long)[0]).sides < 2**64

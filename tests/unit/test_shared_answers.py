@@ -1,8 +1,7 @@
 """A client reads what several replicas say alike only once."""
 
-from dataclasses import replace
-
 import pytest
+from msgspec.structs import replace
 
 from bft.codec import Limits, Replies, SharedAnswers, encode_body
 from bft.core.messages import BatchResult, Outcome, Reply, ReplyStatus

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.messages import Authenticated, Checkpoint, Commit, PeerMessage, Prepare, PrePrepare, Seq, View

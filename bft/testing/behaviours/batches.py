@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from bft.core.effects import Effect, Executed
 from bft.core.messages import Authenticated, Batch, Request

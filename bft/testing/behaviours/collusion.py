@@ -6,7 +6,8 @@ Up to f colluders achieve nothing.  With f + 1 of them, correct replicas really 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.messages import (

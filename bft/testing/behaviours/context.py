@@ -5,15 +5,15 @@ from __future__ import annotations
 from dataclasses import field
 from random import Random
 
-from bft.core.frozen import dataclass
+from msgspec import Struct
+
 from bft.core.messages import ReplicaId, Seq, View
 from bft.core.parameters import Parameters
 from bft.core.ports import Signer
 from bft.testing.conspiracy import Conspiracy
 
 
-@dataclass(frozen=True, slots=True)
-class BehaviourContext:
+class BehaviourContext(Struct, frozen=True):
     """What the faulty replica has at hand."""
 
     id: ReplicaId

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.events import ClientRequest, Event, Received, Tick

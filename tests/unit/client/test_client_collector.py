@@ -1,10 +1,9 @@
 """The client believes what f+1 replicas say, and nothing that f liars say."""
 
-from dataclasses import replace
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from bft.client.collector import ReplyCollector, ViewTracker
 from bft.core.messages import ReplyStatus

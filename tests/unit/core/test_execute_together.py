@@ -1,9 +1,9 @@
 """Plain operations of several requests are executed in one call, and nobody can tell."""
 
 import random
-from dataclasses import replace
 
 import pytest
+from msgspec.structs import replace
 
 from bft.core.messages import Request
 from bft.statemachine import kv

@@ -87,11 +87,14 @@ clean: ## Remove .venv, caches and build products
 	@rm -rf .venv .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis build dist
 	@find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-.venv/.deps: $(LOCK)
+# Made once: another Python on top of an existing .venv would break it.  `make clean` lets you choose again.
+$(BIN)/pip:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2> /dev/null || \
 	  { echo 'Python 3.11 or newer is needed: install it, or name it with make PYTHON=/path/to/python3.11' >&2; exit 1; }
-	@echo 'setting up .venv (once, about a minute)'
 	@$(PYTHON) -m venv .venv
+
+.venv/.deps: $(LOCK) | $(BIN)/pip
+	@echo 'setting up .venv (once, about a minute)'
 	@$(PIP) install --require-hashes --requirement $(LOCK)
 	@touch $@
 

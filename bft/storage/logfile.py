@@ -21,7 +21,7 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from crc32c import crc32c
+import google_crc32c as crc32c
 from msgspec import Struct
 
 from bft.errors import DataDirectoryError, ForeignDataError
@@ -132,7 +132,7 @@ def encode_header(identity: Identity, kind: FileKind, number: int, salt: int, ex
     length = _HEADER.size + len(cluster)
     fields = (length, FORMAT_VERSION, identity.replica, kind, number, salt, extent)
     checked = _HEADER.pack(_MAGIC, 0, *fields)[_CHECKED_FROM:] + cluster
-    seed = crc32c(checked)
+    seed = crc32c.value(checked)
     return _padded((_MAGIC, seed.to_bytes(4, "big"), checked)), Key(salt, seed)
 
 
@@ -150,8 +150,8 @@ def encode_group(
         positions.append(Position(entry.type, entry.seq, at, size))
         at += size
     records = b"".join(parts)
-    head = _GROUP.pack(0, crc32c(records, key.seed), kind, len(records), number, key.salt)[4:]
-    return _padded((crc32c(head, key.seed).to_bytes(4, "big"), head, records)), positions
+    head = _GROUP.pack(0, crc32c.extend(key.seed, records), kind, len(records), number, key.salt)[4:]
+    return _padded((crc32c.extend(key.seed, head).to_bytes(4, "big"), head, records)), positions
 
 
 class Content(NamedTuple):
@@ -194,7 +194,7 @@ class _Head(NamedTuple):
     def holds(self, data: bytes, offset: int, key: Key) -> bool:
         start = offset + _GROUP.size
         records = memoryview(data)[start : start + self.length]
-        return len(records) == self.length and crc32c(records, key.seed) == self.checksum
+        return len(records) == self.length and crc32c.extend(key.seed, records) == self.checksum
 
 
 def _read_head(data: bytes, offset: int, key: Key) -> _Head | None:
@@ -202,7 +202,7 @@ def _read_head(data: bytes, offset: int, key: Key) -> _Head | None:
     if offset + _GROUP.size > len(data):
         return None
     head_checksum, checksum, kind, length, number, salt = _GROUP.unpack_from(data, offset)
-    if salt != key.salt or crc32c(data[offset + 4 : offset + _GROUP.size], key.seed) != head_checksum:
+    if salt != key.salt or crc32c.extend(key.seed, data[offset + 4 : offset + _GROUP.size]) != head_checksum:
         return None
     return _Head(checksum, kind, length, number)
 
@@ -218,7 +218,7 @@ def _read_header(data: bytes, path: Path, identity: Identity) -> Header:
     if len(data) < PAGE:
         raise damaged(path, len(data), "the file ends within its header")
     magic, seed, length, version, replica, kind, number, salt, extent = _HEADER.unpack_from(data)
-    if magic != _MAGIC or not _HEADER.size <= length <= PAGE or crc32c(data[_CHECKED_FROM:length]) != seed:
+    if magic != _MAGIC or not _HEADER.size <= length <= PAGE or crc32c.value(data[_CHECKED_FROM:length]) != seed:
         raise damaged(path, 0, "not a log, or its header is not what was written")
     identity.check(_IDENTITY.pack(version, replica) + data[_HEADER.size : length], path)
     if kind == FileKind.SEGMENT and len(data) < extent:

@@ -1,9 +1,9 @@
 """The one gate for signed messages: nobody sees a message before all of its signatures are verified.
 
 `bft.codec` first reads the message and checks its shape, which is cheap.  The signatures in it, nested ones included,
-then form one list, a `Plan`, which is verified here or in a pool.  Verified statements are remembered by digest, and so
-are our own: the header in every PREPARE costs one verification, and so does a request that came from its client and
-from a backup.
+then form one list, a `Plan`, which is verified here or in a pool.  Verified statements are remembered, and so are our
+own: the header in every PREPARE costs one verification, and so does a request that came from its client and from a
+backup.
 """
 
 from collections import OrderedDict
@@ -57,9 +57,10 @@ from crypto.verifier import verify
 
 S = TypeVar("S", bound=SignedMessage)
 
-VERIFIED_MAX: Final = 65_536  # digests remembered, about 10 MiB
+VERIFIED_MAX: Final = 32_768  # statements remembered
 CLIENT_KEYS_MAX: Final = 16_384  # verdicts on client keys remembered
 _KINDS: Final = tuple(bytes((kind,)) for kind in range(max(MessageType) + 1))
+_SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
 _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a link and is no message of it
     {
         MessageType.HELLO,
@@ -93,7 +94,7 @@ class VerifiedStatements:
     @staticmethod
     def key(kind: int, statement: Authenticated[Any]) -> bytes:
         """Covers kind, payload (which names the signer) and signature."""
-        return statement.digest + _KINDS[kind]
+        return _KINDS[kind] + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
 
     def add(self, key: bytes) -> None:
         """Remember a statement whose own signature holds, and which was not known."""
@@ -293,7 +294,7 @@ class Authenticator:
 
     def _signer(self, message: SignedMessage) -> bytes:
         """The raw public key that the statement must be signed with; the codec checked that the replica exists."""
-        if not isinstance(message, Request):
+        if type(message) is not Request:
             return self._keys[message.replica]
         if reason := self._client_key_refusal(message.client):
             raise InvalidMessage(f"a request's client key: {reason}")

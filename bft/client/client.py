@@ -493,8 +493,8 @@ class Client(KeyValueClient):
 
     def _flush(self) -> None:
         self._flush_due = False
-        self._has_spans = self._tracer is not None and somebody_records()
         self._connection.flush()
+        self._has_spans = self._tracer is not None and somebody_records()
 
 
 def _answered(result: bytes) -> bytes | None:

@@ -229,7 +229,12 @@ class Connection:
     # --- the event loop
 
     def flush(self) -> None:
-        self.dispatcher.flush(self._now())
+        """Send the calls that wait, in this turn of the loop."""
+        self._send_due = True
+        try:
+            self.dispatcher.flush(self._now())
+        finally:
+            self._send_queued()
         self._arm()
 
     def _now(self) -> float:

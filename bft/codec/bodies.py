@@ -104,7 +104,7 @@ def _batch(d: Decoder, raw: Any, *, proven: bool = False) -> Batch:
     array(requests, "requests", at_most=d.limits.batch_requests_max)
     read = d.unclaimed_request if proven else d.signed_request
     signed_requests = tuple([read(r) for r in requests])
-    if (size := sum(len(r.payload) for r in signed_requests)) > d.limits.batch_bytes:
+    if (size := sum([len(r.payload) for r in signed_requests])) > d.limits.batch_bytes:
         raise InvalidMessage(f"a batch has {size} bytes, more than {d.limits.batch_bytes}")
     proofs = tuple([_proof(d, fields_of(e, "evidence", 4)) for e in evidence])
     return Batch(natural(time_ns, "time"), signed_requests, proofs, reading_ns)

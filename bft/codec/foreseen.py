@@ -5,11 +5,10 @@ is not found here, and is read as any other message.
 """
 
 from collections import OrderedDict
-from typing import Any, Final
+from typing import Final
 
-from bft.codec.frames import encode_body
 from bft.codec.statements import encode_payload
-from bft.codec.wire import MessageType
+from bft.codec.wire import MessageType, pack
 from bft.core.messages import Authenticated, Commit, Prepare, PrePrepare, ReplicaId
 
 KEPT: Final = 1024  # votes, two for each proposal
@@ -17,6 +16,9 @@ KEPT: Final = 1024  # votes, two for each proposal
 _NUMBER: Final = -67
 _SIGNATURE: Final = -64
 _SIGNATURE_HEAD: Final = b"\xc4\x40"
+_ANY_SIGNATURE: Final = bytes(64)
+_PREPARE: Final = MessageType.PREPARE
+_COMMIT: Final = MessageType.COMMIT
 
 
 class ForeseenVotes:
@@ -29,11 +31,10 @@ class ForeseenVotes:
     def expect(self, header: Authenticated[PrePrepare]) -> None:
         """The protocol accepted the proposal with this header, whose signature is verified."""
         place = header.message
-        votes: tuple[Any, ...] = (Prepare(header, 0), Commit(place.view, place.seq, place.digest, 0))
-        for vote in votes:
-            payload = encode_payload(vote)
-            kind, body = encode_body(Authenticated(vote, payload, bytes(-_SIGNATURE)))
-            self._votes[body[:_NUMBER]] = kind, payload[:-1], header
+        prepare = encode_payload(Prepare(header, 0))
+        commit = encode_payload(Commit(place.view, place.seq, place.digest, 0))
+        for kind, payload in ((_PREPARE, prepare), (_COMMIT, commit)):
+            self._votes[pack((payload, _ANY_SIGNATURE))[:_NUMBER]] = kind, payload[:-1], header
         while len(self._votes) > KEPT:
             self._votes.popitem(last=False)
 
@@ -48,7 +49,7 @@ class ForeseenVotes:
         if kind != frame_type:
             return None
         payload += body[_NUMBER : _NUMBER + 1]
-        if kind is MessageType.PREPARE:
+        if kind is _PREPARE:
             return Authenticated(Prepare(header, sender), payload, body[_SIGNATURE:])
         place = header.message
         return Authenticated(Commit(place.view, place.seq, place.digest, sender), payload, body[_SIGNATURE:])

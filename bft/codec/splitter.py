@@ -19,33 +19,35 @@ class FrameSplitter:
     After InvalidMessage close the link.  Holds at most one incomplete frame.
     """
 
-    __slots__ = ("_bounds", "_buffer", "_longest", "_wanted")
+    __slots__ = ("_bounds", "_buffer", "_longest", "_wanted", "buffered")
 
     def __init__(self, bounds: Mapping[int, int]) -> None:
         self._bounds = bounds
         self._longest = max(bounds.values())
         self._buffer = bytearray()  # the beginning of a frame, shorter than `_wanted`
         self._wanted = _LENGTH_BYTES  # bytes without which nothing can be done
-
-    @property
-    def buffered(self) -> int:
-        """Bytes held of a frame that is not complete."""
-        return len(self._buffer)
+        self.buffered = 0  # bytes held of a frame that is not complete
 
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
         """The (type, body) of every frame that `data` completes, in order.  Raises InvalidMessage."""
         buffer = self._buffer
         if not buffer:
+            if len(data) > _HEAD_BYTES:  # mostly the data is exactly one frame
+                length, version, frame_type = _HEAD.unpack_from(data)
+                if version == PROTOCOL_VERSION and len(data) - _LENGTH_BYTES == length <= self._bounds.get(
+                    frame_type, 0
+                ):
+                    return [(frame_type, data[_HEAD_BYTES:])]
             frames, used = self._split(data)
-            if used < len(data):
-                buffer += data[used:]
-            return frames
-        buffer += data
-        if len(buffer) < self._wanted:
-            return []
-        with memoryview(buffer) as stream:
-            frames, used = self._split(stream)
-        del buffer[:used]
+            buffer += data[used:]
+        else:
+            buffer += data
+            frames = []
+            if len(buffer) >= self._wanted:
+                with memoryview(buffer) as stream:
+                    frames, used = self._split(stream)
+                del buffer[:used]
+        self.buffered = len(buffer)
         return frames
 
     def _split(self, stream: bytes | memoryview) -> tuple[list[tuple[int, bytes]], int]:

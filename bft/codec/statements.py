@@ -79,7 +79,7 @@ def stable_fields(certificate: CheckpointCertificate) -> tuple[Any, ...]:
 
 def prepared_fields(certificate: PreparedCertificate) -> tuple[Any, ...]:
     """How a prepared certificate stands on the wire."""
-    return (signed_fields(certificate.header), tuple(signed_fields(p) for p in certificate.prepares))
+    return (signed_fields(certificate.header), tuple([(p.payload, p.signature) for p in certificate.prepares]))
 
 
 def _request(m: Request) -> bytes:

@@ -8,6 +8,7 @@ A hostile writer cannot make the reader allocate by claiming a length: the bytes
 array is checked before its slots are made.  The number of arrays is bounded too (`at_most`).
 """
 
+from collections.abc import Callable
 from enum import IntEnum, unique
 from typing import Any, Final
 
@@ -59,12 +60,9 @@ class MessageType(IntEnum):
     LINKS = 56
 
 
-def pack(value: tuple[Any, ...]) -> bytes:
-    """The one encoding of `value`, made of tuples, ints, bytes, str and bool.
-
-    OverflowError or TypeError for anything else is the caller's bug.
-    """
-    return encode(value)
+# The one encoding of a value made of tuples, ints, bytes, str and bool.  OverflowError or TypeError for anything else
+# is the caller's bug.
+pack: Final[Callable[[tuple[Any, ...]], bytes]] = encode
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:

@@ -90,6 +90,7 @@ class EquivocationDetector:
         limits[ViewChange] = _VIEW_CHANGES_MAX
         self._seen = {kind: [_Memory(limit) for _ in range(n)] for kind, limit in limits.items()}
         self._decisive: deque[dict[ReplicaId, Authenticated[ViewChange]]] = deque(maxlen=_NEW_VIEWS_MAX)
+        self._left_for = [0] * n  # by replica: the highest view of its VIEW-CHANGEs
 
     def __len__(self) -> int:
         return sum(len(seen) for of_kind in self._seen.values() for seen in of_kind)
@@ -115,6 +116,11 @@ class EquivocationDetector:
     def keep(self, new_view: NewView) -> None:
         """We entered this view: a COMMIT that one of its VIEW-CHANGEs hid can still turn up and prove it."""
         self._decisive.append({vote.message.replica: vote for vote in new_view.view_changes})
+        for vote in new_view.view_changes:
+            self._note_view(vote.message)
+
+    def _note_view(self, vote: ViewChange) -> None:
+        self._left_for[vote.replica] = max(self._left_for[vote.replica], vote.view)
 
     def recall(self, records: Iterable[Record]) -> None:
         """Remember the others' statements in the log after a restart; conflicts among them were proven before."""
@@ -154,9 +160,10 @@ class EquivocationDetector:
 
     def _hidden_by_view_change(self, commit: Authenticated[Commit]) -> Evidence | None:
         replica = commit.message.replica
+        if self._left_for[replica] <= commit.message.view:
+            return None
         votes = [new_view[replica] for new_view in self._decisive if replica in new_view]
-        if len(last := self._seen[ViewChange][replica]):
-            votes += last
+        votes += self._seen[ViewChange][replica]
         for vote in votes:
             if vote.message.view > commit.message.view and conflict(commit.message, vote.message):
                 return Evidence(commit, vote) if self._is_valid(vote) else None
@@ -164,6 +171,7 @@ class EquivocationDetector:
 
     def _hides_commit(self, vote: Authenticated[ViewChange]) -> Evidence | None:
         message = vote.message
+        self._note_view(message)
         for commit in self._seen[Commit][message.replica]:
             if conflict(commit.message, message):
                 return Evidence(commit, vote) if self._is_valid(vote) else None

@@ -109,11 +109,10 @@ class Execution:
             operations += fresh
             costs.append(max(sum(map(len, outcome.results)), self._work))
             room -= costs[-1]
-        convicted = tuple(
-            evidence.accused
-            for evidence in batch.evidence
-            if self.convictions.record(evidence, seq=seq, application=self._application)
-        )
+        convicted: tuple[ReplicaId, ...] = ()
+        for evidence in batch.evidence:
+            if self.convictions.record(evidence, seq=seq, application=self._application):
+                convicted += (evidence.accused,)
         self._application.finish_batch()
         return ExecutedBatch(tuple(outcomes), tuple(costs), operations, convicted)
 
@@ -246,8 +245,8 @@ class Execution:
         return tuple(found)
 
     def _archive_batch(self, certified: CertifiedBatch) -> None:
-        self._archive[certified.seq] = certified
-        self._archived_at[certified.batch.digest] = certified.seq
+        self._archive[self.last_executed] = certified
+        self._archived_at[certified.batch.digest] = self.last_executed
         self._archive_bytes += certified.batch.size
 
     def trim_archive(self, stable: Seq, *, settled: Seq) -> None:

@@ -17,7 +17,6 @@ All keys of one certified name are one client here.  Otherwise an organisation w
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection
 from typing import Final, TypeAlias
 
@@ -45,8 +44,8 @@ class FairShare:
         self._latest: Party = ""  # the client that asked last
         self._latest_ns = self._others_ns = 0  # when it did, and when any other client did
         self._began_ns = 0  # the current window
-        self._took_ns: Counter[Party] = Counter()  # each client, in the current window
-        self._before_ns: Counter[Party] = Counter()  # and in the window before
+        self._took_ns: dict[Party, int] = {}  # each client, in the current window
+        self._before_ns: dict[Party, int] = {}  # and in the window before
         self._served: set[Party] = set()  # in one of these two
         self._total_ns = self._total_before_ns = 0  # of all clients
         self._rests_until_ns: dict[Party, int] = {}
@@ -86,9 +85,9 @@ class FairShare:
         """Count the time; True if others want theirs, and this client has a quarter more than its part."""
         self._turn_over(now_ns)
         self._served.add(client)
-        self._took_ns[client] += took_ns
+        self._took_ns[client] = self._took_ns.get(client, 0) + took_ns
         self._total_ns += took_ns
-        own = self._took_ns[client] + self._before_ns[client]
+        own = self._took_ns[client] + self._before_ns.get(client, 0)
         return self.is_contended and 4 * self._clients * own > 5 * (self._total_ns + self._total_before_ns)
 
     @property
@@ -127,9 +126,9 @@ class FairShare:
         if now_ns < self._began_ns + WINDOW_NS:
             return
         is_next = now_ns < self._began_ns + 2 * WINDOW_NS
-        self._before_ns = self._took_ns if is_next else Counter()
+        self._before_ns = self._took_ns if is_next else {}
         self._total_before_ns = self._total_ns if is_next else 0
-        self._took_ns, self._total_ns = Counter(), 0
+        self._took_ns, self._total_ns = {}, 0
         self._served = set(self._before_ns)
         self._began_ns = now_ns
         lately_ns = now_ns - _LATELY_NS

@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from enum import IntEnum
 from hashlib import sha256
-from typing import Generic, TypeAlias, TypeVar
+from typing import Generic, TypeAlias, TypeVar, final
 
 from msgspec import Struct
 
@@ -68,6 +68,7 @@ class RequestKind(IntEnum):
 SINCE_VERSION = {kind: 2 for kind in RequestKind if kind > RequestKind.RIGHTS}
 
 
+@final
 class Request(Struct, frozen=True):
     """REQUEST: a bundle of operations under one client signature, executed in order.  OSDI'99 §4.1
 
@@ -119,8 +120,10 @@ class Batch(Struct, frozen=True, dict=True):
     @lazy
     def size(self) -> int:
         """Bytes of the payloads of the requests, and of the statements that the evidence is about."""
-        proofs = sum(len(e.first.payload) + len(e.second.payload) for e in self.evidence)
-        return sum(len(r.payload) for r in self.requests) + proofs
+        size = sum([len(request.payload) for request in self.requests])
+        for proof in self.evidence:
+            size += len(proof.first.payload) + len(proof.second.payload)
+        return size
 
 
 EVIDENCE_IN_BATCH_MAX = 1  # at most n proofs are ever recorded, so there is no hurry

@@ -199,8 +199,9 @@ class Replica:
         if not self._repair.hopeless:
             self._consume(event)
             while out and self._execute_next():  # without an effect, nothing committed
-                pass
-            if out or not _is_vote(event):  # a vote that completes nothing makes nothing possible
+                self._is_settled = False
+            # A vote makes nothing possible unless it lets a batch execute or proves that a replica is faulty.
+            if self._is_settled and (self._context.guilty.replicas or not _is_vote(event)):
                 self._is_settled = False
         return out
 
@@ -361,10 +362,11 @@ class Replica:
             self._ahead.keep(sender, proposal)
             return
         wanted = (
-            self._amnesiac_helper.wants_batch(header.seq)
+            bool(batch.requests)
+            or self._amnesiac_helper.wants_batch(header.seq)
             or self._execution.wants_batch(header.seq)
             or header.seq <= self._amnesia.until
-            or (not batch.requests and self._execution.is_due(batch.clock_ns))
+            or self._execution.is_due(batch.clock_ns)
         )
         is_null = batch.digest == NULL_DIGEST  # only a NEW-VIEW proposes that
         may_be_empty = wanted or (not is_null and self._amnesiac_helper.tolerates_batch(sender))
@@ -372,7 +374,7 @@ class Replica:
             sender, proposal, convictions=self._execution.convictions, may_be_empty=may_be_empty
         ):
             return
-        if not (wanted or batch.requests or batch.evidence):
+        if not (wanted or batch.evidence):
             self._amnesiac_helper.note_unasked(sender)
         owed = self._owed(batch, header.seq)
         self._slow_primary.on_proposal(
@@ -1019,11 +1021,13 @@ class Replica:
         A vote that contradicts what we accepted, or an earlier one of its sender, never is: it may be evidence.
         """
         slot = self._ordering.log.get(vote.seq)
-        if slot is None or slot.header is None or vote.view != self.view or slot.header.message.digest != vote.digest:
+        if slot is None or slot.header is None:
             return False
         # A batch that committed in an earlier view is prepared again: others may need our COMMIT in this one.
-        useless = self.id in slot.commits if isinstance(vote, Prepare) else slot.certified is not None
-        return useless and not self._equivocation.contradicts(vote)
+        useless = self._context.id in slot.commits if type(vote) is Prepare else slot.certified is not None
+        if not useless or vote.view != self._current.view or slot.header.message.digest != vote.digest:
+            return False
+        return not self._equivocation.contradicts(vote)
 
     @property
     def is_counted(self) -> bool:
@@ -1071,4 +1075,4 @@ class Replica:
 def _is_vote(event: Event) -> bool:
     if not isinstance(event, Received) or not isinstance(event.message, Authenticated):
         return False
-    return isinstance(event.message.message, (Prepare, Commit))
+    return type(event.message.message) in (Prepare, Commit)

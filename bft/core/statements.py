@@ -31,7 +31,7 @@ _Statements = Sequence[Authenticated[Any]]
 
 def statements_in(what: PeerMessage | Record) -> _Statements:
     """The PRE-PREPAREs, PREPAREs, COMMITs, CHECKPOINTs and VIEW-CHANGEs in it, whoever signed them."""
-    if isinstance(what, Authenticated):  # most are votes, and `match` is slower
+    if type(what) is Authenticated:  # most are votes, and `match` is slower
         return _with_nested(what)
     match what:
         case Proposal(header, batch):
@@ -68,7 +68,7 @@ def _in_record(record: object) -> _Statements:
 
 def _with_nested(statement: Authenticated[Any]) -> _Statements:
     message = statement.message
-    if isinstance(message, Prepare):
+    if type(message) is Prepare:
         return [message.header, statement]
     if isinstance(message, (Commit, Checkpoint, PrePrepare)):
         return [statement]

@@ -86,7 +86,7 @@ class Suspicion:
     def on_message(self, arrived_ns: int | None, *, from_primary: bool) -> None:
         """A message is taken up that was read from its link at ``arrived_ns`` (None: just now)."""
         now_ns = self._context.now_ns
-        self.arrived_ns = now_ns if arrived_ns is None else min(arrived_ns, now_ns)
+        self.arrived_ns = now_ns if arrived_ns is None or arrived_ns > now_ns else arrived_ns
         if from_primary:
             self._delay_ns = now_ns - self.arrived_ns
             self._delay_seen_ns = now_ns

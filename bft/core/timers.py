@@ -35,7 +35,10 @@ class Deadlines:
         at = (request_ns, new_view_ns, status_ns, transfer_ns, propose_ns)
         if at != self._at:
             self._at = at
-            self.earliest_ns = min([at_ns for at_ns in at if at_ns is not None], default=None)
+            self.earliest_ns = None
+            for at_ns in at:
+                if at_ns is not None and (self.earliest_ns is None or at_ns < self.earliest_ns):
+                    self.earliest_ns = at_ns
 
     def due(self, timer: Timer, now_ns: int) -> bool:
         at_ns = self._at[timer]

@@ -108,10 +108,14 @@ class Inbox:
         """Whether a sender may be served now."""
         return self.rest_ns == 0
 
+    def has_frames(self) -> bool:
+        """Whether any frame waits, even if its sender rests."""
+        return bool(self._replicas or self._clients)
+
     @property
     def rest_ns(self) -> int | None:
         """How long until a sender with frames may be served; None: no sender has any."""
-        if not self._replicas and not self._clients:
+        if not self.has_frames():
             return None
         until_ns = min(
             [self._rests_until_ns(source) for circle in (self._clients, self._replicas) for source in circle]
@@ -167,7 +171,8 @@ class Inbox:
         left_ns: dict[Source, int] = {}  # of its turns
         self.took_out_ns = time.monotonic_ns()
         try:
-            for _ in range(limit):
+            while circle and limit:
+                limit -= 1
                 source = self._next(circle, left_ns, self.took_out_ns)
                 if source is None:
                     return
@@ -188,8 +193,8 @@ class Inbox:
                         source.demanded_ns += took_ns
                         source.demanded_bytes += len(frame.body)
         finally:
-            for source, rest_ns in left_ns.items():
-                if source.replica is None:
+            if circle is self._clients:
+                for source, rest_ns in left_ns.items():
                     self._shares.charge(source.name, turns_ns - rest_ns, now_ns=self.took_out_ns)
 
     def _next(self, circle: deque[Source], left_ns: dict[Source, int], now_ns: int) -> Source | None:

@@ -61,6 +61,10 @@ class Answers:
             return False
         return bool(self._questions) or (self._core.readable and self.watches.is_behind(self._core.last_executed))
 
+    def has_questions(self) -> bool:
+        """Whether any query, watch or backup waits, even if it cannot be answered yet."""
+        return bool(self._early or self._questions or self.watches.waiting)
+
     def ask(self, question: StateQuestion) -> None:
         """Keep a question for a backup until `serve` answers it."""
         if self._state.shows_everything(_name(question.link)):

@@ -85,7 +85,7 @@ class Gate:
         # Those that somebody still holds, by client and hash of the frame.
         self._large: WeakValueDictionary[tuple[ClientKey, int], Authenticated[Request]] = WeakValueDictionary()
         self.invalid: Counter[str] = Counter()  # frames that were refused, by type
-        self.received: Counter[str] = Counter()  # frames that came, by type
+        self.received: dict[str, int] = {}  # frames that came, by type
         self.redundant = 0  # votes after the quorum was complete, and answers to no question
 
     def open(self, frame: Frame) -> "Opened | asyncio.Future[Opened]":
@@ -93,7 +93,8 @@ class Gate:
 
         A long frame of a replica gives a future, because threads may verify its signatures.
         """
-        self.received[_NAMES[frame.type]] += 1
+        name = _NAMES[frame.type]
+        self.received[name] = self.received.get(name, 0) + 1
         sender = frame.source.replica
         if sender is not None and self._pooled and len(frame.body) > _POOLED_BYTES:
             return asyncio.ensure_future(self._open_long(frame, sender))

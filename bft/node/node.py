@@ -438,29 +438,34 @@ class Node:
             if self._answers.took_ns > _ANSWERING_NS or self._repeated_bytes > _REPEATED_BYTES:
                 break  # only clients cause such work
         self._frames = iter(())  # the time of the last frame ends here
+        return self._end_round(now)
+
+    def _end_round(self, now: Instant) -> int | None:
+        """Send what the round that began then has to say; returns as `_run_round`."""
         self._settle(now)
-        self._answers.answer_early(self._round)
+        has_questions = self._answers.has_questions()
+        if has_questions:
+            self._answers.answer_early(self._round)
         if self._round:
             self._submit()
-        if self._answers:
+        if has_questions and self._answers:
             self._answers.serve(self._now())
         if self._core.is_over:
             self._go_on()
         self.counters.rounds += 1
         if self._useless.worked(time.monotonic_ns() - now.monotonic_ns):
             self._useless.charge(primary=self._core.primary)
-        return self._next_due_ns()
+        if has_questions or self._local or self._inbox.has_frames():
+            return self._next_due_ns()
+        return self._core.next_deadline_ns
 
     def _next_due_ns(self) -> int | None:
         """0 if there is more to do; otherwise when a sender has rested or the core has a deadline."""
         rest_ns = self._inbox.rest_ns
         if rest_ns == 0 or self._local or self._answers:
             return 0
-        early_ns = self._answers.early_due_ns
-        if rest_ns is None and early_ns is None:
-            return self._core.next_deadline_ns
         rested_ns = None if rest_ns is None else time.monotonic_ns() + rest_ns
-        due = (self._core.next_deadline_ns, rested_ns, early_ns)
+        due = (self._core.next_deadline_ns, rested_ns, self._answers.early_due_ns)
         return min([due_ns for due_ns in due if due_ns is not None], default=None)
 
     def _consume(self, frame: Frame, opened: Opened, now: Instant) -> None:
@@ -471,7 +476,9 @@ class Node:
         self.counters.frames += 1
         source, sent = frame.source, self._round.to_peers
         answers = len(sent)
-        if isinstance(opened, Received):
+        if opened is None:  # refused or redundant
+            source.was_useful = False
+        elif type(opened) is Received:
             effects = self._core.absorb(opened, now)
             source.was_useful = self._core.is_counted or any(isinstance(effect, _PROGRESS) for effect in effects)
             if effects:
@@ -489,8 +496,6 @@ class Node:
             self._answers.answer(opened, self._round)
         elif isinstance(opened, StateQuestion):
             self._answers.ask(opened)
-        else:  # refused or redundant
-            source.was_useful = False
 
     def _settle(self, now: Instant) -> None:
         """Tell the core what the shell has to tell, and that the round is over."""
@@ -538,7 +543,7 @@ class Node:
     def _submit(self) -> None:
         """End the round: its messages leave when its records are on disk."""
         round_, self._round = self._round, Round()
-        has_time = round_.entries and self._inbox.rest_ns is None
+        has_time = round_.entries and not self._inbox.has_frames()
         self._outgoing.submit(round_, spare_ns=self._spare_time.expected_ns() if has_time else 0)
         self._clients.shut_out(self._core.revoked, self._core.administrators)
         if round_.truncated is not None:  # after the certificate that allows it went to the log
@@ -580,9 +585,9 @@ class Node:
     def _persist(self, record: fx.Record) -> None:
         self._outgoing.phases.saw(record)
         self._round.entries.append(self._data.encode(record))
-        if isinstance(record, fx.Accepted):
+        if type(record) is fx.Accepted:
             self._authenticator.foresee_votes(record.proposal.header)
-        elif isinstance(record, fx.Stable):
+        elif type(record) is fx.Stable:
             self._snapshots.certified(record.certificate)
 
     def _on_snapshot_saved(self, seq: Seq) -> None:

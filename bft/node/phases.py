@@ -37,15 +37,16 @@ class Phases:
 
     def saw(self, record: Record) -> None:
         """A record is about to be written."""
-        if isinstance(record, Accepted):
+        if type(record) is Accepted:
             header = record.proposal.header.message
-            if self._proposed.get(header.seq) != header.digest and not self._executed(header.seq):
-                self._stamps.pop(header.seq, None)  # of a batch that a view change replaced
+            stamps = self._stamps.get(header.seq)
+            if stamps and not stamps[Phase.EXECUTED] and self._proposed.get(header.seq) != header.digest:
+                del self._stamps[header.seq]  # of a batch that a view change replaced
             self.passed(header.seq, Phase.PRE_PREPARED)
             self._proposed[header.seq] = header.digest
-        elif isinstance(record, Prepared):
+        elif type(record) is Prepared:
             self.passed(record.commit.message.seq, Phase.PREPARED)
-        elif isinstance(record, Committed):
+        elif type(record) is Committed:
             self.passed(record.commits[0].message.seq, Phase.COMMITTED)
 
     def passed(self, seq: int, phase: Phase) -> None:
@@ -60,12 +61,11 @@ class Phases:
                 oldest, _ = self._stamps.popitem(last=False)
                 self._proposed.pop(oldest, None)
         if not stamps[phase]:
-            now_ns = time.monotonic_ns()
-            for earlier in range(phase + 1):
-                stamps[earlier] = stamps[earlier] or now_ns
-
-    def _executed(self, seq: int) -> bool:
-        return seq in self._stamps and self._stamps[seq][Phase.EXECUTED] > 0
+            stamps[phase] = now_ns = time.monotonic_ns()
+            earlier = phase - 1
+            while earlier >= 0 and not stamps[earlier]:
+                stamps[earlier] = now_ns
+                earlier -= 1
 
     def medians_us(self) -> dict[str, int]:
         """The median time from each phase to the next, of the latest answered batches; {} without any."""

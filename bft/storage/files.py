@@ -19,11 +19,9 @@ def open_to_write(path: Path) -> int:
 
 def write_at(descriptor: int, data: bytes, offset: int) -> None:
     """Write all of `data`, in as many calls as it takes.  It is durable after `sync`."""
-    view = memoryview(data)
-    while view:
-        written = os.pwrite(descriptor, view, offset)
-        view = view[written:]
-        offset += written
+    written = os.pwrite(descriptor, data, offset)
+    while written < len(data):
+        written += os.pwrite(descriptor, memoryview(data)[written:], offset + written)
 
 
 def set_size(descriptor: int, size: int) -> None:

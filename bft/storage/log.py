@@ -113,6 +113,7 @@ class FileLog:
         self._active = found.active
         self._pool = pool
         self._next = pool.have(found.following) if found.following else pool.prepare(found.active.number + 1)
+        self._checked: object = None  # the latest `_next` that ended without a failure of the disk
         self._sealed = not found.active.groups
         self._identity = identity
         self._retention = retention
@@ -281,8 +282,10 @@ class FileLog:
         self._sync_estimate_ns += slower_ns if slower_ns < 0 else slower_ns // _RISE
         self._sealed = kind != GroupKind.DATA
         following = self._next
-        if following.done() and (error := following.exception()) is not None and not segments.is_no_room(error):
-            raise error  # the disk failed; a lack of room does no harm before the next segment is needed
+        if following is not self._checked and following.done():
+            if (error := following.exception()) is not None and not segments.is_no_room(error):
+                raise error  # the disk failed; a lack of room does no harm before the next segment is needed
+            self._checked = following
 
     def _go_on_in_next_segment(self) -> None:
         try:

@@ -121,6 +121,11 @@ def size_of(entry: Entry) -> int:
     return _RECORD.size + len(entry.payload)
 
 
+def room_for_entries(size: int) -> int:
+    """The bytes that entries may take in a group of at most `size` bytes."""
+    return size // PAGE * PAGE - _GROUP.size
+
+
 def group_size(records: int) -> int:
     """The bytes of a group whose entries take `records` bytes."""
     return pages(_GROUP.size + records)

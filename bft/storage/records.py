@@ -138,7 +138,7 @@ class RecordEncoder:
 
     def encode(self, record: Record) -> Entry:
         """The record's next entry in the log."""
-        if isinstance(record, Accepted):
+        if type(record) is Accepted:
             header = record.proposal.header.message
             batches = self._batches.setdefault(header.seq, set())
             if header.digest in batches:

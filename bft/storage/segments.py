@@ -34,8 +34,8 @@ from bft.storage.logfile import (
     encode_group,
     encode_header,
     entries_of,
-    group_size,
     read_content,
+    room_for_entries,
     size_of,
 )
 from bft.storage.records import Entry
@@ -74,11 +74,10 @@ class Segment:
 
         An empty segment takes one entry at least, however large.
         """
-        room = self.capacity - self.size - 2 * PAGE
-        records = 0
+        room = room_for_entries(self.capacity - self.size - 2 * PAGE)
         for count, entry in enumerate(entries):
-            records += size_of(entry)
-            if group_size(records) > room:
+            room -= size_of(entry)
+            if room < 0:
                 return count or int(self.groups == 0)
         return len(entries)
 

@@ -5,6 +5,8 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final, Protocol
 
+from msgspec import Struct
+
 from bft.client.result import Result
 from bft.core.messages import RequestKind
 
@@ -25,18 +27,13 @@ class Waiter(Protocol):
     def set_exception(self, exception: BaseException, /) -> None: ...
 
 
-class PendingCall:
+class PendingCall(Struct, eq=False):
     """One operation, and the waiter that is told its result or why there is none."""
 
-    __slots__ = ("deadline", "kind", "operation", "waiter")
-
-    def __init__(
-        self, operation: bytes, deadline: float, waiter: Waiter, kind: RequestKind = RequestKind.APPLICATION
-    ) -> None:
-        self.operation = operation
-        self.deadline = deadline  # seconds of the event loop's clock
-        self.waiter = waiter
-        self.kind = kind  # a request holds operations of one kind
+    operation: bytes
+    deadline: float  # seconds of the event loop's clock
+    waiter: Waiter
+    kind: RequestKind = RequestKind.APPLICATION  # a request holds operations of one kind
 
 
 class Bundler:

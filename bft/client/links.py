@@ -52,22 +52,27 @@ class FairReader:
         self._paused = False
 
     def add(self, frames: Frames) -> None:
+        if len(frames) == 1 and not self._paused:
+            self._hand_over(frames)
+            return
         self._waiting += frames
         if not self._paused:
             self._take_turn()
+
+    def _hand_over(self, frames: Frames) -> None:
+        try:
+            self._handle(frames)
+        except InvalidMessage as error:
+            self._waiting.clear()
+            self._link.close(str(error))
 
     def _take_turn(self) -> None:
         if not self._link.is_open:  # its last frames are lost, like those that were still on their way
             return
         loop = asyncio.get_running_loop()
         began = loop.time()
-        waiting = self._waiting
-        try:
-            self._handle(self._next())
-        except InvalidMessage as error:
-            waiting.clear()
-            self._link.close(str(error))
-        if waiting:
+        self._hand_over(self._next())
+        if self._waiting:
             self._paused = True
             self._link.pause_reading()
             loop.call_later(self._senders * (loop.time() - began), self._take_turn)

@@ -1,7 +1,7 @@
 """An ordered map of byte keys with undo, to which plain writes cost a dict store each."""
 
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import Any, Final
 
 from sortedcontainers import SortedList
@@ -38,7 +38,7 @@ class KeySpace:
     `size` is the content's, in bytes, without the keys that begin with one of `uncounted`.
 
     `_dirty` and `_cooling` are the keys whose changes are not hashed yet; `_cooling` those that `take_cold_changes` has
-    seen before.
+    seen before.  `_new` are some of both that the trie certainly lacks: one that is deleted in time is never hashed.
     """
 
     def __init__(self, prefix: bytes, *, work_max: int, uncounted: tuple[bytes, ...] = ()) -> None:
@@ -52,6 +52,8 @@ class KeySpace:
         self._data: dict[bytes, bytes] = {}
         self._dirty: dict[bytes, None] = {}
         self._cooling: dict[bytes, None] = {}
+        self._new: set[bytes] = set()
+        self._has_large = False  # since `take_changes`, an operation wrote a value that counts as several keys
         self._undo: list[tuple[bytes, bytes | None]] | None = None  # None: outside an operation, nothing may be written
         self._index: Any = SortedList()
         self._stale: dict[bytes, bool] = {}
@@ -115,12 +117,14 @@ class KeySpace:
     def put(self, key: bytes, value: bytes) -> None:
         if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
             raise ApplicationError("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes")
-        if type(value) is not bytes or len(value) > VALUE_BYTES_MAX:
+        if type(value) is not bytes or (size := len(value)) > VALUE_BYTES_MAX:
             raise ApplicationError("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes")
         undo = self._undo
         if undo is None:
             raise RuntimeError("the store is written during `apply` only")
-        self.work += _WRITE_WORK + (len(value) >> _BYTES_OF_WORK_SHIFT)
+        if size >= _HASHED_LIKE_A_KEY_BYTES:
+            self._has_large = True
+        self.work += _WRITE_WORK + (size >> _BYTES_OF_WORK_SHIFT)
         if self.work > self._work_max:
             raise _too_much_work()
         key = self._prefix + key
@@ -130,8 +134,10 @@ class KeySpace:
         if old is None:
             grown = _size_of(key, value)
             self._stale.setdefault(key, False)
+            if key not in self._dirty and key not in self._cooling:
+                self._new.add(key)
         else:
-            grown = len(value) - len(old)
+            grown = size - len(old)
         if grown and not key.startswith(self._uncounted):
             self.size += grown
             if self._quotas is not None:
@@ -157,7 +163,12 @@ class KeySpace:
             if self._quotas is not None:
                 self._quotas.count(key, -size, -1)
         self._stale.setdefault(key, True)
-        self._dirty[key] = None
+        if key in self._new:
+            self._new.remove(key)
+            self._dirty.pop(key, None)
+            self._cooling.pop(key, None)
+        else:
+            self._dirty[key] = None
         return True
 
     def begin(self) -> None:
@@ -193,6 +204,7 @@ class KeySpace:
             else:
                 if key not in data:
                     self._stale.setdefault(key, False)
+                    self._dirty[key] = None
                 data[key] = old
 
     # --- quotas -------------------------------------------------------------------------------------------------------
@@ -248,6 +260,7 @@ class KeySpace:
         self.size = sum(_size_of(key, value) for key, value in counted)
         self._dirty = {}
         self._cooling = {}
+        self._new.clear()
         self._undo = None
         self._index = SortedList(self._data)
         self._stale = {}
@@ -263,17 +276,21 @@ class KeySpace:
         Returns nothing if the others are fewer than `at_least`; a large value counts as several.
         """
         recent, self._dirty = self._dirty, {}
-        data = self._data
-        cold = {key: data.get(key) for key in self._cooling if key not in recent}
-        if sum([1 + len(value or b"") // _HASHED_LIKE_A_KEY_BYTES for value in cold.values()]) < at_least:
-            self._cooling.update(recent)
-            return {}
-        self._cooling = recent
-        return cold
+        if self._has_large or len(self._cooling) >= at_least:
+            data = self._data
+            cold = {key: data.get(key) for key in filterfalse(recent.__contains__, self._cooling)}
+            if sum([1 + len(value or b"") // _HASHED_LIKE_A_KEY_BYTES for value in cold.values()]) >= at_least:
+                self._cooling = recent
+                self._new.difference_update(cold)
+                return cold
+        self._cooling.update(recent)
+        return {}
 
     def take_changes(self) -> dict[bytes, bytes | None]:
         """Return prefixed key and value (None: absent) of all that was written and not returned since."""
         dirty, self._dirty, self._cooling = self._cooling | self._dirty, {}, {}
+        self._has_large = False
+        self._new.clear()
         self._settled_index()  # otherwise `_stale` would grow for ever under a service that never asks for a range
         data = self._data
         return {key: data.get(key) for key in dirty}

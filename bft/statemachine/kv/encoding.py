@@ -4,6 +4,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeGuard
 
 import msgpack
+from msgspec import DecodeError
+from msgspec.msgpack import Decoder
 
 from bft.statemachine.kv.history import ANSWER_BYTES_MAX, EVENT_OVERHEAD_BYTES, REVISION_EVENTS_MAX
 from bft.statemachine.kv.types import (
@@ -41,6 +43,7 @@ from bft.statemachine.packing import encode
 _EVENTS_MAX: Final = ANSWER_BYTES_MAX // EVENT_OVERHEAD_BYTES + REVISION_EVENTS_MAX  # in one answer
 
 _PUT: Final = int(Opcode.PUT)
+_unpack_revision: Final = Decoder(int).decode
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
@@ -187,7 +190,10 @@ def _part(operation: TxnOperation) -> list[Any]:
 
 def decode_put(result: bytes) -> int:
     """Return the revision of the write; ValueError if `result` is not a put's.  The others likewise."""
-    return _revision_of(_unpacked(result))
+    try:
+        return _unpack_revision(result)
+    except DecodeError as error:
+        raise ValueError("not the result of a put") from error
 
 
 def decode_get(result: bytes) -> Entry | None:

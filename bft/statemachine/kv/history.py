@@ -107,11 +107,13 @@ class History:
                     size, count, parts = size_after_segment, 0, []
                 latest = revision
                 count += 1
-            if previous is not None:
-                parts += (encode(revision, 0, len(previous)), previous)
-                size += _EVENT_BYTES + len(previous)
-            parts += (encode(revision, len(key), len(entry)), key, entry)
-            size += _EVENT_BYTES + len(key) + len(entry)
+            head = encode(revision, len(key), len(entry))
+            if previous is None:
+                event = head + key + entry
+            else:
+                event = b"".join((encode(revision, 0, len(previous)), previous, head, key, entry))
+            parts.append(event)
+            size += len(event)
         if size >= SEGMENT_BYTES:
             header = self._seal(store, header, parts, latest, count)
             count, parts = 0, []

@@ -2,9 +2,11 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import Any, Final
+from typing import Annotated, Any, Final, TypeAlias
 
 import msgpack
+from msgspec import DecodeError, Meta
+from msgspec.msgpack import Decoder, Encoder
 
 from bft.statemachine.api import ApplicationError, Context, Poll, ReadContext, ReadStore, StateMachine
 from bft.statemachine.arrays import at_most
@@ -22,7 +24,6 @@ from bft.statemachine.kv.table import (
     numbers_of,
     put_lasting,
     value_offset,
-    within_bounds,
 )
 from bft.statemachine.kv.types import (
     KEY_BYTES_MAX,
@@ -34,6 +35,7 @@ from bft.statemachine.kv.types import (
     TXN_COMPARES_MAX,
     TXN_OPERATIONS_MAX,
     TXN_RESULT_BYTES_MAX,
+    VALUE_BYTES_MAX,
     EventKind,
     Opcode,
     Relation,
@@ -52,8 +54,10 @@ _TXN_ARRAYS_MAX: Final = 4 + TXN_COMPARES_MAX + 2 * TXN_OPERATIONS_MAX
 _COUNTS_REPLACED: Final = 2  # the version from which on it is work to copy replaced values into the history
 _PART_WORK: Final = 256  # for a compare or operation of a transaction, or an event of an answer
 _TXN_HEAD: Final = bytes((0x90 | 4, Opcode.TXN))
-_PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, Opcode.PUT))  # without a ttl
+_PUT: Final = int(Opcode.PUT)
+_PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, _PUT))  # without a ttl
 _MALFORMED: Final = (ValueError, TypeError, msgpack.UnpackException)
+_pack_revision: Final = Encoder().encode
 _pack: Final[Callable[[Any], bytes]] = (
     msgpack.Packer().pack
 )  # shared, because making a packer costs as much as using it
@@ -130,7 +134,7 @@ class KeyValue(StateMachine):
             put = _plain_put(operation)
             if put is None:
                 break
-            key, value = put
+            _, key, value = put
             if grants is not None and not (begin <= key and (end is None or key < end)):
                 granted = grants.around("write", key)
                 if granted is None:
@@ -145,7 +149,7 @@ class KeyValue(StateMachine):
             work = ctx.store.work
             self._history.append(ctx.store, events, of_one_request=ctx.client != b"")
             ctx.store.work = work  # as in `apply`
-        return list(map(_pack, range(ctx.revision, revision)))
+        return list(map(_pack_revision, range(ctx.revision, revision)))
 
     def is_plain(self, operation: bytes) -> bool:
         """Whether this is a put without a ttl."""
@@ -154,7 +158,7 @@ class KeyValue(StateMachine):
     def permits_plain(self, grants: Grants, operation: bytes) -> bool:
         """Whether the client may write the key of this put."""
         put = _plain_put(operation)
-        return put is not None and grants.around("write", put[0]) is not None
+        return put is not None and grants.around("write", put[1]) is not None
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         opcode, *arguments = _decode(operation)
@@ -205,18 +209,18 @@ def _decode(operation: bytes) -> tuple[Any, ...]:
     return decoded
 
 
-def _plain_put(operation: bytes) -> tuple[bytes, bytes] | None:
-    """Return key and value if this is a put without a ttl that cannot be refused."""
-    if operation[:2] != _PLAIN_PUT_HEAD:
-        return None
+_Key: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
+_Value: TypeAlias = Annotated[bytes, Meta(max_length=VALUE_BYTES_MAX)]
+_unpack_put: Final = Decoder(tuple[int, _Key, _Value]).decode
+
+
+def _plain_put(operation: bytes) -> tuple[int, bytes, bytes] | None:
+    """Return opcode, key and value if this is a put without a ttl that cannot be refused."""
     try:
-        if len(operation) > _ARRAYS_COUNTED_FROM:
-            _, key, value = _unpack_flat(operation)
-        else:
-            _, key, value = msgpack.unpackb(operation)  # limits would only cost time
-    except _MALFORMED:
+        put = _unpack_put(operation)
+    except DecodeError:
         return None
-    return (key, value) if type(key) is bytes and type(value) is bytes and within_bounds(key, value) else None
+    return put if operation[1] == _PUT else None  # of three fields, only `_PLAIN_PUT_HEAD` has the opcode there
 
 
 def _unpack_flat(operation: bytes) -> Any:

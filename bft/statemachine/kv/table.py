@@ -128,12 +128,7 @@ def put_lasting(store: ReadWriteStore, revision: int, key: bytes, value: bytes) 
             return None
         stored = _HEADER.pack(_LASTING, revision, create_revision, version + 1) + value
     store.put(place, stored)
-    return revision, key, stored, held if held is None or len(held) + len(value) <= _REPLACED_BYTES_MAX else None
-
-
-def within_bounds(key: bytes, value: bytes) -> bool:
-    """Whether key and value have lengths that are allowed."""
-    return 0 < len(key) <= KEY_BYTES_MAX and len(value) <= VALUE_BYTES_MAX
+    return revision, key, stored, held  # so small an entry fits into the event beside the largest value
 
 
 def _check_bounds(key: bytes, value: bytes) -> None:

@@ -18,7 +18,7 @@ from vodozemac import Ed25519PublicKey, Ed25519Signature, SignatureException
 
 from crypto.keys import SIGNATURE_SIZE
 
-_ORDER: Final = 2**252 + 27742317777372353535851937790883648493
+_ORDER: Final = (2**252 + 27742317777372353535851937790883648493).to_bytes(32, "big")  # S is compared backwards
 _NEUTRAL: Final = (1).to_bytes(32, "little")
 _KEYS_KEPT: Final = 4096  # decoded, so that a signer pays for that once
 
@@ -27,7 +27,7 @@ def verify(public_raw: bytes, data: bytes, signature: bytes) -> bool:
     """As `crypto.keys.verify`, for a key that `PublicKey` accepts.  Holds the GIL, so threads gain nothing."""
     if len(signature) != SIGNATURE_SIZE:
         return False
-    if signature[:32] == _NEUTRAL or int.from_bytes(signature[32:], "little") >= _ORDER:
+    if signature[:32] == _NEUTRAL or signature[:31:-1] >= _ORDER:
         return False
     try:
         _decoded_key(public_raw).verify_signature(data, Ed25519Signature.from_base64(_base64(signature)))

@@ -4,7 +4,7 @@ On a cluster with fast reads it takes a quorum.  Then a majority of the correct 
 whose result a client knows, and every fast read meets one of these replicas (docs/reads.md; Berger et al., SRDS 2021).
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection
 
 from msgspec import Struct
 
@@ -36,11 +36,12 @@ class ReplyCollector:
         quorums: Quorums,
         *,
         fast_reads: bool = False,
-        earlier: Iterable[Authenticated[Request]] = (),
+        earlier: Collection[Authenticated[Request]] = (),
     ) -> None:
         """`earlier`: the same request as it was signed in earlier epochs, where it may have executed."""
         self._request = request.message
-        self.signed = {each.digest: each for each in (*earlier, request)}
+        self.signed = {each.digest: each for each in earlier} if earlier else {}
+        self.signed[request.digest] = request
         self._n = quorums.n
         self._needed = replies_needed(quorums, fast_reads=fast_reads)
         self._votes: dict[ReplicaId, Reply] = {}
@@ -67,7 +68,7 @@ class ReplyCollector:
             and outcome.number == request.number
             and outcome.session == request.session
             and outcome.client == request.client
-            and (outcome.status is not ReplyStatus.EXECUTED or 0 < len(outcome.results) <= len(request.operations))
+            and (0 < len(outcome.results) <= len(request.operations) or outcome.status is not ReplyStatus.EXECUTED)
         )
 
 

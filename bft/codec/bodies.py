@@ -14,7 +14,7 @@ from bft.codec.limits import (
     Limits,
 )
 from bft.codec.outside import EpochLinks, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
-from bft.codec.statements import SIGNED_FIELDS, Decoded, Decoder
+from bft.codec.statements import SIGNED, SIGNED_FIELDS, Decoded, Decoder, read_request
 from bft.codec.wire import (
     ARRAYS_MIN,
     MessageType,
@@ -87,7 +87,8 @@ def decode_body(frame_type: int, body: bytes, limits: Limits) -> Decoded[Any]:
 
 def decode_request(body: bytes, limits: Limits) -> Authenticated[Request]:
     """As `decode_body` for a REQUEST, the most frequent frame.  The caller has to verify its one signature."""
-    return Decoder(limits).unclaimed_request(unpack(body, fields=SIGNED_FIELDS, array_max=SIGNED_FIELDS))
+    payload, signature = SIGNED.read(body)
+    return Authenticated(read_request(payload, limits), payload, signature)
 
 
 def _batch(d: Decoder, raw: Any, *, proven: bool = False) -> Batch:

@@ -10,9 +10,9 @@ from typing import Final
 from bft.codec.bodies import decode_body
 from bft.codec.limits import Limits
 from bft.codec.outside import Replies
-from bft.codec.statements import SIGNED_FIELDS, Decoder
-from bft.codec.wire import MessageType, unpack
-from bft.core.messages import Reply
+from bft.codec.statements import SIGNED, Decoder
+from bft.codec.wire import MessageType
+from bft.core.messages import Authenticated, Reply
 
 KEPT: Final = 16  # frames
 KEPT_BYTES: Final = 1 << 16  # of one frame
@@ -39,9 +39,8 @@ class SharedAnswers:
             if len(self._known) > KEPT:
                 self._known.popitem(last=False)
             return known
-        decoder = Decoder(self._limits)
-        signed = unpack(body[1:end], fields=SIGNED_FIELDS, array_max=SIGNED_FIELDS)
-        result = decoder.signed(MessageType.BATCH_RESULT, decoder.batch_result, signed)
+        payload, signature = SIGNED.read(body[1:end])
+        result = Authenticated(Decoder(self._limits).batch_result(payload), payload, signature)
         return tuple([Reply(reply.outcome, result, reply.index, reply.count, reply.path) for reply in known])
 
 

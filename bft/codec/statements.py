@@ -6,12 +6,14 @@ verifies before anybody else sees the message.
 """
 
 from collections.abc import Callable
-from typing import Any, Final, Generic, NoReturn, TypeAlias, TypeVar, cast
+from functools import cache
+from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 from msgspec import Struct
 
 from bft.codec.limits import CHECKPOINT, COMMIT, PRE_PREPARE, PREPARE, Limits
-from bft.codec.wire import MessageType, array, blob, digest, fields_of, fixed, natural, pack, unpack
+from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
+from bft.codec.wire import MessageType, array, blob, fields_of, natural, pack, unpack
 from bft.core.messages import (
     Authenticated,
     BatchResult,
@@ -33,7 +35,25 @@ T = TypeVar("T")
 S = TypeVar("S", bound=SignedMessage)
 
 SIGNED_FIELDS: Final = 2  # payload, signature
-_REQUEST_KINDS: Final = {int(kind): kind for kind in RequestKind}
+SIGNED: Final = Shape("signed statement", payload=bytes, signature=sized(bytes, 64, 64))
+_PLACE: Final = {"view": NATURAL, "seq": NATURAL}
+_PRE_PREPARE: Final = Shape("pre-prepare", **_PLACE, digest=DIGEST, replica=NATURAL)
+_COMMIT: Final = Shape("commit", **_PLACE, digest=DIGEST, replica=NATURAL)
+_BATCH_RESULT: Final = Shape("batch result", **_PLACE, root=DIGEST, replica=NATURAL)
+_CHECKPOINT: Final = Shape("checkpoint", seq=NATURAL, root=DIGEST, replica=NATURAL)
+
+
+@cache
+def _request_shape(operations_max: int) -> Shape:
+    return Shape(
+        "request",
+        client=sized(bytes, 32, 32),
+        session=NATURAL,
+        number=NATURAL,
+        acked=NATURAL,
+        kind=RequestKind,
+        operations=sized(tuple[bytes, ...], 1, operations_max),
+    )
 
 
 # A signed statement found in a message, and its kind; true only if its signature verifies.
@@ -65,6 +85,12 @@ def decode_payload(kind: int, payload: bytes, limits: Limits) -> Decoded[SignedM
     """Read the payload of a signed message.  Raises InvalidMessage."""
     decoder = Decoder(limits)
     return Decoded(decoder.reader(kind)(payload), decoder.claims())
+
+
+def read_request(payload: bytes, limits: Limits) -> Request:
+    """The request with this payload.  Raises InvalidMessage."""
+    blob(payload, "request", limits.request_bytes)
+    return Request(*_request_shape(limits.operations_max).read(payload))
 
 
 def signed_fields(statement: Authenticated[SignedMessage]) -> tuple[bytes, bytes]:
@@ -169,7 +195,7 @@ class Decoder:
         return statement
 
     def unclaimed_request(self, raw: Any) -> Authenticated[Request]:
-        """A signed request that the caller verifies itself, or whose batch a quorum vouches for."""
+        """A signed request whose batch a quorum vouches for."""
         payload, signature = fields_of(raw, "signed request", SIGNED_FIELDS)
         if type(payload) is not bytes or type(signature) is not bytes or len(signature) != 64:
             raise InvalidMessage("a signed statement is not bytes and a signature of 64 bytes")
@@ -215,30 +241,7 @@ class Decoder:
         return replica
 
     def request(self, payload: bytes) -> Request:
-        blob(payload, "request", self.limits.request_bytes)
-        most = self.limits.operations_max
-        client, session, number, acked, kind, operations = unpack(payload, fields=6, array_max=max(most, 6))
-        known_kind = _REQUEST_KINDS.get(kind) if type(kind) is int else None
-        if (
-            known_kind is None
-            or type(client) is not bytes
-            or len(client) != 32
-            or not (type(session) is type(number) is type(acked) is int)
-            or session | number | acked < 0
-        ):
-            self._refuse_request(client, session, number, acked, kind)
-        operations = self.items(operations, "operations", at_least=1, at_most=most)
-        return Request(client, session, number, acked, known_kind, operations)
-
-    @staticmethod
-    def _refuse_request(client: Any, session: Any, number: Any, acked: Any, kind: Any) -> NoReturn:
-        """Say which field is wrong.  Requests are by far the most messages, so each is checked in one expression."""
-        fixed(client, "client key", 32)
-        natural(session, "session")
-        natural(number, "number")
-        natural(acked, "acked")
-        natural(kind, "kind of request")
-        raise InvalidMessage(f"{kind} is no kind of request")
+        return read_request(payload, self.limits)
 
     def items(self, value: Any, name: str, *, at_least: int, at_most: int) -> tuple[bytes, ...]:
         """An array of bytes of any length."""
@@ -250,10 +253,8 @@ class Decoder:
 
     def pre_prepare(self, payload: bytes) -> PrePrepare:
         blob(payload, "pre-prepare", PRE_PREPARE)
-        view, seq, batch_digest, replica = unpack(payload, fields=4, array_max=4)
-        return PrePrepare(
-            natural(view, "view"), natural(seq, "seq"), digest(batch_digest, "digest"), self._primary(replica, view)
-        )
+        view, seq, digest, replica = _PRE_PREPARE.read(payload)
+        return PrePrepare(view, seq, digest, self._primary(replica, view))
 
     def prepare(self, payload: bytes) -> Prepare:
         blob(payload, "prepare", PREPARE)
@@ -262,15 +263,13 @@ class Decoder:
 
     def commit(self, payload: bytes) -> Commit:
         blob(payload, "commit", COMMIT)
-        view, seq, batch_digest, replica = unpack(payload, fields=4, array_max=4)
-        return Commit(
-            natural(view, "view"), natural(seq, "seq"), digest(batch_digest, "digest"), self._replica(replica)
-        )
+        view, seq, digest, replica = _COMMIT.read(payload)
+        return Commit(view, seq, digest, self._replica(replica))
 
     def checkpoint(self, payload: bytes) -> Checkpoint:
         blob(payload, "checkpoint", CHECKPOINT)
-        seq, root, replica = unpack(payload, fields=3, array_max=3)
-        return Checkpoint(natural(seq, "seq"), digest(root, "root"), self._replica(replica))
+        seq, root, replica = _CHECKPOINT.read(payload)
+        return Checkpoint(seq, root, self._replica(replica))
 
     def view_change(self, payload: bytes) -> ViewChange:
         limits = self.limits
@@ -303,8 +302,8 @@ class Decoder:
 
     def batch_result(self, payload: bytes) -> BatchResult:
         blob(payload, "batch result", PRE_PREPARE)
-        view, seq, root, replica = unpack(payload, fields=4, array_max=4)
-        return BatchResult(natural(view, "view"), natural(seq, "seq"), digest(root, "root"), self._replica(replica))
+        view, seq, root, replica = _BATCH_RESULT.read(payload)
+        return BatchResult(view, seq, root, self._replica(replica))
 
 
 _READERS: Final[dict[int, Callable[[Decoder, bytes], SignedMessage]]] = {

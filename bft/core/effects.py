@@ -35,63 +35,63 @@ from bft.core.messages import (
 )
 
 
-class Accepted(Struct, frozen=True):
+class Accepted(Struct, frozen=True, gc=False):
     """Record: this proposal binds (view, seq); ``prepare`` is the vote for it, absent at the primary."""
 
     proposal: Proposal
     prepare: Authenticated[Prepare] | None
 
 
-class Prepared(Struct, frozen=True):
+class Prepared(Struct, frozen=True, gc=False):
     """Record: the prepared certificate, and the COMMIT it allows."""
 
     certificate: PreparedCertificate
     commit: Authenticated[Commit]
 
 
-class Committed(Struct, frozen=True):
+class Committed(Struct, frozen=True, gc=False):
     """Record: a quorum of COMMITs; the batch is in the ``Accepted`` record with the same digest."""
 
     commits: tuple[Authenticated[Commit], ...]
 
 
-class Fetched(Struct, frozen=True):
+class Fetched(Struct, frozen=True, gc=False):
     """Record: a batch that came, with its proof, from a peer."""
 
     certified: CertifiedBatch
 
 
-class CheckpointTaken(Struct, frozen=True):
+class CheckpointTaken(Struct, frozen=True, gc=False):
     """Record: our CHECKPOINT vote."""
 
     checkpoint: Authenticated[Checkpoint]
 
 
-class Stable(Struct, frozen=True):
+class Stable(Struct, frozen=True, gc=False):
     """Record: a stable checkpoint certificate."""
 
     certificate: CheckpointCertificate
 
 
-class LeftView(Struct, frozen=True):
+class LeftView(Struct, frozen=True, gc=False):
     """Record: our VIEW-CHANGE; we speak in no view below it any more."""
 
     view_change: Authenticated[ViewChange]
 
 
-class EnteredView(Struct, frozen=True):
+class EnteredView(Struct, frozen=True, gc=False):
     """Record: the NEW-VIEW by which we entered its view."""
 
     new_view: Authenticated[NewView]
 
 
-class Proven(Struct, frozen=True):
+class Proven(Struct, frozen=True, gc=False):
     """Record: evidence against a replica."""
 
     evidence: Evidence
 
 
-class Asked(Struct, frozen=True):
+class Asked(Struct, frozen=True, gc=False):
     """Record: a start fell mute, and these are the statements that we knew to have made.
 
     It counts for every further start until ``Spoke``, because a mute replica learns nothing about its own statements.
@@ -105,14 +105,14 @@ class Asked(Struct, frozen=True):
     committed: frozenset[Seq]  # COMMITs
 
 
-class Silenced(Struct, frozen=True):
+class Silenced(Struct, frozen=True, gc=False):
     """Record: we lost statements of our own, and stay silent until ``Spoke``, also after the next start."""
 
     until: Seq  # a checkpoint at or above everything we may have voted on; 0: not known yet
     above: View  # none of our statements is in a view above this one
 
 
-class Spoke(Struct, frozen=True):
+class Spoke(Struct, frozen=True, gc=False):
     """Record: the silence of this start, or the longer one of a replica that lost its disk, is over."""
 
 
@@ -132,40 +132,40 @@ Record: TypeAlias = (
 )
 
 
-class Persist(Struct, frozen=True):
+class Persist(Struct, frozen=True, gc=False):
     """Make the record durable before anything of this round is sent."""
 
     record: Record
 
 
-class Send(Struct, frozen=True):
+class Send(Struct, frozen=True, gc=False):
     """Send to one peer."""
 
     to: ReplicaId
     message: PeerMessage
 
 
-class Broadcast(Struct, frozen=True):
+class Broadcast(Struct, frozen=True, gc=False):
     """Send to every other replica."""
 
     message: PeerMessage
 
 
-class SendReply(Struct, frozen=True):
+class SendReply(Struct, frozen=True, gc=False):
     """Answer a client."""
 
     client: ClientKey
     reply: Reply | Refusal
 
 
-class SaveSnapshot(Struct, frozen=True):
+class SaveSnapshot(Struct, frozen=True, gc=False):
     """Save the state at checkpoint ``seq`` durably, then report ``SnapshotSaved``."""
 
     seq: Seq
     root: Digest
 
 
-class TruncateLog(Struct, frozen=True):
+class TruncateLog(Struct, frozen=True, gc=False):
     """Everything at or below stable checkpoint ``seq`` is covered by a durable snapshot and its certificate."""
 
     seq: Seq
@@ -201,7 +201,7 @@ class Rejection(StrEnum):
     NO_RIGHT = "a backup takes the role root, because rights are on"
 
 
-class Rejected(Struct, frozen=True):
+class Rejected(Struct, frozen=True, gc=False):
     """Observation: a message was rejected."""
 
     sender: ReplicaId | ClientKey
@@ -209,7 +209,7 @@ class Rejected(Struct, frozen=True):
     reason: Rejection
 
 
-class Executed(Struct, frozen=True):
+class Executed(Struct, frozen=True, gc=False):
     """Observation: ``seq`` was executed."""
 
     seq: Seq
@@ -218,7 +218,7 @@ class Executed(Struct, frozen=True):
     operations: int  # executed for the first time, in this batch
 
 
-class BecameStable(Struct, frozen=True):
+class BecameStable(Struct, frozen=True, gc=False):
     """Observation: a stable checkpoint."""
 
     seq: Seq
@@ -239,34 +239,34 @@ class ViewChangeCause(StrEnum):
     LOST_DISK = "a replica that lost its disk rejoins in a later view"
 
 
-class ViewChangeStarted(Struct, frozen=True):
+class ViewChangeStarted(Struct, frozen=True, gc=False):
     """Observation: we left the view below ``view``."""
 
     view: View
     cause: ViewChangeCause
 
 
-class ViewEntered(Struct, frozen=True):
+class ViewEntered(Struct, frozen=True, gc=False):
     """Observation: normal operation in ``view``."""
 
     view: View
     primary: ReplicaId
 
 
-class EvidenceFound(Struct, frozen=True):
+class EvidenceFound(Struct, frozen=True, gc=False):
     """Observation: a replica is proven faulty."""
 
     evidence: Evidence
 
 
-class Convicted(Struct, frozen=True):
+class Convicted(Struct, frozen=True, gc=False):
     """Observation: executing ``seq`` put on record that a replica is proven faulty."""
 
     accused: ReplicaId
     seq: Seq
 
 
-class Diverged(Struct, frozen=True):
+class Diverged(Struct, frozen=True, gc=False):
     """Observation: our state at ``seq`` is not what a quorum certified; it is fetched from peers.
 
     Until then we execute nothing and say nothing that depends on the state.
@@ -277,7 +277,7 @@ class Diverged(Struct, frozen=True):
     certified: Digest
 
 
-class Difference(Struct, frozen=True):
+class Difference(Struct, frozen=True, gc=False):
     """One key of the state and the SHA-256 of its value, in ours and in the certified one; None: it is not there."""
 
     key: bytes
@@ -285,21 +285,21 @@ class Difference(Struct, frozen=True):
     certified: Digest | None
 
 
-class Repaired(Struct, frozen=True):
+class Repaired(Struct, frozen=True, gc=False):
     """Observation: the certified state at ``seq`` is in the place of our wrong one."""
 
     seq: Seq
     differences: tuple[Difference, ...]  # the first of them, in the order of the tree
 
 
-class CannotRepair(Struct, frozen=True):
+class CannotRepair(Struct, frozen=True, gc=False):
     """The replica has to stop: its state went wrong again soon after a repair, or there is none to repair it with."""
 
     seq: Seq
     repaired: Seq | None  # the checkpoint of the last repair
 
 
-class CatchingUp(Struct, frozen=True):
+class CatchingUp(Struct, frozen=True, gc=False):
     """Observation: state transfer to ``seq`` goes on; received is what came since it began, to whatever target."""
 
     seq: Seq
@@ -309,7 +309,7 @@ class CatchingUp(Struct, frozen=True):
     since_ns: int  # when it began, monotonic
 
 
-class FellSilent(Struct, frozen=True):
+class FellSilent(Struct, frozen=True, gc=False):
     """Observation: statements of our own are lost, so we sign nothing until checkpoint ``until`` is stable.
 
     Nor do we sign in a view up to ``above``.  Both are 0 while too few peers have answered.
@@ -319,7 +319,7 @@ class FellSilent(Struct, frozen=True):
     above: View
 
 
-class Rejoined(Struct, frozen=True):
+class Rejoined(Struct, frozen=True, gc=False):
     """Observation: we speak again."""
 
     was_silenced: bool  # False: nothing was missing

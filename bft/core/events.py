@@ -9,14 +9,14 @@ from msgspec import Struct
 from bft.core.messages import Authenticated, PeerMessage, ReplicaId, Request, Seq
 
 
-class Instant(Struct, frozen=True):
+class Instant(Struct, frozen=True, gc=False):
     """A reading of both clocks: timers use the monotonic one, proposals and their bound the wall clock."""
 
     monotonic_ns: int
     wall_ns: int
 
 
-class Start(Struct, frozen=True):
+class Start(Struct, frozen=True, gc=False):
     """The first event: arms the timers (after recovery, if there was any).
 
     With a nonce the replica asks its peers what it said before, and is mute until it knows (``AmnesiaGuard``).
@@ -26,7 +26,7 @@ class Start(Struct, frozen=True):
     amnesiac: bool = False  # what it said before is lost for certain
 
 
-class Received(Struct, frozen=True):
+class Received(Struct, frozen=True, gc=False):
     """A message came on the authenticated link of replica ``sender``."""
 
     sender: ReplicaId
@@ -34,33 +34,33 @@ class Received(Struct, frozen=True):
     arrived_ns: int | None = None  # monotonic, when it was read from the link; None: now
 
 
-class ClientRequest(Struct, frozen=True):
+class ClientRequest(Struct, frozen=True, gc=False):
     """A client sent this request on its own authenticated link."""
 
     request: Authenticated[Request]
 
 
-class Tick(Struct, frozen=True):
+class Tick(Struct, frozen=True, gc=False):
     """``Replica.next_deadline_ns`` was reached (early or spurious ticks are harmless)."""
 
     primary_is_sending: bool = False  # a message of the primary has begun to come in, and comes in steadily
 
 
-class SnapshotSaved(Struct, frozen=True):
+class SnapshotSaved(Struct, frozen=True, gc=False):
     """The state at checkpoint ``seq`` is durable."""
 
     seq: Seq
 
 
-class StateDamaged(Struct, frozen=True):
+class StateDamaged(Struct, frozen=True, gc=False):
     """The state on disk is not the one that we computed: a value changed by itself."""
 
 
-class Resign(Struct, frozen=True):
+class Resign(Struct, frozen=True, gc=False):
     """The process will stop soon, as planned, once ``Replica.is_missed`` is false: another replica has to lead."""
 
 
-class Linked(Struct, frozen=True):
+class Linked(Struct, frozen=True, gc=False):
     """There are links to and from this peer now: a question reaches it, and its answer us."""
 
     peer: ReplicaId

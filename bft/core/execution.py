@@ -40,6 +40,9 @@ from bft.core.ports import Admission, Application
 from bft.core.sessions import Disposition, Session, Sessions, seq_position
 from crypto import merkle
 
+# Needed for every request, and Python 3.11 is slow to find the member of an enum.
+_APPLICATION, _REGISTER = RequestKind.APPLICATION, RequestKind.REGISTER
+_FRESH, _EXECUTED = Disposition.FRESH, ReplyStatus.EXECUTED
 _WALL_KEY = b"clock"  # proofs of the state show it
 _CLOCK_KEY = b"agreed-clock"
 _ENDED = b"the epoch has ended"
@@ -107,7 +110,7 @@ class Execution:
             outcome, fresh = self._execute_request(batch.requests[index], position=seq_position(seq, index))
             outcomes.append(outcome)
             operations += fresh
-            costs.append(max(sum(map(len, outcome.results)), self._work))
+            costs.append(max(outcome.result_bytes(), self._work))
             room -= costs[-1]
         convicted: tuple[ReplicaId, ...] = ()
         for evidence in batch.evidence:
@@ -128,7 +131,7 @@ class Execution:
         do two groups of replicas execute by different rules, and no order leaves a cluster that nobody can run.  Only
         those who may give such an order have it proposed, because until a quorum knows the version it costs a view.
         """
-        if request.kind <= RequestKind.RIGHTS:  # known from the beginning
+        if request.kind not in SINCE_VERSION:  # known from the beginning
             return True
         if request.kind is not RequestKind.UPGRADE and self.version < SINCE_VERSION[request.kind]:
             return False
@@ -216,7 +219,7 @@ class Execution:
         root, paths = merkle.all_proofs([outcome.leaf for outcome in outcomes])
         result = self._context.sign(BatchResult(view, seq, root, self._context.id))
         count = len(outcomes)
-        return [Reply(o, result, i, count, p) for i, (o, p) in enumerate(zip(outcomes, paths, strict=True))]
+        return [Reply(outcomes[index], result, index, count, paths[index]) for index in range(count)]
 
     def archived(self, seq: Seq) -> CertifiedBatch | None:
         return self._archive.get(seq)
@@ -277,10 +280,10 @@ class Execution:
             session = self.sessions.find(message)
             if (
                 session is None
-                or message.kind is not RequestKind.APPLICATION
+                or message.kind is not _APPLICATION
                 or len(message.operations) != 1
                 or not self._application.is_plain(message.operations[0], session.name)
-                or self.sessions.judge(message) is not Disposition.FRESH
+                or self.sessions.judge(message) is not _FRESH
                 or message.number <= given_up.get(session.id, 0)
                 or (session.id, message.number) in numbers
             ):
@@ -303,7 +306,7 @@ class Execution:
         outcomes: list[Outcome] = []
         for index, ((request, session), result) in enumerate(zip(plain, results, strict=False), start=first):
             message = request.message
-            outcome = self._outcome(request, ReplyStatus.EXECUTED, (result,))
+            outcome = self._outcome(request, _EXECUTED, (result,))
             position = seq_position(self.last_executed, index)
             self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
             outcomes.append(outcome)
@@ -414,7 +417,7 @@ class Execution:
 
         For an unknown session that says little: we may merely be behind, so the verdict has to be ordered.
         """
-        if request.kind != RequestKind.REGISTER:
+        if request.kind != _REGISTER:
             return self.sessions.judge(request)
         is_known = self.sessions.registered(request) is not None or self.sessions.gave_way(request)
         return Disposition.EXECUTED if is_known else Disposition.FRESH

@@ -3,6 +3,8 @@
 A statement that a replica or client signs travels as ``Authenticated[T]``.  Messages without a signature
 (``Proposal``, ``Status``, ``Fetch*`` and their answers, ``Reply``) are trusted only as far as the link they came on
 and the signed statements inside them.  Views, sequence numbers and times are unsigned 64-bit integers.
+
+Messages are trees, so the garbage collector need not look at them (``gc=False``).
 """
 
 from __future__ import annotations
@@ -69,7 +71,7 @@ SINCE_VERSION = {kind: 2 for kind in RequestKind if kind > RequestKind.RIGHTS}
 
 
 @final
-class Request(Struct, frozen=True):
+class Request(Struct, frozen=True, gc=False):
     """REQUEST: a bundle of operations under one client signature, executed in order.  OSDI'99 §4.1
 
     Deviation (§4.1): the paper's timestamp is a (session, number) pair with a window, so that several requests of
@@ -131,7 +133,7 @@ NULL_BATCH = Batch(0, ())  # the null request: consumes its sequence number, exe
 NULL_DIGEST = NULL_BATCH.digest
 
 
-class PrePrepare(Struct, frozen=True):
+class PrePrepare(Struct, frozen=True, gc=False):
     """PRE-PREPARE: the primary of ``view`` assigns ``seq`` to the batch with ``digest``.  OSDI'99 §4.2
 
     The header only: the batch rides along in ``Proposal``, bound by the digest, so certificates stay small.
@@ -144,14 +146,14 @@ class PrePrepare(Struct, frozen=True):
     replica: ReplicaId  # view mod n
 
 
-class Proposal(Struct, frozen=True):
+class Proposal(Struct, frozen=True, gc=False):
     """A PRE-PREPARE with its batch; only the header is signed, ``batch.digest`` equals its digest."""
 
     header: Authenticated[PrePrepare]
     batch: Batch
 
 
-class Prepare(Struct, frozen=True):
+class Prepare(Struct, frozen=True, gc=False):
     """PREPARE: ``replica``, a backup, accepts the primary's proposal.  OSDI'99 §4.2
 
     Carries the primary's signed header: two backups that were told different things prove it the moment they talk.
@@ -173,7 +175,7 @@ class Prepare(Struct, frozen=True):
         return self.header.message.digest
 
 
-class Commit(Struct, frozen=True):
+class Commit(Struct, frozen=True, gc=False):
     """COMMIT: ``replica`` holds a prepared certificate for this (view, seq, digest).  OSDI'99 §4.2"""
 
     view: View
@@ -182,7 +184,7 @@ class Commit(Struct, frozen=True):
     replica: ReplicaId
 
 
-class Checkpoint(Struct, frozen=True):
+class Checkpoint(Struct, frozen=True, gc=False):
     """CHECKPOINT: after executing ``seq`` the replicated state has Merkle root ``root``.  OSDI'99 §4.3"""
 
     seq: Seq
@@ -190,7 +192,7 @@ class Checkpoint(Struct, frozen=True):
     replica: ReplicaId
 
 
-class PreparedCertificate(Struct, frozen=True):
+class PreparedCertificate(Struct, frozen=True, gc=False):
     """A header and matching PREPAREs of distinct backups: a quorum of votes in all.  OSDI'99 §4.2"""
 
     header: Authenticated[PrePrepare]
@@ -209,7 +211,7 @@ class PreparedCertificate(Struct, frozen=True):
         return self.header.message.digest
 
 
-class CheckpointCertificate(Struct, frozen=True):
+class CheckpointCertificate(Struct, frozen=True, gc=False):
     """A quorum of equal CHECKPOINTs of distinct replicas: a stable checkpoint.
 
     Empty only for the beginning of the epoch, which all know from the configuration.
@@ -230,7 +232,7 @@ class CheckpointCertificate(Struct, frozen=True):
 GENESIS = CheckpointCertificate(())
 
 
-class CertifiedBatch(Struct, frozen=True):
+class CertifiedBatch(Struct, frozen=True, gc=False):
     """A batch with a quorum of equal COMMITs of distinct replicas: proof that ``seq`` is this batch, for ever."""
 
     batch: Batch
@@ -245,7 +247,7 @@ class CertifiedBatch(Struct, frozen=True):
         return self.commits[0].message.view
 
 
-class ViewChange(Struct, frozen=True):
+class ViewChange(Struct, frozen=True, gc=False):
     """VIEW-CHANGE: ``replica`` left every view below ``view`` and proves what it had prepared.  OSDI'99 §4.4"""
 
     view: View
@@ -254,7 +256,7 @@ class ViewChange(Struct, frozen=True):
     replica: ReplicaId
 
 
-class NewView(Struct, frozen=True):
+class NewView(Struct, frozen=True, gc=False):
     """NEW-VIEW: the primary of ``view`` shows why it may begin and what it re-proposes.  OSDI'99 §4.4"""
 
     view: View
@@ -266,7 +268,7 @@ class NewView(Struct, frozen=True):
 Statement: TypeAlias = PrePrepare | Prepare | Commit | Checkpoint | ViewChange
 
 
-class Evidence(Struct, frozen=True):
+class Evidence(Struct, frozen=True, gc=False):
     """Two signatures of one replica over conflicting statements: proof of misbehaviour.
 
     Anyone with the replicas' public keys can verify it.  No schedule makes a correct replica sign both;
@@ -286,7 +288,7 @@ class Evidence(Struct, frozen=True):
         return tagged(b"bft-evidence-v1", self.first.digest, self.second.digest)
 
 
-class Status(Struct, frozen=True):
+class Status(Struct, frozen=True, gc=False):
     """STATUS: where the sender stands.  TOCS'02 §4.6 (retransmission by status messages)
 
     Deviation (TOCS'02 §4.6): not signed.  It only asks for retransmissions to its sender, whom the link authenticates.
@@ -301,51 +303,51 @@ class Status(Struct, frozen=True):
     clock_ns: int = 0  # the sender's reading of the agreed clock
 
 
-class FetchBatches(Struct, frozen=True):
+class FetchBatches(Struct, frozen=True, gc=False):
     """Asks one peer for the certified batches after ``after``, in order."""
 
     after: Seq
 
 
-class Batches(Struct, frozen=True):
+class Batches(Struct, frozen=True, gc=False):
     """Answers ``FetchBatches``: consecutive, each carrying its own proof."""
 
     batches: tuple[CertifiedBatch, ...]
 
 
-class FetchBodies(Struct, frozen=True):
+class FetchBodies(Struct, frozen=True, gc=False):
     """Asks for the bodies of digests that a NEW-VIEW re-proposes and the sender lacks."""
 
     digests: tuple[Digest, ...]
 
 
-class Bodies(Struct, frozen=True):
+class Bodies(Struct, frozen=True, gc=False):
     """Answers ``FetchBodies``; each is proven by its digest."""
 
     batches: tuple[Batch, ...]
 
 
-class StableCheckpoint(Struct, frozen=True):
+class StableCheckpoint(Struct, frozen=True, gc=False):
     """Shows a laggard the latest stable checkpoint, so that it can transfer the state."""
 
     certificate: CheckpointCertificate
 
 
-class FetchState(Struct, frozen=True):
+class FetchState(Struct, frozen=True, gc=False):
     """Asks for nodes of the Merkle tree of the state at stable checkpoint ``seq``."""
 
     seq: Seq
     paths: tuple[bytes, ...]  # nibbles, one a byte, from the root
 
 
-class StateChunk(Struct, frozen=True):
+class StateChunk(Struct, frozen=True, gc=False):
     """Answers ``FetchState``; each node is proven by the hash its parent holds.  Empty: checkpoint no longer held."""
 
     seq: Seq
     nodes: tuple[tuple[bytes, bytes], ...]  # (path, node encoding)
 
 
-class QueryStable(Struct, frozen=True):
+class QueryStable(Struct, frozen=True, gc=False):
     """QUERY-STABLE: a replica that restarted asks what it said before, and says how long it stays silent.
 
     TOCS'02 §4.3.2 (estimation of H_M).  Deviation: not signed; the link vouches for the asker, the nonce for the
@@ -357,7 +359,7 @@ class QueryStable(Struct, frozen=True):
     above: View  # and until it is in a view above this one
 
 
-class ReplyStable(Struct, frozen=True):
+class ReplyStable(Struct, frozen=True, gc=False):
     """REPLY-STABLE: where the sender stands, and the asker's own statements that the sender holds.
 
     ``stable`` and the statements are proven; ``view`` is a claim, and one true claim in a quorum is enough.
@@ -380,7 +382,7 @@ class ReplyStatus(IntEnum):
     REFUSED = 4  # a registration that is not acceptable; results = (reason,)
 
 
-class BatchResult(Struct, frozen=True):
+class BatchResult(Struct, frozen=True, gc=False):
     """Signed once a batch by each replica: the results of ``seq`` have Merkle root ``root``."""
 
     view: View  # the view the replica is in: tells the client who is primary
@@ -389,7 +391,7 @@ class BatchResult(Struct, frozen=True):
     replica: ReplicaId
 
 
-class Outcome(Struct, frozen=True):
+class Outcome(Struct, frozen=True, gc=False):
     """The result of one request, the same everywhere; clients compare its ``leaf``, and receipts prove it."""
 
     client: ClientKey
@@ -400,6 +402,10 @@ class Outcome(Struct, frozen=True):
     status: ReplyStatus
     results: tuple[bytes, ...]  # one an operation; fewer: result_bytes_max was reached, the rest was not executed
 
+    def result_bytes(self) -> int:
+        results = self.results
+        return len(results[0]) if len(results) == 1 else sum(map(len, results))
+
     @property
     def leaf(self) -> bytes:
         """Merkle leaf that binds request, position and results."""
@@ -407,7 +413,7 @@ class Outcome(Struct, frozen=True):
         return tagged(b"bft-outcome-v1", self.client, numbers, self.request_digest, *self.results)
 
 
-class Reply(Struct, frozen=True):
+class Reply(Struct, frozen=True, gc=False):
     """REPLY: an outcome with its path to the replica's signed root.  OSDI'99 §4.1"""
 
     outcome: Outcome
@@ -417,7 +423,8 @@ class Reply(Struct, frozen=True):
     path: bytes  # the siblings' digests from the leaf to the root, joined
 
 
-class Refusal(Struct, frozen=True):
+@final
+class Refusal(Struct, frozen=True, gc=False):
     """Tells a client that this replica did not take its request (a hint from one replica, not an outcome)."""
 
     session: SessionId

@@ -81,7 +81,7 @@ class RoundRobin:
         self._queues.clear()
 
 
-class PendingRequest(Struct):
+class PendingRequest(Struct, gc=False):
     """A request whose execution is owed; times monotonic."""
 
     request: Authenticated[Request]

@@ -217,7 +217,7 @@ class Replica:
         due_ns = self._deadlines.earliest_ns
         if due_ns is not None and due_ns < self._context.now_ns:
             self._forgive_pause(self._context.now_ns - due_ns)
-        if isinstance(event, Received):
+        if type(event) is Received:
             primary = self._context.quorums.primary(self._current.view)
             self._suspicion.on_message(event.arrived_ns, from_primary=event.sender == primary)
             self._on_message(event.sender, event.message)

@@ -96,7 +96,7 @@ class Session:
 
 
 def _size(outcome: Outcome) -> int:
-    return 128 + sum(map(len, outcome.results))
+    return 128 + outcome.result_bytes()
 
 
 class Sessions:

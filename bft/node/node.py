@@ -696,4 +696,4 @@ def _size_of(request: Authenticated[Request]) -> int:
 
 
 def _result_bytes(reply: Reply | Refusal) -> int:
-    return 0 if isinstance(reply, Refusal) else sum(map(len, reply.outcome.results))
+    return reply.outcome.result_bytes() if isinstance(reply, Reply) else 0

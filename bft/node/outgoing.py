@@ -101,7 +101,7 @@ class Outgoing:
             client, reply = answer.client, answer.reply
             if not self._clients.is_connected(client):
                 continue
-            if isinstance(reply, Refusal):
+            if type(reply) is Refusal:
                 round_.to_clients.append((client, reply.session or reply.number, encode_frame(reply)))
                 continue
             outcome = reply.outcome
@@ -110,7 +110,7 @@ class Outgoing:
                 session = outcome.number
                 if outcome.status is ReplyStatus.EXECUTED:
                     self._remember_session(outcome)
-            if sum(map(len, outcome.results)) > _LARGE_BYTES:
+            if outcome.result_bytes() > _LARGE_BYTES:
                 round_.to_clients.append((client, session, encode_frame(Replies((reply,)))))
             else:
                 together.setdefault((client, session, reply.result.signature), []).append(reply)

@@ -102,7 +102,7 @@ class Header(NamedTuple):
     key: Key
 
 
-class Position(Struct, frozen=True):
+class Position(Struct, frozen=True, gc=False):
     """The place of an entry's payload in its file."""
 
     type: int

@@ -60,7 +60,7 @@ class RecordType(IntEnum):
     EPOCH = 14  # the entries before it are of earlier epochs, and bind nobody any more
 
 
-class Entry(Struct, frozen=True):
+class Entry(Struct, frozen=True, gc=False):
     """A record as the log holds it."""
 
     type: int

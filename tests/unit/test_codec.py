@@ -145,7 +145,7 @@ class TestTypes:
 
     @pytest.mark.parametrize("wrong", [D[:31], D + b"\0", "x" * 32], ids=repr)
     def test_only_32_bytes_are_a_client_key(self, wrong):
-        assert "client key" in refusal(MessageType.REQUEST, msgpack.packb((wrong, 1, 2, 3, 0, (b"op",))))
+        assert "`client`" in refusal(MessageType.REQUEST, msgpack.packb((wrong, 1, 2, 3, 0, (b"op",))))
 
     @pytest.mark.parametrize("wrong", [bytes(63), bytes(65), "x" * 64, None], ids=repr)
     def test_only_64_bytes_are_a_signature(self, wrong):

@@ -1,11 +1,9 @@
 """A cluster of the oldest code that can be upgraded without a stop becomes one of this code, while callers write."""
 
 import asyncio
-import io
 import os
 import subprocess
 import sys
-import tarfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -33,8 +31,7 @@ def old_code(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     if archive.returncode:
         pytest.skip(f"this checkout has no history back to {OLDEST}")
     directory = tmp_path_factory.mktemp("old")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(directory, filter="data")
+    subprocess.run(("tar", "-x"), input=archive.stdout, cwd=directory, check=True)
     return {"PYTHONPATH": str(directory), "PYTHONSAFEPATH": "1"}  # not the code in the working directory
 
 

@@ -3,7 +3,7 @@
 By default glibc keeps what is free below a block that is still in use: after a flood of large requests a replica had a
 gigabyte for good.  The other extreme is to get each large block from the system.  The system clears it page by page,
 which took two thirds of the time for a request of 900 kB.  So large blocks come from the heap here, and the heap's free
-pages are returned when the log was truncated, because that frees most.
+pages are returned after the start and when the log was truncated, because both free much.
 """
 
 import ctypes
@@ -29,6 +29,12 @@ def keep_large_blocks() -> None:
         mallopt(_M_ARENA_MAX, 1)  # otherwise each thread keeps what it once needed; that of the snapshots kept 50 MB
 
 
+def return_free_pages() -> None:
+    """Return the heap's free pages to the system; does nothing where the C library cannot."""
+    with suppress(AttributeError):
+        ctypes.CDLL(None).malloc_trim(0)
+
+
 class FreeMemory:
     """Returns free memory to the system after enough bytes went through the replica to be worth the time."""
 
@@ -43,5 +49,4 @@ class FreeMemory:
             self._times = _TRUNCATIONS
         if self._times:
             self._times -= 1
-            with suppress(AttributeError):
-                ctypes.CDLL(None).malloc_trim(0)
+            return_free_pages()

@@ -19,7 +19,7 @@ from bft.config import ReplicaConfig, load_replica
 from bft.core.replica import Replica
 from bft.epochs import KNOWN_EPOCHS, Epochs, known_epochs
 from bft.errors import BftError, ExitCode, Outdated
-from bft.node.allocator import keep_large_blocks
+from bft.node.allocator import keep_large_blocks, return_free_pages
 from bft.node.identity import load_identity
 from bft.node.node import Estate, NextEpoch, Node, ReplicaFactory, StateFactory
 from bft.node.outside import Outside, is_inside
@@ -143,6 +143,7 @@ async def _serve_epoch(
         await admin.start()
         if not gc.get_freeze_count():  # later, what an earlier epoch left would stay, too
             gc.freeze()  # what is there now stays
+            return_free_pages()  # recovery has read whole segments of the log
         _log.info(
             "serving",
             peer=str(config.listen_peer),

@@ -81,6 +81,16 @@ class RoundRobin:
         self._queues.clear()
 
 
+class Account(Struct, gc=False):
+    """The pending requests of one client, in sum; sizes as in ``PendingRequest``."""
+
+    party: Party
+    owed: int = 0  # size of all; the account is closed at 0
+    in_flight: int = 0  # size of those in proposals
+    unproposed: int = 0  # how many are in none
+    dear_since_ns: int | None = None  # since when ``in_flight`` is as much as a client may have
+
+
 class PendingRequest(Struct, gc=False):
     """A request whose execution is owed; times monotonic."""
 
@@ -89,7 +99,7 @@ class PendingRequest(Struct, gc=False):
     size: int  # the cost of executing it, in bytes that cost as much to store
     heard_ns: int
     origin: Origin  # in whose share it counts
-    party: Party  # who asks
+    account: Account  # of the client that asks
     proposed: bool  # in an accepted proposal of the current view
     shown_ns: int | None = None  # when this replica relayed it to the primary of this view
     held_against: bool = False  # the primary already has been blamed for this one
@@ -121,14 +131,10 @@ class PendingRequests:
         self._brought = RoundRobin()  # the unproposed ones, each under the origin that brought it
         self._bytes = 0
         self._of_origin: dict[Origin, list[int]] = {}  # [requests, bytes] that each link brought
-        # No entry is 0.  These change several times for each request, and a `Counter` is slower.
-        self._of_party: dict[Party, int] = {}  # unproposed requests
-        self._owed: dict[Party, int] = {}  # sizes of all requests
-        self._in_flight: dict[Party, int] = {}  # sizes of requests in proposals
-        self._dear_since_ns: dict[Party, int] = {}  # when that became as much as a client may have
+        self._accounts: dict[Party, Account] = {}  # of the clients that have a pending request
         # What a client's latest requests cost beyond their size; the client that had a dear one last comes last.
         self._costs: OrderedDict[Party, int] = OrderedDict()
-        self.shares = FairShare(self._owed)  # the shell charges each client for the time that it takes
+        self.shares = FairShare(self._accounts)  # the shell charges each client for the time that it takes
         self._view_since_ns = -1  # when the view began, monotonic
         self.oldest_since_ns = 0  # when the present oldest request became the oldest, monotonic
 
@@ -178,9 +184,10 @@ class PendingRequests:
 
         Beside others a client rests after each dear request, so it may not have many of them waiting.
         """
-        owed = self._owed.get(party, 0) + size
+        account = self._account_of(party)
+        owed = account.owed + size
         if party in self._costs and self.shares.is_contended:
-            owed += self._of_party.get(party, 0) * min(self._costs[party], _DEAREST)
+            owed += account.unproposed * min(self._costs[party], _DEAREST)
         return owed > _OWED_MAX
 
     def _make_room(self, size: int, origin: Origin) -> bool:
@@ -229,7 +236,7 @@ class PendingRequests:
     def ready_count(self) -> int:
         """How many requests may be proposed now."""
         held_back = self._held_back()
-        return len(self._unproposed) - sum([self._of_party.get(party, 0) for party in held_back])
+        return len(self._unproposed) - sum([self._account_of(party).unproposed for party in held_back])
 
     @property
     def ready_ns(self) -> int | None:
@@ -237,13 +244,14 @@ class PendingRequests:
         resting = self.shares.resting(self._context.now_ns)
         if not resting:
             return None
-        return min([until_ns for party, until_ns in resting.items() if party in self._of_party], default=None)
+        waiting = [until_ns for party, until_ns in resting.items() if self._account_of(party).unproposed]
+        return min(waiting, default=None)
 
     def _held_back(self) -> set[Party]:
         """The clients whose requests wait though there is room, because others want their share."""
         if not self.shares.is_contended:
             return set()
-        full = [party for party, size in self._in_flight.items() if size >= _IN_FLIGHT_MAX]
+        full = [party for party, account in self._accounts.items() if account.in_flight >= _IN_FLIGHT_MAX]
         return {*self.shares.resting(self._context.now_ns), *full}
 
     def take(self) -> tuple[Authenticated[Request], ...]:
@@ -253,7 +261,7 @@ class PendingRequests:
         held_back = self._held_back()
 
         def has_to_wait(request_id: RequestId) -> bool:
-            return self._by_id[request_id].party in held_back
+            return self._by_id[request_id].account.party in held_back
 
         while (following := self._turns.next(has_to_wait if held_back else None)) is not None:
             origin, request_id = following
@@ -265,8 +273,8 @@ class PendingRequests:
             self._set_proposed(entry)
             taken.append(entry.request)
             self._send_off(entry)
-            if self._in_flight.get(entry.party, 0) >= _IN_FLIGHT_MAX and self.shares.is_contended:
-                held_back.add(entry.party)
+            if entry.account.in_flight >= _IN_FLIGHT_MAX and self.shares.is_contended:
+                held_back.add(entry.account.party)
         return tuple(taken)
 
     def put_back(self, requests: Sequence[Authenticated[Request]]) -> None:
@@ -294,11 +302,14 @@ class PendingRequests:
             self.oldest_since_ns = self._context.now_ns
         self._set_proposed(gone)
         self._land(gone)
-        _count(self._owed, gone.party, -gone.size)
-        self._bytes -= len(gone.request.payload)
+        account, length = gone.account, len(gone.request.payload)
+        account.owed -= gone.size
+        if not account.owed:
+            del self._accounts[account.party]
+        self._bytes -= length
         share = self._of_origin[gone.origin]
         share[0] -= 1
-        share[1] -= len(gone.request.payload)
+        share[1] -= length
         if not share[0]:
             del self._of_origin[gone.origin]
 
@@ -340,7 +351,8 @@ class PendingRequests:
         self._turns.clear()
         self._brought.clear()
         self._unproposed.clear()
-        self._of_party.clear()
+        for account in self._accounts.values():
+            account.unproposed = 0
         now_ns = self._context.now_ns
         for entry in self._by_id.values():
             entry.heard_ns = now_ns
@@ -373,7 +385,7 @@ class PendingRequests:
             oldest = islice(self._unproposed, _JUDGED)
             candidates += [self._by_id[request_id] for request_id in oldest if request_id not in here]
         shown = [entry for entry in candidates if not entry.proposed and entry.shown_ns is not None]
-        shown = [entry for entry in shown if not self._may_be_held_back(entry.party)]
+        shown = [entry for entry in shown if not self._may_be_held_back(entry.account)]
         late = [entry for entry in shown if entry.shown_ns is not None and entry.shown_ns <= shown_by_ns]
         if any(not entry.held_against for entry in late):
             for entry in late:
@@ -381,10 +393,10 @@ class PendingRequests:
             return True
         return False if in_turn and not late and any(entry.request.message.id in here for entry in shown) else None
 
-    def _may_be_held_back(self, party: Party) -> bool:
+    def _may_be_held_back(self, account: Account) -> bool:
         """The primary may let this client wait for others, so its requests say nothing about the primary."""
-        may_rest = self.shares.may_rest_elsewhere(party, self._context.now_ns)
-        is_dear = party in self._costs or self._owed.get(party, 0) >= _IN_FLIGHT_MAX
+        may_rest = self.shares.may_rest_elsewhere(account.party, self._context.now_ns)
+        is_dear = account.party in self._costs or account.owed >= _IN_FLIGHT_MAX
         return may_rest or (is_dear and self.shares.is_contended)
 
     @property
@@ -392,7 +404,7 @@ class PendingRequests:
         """The primary may have others served before the oldest request."""
         if not self.shares.is_contended or self.oldest is None:  # asked in every round
             return False
-        return self._may_be_held_back(self._by_id[self.oldest].party)
+        return self._may_be_held_back(self._by_id[self.oldest].account)
 
     @property
     def owes_earlier_views(self) -> bool:
@@ -436,29 +448,34 @@ class PendingRequests:
 
     # --- inner workings
 
+    def _account_of(self, party: Party) -> Account:
+        """An empty account if the client has no pending request."""
+        return self._accounts.get(party) or Account(party)
+
     def _send_off(self, entry: PendingRequest) -> None:
         """It is in a proposal.  Backups note that too, so that they know which clients the primary lets rest."""
-        party = entry.party
-        if not entry.in_flight and party != NAMELESS:  # without a session no request is dear, however long it is
-            entry.in_flight = entry.size + self._costs.get(party, 0)
-            _count(self._in_flight, party, entry.in_flight)
-            if self._in_flight[party] >= _IN_FLIGHT_MAX:
-                self._dear_since_ns.setdefault(party, self._context.now_ns)
+        account = entry.account
+        if not entry.in_flight and account.party != NAMELESS:  # without a session no request is dear, however long
+            entry.in_flight = entry.size + self._costs.get(account.party, 0)
+            account.in_flight += entry.in_flight
+            if account.in_flight >= _IN_FLIGHT_MAX and account.dear_since_ns is None:
+                account.dear_since_ns = self._context.now_ns
 
     def _land(self, entry: PendingRequest) -> None:
         """It is in no proposal any more."""
-        party = entry.party
-        _count(self._in_flight, party, -entry.in_flight)
+        account = entry.account
+        account.in_flight -= entry.in_flight
         entry.in_flight = 0
-        if party in self._dear_since_ns and self._in_flight.get(party, 0) < _IN_FLIGHT_MAX:
-            self.shares.delayed_others(party, since_ns=self._dear_since_ns.pop(party))
+        if account.dear_since_ns is not None and account.in_flight < _IN_FLIGHT_MAX:
+            self.shares.delayed_others(account.party, since_ns=account.dear_since_ns)
+            account.dear_since_ns = None
 
     def _set_proposed(self, entry: PendingRequest) -> None:
         if entry.proposed:
             return
         entry.proposed = True
         del self._unproposed[entry.id]
-        _count(self._of_party, entry.party, -1)
+        entry.account.unproposed -= 1
         self._brought.discard(entry.origin, entry.id)
         for origin in entry.queued:
             self._turns.discard(origin, entry.id)
@@ -469,7 +486,7 @@ class PendingRequests:
         self._land(entry)
         entry.proposed = False
         entry.queued = (entry.origin,)
-        _count(self._of_party, entry.party, 1)
+        entry.account.unproposed += 1
         self._unproposed[entry.id] = None
         self._turns.add(entry.origin, entry.id)
         self._brought.add(entry.origin, entry.id)
@@ -480,25 +497,20 @@ class PendingRequests:
         if not self._by_id:
             self.oldest_since_ns = self._context.now_ns
         party = self._party_of(request.message.client)
-        entry = PendingRequest(request, request_id, _size(request), self._context.now_ns, origin, party, proposed)
+        account = self._accounts.get(party) or self._accounts.setdefault(party, Account(party))
+        entry = PendingRequest(request, request_id, _size(request), self._context.now_ns, origin, account, proposed)
         self._by_id[request_id] = entry
         if not proposed:
             self._set_unproposed(entry)
-        _count(self._owed, party, entry.size)
-        self._bytes += len(request.payload)
+        account.owed += entry.size
+        length = len(request.payload)
+        self._bytes += length
         share = self._of_origin.setdefault(origin, [0, 0])
         share[0] += 1
-        share[1] += len(request.payload)
+        share[1] += length
         return entry
 
 
 def _size(request: Authenticated[Request]) -> int:
     """The cost of executing it, in bytes that cost as much to store."""
     return len(request.payload) + _OPERATION_BYTES * len(request.message.operations)
-
-
-def _count(counts: dict[Party, int], party: Party, change: int) -> None:
-    if count := counts.get(party, 0) + change:
-        counts[party] = count
-    else:
-        counts.pop(party, None)

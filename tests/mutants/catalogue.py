@@ -712,10 +712,10 @@ MUTANTS = (
         "requests that were not relayed count",
         _PENDING,
         "if not entry.proposed and entry.shown_ns is not None]\n"
-        "        shown = [entry for entry in shown if not self._may_be_held_back(entry.party)]\n"
+        "        shown = [entry for entry in shown if not self._may_be_held_back(entry.account)]\n"
         "        late = [entry for entry in shown if entry.shown_ns is not None and entry.shown_ns <= shown_by_ns]",
         "if not entry.proposed]\n"
-        "        shown = [entry for entry in shown if not self._may_be_held_back(entry.party)]\n"
+        "        shown = [entry for entry in shown if not self._may_be_held_back(entry.account)]\n"
         "        late = [entry for entry in shown if (entry.shown_ns or 0) <= shown_by_ns]",
     ),
     Mutant(
@@ -733,7 +733,7 @@ MUTANTS = (
     Mutant(
         "executed requests still use up their client's share",
         _PENDING,
-        "        share[1] -= len(gone.request.payload)\n",
+        "        share[1] -= length\n",
         "",
     ),
     Mutant(
@@ -887,7 +887,7 @@ MUTANTS = (
     Mutant(
         "names: each key of a name has a share of its own",
         _PENDING,
-        "            return self._by_id[request_id].party in held_back",
+        "            return self._by_id[request_id].account.party in held_back",
         "            return request_id[0] in held_back",
     ),
     Mutant(

@@ -26,6 +26,8 @@ def all_proofs(leaves: Sequence[bytes]) -> tuple[bytes, list[bytes]]:
     """The root and every leaf's inclusion proof: the siblings' hashes on the way up, 32 bytes each, joined."""
     if not leaves:
         return root(leaves), []
+    if len(leaves) == 1:
+        return sha256(_LEAF + leaves[0]).digest(), [b""]
     levels = [_leaf_hashes(leaves)]
     while len(levels[-1]) > 1:
         levels.append(_parents(levels[-1]))

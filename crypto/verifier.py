@@ -42,4 +42,4 @@ def _decoded_key(raw: bytes) -> Ed25519PublicKey:
 
 
 def _base64(raw: bytes) -> str:
-    return b2a_base64(raw).rstrip(b"=\n").decode()
+    return b2a_base64(raw, newline=False).decode()

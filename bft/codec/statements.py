@@ -36,6 +36,7 @@ S = TypeVar("S", bound=SignedMessage)
 
 SIGNED_FIELDS: Final = 2  # payload, signature
 SIGNED: Final = Shape("signed statement", payload=bytes, signature=sized(bytes, 64, 64))
+_REQUEST: Final = MessageType.REQUEST  # Python 3.11 is slow to find the member of an enum
 _PLACE: Final = {"view": NATURAL, "seq": NATURAL}
 _PRE_PREPARE: Final = Shape("pre-prepare", **_PLACE, digest=DIGEST, replica=NATURAL)
 _COMMIT: Final = Shape("commit", **_PLACE, digest=DIGEST, replica=NATURAL)
@@ -204,7 +205,7 @@ class Decoder:
     # --- statements nested in others and in frames
 
     def signed_request(self, raw: Any) -> Authenticated[Request]:
-        return self.signed(MessageType.REQUEST, self.request, raw)
+        return self.signed(_REQUEST, self.request, raw)
 
     def signed_pre_prepare(self, raw: Any) -> Authenticated[PrePrepare]:
         return self.signed(MessageType.PRE_PREPARE, self.pre_prepare, raw)

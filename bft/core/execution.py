@@ -147,7 +147,8 @@ class Execution:
 
     def is_early(self, batch: Batch) -> bool:
         """Whether a batch has to wait for a later version, which a correct primary knows to be in force already."""
-        return any(not self.can_be_proposed(request.message) for request in batch.requests)
+        newer = [request.message for request in batch.requests if request.message.kind in SINCE_VERSION]
+        return not all(map(self.can_be_proposed, newer))
 
     @property
     def is_over(self) -> bool:
@@ -316,15 +317,15 @@ class Execution:
         """The request's outcome and how many operations it executed for the first time."""
         message = request.message
         self._work = 0
-        if message.kind == RequestKind.REGISTER:
+        if message.kind == _REGISTER:
             return self._register(request, position=position)
         disposition = self.sessions.judge(message)
         session = self.sessions.find(message)
-        if disposition is not Disposition.FRESH or session is None:
+        if disposition is not _FRESH or session is None:
             return self._answer_again(request, disposition), 0
         if self.orders.succession.order and message.kind != RequestKind.END_EPOCH:
             return self._outcome(request, ReplyStatus.REFUSED, (_ENDED,)), 0
-        if message.kind != RequestKind.APPLICATION:
+        if message.kind != _APPLICATION:
             return self._carry_out(request, session, position=position), 1
         results, self._work = self._application.apply_all(
             message.operations,
@@ -334,7 +335,7 @@ class Execution:
             time_ns=self.time_ns,
             room=self._context.parameters.result_bytes_max,
         )
-        outcome = self._outcome(request, ReplyStatus.EXECUTED, tuple(results))
+        outcome = self._outcome(request, _EXECUTED, tuple(results))
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
         return outcome, len(results)
 

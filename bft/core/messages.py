@@ -44,9 +44,7 @@ class Authenticated(Struct, Generic[M_co], frozen=True, dict=True, weakref=True)
     @lazy
     def digest(self) -> Digest:
         """Names these exact signed bytes; two signatures of one payload differ."""
-        digest = sha256(self.payload)
-        digest.update(self.signature)
-        return digest.digest()
+        return sha256(self.payload + self.signature).digest()
 
 
 class RequestKind(IntEnum):
@@ -403,8 +401,7 @@ class Outcome(Struct, frozen=True, gc=False):
     results: tuple[bytes, ...]  # one an operation; fewer: result_bytes_max was reached, the rest was not executed
 
     def result_bytes(self) -> int:
-        results = self.results
-        return len(results[0]) if len(results) == 1 else sum(map(len, results))
+        return len(b"".join(self.results))  # faster than a sum, and a single result is not copied
 
     @property
     def leaf(self) -> bytes:

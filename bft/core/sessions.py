@@ -22,6 +22,7 @@ from bft.core.ports import Application
 
 _PREFIX = b"session/"
 _GAVE_WAY = b"gave-way/"
+_OUTCOME_BYTES = 128  # what a cached outcome counts besides its results
 _pack: Final[Callable[[Any], bytes]] = msgpack.Packer().pack  # one for all: to make one costs as much as to use it
 
 
@@ -74,7 +75,7 @@ class Session:
         self.outcomes[number] = outcome
         if number <= self.none_up_to:
             self.none_up_to = number - 1
-        self.outcome_bytes += _size(outcome)
+        self.outcome_bytes += _OUTCOME_BYTES + outcome.result_bytes()
         while len(self.outcomes) > most or self.outcome_bytes > bytes_max:
             self._forget(min(self.outcomes))
 
@@ -92,11 +93,7 @@ class Session:
         self.none_up_to = acked
 
     def _forget(self, number: int) -> None:
-        self.outcome_bytes -= _size(self.outcomes.pop(number))
-
-
-def _size(outcome: Outcome) -> int:
-    return 128 + outcome.result_bytes()
+        self.outcome_bytes -= _OUTCOME_BYTES + self.outcomes.pop(number).result_bytes()
 
 
 class Sessions:
@@ -335,7 +332,7 @@ def _decode(value: bytes) -> Session:
     for key, in_session, number, digest, seq, status, results in outcomes:
         outcome = Outcome(client, in_session, number, digest, seq, ReplyStatus(status), tuple(results))
         session.outcomes[key] = outcome
-        session.outcome_bytes += _size(outcome)
+        session.outcome_bytes += _OUTCOME_BYTES + outcome.result_bytes()
     return session
 
 

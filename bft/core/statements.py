@@ -34,8 +34,8 @@ def statements_in(what: PeerMessage | Record) -> _Statements:
     if type(what) is Authenticated:  # most are votes, and `match` is slower
         return _with_nested(what)
     match what:
-        case Proposal(header, batch):
-            return [header, *_in_evidence(batch.evidence)] if batch.evidence else [header]
+        case Proposal():
+            return [what.header, *_in_evidence(what.batch.evidence)] if what.batch.evidence else [what.header]
         case Batches(batches):
             return [statement for certified in batches for statement in _in_certified(certified)]
         case Bodies(batches):

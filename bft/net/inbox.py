@@ -163,7 +163,8 @@ class Inbox:
         if not self._clients:
             return of_replicas
         times = 1 if len(self._clients) > 1 or self._shares.is_contended else longer_alone
-        return chain(of_replicas, self._serve(self._clients, times * from_clients, turns_ns=times * CLIENT_TURNS_NS))
+        of_clients = self._serve(self._clients, times * from_clients, turns_ns=times * CLIENT_TURNS_NS)
+        return chain(of_replicas, of_clients) if self._replicas else of_clients
 
     def _serve(self, circle: deque[Source], limit: int, *, turns_ns: int) -> Iterator[Frame]:
         if not circle:

@@ -5,7 +5,7 @@ import json
 import secrets
 import socket
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
@@ -168,9 +168,10 @@ class Node:
         self._pool = VerifierPool(threads)
         self._schedule = Schedule(self._run_round)
         self._round = Round()  # the one under way, or the next one
-        self._frames: Iterator[Frame] = iter(())  # of the round under way
+        self._frames: Iterable[Frame] = ()  # the rest of the round under way
         self._opening: tuple[Frame, asyncio.Future[Opened]] | None = None  # threads verify its signatures
         self._local: list[Event] = []  # from the shell itself
+        self._has_room = False  # on the disk, as this round has seen
         self._repeated_bytes = 0  # in this round, of results that clients asked for again
         self._inbox = Inbox(self._schedule.wake, self._core.shares)
         notices = Notices()
@@ -425,19 +426,20 @@ class Node:
                 from_replicas=_FROM_REPLICAS, from_clients=_FROM_CLIENTS, longer_alone=_LONGER_ALONE
             )
             self._repeated_bytes = self._answers.took_ns = 0
+            self._has_room = False
         else:
             (frame, opening), self._opening = self._opening, None
             self._consume(frame, opening.result(), now)
         for frame in self._frames:
             opened = self._gate.open(frame)
-            if isinstance(opened, asyncio.Future):
+            if type(opened) is not Received and isinstance(opened, asyncio.Future):
                 self._opening = frame, opened
                 self._schedule.wait_for(opened)
                 return None
             self._consume(frame, opened, now)
             if self._answers.took_ns > _ANSWERING_NS or self._repeated_bytes > _REPEATED_BYTES:
                 break  # only clients cause such work
-        self._frames = iter(())  # the time of the last frame ends here
+        self._frames = ()  # the time of the last frame ends here
         return self._end_round(now)
 
     def _end_round(self, now: Instant) -> int | None:
@@ -516,7 +518,10 @@ class Node:
 
     def _refuse_for_lack_of_room(self, request: Request, size: int) -> list[Effect]:
         """Refuse a large request while the disk is short of room.  Small ones go on: among them are deletes."""
-        if size <= _SMALL_BYTES or not self._data.is_short_of_room or self._core.has_executed(request):
+        if size <= _SMALL_BYTES or self._has_room:
+            return []
+        self._has_room = not self._data.is_short_of_room  # once is enough: a round writes only when it ends
+        if self._has_room or self._core.has_executed(request):
             return []
         return [
             fx.Rejected(request.client, type(request).__name__, Rejection.DISK_FULL),

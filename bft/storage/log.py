@@ -124,6 +124,8 @@ class FileLog:
         self.bytes_written = 0
         self._loop = asyncio.get_running_loop()
         self.failed: asyncio.Future[StorageFailure] = self._loop.create_future()
+        self._written: asyncio.Future[None] = self._loop.create_future()  # for every append that is done on return
+        self._written.set_result(None)
         self._sync_estimate_ns = SYNC_EXPECTED_NS
         self._in_hand = 0  # jobs that the writer thread has not finished; without any, the loop's thread may write
         self._written_ns = 0  # time of the latest append, monotonic
@@ -163,12 +165,13 @@ class FileLog:
         return any(segments.numbered(directory, prefix) for prefix in (segments.BASE, segments.SEGMENT))
 
     def append(self, entries: Sequence[Entry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
-        done: asyncio.Future[None] = self._loop.create_future()
         if self.failed.done():
+            done = self._loop.create_future()
             done.set_exception(self.failed.result())
         elif self._sync_estimate_ns < spare_ns and self._may_write_inline(entries):
-            self._write_inline(entries, done)
+            done = self._write_inline(entries)
         else:
+            done = self._loop.create_future()
             self._hand_over(_Job(entries, done=done))
         self._seal_later()
         return done
@@ -194,15 +197,16 @@ class FileLog:
         """Whether nothing is written before them and they fit into this segment: the next one may not be ready."""
         return not self._in_hand and self._active.fitting(entries) == len(entries)
 
-    def _write_inline(self, entries: Sequence[Entry], done: "asyncio.Future[None]") -> None:
+    def _write_inline(self, entries: Sequence[Entry]) -> "asyncio.Future[None]":
         try:
             if entries:
                 self._write(GroupKind.DATA, entries)
         except OSError as error:
+            done = self._loop.create_future()
             self._resolve([done], self._failure(error), 0)
             self._hand_over(_Job(stops=True))
-        else:
-            done.set_result(None)
+            return done
+        return self._written
 
     def _seal_later(self) -> None:
         self._written_ns = time.monotonic_ns()

@@ -29,6 +29,7 @@ from bft.storage.records import Entry
 
 FORMAT_VERSION: Final = 3
 PAGE: Final = 4096  # no write to a page can harm what another page holds
+_PADDING: Final = memoryview(bytes(PAGE))
 _MAGIC: Final = b"bft-log\0"
 _IDENTITY: Final = struct.Struct(">II")
 _HEADER: Final = struct.Struct(">8sIIIIIQQQ")
@@ -256,5 +257,4 @@ def entries_of(data: bytes, positions: Iterable[Position]) -> list[Entry]:
 
 
 def _padded(parts: Sequence[bytes]) -> bytes:
-    size = sum(map(len, parts))
-    return b"".join((*parts, bytes(pages(size) - size)))
+    return b"".join((*parts, _PADDING[: -sum(map(len, parts)) % PAGE]))

@@ -389,7 +389,7 @@ class BatchResult(Struct, frozen=True, gc=False):
     replica: ReplicaId
 
 
-class Outcome(Struct, frozen=True, gc=False):
+class Outcome(Struct, frozen=True, dict=True):
     """The result of one request, the same everywhere; clients compare its ``leaf``, and receipts prove it."""
 
     client: ClientKey
@@ -403,9 +403,9 @@ class Outcome(Struct, frozen=True, gc=False):
     def result_bytes(self) -> int:
         return len(b"".join(self.results))  # faster than a sum, and a single result is not copied
 
-    @property
+    @lazy
     def leaf(self) -> bytes:
-        """Merkle leaf that binds request, position and results."""
+        """Merkle leaf that binds request, position and results; kept, because a client may ask again and again."""
         numbers = _FOUR_NUMBERS.pack(self.session, self.number, self.seq, self.status)
         return tagged(b"bft-outcome-v1", self.client, numbers, self.request_digest, *self.results)
 

@@ -15,7 +15,9 @@ from bft.core.messages import (
     Bodies,
     CertifiedBatch,
     Commit,
+    Outcome,
     PeerMessage,
+    ReplyStatus,
     Request,
     RequestKind,
 )
@@ -79,6 +81,12 @@ def test_prepares_of_a_new_view_are_verified_until_it_commits_though_the_batch_c
     assert sent(stage.receive(3, vote), Commit) == [Commit(1, 1, digest, 2)]
     assert stage.replica.is_redundant(stage.prepare(0, view=1, seq=1, digest=digest).message)
     assert stage.replica.is_redundant(stage.commit(0, view=1, seq=1, digest=digest).message)
+
+
+def test_a_result_that_a_client_asks_for_again_is_not_hashed_again():
+    outcome = Outcome(bytes(32), 1, 1, bytes(32), 1, ReplyStatus.EXECUTED, (b"result",))
+    first = outcome.leaf
+    assert outcome.leaf is first
 
 
 def counted(stage: Stage, sender: int, *messages: PeerMessage) -> list[bool]:

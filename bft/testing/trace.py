@@ -124,7 +124,7 @@ def describe(what: Any) -> str:
         return _short(what)
     if isinstance(what, tuple):
         return f"[{', '.join(describe(item) for item in what)}]"
-    names = getattr(what, "__match_args__", None)
+    names = getattr(type(what), "__match_args__", None)
     if names is None:
         return str(what)
     return f"{type(what).__name__}({', '.join(f'{name}={describe(getattr(what, name))}' for name in names)})"

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import field
 from random import Random
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from bft.core.messages import ReplicaId, Seq, View
 from bft.core.parameters import Parameters

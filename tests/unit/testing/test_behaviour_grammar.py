@@ -156,3 +156,7 @@ def test_what_makes_no_sense_is_refused_in_one_line_that_says_what_does(text, sa
         parse(text)
     assert says in str(refused.value)
     assert "\n" not in str(refused.value)
+
+
+def test_a_context_without_parameters_has_those_of_four_replicas():
+    assert context().parameters.n == 4

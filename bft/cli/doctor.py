@@ -91,6 +91,7 @@ def _slow_python() -> list[str]:
     import sys
     from sysconfig import get_config_vars
 
+    import google_crc32c
     import msgpack
 
     notes = []
@@ -106,6 +107,8 @@ def _slow_python() -> list[str]:
             "msgpack runs without its compiled part, which encodes more than ten times as fast: unset "
             "MSGPACK_PUREPYTHON, or install its wheel for this Python"
         )
+    if google_crc32c.implementation != "c":
+        notes.append("google-crc32c runs without its compiled part, which makes the log slow: install its wheel")
     return notes
 
 

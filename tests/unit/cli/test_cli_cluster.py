@@ -15,6 +15,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+import google_crc32c
 import msgpack
 import msgpack.fallback
 import pytest
@@ -450,6 +451,11 @@ def test_the_doctor_notes_that_msgpack_lacks_its_compiled_part(bft, cluster, mon
     monkeypatch.setattr(msgpack, "Packer", msgpack.fallback.Packer)
     notes = json.loads(bft("doctor", cluster, "--json").out)["notes"]
     assert any(note.startswith("msgpack runs without its compiled part") for note in notes)
+
+
+def test_the_doctor_notes_that_the_checksums_lack_their_compiled_part(bft, cluster, monkeypatch):
+    monkeypatch.setattr(google_crc32c, "implementation", "python")
+    assert "google-crc32c runs without its compiled part" in bft("doctor", cluster).out
 
 
 def test_a_client_without_an_answer_is_sent_to_the_doctor(bft, cluster):

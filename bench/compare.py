@@ -7,12 +7,14 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-from bench import helper
+from bench import helper, machine
 from bench.figures import BUSY_CORES
 from bench.helper import Helper, together
+from bench.janitor import workplace
 from bench.ratios import CONFIDENCE, Ratio, ratio
 from bench.subject import Step
 from bft.errors import ConfigurationError, VerificationFailed
+from deploy import launcher
 
 _TURN_S: Final = 0.4  # shorter than what disturbs a machine, longer than an operation
 _TURNS_MIN: Final = 4  # of each build in a round
@@ -26,7 +28,7 @@ _DECIDING: Final = {
     "operations a second": "operations_per_s",
     "CPU an operation": "replicas_cpu_us_per_operation",
 }
-_BESIDE: Final = {"p50": "p50_ms", "p99": "p99_ms", "memory of a replica": "replica_mb"}
+_BESIDE: Final = {"p50": "p50_ms", "p99": "p99_ms", "memory after start": "start_mb", "memory under load": "replica_mb"}
 
 
 def python_of(build: Path) -> Path:
@@ -37,26 +39,31 @@ def python_of(build: Path) -> Path:
     return own.absolute() if own.exists() else Path(sys.executable)
 
 
-async def compare(builds: tuple[Path, Path], rounds: int, load: Sequence[str], step: Step) -> dict[str, Any]:
+async def compare(
+    builds: tuple[Path, Path], rounds: int, load: Sequence[str], step: Step, *, warmup_s: float
+) -> dict[str, Any]:
     """Compare the builds and give what compare.json holds; `load` are options of `bft bench run`.
 
     Raises BftError, also when a build is not safe.
     """
     pythons = [python_of(build) for build in builds]
+    command = ("bft.cli.main", "bench", "turns", *load, "--warmup", "0")  # memory is read before any load
     found: list[Pairs] = []
     ready: list[dict[str, Any]] = []
     for number in range(1, rounds + 1):
         step(f"round {number} of {rounds}")
         async with AsyncExitStack() as stack:
+            places = [stack.enter_context(workplace()) for _ in builds]
             sides = [
-                await stack.enter_async_context(
-                    helper.started("bft.cli.main", "bench", "turns", *load, python=str(python), cwd=build)
-                )
-                for build, python in zip(builds, pythons, strict=True)
+                await stack.enter_async_context(helper.started(*command, python=str(python), cwd=build, scratch=place))
+                for build, python, place in zip(builds, pythons, places, strict=True)
             ]
             ready = await together(*(side.hear() for side in sides))
+            start_a, start_b = map(_after_start, places)
+            if warmup_s:
+                await together(*(side.ask(warmup_s) for side in sides))
             if pairs := await _round(sides, ready[0]["duration_s"]):
-                found.append(pairs)
+                found.append([({**a, **start_a}, {**b, **start_b}) for a, b in pairs])
             else:
                 step("too few operations in its turns: this round does not count")
     ratios = ratios_of(found)
@@ -74,6 +81,13 @@ async def compare(builds: tuple[Path, Path], rounds: int, load: Sequence[str], s
         "machine": ready[0]["machine"],
         "turns": found,
     }
+
+
+def _after_start(scratch: Path) -> Turn:
+    """The mean memory of the replicas that run in this directory.  It is read here, because older builds tell none."""
+    processes = [launcher.find(file.parent) for file in scratch.rglob(launcher.PID_FILE)]
+    sizes = [machine.proportional_mb(process.pid) for process in processes if process is not None]
+    return {"start_mb": statistics.fmean(sizes)} if sizes else {}
 
 
 async def _round(sides: Sequence[Helper], duration_s: float) -> Pairs:

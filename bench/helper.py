@@ -3,12 +3,14 @@
 import asyncio
 import contextlib
 import json
+import os
+import stat
 import sys
 from collections.abc import AsyncIterator, Coroutine
 from pathlib import Path
 from typing import Any, Final
 
-from bft.errors import BftError, ExitCode
+from bft.errors import BftError, ConfigurationError, ExitCode
 from deploy import launcher
 
 _LINE_BYTES_MAX: Final = 1 << 30  # a history comes in one line
@@ -51,8 +53,10 @@ class Helper:
 
 
 @contextlib.asynccontextmanager
-async def started(*arguments: str, python: str = sys.executable, cwd: Path | None = None) -> AsyncIterator[Helper]:
-    """Run `python -m ARGUMENTS` until the block ends."""
+async def started(
+    *arguments: str, python: str = sys.executable, cwd: Path | None = None, scratch: Path | None = None
+) -> AsyncIterator[Helper]:
+    """Run `python -m ARGUMENTS` until the block ends; its temporary files go to `scratch`."""
     process = await asyncio.create_subprocess_exec(
         python,
         "-m",
@@ -62,7 +66,7 @@ async def started(*arguments: str, python: str = sys.executable, cwd: Path | Non
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
         limit=_LINE_BYTES_MAX,
-        env=launcher.replica_environment(),
+        env=launcher.replica_environment() | ({} if scratch is None else {"TMPDIR": str(scratch)}),
         start_new_session=True,  # Ctrl-C reaches only the run, which then ends the others
     )
     if process.stdin is None:
@@ -93,7 +97,10 @@ async def together(*calls: Coroutine[Any, Any, Any]) -> list[Any]:
 
 
 async def orders() -> asyncio.StreamReader:
-    """Called by the helper: its standard input, for lines of JSON."""
+    """Called by the helper: its standard input, for lines of JSON.  Raises ConfigurationError if that is no pipe."""
+    mode = os.fstat(sys.stdin.fileno()).st_mode
+    if not (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)):  # asyncio would never see the end of /dev/null
+        raise ConfigurationError("this command takes its orders from a pipe: `bft bench` starts it by itself")
     reader = asyncio.StreamReader(limit=_LINE_BYTES_MAX)
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     return reader

@@ -40,6 +40,12 @@ def resident_mb(pid: int | None) -> float | None:
         return None
 
 
+def proportional_mb(pid: int) -> float:
+    """Memory of a process, in which a page that it shares with others counts in part.  Raises OSError."""
+    sizes = dict(line.split()[:2] for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines())
+    return int(sizes["Pss:"]) / 1024
+
+
 def busy_s() -> float:
     """Processor seconds that all processes of this machine used since it started; proc(5)."""
     user, nice, system, _idle, _iowait, irq, softirq, *_ = Path("/proc/stat").read_text().splitlines()[0].split()[1:]

@@ -127,9 +127,10 @@ def compare(a: Path, b: Path, rounds: int, out: Path | None, load: tuple[str, ..
     from bench.turns import check
 
     context = click.get_current_context()
-    check(options_of(**turns.make_context("run", list(load), parent=context.parent).params))
+    options = options_of(**turns.make_context("run", list(load), parent=context.parent).params)
+    check(options)
     with _results(out) as directory:
-        document = asyncio.run(comparing.compare((a, b), rounds, load, _step))
+        document = asyncio.run(comparing.compare((a, b), rounds, load, _step, warmup_s=options.warmup_s))
         (directory / "compare.json").write_text(json.dumps(document, indent=2) + "\n")
     if as_json:
         print_json(document)

@@ -12,7 +12,7 @@ import pytest
 
 from bft.cli import main
 from bft.client import connect
-from bft.errors import ExitCode
+from bft.errors import ConfigurationError, ExitCode
 from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, redirected, wait_until
 
 pytestmark = pytest.mark.e2e
@@ -172,4 +172,12 @@ def test_a_comparison_of_a_build_with_itself_has_turns_of_both(tmp_path, scratch
     document = json.loads(out)
     assert len(document["turns"]) == 6
     assert all(side["operations_per_s"] > 0 for pairs in document["turns"] for pair in pairs for side in pair)
+    assert document["ratios"]["memory after start"]["b_to_a"] == pytest.approx(1, abs=0.1)
     assert_nothing_is_left(scratch)
+
+
+def test_a_side_of_a_comparison_without_a_pipe_says_so_instead_of_waiting():
+    command = [sys.executable, "-m", "bft.cli.main", "bench", "turns", *SHORT]
+    done = subprocess.run(command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    assert done.returncode == ConfigurationError.exit_code
+    assert b"from a pipe" in done.stderr

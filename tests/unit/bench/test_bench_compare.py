@@ -78,8 +78,8 @@ def test_a_comparison_names_what_differs():
 
 def test_a_figure_that_an_older_build_does_not_have_is_left_out():
     newer = turn(100.0) | {"replica_mb": 40.0}
-    assert "memory of a replica" in compare.ratios_of([[(newer, newer)] * 4] * 6)
-    assert "memory of a replica" not in compare.ratios_of([[(turn(100.0), newer)] * 4] * 6)
+    assert "memory under load" in compare.ratios_of([[(newer, newer)] * 4] * 6)
+    assert "memory under load" not in compare.ratios_of([[(turn(100.0), newer)] * 4] * 6)
 
 
 def test_a_busy_machine_and_rounds_that_differ_much_raise_alarms():

@@ -107,8 +107,9 @@ async def _round(sides: Sequence[Helper], duration_s: float) -> Pairs:
 
 
 def usable(pairs: Pairs) -> Pairs:
-    """The pairs in which both builds did something; none if they are too few to stand for the round."""
-    found = [pair for pair in pairs if all(turn[name] > 0 for turn in pair for name in _DECIDING.values())]
+    """The pairs in which both builds have all their figures; none if they are too few to stand for the round."""
+    names = (_DECIDING | _BESIDE).values()
+    found = [pair for pair in pairs if all(turn[name] > 0 for turn in pair for name in names if name in turn)]
     return found if len(found) >= _WHOLE * len(pairs) else []
 
 

@@ -71,6 +71,11 @@ def test_a_round_in_which_too_few_turns_did_anything_does_not_count():
     assert compare.usable([good, good, idle, idle]) == []
 
 
+def test_a_turn_without_latencies_costs_only_its_pair():
+    good, short = (turn(1.0), turn(1.0)), (turn(1.0) | {"p99_ms": 0.0}, turn(1.0))
+    assert compare.usable([good, good, good, short]) == [good] * 3
+
+
 def test_a_comparison_names_what_differs():
     ratios = compare.ratios_of([[(turn(100.0), turn(100.0, 330.0))] * 4] * 6)
     assert compare.conclusion(ratios) == "B differs from A: CPU an operation x 1.100 [1.100, 1.100]"

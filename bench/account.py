@@ -25,13 +25,13 @@ _PAUSE_S: Final = 0.005  # after an answer, until the last replica has executed 
 _VALUE: Final = bytes(100)
 # Calls for an operation, at the primary or at a backup: about a tenth more than when they were last measured.
 BUDGET: Final = {
-    "links": 280,
-    "messages": 420,
-    "protocol": 850,
-    "execution": 120,
-    "log": 120,
-    "shell": 305,
-    LIBRARIES: 195,
+    "links": 275,
+    "messages": 340,
+    "protocol": 720,
+    "execution": 95,
+    "log": 110,
+    "shell": 260,
+    LIBRARIES: 80,
 }
 
 

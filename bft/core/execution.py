@@ -110,7 +110,7 @@ class Execution:
             outcome, fresh = self._execute_request(batch.requests[index], position=seq_position(seq, index))
             outcomes.append(outcome)
             operations += fresh
-            costs.append(max(outcome.result_bytes(), self._work))
+            costs.append(max(outcome.result_bytes, self._work))
             room -= costs[-1]
         convicted: tuple[ReplicaId, ...] = ()
         for evidence in batch.evidence:

@@ -400,8 +400,9 @@ class Outcome(Struct, frozen=True, dict=True):
     status: ReplyStatus
     results: tuple[bytes, ...]  # one an operation; fewer: result_bytes_max was reached, the rest was not executed
 
+    @lazy
     def result_bytes(self) -> int:
-        return len(b"".join(self.results))  # faster than a sum, and a single result is not copied
+        return sum(map(len, self.results))
 
     @lazy
     def leaf(self) -> bytes:

@@ -75,7 +75,7 @@ class Session:
         self.outcomes[number] = outcome
         if number <= self.none_up_to:
             self.none_up_to = number - 1
-        self.outcome_bytes += _OUTCOME_BYTES + outcome.result_bytes()
+        self.outcome_bytes += _OUTCOME_BYTES + outcome.result_bytes
         while len(self.outcomes) > most or self.outcome_bytes > bytes_max:
             self._forget(min(self.outcomes))
 
@@ -93,7 +93,7 @@ class Session:
         self.none_up_to = acked
 
     def _forget(self, number: int) -> None:
-        self.outcome_bytes -= _OUTCOME_BYTES + self.outcomes.pop(number).result_bytes()
+        self.outcome_bytes -= _OUTCOME_BYTES + self.outcomes.pop(number).result_bytes
 
 
 class Sessions:
@@ -332,7 +332,7 @@ def _decode(value: bytes) -> Session:
     for key, in_session, number, digest, seq, status, results in outcomes:
         outcome = Outcome(client, in_session, number, digest, seq, ReplyStatus(status), tuple(results))
         session.outcomes[key] = outcome
-        session.outcome_bytes += _OUTCOME_BYTES + outcome.result_bytes()
+        session.outcome_bytes += _OUTCOME_BYTES + outcome.result_bytes
     return session
 
 

@@ -701,4 +701,4 @@ def _size_of(request: Authenticated[Request]) -> int:
 
 
 def _result_bytes(reply: Reply | Refusal) -> int:
-    return reply.outcome.result_bytes() if isinstance(reply, Reply) else 0
+    return reply.outcome.result_bytes if isinstance(reply, Reply) else 0

@@ -110,7 +110,7 @@ class Outgoing:
                 session = outcome.number
                 if outcome.status is ReplyStatus.EXECUTED:
                     self._remember_session(outcome)
-            if outcome.result_bytes() > _LARGE_BYTES:
+            if outcome.result_bytes > _LARGE_BYTES:
                 round_.to_clients.append((client, session, encode_frame(Replies((reply,)))))
             else:
                 together.setdefault((client, session, reply.result.signature), []).append(reply)

@@ -1,16 +1,13 @@
 """The one gate for signed messages: nobody sees a message before all of its signatures are verified.
 
 `bft.codec` first reads the message and checks its shape, which is cheap.  The signatures in it, nested ones included,
-then form one list, a `Plan`, which is verified here or in a pool.  Verified statements are remembered, and so are our
-own: the header in every PREPARE costs one verification, and so does a request that came from its client and from a
-backup.
+then form one list, which is verified here or in a pool.  Verified statements are remembered, and so are our own: the
+header in every PREPARE costs one verification, and so does a request that came from its client and from a backup.
 """
 
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from bft.codec import (
     Claim,
@@ -28,6 +25,7 @@ from bft.core.evidence import proves
 from bft.core.messages import (
     Authenticated,
     Batches,
+    BatchResult,
     Bodies,
     ClientKey,
     Commit,
@@ -56,9 +54,11 @@ from crypto.signatures import Domain
 from crypto.verifier import verify
 
 S = TypeVar("S", bound=SignedMessage)
+_Unknown: TypeAlias = dict[bytes, tuple[int, Authenticated[Any]]]  # claims that are not verified yet, by their keys
 
 VERIFIED_MAX: Final = 32_768  # statements remembered
 CLIENT_KEYS_MAX: Final = 16_384  # verdicts on client keys remembered
+_REQUEST: Final = MessageType.REQUEST  # Python 3.11 is slow to find the member of an enum
 _KINDS: Final = tuple(bytes((kind,)) for kind in range(max(MessageType) + 1))
 _SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
 _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a link and is no message of it
@@ -77,36 +77,42 @@ _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a link and is no mess
 
 
 class VerifiedStatements:
-    """Signed statements that were verified; the least recently used is forgotten first.
+    """Signed statements that were verified: at most `most`, and at least the half of them that was used last.
 
-    A statement inside another one has its own entry.  An entry holds in one (cluster, epoch) only.
+    They are held in two generations, because a set needs a fifth of the memory and time of a list by latest use.  A
+    statement inside another one has its own entry.  An entry holds in one (cluster, epoch) only.
     """
 
-    __slots__ = ("_entries", "_most")
+    __slots__ = ("_generation", "_old", "_young")
 
     def __init__(self, most: int = VERIFIED_MAX) -> None:
-        self._most = most
-        self._entries: OrderedDict[bytes, None] = OrderedDict()
+        self._generation = most // 2
+        self._young: set[bytes] = set()
+        self._old: set[bytes] = set()
 
     def __len__(self) -> int:
-        return len(self._entries)
+        return len(self._young | self._old)
 
     @staticmethod
     def key(kind: int, statement: Authenticated[Any]) -> bytes:
-        """Covers kind, payload (which names the signer) and signature."""
+        """Covers kind, payload (which names the signer) and signature.  Only the key of a request has 32 bytes."""
+        if kind == _REQUEST:
+            return statement.digest  # the request holds these bytes anyway
         return _KINDS[kind] + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
 
     def add(self, key: bytes) -> None:
-        """Remember a statement whose own signature holds, and which was not known."""
-        self._entries[key] = None
-        if len(self._entries) > self._most:
-            self._entries.popitem(last=False)
+        """Remember a statement whose own signature holds."""
+        if len(self._young) >= self._generation:
+            self._old, self._young = self._young, set()
+        self._young.add(key)
 
     def knows(self, key: bytes) -> bool:
         """Whether exactly this signature over these bytes was verified; marks the entry as used."""
-        if key not in self._entries:
+        if key in self._young:
+            return True
+        if key not in self._old:
             return False
-        self._entries.move_to_end(key)
+        self.add(key)
         return True
 
 
@@ -115,7 +121,7 @@ class KeySigner:
 
     def __init__(self, key: PrivateKey, domain: Domain, verified: VerifiedStatements | None = None) -> None:
         self._key = key
-        self._domain = domain
+        self._prefixes = _prefixes(domain)
         self._verified = verified
         self.made = 0  # signatures
 
@@ -124,18 +130,10 @@ class KeySigner:
         kind = message_type(message)
         payload = encode_payload(message)
         self.made += 1
-        statement = Authenticated(message, payload, self._key.sign(self._domain.signing_input(kind, payload)))
-        if self._verified is not None and kind is not MessageType.BATCH_RESULT:  # nobody sends us that
+        statement = Authenticated(message, payload, self._key.sign(self._prefixes[kind] + payload))
+        if self._verified is not None and type(message) is not BatchResult:  # nobody sends us that
             self._verified.add(VerifiedStatements.key(kind, statement))
         return statement
-
-
-@dataclass(frozen=True, slots=True)
-class Plan:
-    """The signatures that are still to be verified before a message is believed."""
-
-    items: list[Verification]
-    keys: list[bytes]  # one an item
 
 
 class Authenticator:
@@ -157,7 +155,7 @@ class Authenticator:
         if len(replica_keys) != limits.n:
             raise ValueError(f"{len(replica_keys)} keys for {limits.n} replicas")
         self._keys = tuple(PublicKey(key).raw for key in replica_keys)
-        self._domain = domain
+        self._prefixes = _prefixes(domain)
         self.limits = limits
         self._quorums = Quorums.of(limits.n)
         self._pool = pool
@@ -175,13 +173,13 @@ class Authenticator:
         The core decides whether `sender` may bring a statement of another signer: some statements are relayed.
         """
         decoded = self._decode_peer(sender, frame_type, body)
-        self._verify(decoded.claims)
+        self._verify(self._unknown(decoded.claims))
         return decoded.unverified
 
     async def open_peer_async(self, sender: ReplicaId, frame_type: int, body: bytes) -> PeerMessage:
         """As `open_peer`, with the signatures verified in the pool."""
         decoded = self._decode_peer(sender, frame_type, body)
-        await self._verify_async(decoded.claims)
+        await self._verify_async(self._unknown(decoded.claims))
         return decoded.unverified
 
     def foresee_votes(self, header: Authenticated[PrePrepare]) -> None:
@@ -207,7 +205,7 @@ class Authenticator:
             raise InvalidMessage(f"a frame of type {frame_type} is no vote")
         if is_redundant(message.message):
             return None
-        self._verify(decoded.claims)
+        self._verify(self._unknown(decoded.claims))
         return message
 
     # --- the client port of a replica
@@ -217,7 +215,7 @@ class Authenticator:
         request = decode_request(body, self.limits)
         if request.message.client != client_key:
             raise InvalidMessage("a request of another client than the link's")
-        self._verify_one(MessageType.REQUEST, request)
+        self._verify_one(_REQUEST, request)
         return request
 
     # --- the SDK
@@ -251,54 +249,47 @@ class Authenticator:
     def is_genuine(self, statement: Authenticated[Any]) -> bool:
         """Whether the replica that the statement names signed it.  Nested statements are not checked."""
         message = statement.message
-        return 0 <= message.replica < self.limits.n and self._holds(message_type(message), statement)
+        return 0 <= message.replica < self.limits.n and verify(*self._to_verify(message_type(message), statement))
 
-    def plan(self, claims: Sequence[Claim]) -> Plan:
-        """The claims that are not verified yet, in their order.  Raises InvalidMessage for a bad client key."""
-        plan = Plan([], [])
-        for kind, statement in claims:
-            key = VerifiedStatements.key(kind, statement)
-            if not self._verified.knows(key):
-                signing_input = self._domain.signing_input(kind, statement.payload)
-                plan.items.append((self._signer(statement.message), signing_input, statement.signature))
-                plan.keys.append(key)
-        return plan
+    def _unknown(self, claims: Sequence[Claim]) -> _Unknown:
+        """The claims that are not verified yet, each once and in their order."""
+        key_of, knows = VerifiedStatements.key, self._verified.knows
+        return {key: claim for claim in claims if not knows(key := key_of(*claim))}
 
-    def _verify(self, claims: Sequence[Claim]) -> None:
-        """Verify those that are not verified yet, up to the first that fails."""
-        for kind, statement in claims:
-            self._verify_one(kind, statement)
+    def _verify(self, unknown: _Unknown) -> None:
+        """Verify up to the first that fails."""
+        for key, (kind, statement) in unknown.items():
+            self.verifications += 1
+            if not verify(*self._to_verify(kind, statement)):
+                raise _forged(statement.message)
+            self._verified.add(key)
 
     def _verify_one(self, kind: int, statement: Authenticated[Any]) -> None:
         key = VerifiedStatements.key(kind, statement)
         if not self._verified.knows(key):
-            self.verifications += 1
-            if not self._holds(kind, statement):
-                raise _forged(statement.message)
-            self._verified.add(key)
+            self._verify({key: (kind, statement)})
 
-    async def _verify_async(self, claims: Sequence[Claim]) -> None:
-        plan = self.plan(claims) if self._pool is not None and len(claims) >= WORTHWHILE else None
-        if self._pool is None or plan is None or len(plan.items) < WORTHWHILE:
-            self._verify(claims)
+    async def _verify_async(self, unknown: _Unknown) -> None:
+        if self._pool is None or len(unknown) < WORTHWHILE:
+            self._verify(unknown)
             return
-        self.verifications += len(plan.items)
-        if not await self._pool.verify_all_async(plan.items):
-            raise InvalidMessage(f"one of {len(plan.items)} signatures does not verify")
-        for key in plan.keys:
+        self.verifications += len(unknown)
+        if not await self._pool.verify_all_async([self._to_verify(*claim) for claim in unknown.values()]):
+            raise InvalidMessage(f"one of {len(unknown)} signatures does not verify")
+        for key in unknown:
             self._verified.add(key)
 
-    def _holds(self, kind: int, statement: Authenticated[Any]) -> bool:
-        signing_input = self._domain.signing_input(kind, statement.payload)
-        return verify(self._signer(statement.message), signing_input, statement.signature)
+    def _to_verify(self, kind: int, statement: Authenticated[Any]) -> Verification:
+        """The key that the statement must be signed with, the signed bytes, and the signature.
 
-    def _signer(self, message: SignedMessage) -> bytes:
-        """The raw public key that the statement must be signed with; the codec checked that the replica exists."""
+        The codec checked that a replica exists.  Raises InvalidMessage for a bad client key.
+        """
+        message = statement.message
         if type(message) is not Request:
-            return self._keys[message.replica]
-        if reason := self._client_key_refusal(message.client):
+            signer = self._keys[message.replica]
+        elif reason := self._client_key_refusal(signer := message.client):
             raise InvalidMessage(f"a request's client key: {reason}")
-        return message.client
+        return signer, self._prefixes[kind] + statement.payload, statement.signature
 
     # --- shape
 
@@ -337,6 +328,11 @@ class Authenticator:
         if reason := self._unfounded(sender, decoded.unverified):
             raise InvalidMessage(reason)
         return decoded
+
+
+def _prefixes(domain: Domain) -> list[bytes]:
+    """For each kind of message, the signed bytes before its payload."""
+    return [domain.signing_input(kind, b"") for kind in range(len(_KINDS))]
 
 
 def _evidence_in(message: PeerMessage) -> Sequence[Evidence]:

@@ -1,9 +1,10 @@
 """SHA-256 digests, plain and tagged."""
 
 import hashlib
+import struct
 
 DIGEST_SIZE = 32
-_LENGTHS = tuple(length.to_bytes(8, "big") for length in range(256))  # those that most parts have
+_length = struct.Struct(">Q").pack
 
 
 def sha256(first: bytes, *others: bytes) -> bytes:
@@ -22,9 +23,7 @@ def tagged(tag: bytes, *parts: bytes) -> bytes:
     """
     if 0 in tag:
         raise ValueError("a digest's tag has no zero byte")
-    pieces = [tag, b"\0"]
-    for part in parts:
-        length = len(part)
-        pieces.append(_LENGTHS[length] if length < 256 else length.to_bytes(8, "big"))
-        pieces.append(part)
+    pieces = [tag + b"\0"] * (1 + 2 * len(parts))
+    pieces[1::2] = map(_length, map(len, parts))
+    pieces[2::2] = parts
     return hashlib.sha256(b"".join(pieces)).digest()  # one call: for the usual short parts calls cost more than bytes

@@ -1,6 +1,8 @@
 """Reads the body of every frame, and checks all types, sizes and counts."""
 
 from collections.abc import Callable
+from functools import cache
+from types import GenericAlias
 from typing import Any, Final, cast
 
 from bft.codec.limits import (
@@ -14,6 +16,7 @@ from bft.codec.limits import (
     Limits,
 )
 from bft.codec.outside import EpochLinks, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
+from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
 from bft.codec.statements import SIGNED, SIGNED_FIELDS, Decoded, Decoder, read_request
 from bft.codec.wire import (
     ARRAYS_MIN,
@@ -22,7 +25,6 @@ from bft.codec.wire import (
     blob,
     digest,
     fields_of,
-    fixed,
     flag,
     natural,
     text,
@@ -33,7 +35,6 @@ from bft.core.messages import (
     Authenticated,
     Batch,
     Batches,
-    BatchResult,
     Bodies,
     CertifiedBatch,
     Evidence,
@@ -57,7 +58,6 @@ from bft.errors import InvalidMessage
 from crypto.certificates import Role, is_name
 from crypto.digests import DIGEST_SIZE
 
-_STATUSES: Final = {int(status): status for status in ReplyStatus}
 _ROLES: Final = {str(role): role for role in Role}
 _IN_EVIDENCE: Final = (  # statements in which a replica can contradict itself
     MessageType.PRE_PREPARE,
@@ -102,11 +102,7 @@ def _batch(d: Decoder, raw: Any, *, proven: bool = False) -> Batch:
     if has_reading and not reading_ns:
         raise InvalidMessage("a batch without a reading of the clock has 3 fields")
     array(evidence, "evidence", at_most=EVIDENCE_IN_BATCH_MAX)
-    array(requests, "requests", at_most=d.limits.batch_requests_max)
-    read = d.unclaimed_request if proven else d.signed_request
-    signed_requests = tuple([read(r) for r in requests])
-    if (size := sum([len(r.payload) for r in signed_requests])) > d.limits.batch_bytes:
-        raise InvalidMessage(f"a batch has {size} bytes, more than {d.limits.batch_bytes}")
+    signed_requests = d.requests(requests, claimed=not proven)
     proofs = tuple([_proof(d, fields_of(e, "evidence", 4)) for e in evidence])
     return Batch(natural(time_ns, "time"), signed_requests, proofs, reading_ns)
 
@@ -240,38 +236,36 @@ def _vote(d: Decoder, raw: Any) -> Authenticated[Any]:
     return d.signed(MessageType(number), d.reader(number), statement)
 
 
-def _replies(d: Decoder, body: bytes) -> Replies:
-    requests_max = d.limits.batch_requests_max
-    raw, client, count, answers = unpack(
-        body, fields=4, array_max=d.limits.array_max, arrays_max=2 * requests_max + ARRAYS_MIN
+@cache
+def _replies_shape(requests_max: int, operations_max: int) -> Shape:
+    results, path = sized(tuple[bytes, ...], 0, operations_max), sized(bytes, 0, PATH_BYTES_MAX)
+    # Session, number, the request's digest, seq, status, results, index, path.
+    answer = GenericAlias(tuple, (NATURAL, NATURAL, DIGEST, NATURAL, ReplyStatus, results, NATURAL, path))
+    return Shape(
+        "reply",
+        result=GenericAlias(tuple, (bytes, bytes)),
+        client=sized(bytes, 32, 32),
+        count=NATURAL,
+        answers=sized(GenericAlias(tuple, (answer, ...)), 1, requests_max),
     )
+
+
+def _replies(d: Decoder, body: bytes) -> Replies:
+    limits = d.limits
+    raw, client, count, answers = _replies_shape(limits.batch_requests_max, limits.operations_max).read(body)
     result = d.signed(MessageType.BATCH_RESULT, d.batch_result, raw)
-    fixed(client, "client key", 32)
-    if natural(count, "count") > requests_max:
+    if count > limits.batch_requests_max:
         raise InvalidMessage(f"{count} results are more than a batch has requests")
     array(answers, "answers", at_least=1, at_most=count)
-    return Replies(tuple([_reply(d, answer, client, result, count) for answer in answers]))
-
-
-def _reply(d: Decoder, raw: Any, client: bytes, result: Authenticated[BatchResult], count: int) -> Reply:
-    session, number, request_digest, seq, status, results, index, path = fields_of(raw, "answer", 8)
-    known_status = _STATUSES.get(natural(status, "status"))
-    if known_status is None:
-        raise InvalidMessage(f"{status} is no status of a reply")
-    if natural(index, "index") >= count:
-        raise InvalidMessage(f"there is no result {index} of {count}")
-    if len(blob(path, "path", PATH_BYTES_MAX)) % DIGEST_SIZE:
-        raise InvalidMessage("a path is not made of digests")
-    outcome = Outcome(
-        client,
-        natural(session, "session"),
-        natural(number, "number"),
-        digest(request_digest, "request digest"),
-        natural(seq, "seq"),
-        known_status,
-        d.items(results, "results", at_least=0, at_most=d.limits.operations_max),
-    )
-    return Reply(outcome, result, index, count, path)
+    replies = []
+    for session, number, request_digest, seq, status, results, index, path in answers:
+        if index >= count:
+            raise InvalidMessage(f"there is no result {index} of {count}")
+        if len(path) % DIGEST_SIZE:
+            raise InvalidMessage("a path is not made of digests")
+        outcome = Outcome(client, session, number, request_digest, seq, status, results)
+        replies.append(Reply(outcome, result, index, count, path))
+    return Replies(tuple(replies))
 
 
 def _refusal(_: Decoder, body: bytes) -> Refusal:

@@ -1,6 +1,7 @@
 """Writes the frames between replicas and between a replica and a client; `bodies` reads them."""
 
 from collections.abc import Callable
+from struct import Struct
 from typing import Any, Final, TypeAlias
 
 from bft.codec.outside import EpochLinks, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
@@ -27,6 +28,7 @@ from bft.core.messages import (
 
 PROTOCOL_VERSION: Final = 1
 _HEAD_BYTES: Final = 2  # version and type, which the length counts
+_pack_head: Final = Struct(">IBB").pack
 
 FrameMessage: TypeAlias = (
     PeerMessage
@@ -47,8 +49,7 @@ FrameMessage: TypeAlias = (
 def encode_frame(message: FrameMessage) -> bytes:
     """The frame of `message`: u32 length of what follows, u8 version, u8 type, body."""
     kind, body = encode_body(message)
-    head = (len(body) + _HEAD_BYTES).to_bytes(4, "big")
-    return b"".join((head, _HEADS[kind], body))
+    return _pack_head(len(body) + _HEAD_BYTES, PROTOCOL_VERSION, kind) + body
 
 
 def encode_body(message: FrameMessage) -> tuple[MessageType, bytes]:
@@ -131,4 +132,3 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Inspection: (MessageType.INSPECTION, lambda m: (m.nonce, m.status)),
     EpochLinks: (MessageType.LINKS, lambda m: (m.links,)),
 }
-_HEADS: Final = {kind: bytes((PROTOCOL_VERSION, kind)) for kind in MessageType}

@@ -7,6 +7,7 @@ verifies before anybody else sees the message.
 
 from collections.abc import Callable
 from functools import cache
+from itertools import repeat
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 from msgspec import Struct
@@ -69,7 +70,7 @@ class Decoded(Struct, Generic[T], frozen=True):
     """
 
     unverified: T
-    claims: tuple[Claim, ...]  # distinct; an outer statement comes before its inner ones
+    claims: tuple[Claim, ...]  # an outer statement comes before its inner ones; only a request may come twice
 
 
 def encode_payload(message: SignedMessage) -> bytes:
@@ -157,7 +158,7 @@ _Key: TypeAlias = tuple[MessageType, bytes, bytes]  # kind, payload, signature
 
 
 class Decoder:
-    """Reads one message and collects its claims; a statement that occurs often is read, and claimed, once."""
+    """Reads one message and collects its claims; a replica's statement that occurs often is read, and claimed, once."""
 
     __slots__ = ("_claims", "_seen", "limits")
 
@@ -195,17 +196,28 @@ class Decoder:
         self._claims[place] = kind, statement
         return statement
 
-    def unclaimed_request(self, raw: Any) -> Authenticated[Request]:
-        """A signed request whose batch a quorum vouches for."""
-        payload, signature = fields_of(raw, "signed request", SIGNED_FIELDS)
-        if type(payload) is not bytes or type(signature) is not bytes or len(signature) != 64:
-            raise InvalidMessage("a signed statement is not bytes and a signature of 64 bytes")
-        return Authenticated(self.request(payload), payload, signature)
+    def requests(self, raw: Any, *, claimed: bool) -> tuple[Authenticated[Request], ...]:
+        """The signed requests of a batch.  Not `claimed`: a quorum vouches for the batch."""
+        limits = self.limits
+        size = 0
+        for signed in array(raw, "requests", at_most=limits.batch_requests_max):
+            if type(signed) is not tuple or len(signed) != SIGNED_FIELDS:
+                raise InvalidMessage("a signed statement is not [payload, signature]")
+            payload, signature = signed
+            if type(payload) is not bytes or type(signature) is not bytes or len(signature) != 64:
+                raise InvalidMessage("a signed statement is not bytes and a signature of 64 bytes")
+            if len(payload) > limits.request_bytes:
+                raise InvalidMessage(f"request has {len(payload)} bytes, more than {limits.request_bytes}")
+            size += len(payload)
+        if size > limits.batch_bytes:
+            raise InvalidMessage(f"a batch has {size} bytes, more than {limits.batch_bytes}")
+        read = _request_shape(limits.operations_max).read
+        requests = tuple([Authenticated(Request(*read(payload)), payload, signature) for payload, signature in raw])
+        if claimed:
+            self._claims += zip(repeat(_REQUEST), requests)
+        return requests
 
     # --- statements nested in others and in frames
-
-    def signed_request(self, raw: Any) -> Authenticated[Request]:
-        return self.signed(_REQUEST, self.request, raw)
 
     def signed_pre_prepare(self, raw: Any) -> Authenticated[PrePrepare]:
         return self.signed(MessageType.PRE_PREPARE, self.pre_prepare, raw)
@@ -243,14 +255,6 @@ class Decoder:
 
     def request(self, payload: bytes) -> Request:
         return read_request(payload, self.limits)
-
-    def items(self, value: Any, name: str, *, at_least: int, at_most: int) -> tuple[bytes, ...]:
-        """An array of bytes of any length."""
-        items = array(value, name, at_least=at_least, at_most=at_most)
-        for item in items:
-            if type(item) is not bytes:
-                raise InvalidMessage(f"{name} are not bytes")
-        return items
 
     def pre_prepare(self, payload: bytes) -> PrePrepare:
         blob(payload, "pre-prepare", PRE_PREPARE)

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bft.auth import Authenticator, KeySigner, VerifiedStatements
-from bft.codec import MessageType, decode_body, encode_body, encode_payload, message_type
+from bft.codec import MessageType, encode_body, encode_payload, message_type
 from bft.core.messages import (
     Authenticated,
     Batch,
@@ -329,25 +329,40 @@ class TestWhatIsKnown:
     def test_what_the_replica_signed_itself_is_known(self):
         verified = VerifiedStatements()
         own = KeySigner(KEYS[0], DOMAIN, verified).sign(COMMITS[0].message)
-        claims = decode_body(*encode_body(own), LIMITS).claims
-        assert len(gate().plan(claims).items) == 1
-        assert gate(verified=verified).plan(claims).items == []
+        stranger, signer = gate(), gate(verified=verified)
+        assert open_at(stranger, own) == open_at(signer, own)
+        assert (stranger.verifications, signer.verifications) == (1, 0)
 
-    def test_the_oldest_is_forgotten_and_use_keeps_young(self):
-        verified = VerifiedStatements(most=3)
-        a, b, c, d = (bytes([i]) for i in range(4))
+    def test_a_request_that_a_proposal_repeats_is_verified_once(self):
+        authenticator = gate()
+        open_at(authenticator, Proposal(HEADER, Batch(1, (request(1),) * 5)))
+        assert authenticator.verifications == 2  # with the header
+
+    def test_a_forged_envelope_costs_one_verification_whatever_is_in_it(self):
+        authenticator = gate()
+        refusal(Proposal(forged(HEADER), Batch(1, tuple(map(request, range(1, 6))))), authenticator)
+        assert authenticator.verifications == 1
+
+    def test_a_known_statement_does_not_pass_for_a_request(self):
+        assert len({VerifiedStatements.key(kind, COMMITS[0]) for kind in range(1, 9)}) == 8
+
+    def test_the_oldest_are_forgotten_and_use_keeps_young(self):
+        verified = VerifiedStatements(most=4)
+        a, b, c, d, e = (bytes([i]) for i in range(5))
         for key in (a, b, c):
             verified.add(key)
         assert verified.knows(a)
         verified.add(d)
-        assert [verified.knows(key) for key in (a, b, c, d)] == [True, False, True, True]
+        verified.add(e)
+        assert not verified.knows(b)
+        assert verified.knows(a)
 
     def test_memory_is_bounded(self):
         verified = VerifiedStatements(most=10)
         authenticator = gate(verified=verified)
         for number in range(1, 30):
             open_at(authenticator, request(number))
-            assert len(verified) == min(number, 10)
+            assert min(number, 5) <= len(verified) <= 10
 
 
 class TestSigner:

@@ -455,7 +455,7 @@ class TestResults:
         kind, body = encode_body(self.reply(1))
         status = b"\xcd\x01\x2c\x00\x91"  # 300, 0 and the results
         assert body.count(status) == 1
-        assert "status" in body_refusal(kind, body.replace(status, b"\xcd\x01\x2c\x05\x91"))
+        assert "enum value 5" in body_refusal(kind, body.replace(status, b"\xcd\x01\x2c\x05\x91"))
 
 
 @pytest.mark.parametrize("n", [1, 4, 7, 13])
@@ -502,7 +502,7 @@ def nested_arrays(size: int) -> bytes:
     ("kind", "body"),
     [
         (MessageType.REQUEST, b"\x92" + nested_arrays(10_000) + b"\xc4\x00"),
-        (MessageType.REPLIES, b"\x94" + nested_arrays(10_000) + b"\x90" * 3),
+        (MessageType.PROPOSAL, b"\x92" + nested_arrays(10_000) + b"\x90"),
     ],
 )
 def test_more_arrays_than_any_message_of_the_type_has_are_refused_while_they_are_read(kind, body):
@@ -522,3 +522,7 @@ def test_a_hostile_message_that_cannot_be_encoded_again_leaves_nothing_behind_in
     with pytest.raises(InvalidMessage):
         decode_body(MessageType.COMMIT, body, LIMITS)
     assert pack((1, b"next")) == b"\x92\x01\xc4\x04next"
+
+
+def test_replies_are_refused_at_the_first_array_that_has_no_place_in_them():
+    assert "`result[0]`" in body_refusal(MessageType.REPLIES, b"\x94" + nested_arrays(10_000) + b"\x90" * 3)

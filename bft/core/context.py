@@ -90,8 +90,8 @@ class Context:
     def broadcast(self, message: PeerMessage) -> None:
         self.effects.append(Broadcast(message))
 
-    def reply(self, client: ClientKey, reply: Reply | Refusal) -> None:
-        self.effects.append(SendReply(client, reply))
+    def answer(self, replies: list[Reply]) -> None:
+        self.effects += [SendReply(reply.outcome.client, reply) for reply in replies]
 
     def note(self, effect: Effect) -> None:
         """Add an observation, or any other effect."""
@@ -109,7 +109,7 @@ class Context:
         self.reject(origin, request, reason)
         if isinstance(origin, bytes):
             message = request.message
-            self.reply(message.client, Refusal(message.session, message.number, reason))
+            self.effects.append(SendReply(message.client, Refusal(message.session, message.number, reason)))
 
     def accuse(self, sender: ReplicaId, message: object, evidence: Evidence) -> None:
         """Reject a message that holds, or completes, a proof that a replica is faulty."""

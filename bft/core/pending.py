@@ -277,6 +277,56 @@ class PendingRequests:
                 held_back.add(entry.account.party)
         return tuple(taken)
 
+    # --- letting go
+
+    def remove(self, *request_ids: RequestId) -> None:
+        """Requests with these ids were executed, or never can be."""
+        by_id = self._by_id
+        oldest = next(iter(by_id), None)
+        for request_id in request_ids:
+            gone = by_id.pop(request_id, None)
+            if gone is None:
+                continue
+            if not gone.proposed:
+                self._set_proposed(gone)
+            self._land(gone)
+            account, length = gone.account, len(gone.request.payload)
+            account.owed -= gone.size
+            if not account.owed:
+                del self._accounts[account.party]
+            self._bytes -= length
+            share = self._of_origin[gone.origin]
+            share[0] -= 1
+            share[1] -= length
+            if not share[0]:
+                del self._of_origin[gone.origin]
+        if oldest is not None and oldest not in by_id:
+            self.oldest_since_ns = self._context.now_ns
+
+    def on_executed(self, requests: Sequence[Authenticated[Request]], costs: Sequence[int]) -> None:
+        """The first of a batch's requests were executed, each with so many bytes of results, or work that took as long.
+
+        The others lead the next batch.
+        """
+        self.remove(*[request.message.id for request in requests[: len(costs)]])
+        if self._costs or max(costs, default=0) > _DEAR:
+            for request, cost in zip(requests, costs, strict=False):
+                self.note_cost(request.message.client, cost)
+        if len(costs) < len(requests):
+            self.put_back(requests[len(costs) :])
+
+    def note_cost(self, client: ClientKey, cost: int) -> None:
+        """Expect the client's next requests to cost at least half as much each, because no request tells its cost.
+
+        A client that sends dear and cheap ones in turn gains nothing.
+        """
+        party = self._party_of(client)
+        expected = max(cost, self._costs.pop(party, 0) // 2)
+        if expected > _DEAR:
+            self._costs[party] = expected
+            if len(self._costs) > _DEAR_KEPT:
+                self._costs.popitem(last=False)
+
     def put_back(self, requests: Sequence[Authenticated[Request]]) -> None:
         """These were ordered but not executed: those that are pending here lead the next batch."""
         for request in reversed(requests):
@@ -289,44 +339,6 @@ class PendingRequests:
                 entry.shown_ns = None
                 self._unproposed.move_to_end(request.message.id, last=False)
                 self._turns.lead(entry.origin, request.message.id)
-
-    # --- letting go
-
-    def remove(self, request_id: RequestId) -> None:
-        """A request with this id was executed, or never can be."""
-        was_oldest = self._by_id and next(iter(self._by_id)) == request_id
-        gone = self._by_id.pop(request_id, None)
-        if gone is None:
-            return
-        if was_oldest:
-            self.oldest_since_ns = self._context.now_ns
-        self._set_proposed(gone)
-        self._land(gone)
-        account, length = gone.account, len(gone.request.payload)
-        account.owed -= gone.size
-        if not account.owed:
-            del self._accounts[account.party]
-        self._bytes -= length
-        share = self._of_origin[gone.origin]
-        share[0] -= 1
-        share[1] -= length
-        if not share[0]:
-            del self._of_origin[gone.origin]
-
-    def note_cost(self, client: ClientKey, cost: int) -> None:
-        """A request of this client was executed, with so many bytes of results, or work that took as long.
-
-        Nobody can tell from a request what it will cost, so the next ones are expected to cost at least half as much
-        each.  A client that sends dear and cheap ones in turn gains nothing.
-        """
-        if not self._costs and cost <= _DEAR:
-            return
-        party = self._party_of(client)
-        expected = max(cost, self._costs.pop(party, 0) // 2)
-        if expected > _DEAR:
-            self._costs[party] = expected
-            if len(self._costs) > _DEAR_KEPT:
-                self._costs.popitem(last=False)
 
     def pass_over(self, requests: Iterable[Authenticated[Request]]) -> None:
         """The watermarks moved beyond the proposal of these, and it was not executed here: others did that."""

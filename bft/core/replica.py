@@ -291,8 +291,7 @@ class Replica:
         self._context.reject(origin, request, Rejection.ALREADY_EXECUTED)
         if isinstance(origin, bytes):
             outcome = self._execution.cached(request) or self._execution.discarded(request)
-            for reply in self._execution.replies((outcome,), view=self.view, seq=outcome.seq):
-                self._context.reply(outcome.client, reply)
+            self._context.answer(self._execution.replies((outcome,), view=self.view, seq=outcome.seq))
 
     def _propose_next(self) -> bool:
         """As primary, propose all that is pending as soon as it is worth a batch; False: there is nothing to propose.
@@ -435,12 +434,8 @@ class Replica:
         executed = self._execution.execute(certified)
         seq, requests = certified.seq, certified.batch.requests
         waited_ns = self._pending.longest_wait_ns(requests) if self._suspicion.is_doubled else None
-        for request, cost in zip(requests, executed.costs, strict=False):
-            self._pending.remove(request.message.id)
-            self._pending.note_cost(request.message.client, cost)
-        self._pending.put_back(requests[len(executed.outcomes) :])
-        for reply in self._execution.replies(executed.outcomes, view=self.view, seq=seq):
-            self._context.reply(reply.outcome.client, reply)
+        self._pending.on_executed(requests, executed.costs)
+        self._context.answer(self._execution.replies(executed.outcomes, view=self.view, seq=seq))
         self._slow_primary.on_executed(seq)
         self._context.note(effects.Executed(seq, certified.view, certified.batch, executed.operations))
         for accused in executed.convicted:

@@ -35,6 +35,9 @@ class Disposition(Enum):
     UNKNOWN_SESSION = auto()
 
 
+_FRESH = Disposition.FRESH  # for every request, and Python 3.11 is slow to find the member of an enum
+
+
 @dataclass(slots=True)
 class Session:
     """One client's session.  Executed: every number <= contiguous, and contiguous + 1 + i for each bit i of window."""
@@ -148,7 +151,7 @@ class Sessions:
         window = self._parameters.session_window
         if number > contiguous + window and number > session.prefix_given(request) + window:
             return Disposition.OUTSIDE_WINDOW
-        return Disposition.FRESH
+        return _FRESH
 
     def open(
         self,

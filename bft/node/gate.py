@@ -32,6 +32,7 @@ from bft.net.inbox import Frame
 from bft.net.link import Link
 from crypto.certificates import Role
 
+_REQUEST, _REGISTER = MessageType.REQUEST, RequestKind.REGISTER  # Python 3.11 is slow to find the member of an enum
 _VOTES: Final = frozenset({MessageType.PREPARE, MessageType.COMMIT})
 _ANSWERS: Final[dict[int, type]] = {  # large, and useful only as an answer to our question
     MessageType.BATCHES: Batches,
@@ -139,7 +140,7 @@ class Gate:
         frame.link.close(f"{name}: {error}")
 
     def _open_client(self, frame: Frame) -> Event | ClientQuery | StateQuestion:
-        if frame.type == MessageType.REQUEST:
+        if frame.type == _REQUEST:
             request = self._open_request(frame.source.key, frame.body)
             self._clients.remember(frame.source.key, answer_key(request), frame.link)
             return ClientRequest(request)
@@ -171,4 +172,4 @@ class Gate:
 def answer_key(request: Authenticated[Request]) -> int:
     """The number by which an answer finds its link: the session, or a registration's nonce."""
     message = request.message
-    return message.number if message.kind is RequestKind.REGISTER else message.session
+    return message.number if message.kind is _REGISTER else message.session

@@ -530,13 +530,7 @@ class Node:
 
     def _charge_clients(self, batches: list[Batch], answers: list[fx.SendReply], began_ns: int) -> None:
         """Charge the time since then to the clients whose requests were executed, by size of request and result."""
-        sizes: dict[ClientKey, int] = {}
-        for batch in batches:
-            for request in batch.requests:
-                client = request.message.client
-                sizes[client] = sizes.get(client, 0) + _size_of(request)
-        for answer in answers:
-            sizes[answer.client] = sizes.get(answer.client, 0) + _result_bytes(answer.reply)
+        sizes = _sizes_by_client(batches, answers)
         if total := sum(sizes.values()):
             now_ns = time.monotonic_ns()
             for client, size in sizes.items():
@@ -691,6 +685,19 @@ def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedSt
     if cluster.administrators.threshold:  # until a state is adopted, which has its own
         state.put_system(ADMINISTRATORS_KEY, cluster.administrators.record)
     return state
+
+
+def _sizes_by_client(batches: list[Batch], answers: list[fx.SendReply]) -> dict[ClientKey, int]:
+    """The part of each client in these batches and answers, in relation to the others."""
+    requests = [request for batch in batches for request in batch.requests]
+    sizes = dict.fromkeys([request.message.client for request in requests] + [answer.client for answer in answers], 0)
+    if requests and len(sizes) == 1:
+        return dict.fromkeys(sizes, 1)
+    for request in requests:
+        sizes[request.message.client] += _size_of(request)
+    for answer in answers:
+        sizes[answer.client] += _result_bytes(answer.reply)
+    return sizes
 
 
 def _size_of(request: Authenticated[Request]) -> int:

@@ -720,9 +720,9 @@ MUTANTS = (
     ),
     Mutant(
         "requests that a batch had no room for are not proposed again",
-        _REPLICA,
-        "        self._pending.put_back(requests[len(executed.outcomes) :])\n",
-        "",
+        _PENDING,
+        "if len(costs) < len(requests):",
+        "if False:",
     ),
     Mutant(
         "a replica that executes late does not compare its state",
@@ -733,7 +733,7 @@ MUTANTS = (
     Mutant(
         "executed requests still use up their client's share",
         _PENDING,
-        "        share[1] -= length\n",
+        "            share[1] -= length\n",
         "",
     ),
     Mutant(

@@ -45,6 +45,7 @@ class ReplyCollector:
         self._n = quorums.n
         self._needed = replies_needed(quorums, fast_reads=fast_reads)
         self._votes: dict[ReplicaId, Reply] = {}
+        self._latest: Outcome | None = None  # that answers this request
 
     def add(self, sender: ReplicaId, reply: Reply) -> Accepted | None:
         """Take the reply that came on ``sender``'s link; return the outcome once enough replicas report it.
@@ -52,12 +53,14 @@ class ReplyCollector:
         A later reply of a replica replaces its earlier one, because a request that is ordered again after its session
         was evicted has two outcomes.  Every correct replica reports both in the same order.
         """
-        if not 0 <= sender < self._n or reply.result.message.replica != sender or not self._answers(reply.outcome):
-            return None
-        self._votes[sender] = reply
-        if len(self._votes) < self._needed:
+        if not 0 <= sender < self._n or reply.result.message.replica != sender:
             return None
         outcome = reply.outcome  # mostly the very object that the others have, see `SharedAnswers`
+        if outcome is not self._latest and not self._answers(outcome):
+            return None
+        self._latest, self._votes[sender] = outcome, reply
+        if len(self._votes) < self._needed:
+            return None
         equal = [vote for vote in self._votes.values() if vote.outcome is outcome or vote.outcome == outcome]
         return Accepted(outcome, tuple(equal)) if len(equal) >= self._needed else None
 

@@ -7,8 +7,9 @@ when to call ``on_deadline``.
 import math
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
-from weakref import WeakValueDictionary
+from weakref import ref
 
 from msgspec.structs import replace
 
@@ -41,6 +42,7 @@ from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, BftError, Overloaded, SessionLost, Timeout
 from bft.statemachine.results import Error, decode_result, value_of
 
+_EXECUTED: Final = ReplyStatus.EXECUTED  # Python 3.11 is slow to find the member of an enum
 _SESSION_ID_BYTES: Final = 8
 _TO_ALL: Final = 2  # the second sending goes to every replica
 IDLE_S: Final = 60.0  # after this time without an outcome, ask whether the session is still there
@@ -92,7 +94,8 @@ class Dispatcher:
         self._exchanges: dict[int, Exchange] = {}  # of the current session, by number: at most `bundles_max`
         self._due = math.inf  # no exchange needs anything before; answers do not move it, so it may be early
         # By session and number, of answered requests whose result somebody still holds: late replies are added.
-        self._vouchers: WeakValueDictionary[tuple[int, int], Vouchers] = WeakValueDictionary()
+        # A `WeakValueDictionary` would do the same with five calls of Python functions for each request.
+        self._vouchers: dict[tuple[int, int], ref[Vouchers]] = {}
         # Makes the error that every call gets from now on: a new one each time, because an error keeps its traceback.
         self._failure: Callable[[bool], BftError] | None = None
         self._on_registered: list[Waiter] = []
@@ -227,22 +230,19 @@ class Dispatcher:
         """Take the replies of one frame, at least one."""
         is_news = False
         for reply in replies:
-            is_news |= self._on_reply(sender, reply, now)
+            outcome = reply.outcome
+            if (exchange := self._find(outcome.session, outcome.number)) is not None:
+                is_news |= self._on_reply(sender, reply, exchange, now)
+            elif (held := self._vouchers.get((outcome.session, outcome.number))) and (vouchers := held()):
+                vouchers.add(sender, reply)
         if self._views.report(sender, replies[0].result.message.view):
             for exchange in self._under_way():
                 self._links.send(self.primary, exchange.frame)
         if is_news and (len(self._bundler) or self._window is None):
             self.flush(now)
 
-    def _on_reply(self, sender: ReplicaId, reply: Reply, now: float) -> bool:
+    def _on_reply(self, sender: ReplicaId, reply: Reply, answered: Exchange, now: float) -> bool:
         """Whether this reply makes an outcome accepted."""
-        outcome = reply.outcome
-        answered = self._find(outcome.session, outcome.number)
-        if answered is None:
-            vouchers = self._vouchers.get((outcome.session, outcome.number))
-            if vouchers is not None:
-                vouchers.add(sender, reply)
-            return False
         accepted = answered.collector.add(sender, reply)
         if accepted is None and answered.in_place_of is not None:
             answered = answered.in_place_of
@@ -363,29 +363,30 @@ class Dispatcher:
     # --- outcomes
 
     def _find(self, session: int, number: int) -> Exchange | None:
-        registration = self._registration
         if session == 0:
+            registration = self._registration
             return registration if registration is not None and registration.number == number else None
         window = self._window
         return self._exchanges.get(number) if window is not None and window.session == session else None
 
     def _on_outcome(self, exchange: Exchange, accepted: Accepted, now: float) -> None:
         outcome = accepted.outcome
-        if outcome.status is ReplyStatus.UNKNOWN_SESSION:
-            self._lose_session(now)
-        elif outcome.status is ReplyStatus.EXECUTED and exchange.in_place_of is not None:
-            self._finish(exchange, now)
-            for call in exchange.calls:
-                _fail(call.waiter, UpgradeNeeded())
-        elif outcome.status is ReplyStatus.EXECUTED:
+        if outcome.status is _EXECUTED and exchange.in_place_of is None:
             self._finish(exchange, now)
             request = exchange.collector.signed[outcome.request_digest]
             vouchers = Vouchers(self._cluster, request, accepted)
-            self._vouchers[outcome.session, outcome.number] = vouchers
+            key = outcome.session, outcome.number
+            self._vouchers[key] = ref(vouchers, partial(self._vouchers.pop, key))
             _answer(exchange.calls, outcome, vouchers)
-            # The replicas left out the rest, because it was too much work for one request.  It goes out again.
             executed = len(outcome.results)
-            self._bundler.put_back(exchange.calls[executed:], executed=executed)
+            if executed < len(exchange.calls):  # the rest was too much work for one request, and goes out again
+                self._bundler.put_back(exchange.calls[executed:], executed=executed)
+        elif outcome.status is _EXECUTED:
+            self._finish(exchange, now)
+            for call in exchange.calls:
+                _fail(call.waiter, UpgradeNeeded())
+        elif outcome.status is ReplyStatus.UNKNOWN_SESSION:
+            self._lose_session(now)
         elif outcome.status is ReplyStatus.RESULT_DISCARDED:
             self._finish(exchange, now)
             # Only the first surely executed: how many more did was part of the lost result.

@@ -23,6 +23,7 @@ class Exchange:
         "earliest_deadline",
         "frame",
         "in_place_of",
+        "number",
         "refusal",
         "refused_by",
         "request",
@@ -40,6 +41,7 @@ class Exchange:
         backoff: Backoff,
     ) -> None:
         self.request = request
+        self.number = request.message.number
         self.frame = frame
         self.calls = calls  # in the order of the request's operations
         self.collector = collector
@@ -59,10 +61,6 @@ class Exchange:
         self.refused_by = {}
         self.refusal = ""
         self.attempts += 1  # so that it goes to all
-
-    @property
-    def number(self) -> int:
-        return self.request.message.number
 
     def expired(self, now: float) -> list[PendingCall]:
         """The late calls.  The request itself stays under way."""

@@ -104,7 +104,7 @@ def _slow_python() -> list[str]:
         )
     if msgpack.Packer.__module__ == "msgpack.fallback":
         notes.append(
-            "msgpack runs without its compiled part, which encodes more than ten times as fast: unset "
+            "msgpack runs without its compiled part, which is more than ten times as fast: unset "
             "MSGPACK_PUREPYTHON, or install its wheel for this Python"
         )
     if google_crc32c.implementation != "c":

@@ -13,10 +13,10 @@ from enum import IntEnum, unique
 from typing import Any, Final
 
 from msgpack import UnpackException, unpackb
+from msgspec.msgpack import encode
 
 from bft.errors import InvalidMessage
 from bft.statemachine.arrays import at_most
-from bft.statemachine.packing import encode
 
 TEXT_BYTES_MAX: Final = 1024
 ARRAYS_MIN: Final = 16  # arrays that any message may have, whatever it holds
@@ -60,8 +60,7 @@ class MessageType(IntEnum):
     LINKS = 56
 
 
-# The one encoding of a value made of tuples, ints, bytes, str and bool.  OverflowError or TypeError for anything else
-# is the caller's bug.
+# The one encoding of a value made of tuples, ints, bytes, str and bool.  Anything else is the caller's bug.
 pack: Final[Callable[[tuple[Any, ...]], bytes]] = encode
 
 
@@ -91,7 +90,7 @@ def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None =
         raise InvalidMessage(f"not an array of {fields} fields")
     try:
         canonical = encode(value) == data
-    except (ValueError, TypeError, OverflowError) as error:
+    except (ValueError, TypeError, OverflowError, RecursionError) as error:
         raise InvalidMessage("a value that has no place in any message") from error
     if not canonical:
         raise InvalidMessage("not the canonical encoding")

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -27,6 +28,7 @@ from bft.codec import (
     encode_payload,
     message_type,
 )
+from bft.codec.wire import pack
 from bft.core.messages import (
     Authenticated,
     Batch,
@@ -305,3 +307,17 @@ def mutations(draw, original):
         return byte + original[1:]
     end = draw(st.integers(at, len(original)))
     return original[:at] + original[at:end] + original[at:]
+
+
+_EDGES = [edge + step for edge in (16, 32, 128, 2**8, 2**16) for step in (-1, 0)]  # where a longer form begins
+_PLAIN = (
+    st.sampled_from([*_EDGES, 2**32 - 1, 2**32, 2**63, 2**64 - 1])
+    | st.sampled_from(_EDGES).flatmap(lambda size: st.sampled_from([bytes(size), "x" * size, (0,) * size]))
+    | st.text(max_size=8)
+    | st.booleans()
+)
+
+
+@given(st.recursive(_PLAIN, lambda items: st.lists(items, max_size=3).map(tuple), max_leaves=4))
+def test_values_are_written_as_msgpack_writes_them_because_older_replicas_require_these_bytes(value):
+    assert pack((value,)) == msgpack.packb((value,))

@@ -512,13 +512,14 @@ def test_more_arrays_than_any_message_of_the_type_has_are_refused_while_they_are
 
 @pytest.mark.parametrize("value", [((b"before", -1, 2**70),), ((b"before", object()),), (b"before", nested(5000))])
 def test_what_cannot_be_encoded_leaves_nothing_behind_in_the_next_message(value):
-    with pytest.raises((OverflowError, TypeError, ValueError)):
+    with pytest.raises((OverflowError, TypeError, RecursionError)):
         pack(value)
     assert pack((1, b"next")) == b"\x92\x01\xc4\x04next"
 
 
-def test_a_hostile_message_that_cannot_be_encoded_again_leaves_nothing_behind_in_the_next_one():
-    body = b"\x92" + b"\x91" * 600 + b"\x90" + b"\xc4\x00"
+@pytest.mark.parametrize("depth", [600, 1015])
+def test_a_hostile_message_that_cannot_be_encoded_again_leaves_nothing_behind_in_the_next_one(depth):
+    body = b"\x92" + b"\x91" * depth + b"\x90" + b"\xc4\x00"
     with pytest.raises(InvalidMessage):
         decode_body(MessageType.COMMIT, body, LIMITS)
     assert pack((1, b"next")) == b"\x92\x01\xc4\x04next"

@@ -5,7 +5,7 @@ from typing import Any, Final, TypeGuard
 
 import msgpack
 from msgspec import DecodeError
-from msgspec.msgpack import Decoder
+from msgspec.msgpack import Decoder, encode
 
 from bft.statemachine.kv.history import ANSWER_BYTES_MAX, EVENT_OVERHEAD_BYTES, REVISION_EVENTS_MAX
 from bft.statemachine.kv.types import (
@@ -38,7 +38,6 @@ from bft.statemachine.kv.types import (
     TxnPart,
     TxnResult,
 )
-from bft.statemachine.packing import encode
 
 _EVENTS_MAX: Final = ANSWER_BYTES_MAX // EVENT_OVERHEAD_BYTES + REVISION_EVENTS_MAX  # in one answer
 

@@ -173,13 +173,15 @@ class Dispatcher:
             # The replicas may have forgotten the idle session.  An operation that does nothing finds out, so that no
             # call fails with "may have executed".
             if len(self._bundler) and not self._exchanges:
-                self._send(window, RequestKind.REVOKE, (b"",), [], now)
+                self._send_first(self._begin(window, RequestKind.REVOKE, (b"",), []), now)
             return
+        together = min(len(self._exchanges) + self._bundler.bundles, self._bundles_max)
         while len(self._exchanges) < self._bundles_max and window.is_open:
             calls = self._bundler.take()
             if not calls:
                 return
-            self._send(window, calls[0].kind, tuple([call.operation for call in calls]), calls, now)
+            exchange = self._begin(window, calls[0].kind, tuple([call.operation for call in calls]), calls)
+            self._send_first(exchange, now, together=together)
 
     def enter_epoch(self, cluster: ClusterConfig, signer: Signer) -> None:
         """Other replicas took over, with the sessions: sign what is under way for them, and send it on new links."""
@@ -310,17 +312,12 @@ class Dispatcher:
         for call in self._bundler.expired(now):
             _fail(call.waiter, self._unsent(now, refusal))
 
-    def _send(
-        self,
-        window: SessionWindow,
-        kind: RequestKind,
-        operations: tuple[bytes, ...],
-        calls: list[PendingCall],
-        now: float,
-    ) -> None:
+    def _begin(
+        self, window: SessionWindow, kind: RequestKind, operations: tuple[bytes, ...], calls: list[PendingCall]
+    ) -> Exchange:
         request = Request(self._client, window.session, window.allocate(), window.acked, kind, operations)
         exchange = self._exchanges[request.number] = self._exchange(request, calls)
-        self._send_first(exchange, now)
+        return exchange
 
     def _exchange(self, request: Request, calls: list[PendingCall]) -> Exchange:
         signed = self._signer.sign(request)
@@ -329,14 +326,18 @@ class Dispatcher:
         collector = ReplyCollector(signed, self._quorums, fast_reads=self._fast_reads)
         return Exchange(signed, encode_frame(signed), calls, collector, backoff)
 
-    def _send_first(self, exchange: Exchange, now: float) -> None:
-        """Send to the primary, or to all if `PrimaryProbe` says so.  OSDI'99 §4.1"""
+    def _send_first(self, exchange: Exchange, now: float, *, together: int = 1) -> None:
+        """Send to the primary, or to all if `PrimaryProbe` says so.  OSDI'99 §4.1
+
+        `together`: how many requests will be under way when those that leave with this one have left.
+        """
         exchange.attempts = 1
         exchange.sent_at = now
         exchange.resend_at = now + exchange.backoff.next()
         self._due = min(self._due, exchange.earliest_deadline, exchange.resend_at)
         primary = self._views.primary
-        exchange.to_all = not self._links.is_up(primary) or self._probe.chooses(under_way=len(self._exchanges))
+        under_way = max(together, len(self._exchanges))
+        exchange.to_all = not self._links.is_up(primary) or self._probe.chooses(under_way=under_way)
         if not exchange.to_all:
             self._links.send(primary, exchange.frame)
         else:

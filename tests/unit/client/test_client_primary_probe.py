@@ -61,3 +61,10 @@ def test_a_chosen_request_goes_to_all_the_first_time() -> None:
     world = World.registered(chance=lambda: 0.0)
     world.submit(b"a")
     assert sorted(world.receivers()) == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize(("chance", "to_all"), [(1 / 101, 100), (1 / 99, 0)])
+def test_the_first_of_many_requests_that_leave_together_is_as_likely_to_go_to_all_as_the_last(chance, to_all) -> None:
+    world = World.registered(chance=lambda: chance, bundle_operations_max=1, bundles_max=128)
+    world.submit(*[b"operation"] * 100)
+    assert world.receivers().count(3) == to_all

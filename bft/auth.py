@@ -56,7 +56,7 @@ from crypto.verifier import verify
 S = TypeVar("S", bound=SignedMessage)
 _Unknown: TypeAlias = dict[bytes, tuple[int, Authenticated[Any]]]  # claims that are not verified yet, by their keys
 
-VERIFIED_MAX: Final = 32_768  # statements remembered
+VERIFIED_MAX: Final = 65_536  # statements remembered: half of them hold a full table of pending requests, and votes
 CLIENT_KEYS_MAX: Final = 16_384  # verdicts on client keys remembered
 _REQUEST: Final = MessageType.REQUEST  # Python 3.11 is slow to find the member of an enum
 _KINDS: Final = tuple(bytes((kind,)) for kind in range(max(MessageType) + 1))
@@ -79,8 +79,8 @@ _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a link and is no mess
 class VerifiedStatements:
     """Signed statements that were verified: at most `most`, and at least the half of them that was used last.
 
-    They are held in two generations, because a set needs a fifth of the memory and time of a list by latest use.  A
-    statement inside another one has its own entry.  An entry holds in one (cluster, epoch) only.
+    They are held in two generations, because a set is quicker than a list by latest use.  A statement inside another
+    one has its own entry.  An entry holds in one (cluster, epoch) only.
     """
 
     __slots__ = ("_generation", "_old", "_young")

@@ -28,6 +28,7 @@ from bft.core.messages import (
     Status,
     ViewChange,
 )
+from bft.core.parameters import Parameters
 from bft.errors import InvalidMessage
 from crypto.keys import PrivateKey
 from crypto.pool import VerifierPool
@@ -356,6 +357,14 @@ class TestWhatIsKnown:
         verified.add(e)
         assert not verified.knows(b)
         assert verified.knows(a)
+
+    @pytest.mark.parametrize("earlier", [0, 20_000, 50_000])
+    def test_a_full_table_of_pending_requests_and_as_many_votes_are_remembered(self, earlier):
+        verified = VerifiedStatements()
+        keys = [b"%d" % number for number in range(earlier + 2 * Parameters(n=4).pending_requests_max)]
+        for key in keys:
+            verified.add(key)
+        assert all(map(verified.knows, keys[earlier:]))
 
     def test_memory_is_bounded(self):
         verified = VerifiedStatements(most=10)

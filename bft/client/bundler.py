@@ -50,11 +50,6 @@ class Bundler:
     def __len__(self) -> int:
         return len(self._queue)
 
-    @property
-    def bundles(self) -> int:
-        """How many bundles the calls will take, at least."""
-        return -(-len(self._queue) // self._operations_max)
-
     def add(self, call: PendingCall) -> None:
         if len(self._queue) >= self._crowded_at:
             # In an outage callers may cancel and try again long before a call's deadline.

@@ -175,13 +175,11 @@ class Dispatcher:
             if len(self._bundler) and not self._exchanges:
                 self._send_first(self._begin(window, RequestKind.REVOKE, (b"",), []), now)
             return
-        together = min(len(self._exchanges) + self._bundler.bundles, self._bundles_max)
-        while len(self._exchanges) < self._bundles_max and window.is_open:
-            calls = self._bundler.take()
-            if not calls:
-                return
-            exchange = self._begin(window, calls[0].kind, tuple([call.operation for call in calls]), calls)
-            self._send_first(exchange, now, together=together)
+        begun = []
+        while len(self._exchanges) < self._bundles_max and window.is_open and (calls := self._bundler.take()):
+            begun.append(self._begin(window, calls[0].kind, tuple([call.operation for call in calls]), calls))
+        for exchange in begun:  # only now, because `PrimaryProbe` has to know how many are under way together
+            self._send_first(exchange, now)
 
     def enter_epoch(self, cluster: ClusterConfig, signer: Signer) -> None:
         """Other replicas took over, with the sessions: sign what is under way for them, and send it on new links."""
@@ -326,18 +324,14 @@ class Dispatcher:
         collector = ReplyCollector(signed, self._quorums, fast_reads=self._fast_reads)
         return Exchange(signed, encode_frame(signed), calls, collector, backoff)
 
-    def _send_first(self, exchange: Exchange, now: float, *, together: int = 1) -> None:
-        """Send to the primary, or to all if `PrimaryProbe` says so.  OSDI'99 §4.1
-
-        `together`: how many requests will be under way when those that leave with this one have left.
-        """
+    def _send_first(self, exchange: Exchange, now: float) -> None:
+        """Send to the primary, or to all if `PrimaryProbe` says so.  OSDI'99 §4.1"""
         exchange.attempts = 1
         exchange.sent_at = now
         exchange.resend_at = now + exchange.backoff.next()
         self._due = min(self._due, exchange.earliest_deadline, exchange.resend_at)
         primary = self._views.primary
-        under_way = max(together, len(self._exchanges))
-        exchange.to_all = not self._links.is_up(primary) or self._probe.chooses(under_way=under_way)
+        exchange.to_all = not self._links.is_up(primary) or self._probe.chooses(under_way=len(self._exchanges))
         if not exchange.to_all:
             self._links.send(primary, exchange.frame)
         else:

@@ -68,3 +68,9 @@ def test_the_first_of_many_requests_that_leave_together_is_as_likely_to_go_to_al
     world = World.registered(chance=lambda: chance, bundle_operations_max=1, bundles_max=128)
     world.submit(*[b"operation"] * 100)
     assert world.receivers().count(3) == to_all
+
+
+def test_calls_that_cannot_leave_yet_make_no_request_less_likely_to_go_to_all() -> None:
+    world = World.registered(chance=lambda: 1 / 17, session_window=16, bundle_operations_max=1, bundles_max=128)
+    world.submit(*[b"operation"] * 200)
+    assert world.receivers().count(3) == 16

@@ -3,7 +3,7 @@
 Each attack takes a minute on four replicas of this machine.  One ordinary client works all the time.  Beside it work in
 turn another ordinary client and the attacker, so that whatever else the machine does counts for both.  The exit code is
 1 if the ordinary client keeps less than 40 % of what it has beside its like, if a view changes, or if a replica has
-more than 1.5 times the memory of before when two checkpoints have passed.
+more than 1.5 times the memory of before when two checkpoints have passed and 20 s were left to save them.
 """
 
 import asyncio
@@ -42,6 +42,7 @@ SHARE_MIN: Final = 0.4
 PHASE_S: Final = 3.5
 PHASES: Final = 12  # in turn of the other ordinary client, of the attacker, and for what the attacker left undone
 MEMORY_MAX: Final = 1.5
+SAVING_S: Final = 20.0
 LARGE_BYTES: Final = 900_000
 
 
@@ -74,6 +75,19 @@ def memory(replicas: list[Path]) -> list[int]:
     processes = [launcher.find(replica) for replica in replicas]
     numbers = [Path(f"/proc/{process.pid}/statm").read_text().split() for process in processes if process]
     return [int(resident) - int(shared) for _, resident, shared, *_ in numbers]
+
+
+def lasting_growth(replicas: list[Path], before: list[int]) -> float:
+    """How many times its memory of before the largest replica has.
+
+    A replica returns free memory when it has saved a checkpoint, which may be seconds after the last write.
+    """
+    until = time.monotonic() + SAVING_S
+    while True:
+        growth = max(now / then for now, then in zip(memory(replicas), before, strict=True))
+        if growth <= MEMORY_MAX or time.monotonic() > until:
+            return growth
+        time.sleep(1)
 
 
 async def write(directory: Path, *, large: int = 0) -> None:
@@ -116,7 +130,7 @@ def attack(kind: str, directory: Path) -> tuple[float, int, float]:
                 os.kill(backup.pid, signal.SIGUSR1)  # it begins, or ends
         counts = [worker.done() for worker in workers]
         asyncio.run(write(directory))
-        growth = max(now / then for now, then in zip(memory(replicas), before, strict=True))
+        growth = lasting_growth(replicas, before)
     finally:
         launcher.stop(replicas, grace_s=5.0)
     logs = [(replica / launcher.LOG_FILE).read_text() for replica in replicas]

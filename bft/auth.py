@@ -56,7 +56,7 @@ from crypto.verifier import verify
 S = TypeVar("S", bound=SignedMessage)
 _Unknown: TypeAlias = dict[bytes, tuple[int, Authenticated[Any]]]  # claims that are not verified yet, by their keys
 
-VERIFIED_MAX: Final = 65_536  # statements remembered: half of them hold a full table of pending requests, and votes
+VERIFIED_MAX: Final = 65_536  # statements; half as many are enough for a full table of pending requests, and votes
 CLIENT_KEYS_MAX: Final = 16_384  # verdicts on client keys remembered
 _REQUEST: Final = MessageType.REQUEST  # Python 3.11 is slow to find the member of an enum
 _KINDS: Final = tuple(bytes((kind,)) for kind in range(max(MessageType) + 1))
@@ -77,10 +77,10 @@ _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a link and is no mess
 
 
 class VerifiedStatements:
-    """Signed statements that were verified: at most `most`, and at least the half of them that was used last.
+    """Remembers at most `most` verified statements, and always the `most // 2` that were used last.
 
-    They are held in two generations, because a set is quicker than a list by latest use.  A statement inside another
-    one has its own entry.  An entry holds in one (cluster, epoch) only.
+    Two sets, a young and an old one, are quicker than a list by latest use.  A statement inside another one has its
+    own entry.  An entry holds in one (cluster, epoch) only.
     """
 
     __slots__ = ("_generation", "_old", "_young")

@@ -45,7 +45,7 @@ class ReplyCollector:
         self._n = quorums.n
         self._needed = replies_needed(quorums, fast_reads=fast_reads)
         self._votes: dict[ReplicaId, Reply] = {}
-        self._latest: Outcome | None = None  # that answers this request
+        self._latest: Outcome | None = None  # the latest outcome that was found to answer this request
 
     def add(self, sender: ReplicaId, reply: Reply) -> Accepted | None:
         """Take the reply that came on ``sender``'s link; return the outcome once enough replicas report it.

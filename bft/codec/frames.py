@@ -28,7 +28,7 @@ from bft.core.messages import (
 
 PROTOCOL_VERSION: Final = 1
 _HEAD_BYTES: Final = 2  # version and type, which the length counts
-_pack_head: Final = Struct(">IBB").pack
+FRAME_HEAD: Final = Struct(">IBB")  # length of what follows it, version, type
 
 FrameMessage: TypeAlias = (
     PeerMessage
@@ -49,7 +49,7 @@ FrameMessage: TypeAlias = (
 def encode_frame(message: FrameMessage) -> bytes:
     """The frame of `message`: u32 length of what follows, u8 version, u8 type, body."""
     kind, body = encode_body(message)
-    return _pack_head(len(body) + _HEAD_BYTES, PROTOCOL_VERSION, kind) + body
+    return FRAME_HEAD.pack(len(body) + _HEAD_BYTES, PROTOCOL_VERSION, kind) + body
 
 
 def encode_body(message: FrameMessage) -> tuple[MessageType, bytes]:

@@ -1,15 +1,13 @@
 """Splits a stream of bytes into frames, in linear time however small the pieces are."""
 
 from collections.abc import Mapping
-from struct import Struct
 from typing import Final, NoReturn
 
-from bft.codec.frames import PROTOCOL_VERSION
+from bft.codec.frames import FRAME_HEAD, PROTOCOL_VERSION
 from bft.errors import InvalidMessage
 
 _LENGTH_BYTES: Final = 4
-_HEAD: Final = Struct(">IBB")  # length of what follows it, version, type
-_HEAD_BYTES: Final = _HEAD.size
+_HEAD_BYTES: Final = FRAME_HEAD.size
 
 
 class FrameSplitter:
@@ -33,7 +31,7 @@ class FrameSplitter:
         buffer = self._buffer
         if not buffer:
             if len(data) > _HEAD_BYTES:  # mostly the data is exactly one frame
-                length, version, frame_type = _HEAD.unpack_from(data)
+                length, version, frame_type = FRAME_HEAD.unpack_from(data)
                 if version == PROTOCOL_VERSION and len(data) - _LENGTH_BYTES == length <= self._bounds.get(
                     frame_type, 0
                 ):
@@ -55,7 +53,7 @@ class FrameSplitter:
         frames: list[tuple[int, bytes]] = []
         position, size = 0, len(stream)
         while size >= position + _HEAD_BYTES:
-            length, version, frame_type = _HEAD.unpack_from(stream, position)
+            length, version, frame_type = FRAME_HEAD.unpack_from(stream, position)
             if version != PROTOCOL_VERSION or not _HEAD_BYTES - _LENGTH_BYTES < length <= self._bounds.get(
                 frame_type, 0
             ):

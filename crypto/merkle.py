@@ -6,6 +6,8 @@ largest power of two).  Leaves and inner nodes are hashed under different prefix
 
 from collections.abc import Sequence
 from hashlib import sha256
+from itertools import chain
+from operator import add
 
 _LEAF = b"\x00"
 _NODE = b"\x01"
@@ -33,10 +35,10 @@ def all_proofs(leaves: Sequence[bytes]) -> tuple[bytes, list[bytes]]:
         levels.append(_parents(levels[-1]))
     proofs = [b""]  # of the nodes of the level above
     for level in levels[-2::-1]:
-        siblings = [node for pair in zip(level[1::2], level[::2], strict=False) for node in pair]
-        if len(level) & 1:
-            siblings.append(b"")
-        proofs = [sibling + proofs[index >> 1] for index, sibling in enumerate(siblings)]
+        paired = len(level) & ~1
+        siblings = [b""] * len(level)
+        siblings[0:paired:2], siblings[1:paired:2] = level[1:paired:2], level[0:paired:2]
+        proofs = list(map(add, siblings, chain.from_iterable(zip(proofs, proofs, strict=True))))
     return levels[-1][0], proofs
 
 

@@ -28,7 +28,8 @@ ClientKey: TypeAlias = bytes  # raw Ed25519 public key, 32 bytes: this is who th
 SessionId: TypeAlias = int
 
 M_co = TypeVar("M_co", covariant=True)
-_FOUR_NUMBERS = struct.Struct(">4Q")
+# The beginning of what `tagged` hashes for an outcome: the tag and its end, then three parts, each after its length.
+_OUTCOME_HEAD = struct.Struct(">14sx Q32s Q4Q Q32s")
 
 
 class Authenticated(Struct, Generic[M_co], frozen=True, dict=True, weakref=True):
@@ -406,9 +407,20 @@ class Outcome(Struct, frozen=True, dict=True):
 
     @lazy
     def leaf(self) -> bytes:
-        """Merkle leaf that binds request, position and results; kept, because a client may ask again and again."""
-        numbers = _FOUR_NUMBERS.pack(self.session, self.number, self.seq, self.status)
-        return tagged(b"bft-outcome-v1", self.client, numbers, self.request_digest, *self.results)
+        """Merkle leaf that binds request, position and results; kept, because a client may ask again and again.
+
+        It is ``tagged`` of the client, the four numbers, the request's digest and each result, in half the time.
+        """
+        head = _OUTCOME_HEAD.pack(
+            b"bft-outcome-v1",
+            32, self.client,
+            32, self.session, self.number, self.seq, self.status,
+            32, self.request_digest,
+        )  # fmt: skip
+        pieces = [head]
+        for result in self.results:
+            pieces += len(result).to_bytes(8), result
+        return sha256(b"".join(pieces)).digest()
 
 
 class Reply(Struct, frozen=True, gc=False):

@@ -22,6 +22,7 @@ from bft.core.messages import (
     RequestKind,
 )
 from bft.core.parameters import Parameters
+from crypto.digests import tagged
 from crypto.keys import PrivateKey, verify
 from crypto.signatures import Domain
 from tests.paper.stage import Stage, sent
@@ -87,6 +88,13 @@ def test_a_result_that_a_client_asks_for_again_is_not_hashed_again():
     outcome = Outcome(bytes(32), 1, 1, bytes(32), 1, ReplyStatus.EXECUTED, (b"result",))
     first = outcome.leaf
     assert outcome.leaf is first
+
+
+@pytest.mark.parametrize("results", [(), (b"",), (b"one", b"", b"three")])
+def test_the_leaf_of_an_outcome_is_the_tagged_digest_of_its_parts(results):
+    outcome = Outcome(b"c" * 32, 1, 2, b"d" * 32, 2**64 - 1, ReplyStatus.REFUSED, results)
+    numbers = b"".join(number.to_bytes(8) for number in (1, 2, 2**64 - 1, ReplyStatus.REFUSED))
+    assert outcome.leaf == tagged(b"bft-outcome-v1", b"c" * 32, numbers, b"d" * 32, *results)
 
 
 def counted(stage: Stage, sender: int, *messages: PeerMessage) -> list[bool]:

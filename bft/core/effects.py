@@ -146,9 +146,10 @@ class Send(Struct, frozen=True, gc=False):
 
 
 class Broadcast(Struct, frozen=True, gc=False):
-    """Send to every other replica."""
+    """Send to every other replica, but for those that stand by."""
 
     message: PeerMessage
+    left_out: tuple[ReplicaId, ...] = ()
 
 
 class SendReply(Struct, frozen=True, gc=False):

@@ -560,10 +560,8 @@ class Node:
                 answers.append(effect)
             elif type(effect) is fx.Persist:
                 self._persist(effect.record)
-            elif type(effect) is fx.Broadcast:
-                outgoing.send(round_, None, effect.message)
-            elif type(effect) is fx.Send:
-                outgoing.send(round_, effect.to, effect.message)
+            elif type(effect) is fx.Broadcast or type(effect) is fx.Send:
+                outgoing.send(round_, effect)
             elif type(effect) is fx.Executed:
                 batches.append(effect.batch)
                 outgoing.phases.passed(effect.seq, Phase.EXECUTED)

@@ -37,6 +37,7 @@ _PENDING = "bft/core/pending.py"
 _SUSPICION = "bft/core/suspicion.py"
 _HELPING = "bft/core/helping.py"
 _SLOW_PRIMARY = "bft/core/slow_primary.py"
+_STANDBY = "bft/core/standby.py"
 _RIGHTS = "bft/statemachine/rights.py"
 _STATE = "bft/statemachine/replicated.py"
 _KEY_VALUE = "bft/statemachine/kv/service.py"
@@ -221,9 +222,8 @@ MUTANTS = (
     Mutant(
         "who is idle says nothing",
         _REPLICA,
-        "        self._context.broadcast(self._retransmission.status(clock_ns=self._clock.tell_ns()))\n",
-        "        if self._pending:\n"
-        "            self._context.broadcast(self._retransmission.status(clock_ns=self._clock.tell_ns()))\n",
+        "        self._context.broadcast(self._status())\n",
+        "        if self._pending:\n            self._context.broadcast(self._status())\n",
     ),
     Mutant(
         "only batches bring a laggard up",
@@ -1023,4 +1023,21 @@ MUTANTS = (
         "store.excess if context.client else store.was_over_quota",
         "store.excess",
     ),
+    Mutant(
+        "a standby is not recalled in time",
+        _REPLICA,
+        "if self._deadlines.due(Timer.STANDBY, now_ns):\n            self._standby_policy.recall()",
+        "if self._deadlines.due(Timer.STANDBY, now_ns):\n            self._standby_policy.leave_view()",
+    ),
+    Mutant("a standby that takes part gets no votes", _ORDERING, "if prepare.replica in slot.left_out:", "if False:"),
+    Mutant("standing by costs no stake", _STANDBY, "            self._savings -= _STAKE\n", ""),
+    Mutant("a backup that executes late recalls nobody", _STANDBY, "if late_ns > lacked.usual_ns:", "if False:"),
+    Mutant("a backup keeps late COMMITs to itself", _REPLICA, "if self._standbys.is_late(certified.seq):", "if False:"),
+    Mutant(
+        "dear batches make the usual time",
+        _REPLICA,
+        "            self._standby_policy.on_prepare(vote.message.seq)\n",
+        "",
+    ),
+    Mutant("a standby asks again at every STATUS", _TRANSFER, " or (source.owes_batches and is_recent)", ""),
 )

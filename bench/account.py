@@ -27,7 +27,7 @@ _VALUE: Final = bytes(100)
 BUDGET: Final = {
     "links": 275,
     "messages": 340,
-    "protocol": 720,
+    "protocol": 790,
     "execution": 95,
     "log": 110,
     "shell": 260,

@@ -48,7 +48,7 @@ class Standbys:
         self.laggards: set[ReplicaId] = set()  # all peers that say that they are far behind
         self._span = max(2, self.with_all // 2)  # after its PREPARE a standby gets our votes on so many batches
         self._present_until: dict[ReplicaId, Seq] = {}
-        self._latest: Seq = 0  # that the primary has proposed to us
+        self._latest: Seq = 0  # the highest sequence number that the primary has proposed to us
         self.enter_view()
 
     def enter_view(self) -> None:
@@ -116,7 +116,7 @@ class _Measured(NamedTuple):
     """A batch in which all replicas took part."""
 
     took_ns: int  # from its proposal to its execution
-    quickest: set[ReplicaId]  # they had voted by then
+    quickest: set[ReplicaId]  # the replicas that had voted by then
 
 
 class _Timed(Struct, gc=False):

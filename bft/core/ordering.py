@@ -116,7 +116,9 @@ class Ordering:
         ):
             self._context.reject(sender, proposal, reason)
         else:
-            slot.header, slot.left_out = slot.header or header, left_out
+            slot.header = slot.header or header
+            if left_out:  # a standby's PREPARE can overtake the proposal
+                slot.left_out = tuple([replica for replica in left_out if replica not in slot.prepares])
             self._context.is_counted = True
             self._accept_body(slot, proposal.batch)
             return True

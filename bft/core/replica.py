@@ -391,7 +391,8 @@ class Replica:
     def _on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
         self._standbys.on_prepare(sender)
         if self._is_current_vote(sender, vote):
-            self._standby_policy.on_prepare(vote.message.seq)
+            if self._standby_policy.on_prepare(vote.message.seq):
+                self._is_settled = False  # a timer is due sooner
             self._ordering.on_prepare(sender, vote)
 
     def _on_commit(self, sender: ReplicaId, vote: Authenticated[Commit]) -> None:
@@ -434,11 +435,15 @@ class Replica:
         certified = self._ordering.certified(self._execution.last_executed + 1)
         if certified is None or self._repair.under_way or self._execution.is_over:
             return False
+        self._execute_first_time(certified)
+        return True
+
+    def _execute_first_time(self, certified: CertifiedBatch) -> None:
+        """Execute a batch that committed here or was fetched; a repair executes some again."""
         if self._standbys.is_late(certified.seq):
             self._context.send(self.primary, self._status())
         self._execute(certified)
         self._clock.on_executed(certified.batch)
-        return True
 
     def _execute(self, certified: CertifiedBatch) -> None:
         """Execute a batch, answer its clients, and take the checkpoint if one is due."""
@@ -735,8 +740,7 @@ class Replica:
             if self._repair.under_way or self._execution.is_over:
                 return
             self._context.persist(effects.Fetched(certified))
-            self._execute(certified)
-            self._clock.on_executed(certified.batch)
+            self._execute_first_time(certified)
         if proven and self._standbys.fetches_from(sender, last_executed=self.last_executed):
             self._catch_up.follow(sender, self.last_executed)
         elif proven and self._catch_up.behind(self.last_executed):

@@ -169,7 +169,7 @@ class StandbyPolicy:
         is_suitable = bool(batch.requests) and batch.size <= _BATCH_BYTES_MAX and not standbys.needs_all(seq)
         if not is_suitable or standbys.laggards or self._context.guilty.replicas:
             if self._stake:
-                self._save(self._stake)
+                self._save(self._stake_left())
                 self.recall()
         elif not self._stake and self._savings >= _STAKE and len(self._measured) == standbys.with_all:
             self._begin()
@@ -188,14 +188,19 @@ class StandbyPolicy:
             self._savings -= _STAKE
             self._stake, self._usual_ns = _STAKE, usual_ns
 
-    def on_prepare(self, seq: Seq) -> None:
-        """The first PREPARE tells how dear a batch is, and no faulty replica can delay it.
+    def on_prepare(self, seq: Seq) -> bool:
+        """The first PREPARE tells how dear a batch is, and no faulty replica can delay it; True if it is cheaper.
 
         Otherwise a faulty client could make the measured batches dear, and a faulty backup all later ones as slow.
         """
-        if (timed := self._without.get(seq)) is not None:
-            took_ns = max(1, self._context.now_ns - timed.proposed_ns)
-            timed.usual_ns = min(timed.usual_ns, _TIMES_THE_FIRST_PREPARE * took_ns)
+        timed = self._without.get(seq)
+        if timed is None:
+            return False
+        bound_ns = _TIMES_THE_FIRST_PREPARE * max(1, self._context.now_ns - timed.proposed_ns)
+        if timed.usual_ns <= bound_ns:
+            return False
+        timed.usual_ns = bound_ns
+        return True
 
     def on_executed(self, seq: Seq) -> None:
         """Note what a batch of ours took."""
@@ -254,6 +259,13 @@ class StandbyPolicy:
             self._tell()
 
     # --- inner workings
+
+    def _stake_left(self) -> float:
+        """The stake, less what the oldest batch in flight has lost so far."""
+        for oldest in self._without.values():
+            lost = (self._context.now_ns - oldest.proposed_ns) / oldest.usual_ns - 1
+            return self._stake - min(max(0, lost), self._stake)
+        return self._stake
 
     def _save(self, amount: float) -> None:
         self._savings = min(self._savings + amount, _SAVINGS_MAX)

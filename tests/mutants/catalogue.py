@@ -1033,11 +1033,11 @@ MUTANTS = (
     Mutant("standing by costs no stake", _STANDBY, "            self._savings -= _STAKE\n", ""),
     Mutant("a backup that executes late recalls nobody", _STANDBY, "if late_ns > lacked.usual_ns:", "if False:"),
     Mutant("a backup keeps late COMMITs to itself", _REPLICA, "if self._standbys.is_late(certified.seq):", "if False:"),
+    Mutant("dear batches make the usual time", _STANDBY, "if timed.usual_ns <= bound_ns:", "if True:"),
     Mutant(
-        "dear batches make the usual time",
-        _REPLICA,
-        "            self._standby_policy.on_prepare(vote.message.seq)\n",
-        "",
+        "a cheap batch keeps the timer of a dear one", _REPLICA, "self._is_settled = False  # a timer is", "pass  #"
     ),
+    Mutant("a recall gives back a stake that is lost", _STANDBY, "_save(self._stake_left())", "_save(self._stake)"),
+    Mutant("an early PREPARE does not bring a standby in", _ORDERING, " if replica not in slot.prepares])", "])"),
     Mutant("a standby asks again at every STATUS", _TRANSFER, " or (source.owes_batches and is_recent)", ""),
 )

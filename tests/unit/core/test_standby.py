@@ -49,17 +49,22 @@ class Timed:
         """Returns how long each call waited for f + 1 replies."""
         took = []
         for _ in range(times):
-            began_ns, self._number, self._answered = self.now_ns, self._number + 1, set()
-            self._step(self.cores[1].primary, ClientRequest(self._request()))
+            began_ns = self.now_ns
+            self.ask()
             while len(self._answered) < self.cores[0].quorums.weak:
                 assert self.now_ns < began_ns + 60 * SECOND
                 self._next()
             took.append(self.now_ns - began_ns)
         return took
 
-    def _request(self) -> Any:
-        request = self.stages[0].request(self._number, session=1)
-        return self.stages[0]._client.sign(replace(request.message, operations=(self.value,)))
+    def ask(self) -> None:
+        """Begin the next call."""
+        self._number, self._answered = self._number + 1, set()
+        self._step(self.cores[1].primary, self.request(self._number, self.value, session=1))
+
+    def request(self, number: int, value: bytes, *, session: int) -> ClientRequest:
+        request = self.stages[0].request(number, session=session)
+        return ClientRequest(self.stages[0]._client.sign(replace(request.message, operations=(value,))))
 
     def wait(self, nanoseconds: int) -> None:
         end_ns = self.now_ns + nanoseconds
@@ -85,7 +90,8 @@ class Timed:
                 self._step(receiver, message)
 
     def _step(self, replica: int, event: Event) -> None:
-        for effect in self.cores[replica].step(event, Instant(self.now_ns, 10**18 + self.now_ns)):
+        core, now = self.cores[replica], Instant(self.now_ns, 10**18 + self.now_ns)
+        for effect in [*core.absorb(event, now), *core.settle(now)]:  # as a node does
             assert not isinstance(effect, fx.CatchingUp), "state transfer"
             if isinstance(effect, fx.SendReply):
                 self._send(replica, CLIENT, type(effect.reply), effect.reply)
@@ -264,6 +270,57 @@ def test_slow_batches_before_a_checkpoint_do_not_let_a_backup_make_the_next_ones
     cluster.fault = in_turn
     cluster.call(K)
     assert mean(cluster.call(100)) < 10 * MS
+
+
+def test_a_cheap_batch_after_dear_ones_recalls_the_standbys_as_soon_as_its_own_time_is_over():
+    cluster = Timed(shared=False)
+
+    def in_turn(sender: int, _: int, kind: type) -> int | None:
+        seq = cluster.cores[0].last_executed + 1
+        if kind is Proposal and K - 4 < seq <= K:
+            return 100 * MS
+        return None if (sender, kind) == (2, Commit) and seq > K + 2 else 0
+
+    cluster.fault = in_turn
+    cluster.call(K)
+    first_prepare_ns = 2 * HOP_NS
+    assert max(cluster.call(8)) < 5 * 6 * first_prepare_ns + 5 * HOP_NS
+
+
+def test_a_backup_that_brings_a_late_batch_instead_of_its_commit_is_reported_too():
+    cluster = standing_by()
+    cluster.fault = lambda *link: None if link in ((2, 1, Commit), (1, 2, FetchBatches)) else 0
+    cluster.cores[1]._catch_up._ask_batches(2, after=32)  # replica 2 had claimed to be ahead, and keeps the question
+    cluster.call()
+    cluster.wait(20 * MS)
+    assert cluster.cores[0]._standby_policy._stake
+    cluster._step(1, Received(2, Batches(cluster.cores[2]._execution.archive_after(32, 0))))
+    cluster.wait(10 * MS)
+    assert cluster.cores[1].last_executed == 33
+    assert not cluster.cores[0]._standby_policy._stake
+
+
+def test_a_large_request_just_before_the_recall_does_not_win_the_stake_back():
+    cluster = standing_by()
+    policy = cluster.cores[0]._standby_policy
+    cluster.fault = lambda sender, *_: None if sender == 2 else 0
+    cluster.ask()
+    cluster.wait(10 * MS)
+    cluster.wait((policy.overdue_ns or 0) - MS - cluster.now_ns)
+    policy._savings = 0
+    cluster._step(0, cluster.request(1, bytes(100_000), session=2))
+    assert policy.overdue_ns is None
+    assert policy._savings < 0.5
+
+
+def test_a_standby_whose_prepares_overtake_the_proposals_gets_the_votes():
+    cluster = Timed(shared=False, batch_requests_max=1)
+    cluster.fault = lambda *link: None if 2 in link else 10 * MS if link[:2] == (0, 1) else 0
+    cluster.call(20)
+    for _ in range(8):
+        cluster.ask()
+    cluster.wait(50 * MS)
+    assert cluster.cores[1].last_executed == 28
 
 
 def test_large_batches_go_to_all_replicas():

@@ -73,12 +73,14 @@ class AgreedClock:
 
         After an outage of the whole cluster, the replica that started first has measured more time than the others.
         """
-        limits = [batch.clock_ns for _, batch in self._in_flight(log)]
+        reading_ns = self.read_ns()
+        for _, batch in self._in_flight(log):
+            reading_ns = min(reading_ns, batch.clock_ns + self._slack_ns)
         told = sorted([offset_ns for _, offset_ns in self._claims.values()])
         others = self._context.quorums.n - self._context.quorums.quorum  # a quorum can do without so many, all liars
         if len(told) > others:
-            limits.append(self._context.now_ns + told[others])
-        return min([self.read_ns(), *(limit_ns + self._slack_ns for limit_ns in limits)])
+            reading_ns = min(reading_ns, self._context.now_ns + told[others] + self._slack_ns)
+        return reading_ns
 
     def accepts(self, batch: Batch, seq: Seq, log: Log) -> bool:
         """Whether as much time has passed here as another primary's fresh batch says."""

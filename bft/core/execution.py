@@ -147,8 +147,10 @@ class Execution:
 
     def is_early(self, batch: Batch) -> bool:
         """Whether a batch has to wait for a later version, which a correct primary knows to be in force already."""
-        newer = [request.message for request in batch.requests if request.message.kind in SINCE_VERSION]
-        return not all(map(self.can_be_proposed, newer))
+        for request in batch.requests:
+            if request.message.kind in SINCE_VERSION and not self.can_be_proposed(request.message):
+                return True
+        return False
 
     @property
     def is_over(self) -> bool:

@@ -235,8 +235,10 @@ class PendingRequests:
     @property
     def ready_count(self) -> int:
         """How many requests may be proposed now."""
-        held_back = self._held_back()
-        return len(self._unproposed) - sum([self._account_of(party).unproposed for party in held_back])
+        count = len(self._unproposed)
+        for party in self._held_back():
+            count -= self._account_of(party).unproposed
+        return count
 
     @property
     def ready_ns(self) -> int | None:

@@ -307,7 +307,7 @@ class Replica:
             and not self._context.mute
             and not self._resignation.has_closed
             and not self._execution.is_over
-            and (self._pending.has_unproposed or self._context.guilty or self._owes_empty_batch())
+            and (self._pending.has_unproposed or self._context.guilty.replicas or self._owes_empty_batch())
             and self._ordering.has_room(last_executed=self.last_executed)
             and not self._clock.is_learning
         )
@@ -389,21 +389,21 @@ class Replica:
         self._pending.add_proposed(owed)
 
     def _on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
+        prepare, header = vote.message, vote.message.header.message
         self._standbys.on_prepare(sender)
-        if self._is_current_vote(sender, vote):
-            if self._standby_policy.on_prepare(vote.message.seq):
+        if prepare.replica != sender:
+            self._context.reject(sender, vote, Rejection.WRONG_SIGNER)
+        elif self._is_current(sender, vote, view=header.view, seq=header.seq):
+            if self._standby_policy.on_prepare(header.seq):
                 self._is_settled = False  # a timer is due sooner
             self._ordering.on_prepare(sender, vote)
 
     def _on_commit(self, sender: ReplicaId, vote: Authenticated[Commit]) -> None:
-        if self._is_current_vote(sender, vote):
-            self._ordering.on_commit(sender, vote)
-
-    def _is_current_vote(self, sender: ReplicaId, vote: Authenticated[Prepare] | Authenticated[Commit]) -> bool:
-        if vote.message.replica != sender:
+        commit = vote.message
+        if commit.replica != sender:
             self._context.reject(sender, vote, Rejection.WRONG_SIGNER)
-            return False
-        return self._is_current(sender, vote, view=vote.message.view, seq=vote.message.seq)
+        elif self._is_current(sender, vote, view=commit.view, seq=commit.seq):
+            self._ordering.on_commit(sender, vote)
 
     def _is_current(self, sender: ReplicaId, message: PeerMessage, *, view: View, seq: Seq) -> bool:
         """For this view and between the watermarks; an early message is kept for later, a late one rejected."""

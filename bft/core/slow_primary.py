@@ -85,7 +85,7 @@ class SlowPrimaryDetector:
         """
         if seq <= self._executed:
             return  # it came late and was caught up before: it says nothing
-        in_turn = all(earlier in self._accepted_ns for earlier in range(self._executed + 1, seq))
+        in_turn = all(map(self._accepted_ns.__contains__, range(self._executed + 1, seq)))
         tolerated_ns = self.tolerated_ns if self._pending.has_unproposed else None  # otherwise we relayed nothing
         if tolerated_ns is not None and arrived_ns - patient_from_ns > tolerated_ns:
             late = self._pending.judge(owed, in_turn=in_turn, shown_by_ns=arrived_ns - tolerated_ns)
@@ -96,12 +96,12 @@ class SlowPrimaryDetector:
 
     def on_executed(self, seq: Seq) -> None:
         """A batch of this view was executed, or one that was caught up."""
-        accepted_ns = self._accepted_ns.get(seq)
+        accepted_ns = self._accepted_ns.pop(seq, None)
         if accepted_ns is not None:
             self._commits.append(self._context.now_ns - accepted_ns)
         self._executed = seq
-        # All up to this one, because state transfer passes over some.
-        self._accepted_ns = {later: at_ns for later, at_ns in self._accepted_ns.items() if later > seq}
+        if self._accepted_ns:  # state transfer passes over some
+            self._accepted_ns = {later: at_ns for later, at_ns in self._accepted_ns.items() if later > seq}
 
     def leave_view(self, *, as_slow: bool) -> None:
         """Judge the next primary anew; more tolerantly if this one was left as slow."""

@@ -94,7 +94,8 @@ MUTANTS = (
     Mutant(
         "conflicting headers in PREPAREs go unnoticed",
         _ORDERING,
-        "        elif slot.seen_header is not None and (proof := evidence_of(slot.seen_header, prepare.header)):\n"
+        "        elif header is not slot.header and slot.seen_header"
+        " and (proof := evidence_of(slot.seen_header, header)):\n"
         "            self._context.accuse(sender, vote, proof)"
         "  # two headers by one primary: the vote itself may be honest\n",
         "",
@@ -117,14 +118,8 @@ MUTANTS = (
         "if view > current.view or not current.active or seq > log.high:",
         "if view > current.view or not current.active:",
     ),
-    Mutant(
-        "any link speaks for anyone",
-        _REPLICA,
-        "if vote.message.replica != sender:\n"
-        "            self._context.reject(sender, vote, Rejection.WRONG_SIGNER)\n"
-        "            return False",
-        "if False:\n            return False",
-    ),
+    Mutant("any link sends anyone's PREPARE", _REPLICA, "if prepare.replica != sender:", "if False:"),
+    Mutant("any link sends anyone's COMMIT", _REPLICA, "if commit.replica != sender:", "if False:"),
     Mutant(
         "in a view change the old view goes on",
         _REPLICA,

@@ -1,4 +1,4 @@
-"""HTTP for people and monitoring: /healthz, /status and /metrics; /phases is for benchmarks.
+"""HTTP for people and monitoring: /healthz, /status and /metrics.
 
 It is plain HTTP without login, so it should listen on 127.0.0.1.  It changes nothing, and shows none of the data.
 """
@@ -17,18 +17,16 @@ StatusSource: TypeAlias = Callable[[], dict[str, Any]]
 
 
 class AdminServer:
-    """Serves what `status` and `phases` return."""
+    """Serves what `status` returns."""
 
-    def __init__(self, address: Address, status: StatusSource, *, phases: StatusSource = dict) -> None:
+    def __init__(self, address: Address, status: StatusSource) -> None:
         self._address = address
         self._status = status
-        self._phases = phases
         self._server = HttpServer(
             {
                 "/healthz": self._on_healthz,
                 "/status": self._on_status,
                 "/metrics": self._on_metrics,
-                "/phases": self._on_phases,
             }
         )
 
@@ -49,9 +47,6 @@ class AdminServer:
 
     async def _on_status(self) -> Document:
         return Document.of(self._status())
-
-    async def _on_phases(self) -> Document:
-        return Document.of(self._phases())
 
     async def _on_metrics(self) -> Document:
         # Only a monitored replica loads the library, and on a thread: the protocol does not wait for the disk.

@@ -10,6 +10,8 @@ import ctypes
 from contextlib import suppress
 from typing import Final
 
+from bft.node.huge_pages import use_huge_pages
+
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
@@ -36,11 +38,15 @@ def return_free_pages() -> None:
 
 
 class FreeMemory:
-    """Returns free memory to the system after enough bytes went through the replica to be worth the time."""
+    """Returns free memory to the system after enough bytes went through the replica to be worth the time.
+
+    At other times it has huge pages made.  An idle replica never truncates its log, and so stays small.
+    """
 
     def __init__(self) -> None:
         self._worked_off_bytes = 0  # on all links
         self._times = 0  # that it is still worth the time
+        self._has_huge_pages = False
 
     def give_back(self, traffic_bytes: int) -> None:
         """The log was truncated.  `traffic_bytes`: on all links so far."""
@@ -50,3 +56,7 @@ class FreeMemory:
         if self._times:
             self._times -= 1
             return_free_pages()
+            self._has_huge_pages = False  # each returned page breaks one up
+        elif not self._has_huge_pages:
+            use_huge_pages()
+            self._has_huge_pages = True

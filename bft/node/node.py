@@ -512,7 +512,7 @@ class Node:
         due_ns = core.next_deadline_ns
         if due_ns is not None and due_ns <= began_ns:
             effects += core.step(Tick(self._peers.is_sending(core.primary)), self._now())
-            self._outgoing.write_late()
+            self._outgoing.on_tick()
         if effects:
             self._gather(effects, began_ns)
 
@@ -532,10 +532,9 @@ class Node:
         """Charge the time since then to the clients whose requests were executed, by size of request and result."""
         sizes = _sizes_by_client(batches, answers)
         if total := sum(sizes.values()):
-            now_ns = time.monotonic_ns()
+            now_ns, core = time.monotonic_ns(), self._core
             for client, size in sizes.items():
-                party = self._core.party_of(client)
-                self._core.shares.charge(party, (now_ns - began_ns) * size // total, now_ns=now_ns)
+                core.shares.charge(core.party_of(client), (now_ns - began_ns) * size // total, now_ns=now_ns)
 
     # --- effects
 
@@ -564,7 +563,8 @@ class Node:
                 outgoing.send(round_, effect)
             elif type(effect) is fx.Executed:
                 batches.append(effect.batch)
-                outgoing.phases.passed(effect.seq, Phase.EXECUTED)
+                if outgoing.phases.timed:
+                    outgoing.phases.passed(effect.seq, Phase.EXECUTED)
                 round_.executed.append(effect.seq)
                 self._observations.note(effect, in_view=self._core.view)
             elif type(effect) is fx.SaveSnapshot:
@@ -687,6 +687,8 @@ def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedSt
 
 def _sizes_by_client(batches: list[Batch], answers: list[fx.SendReply]) -> dict[ClientKey, int]:
     """The part of each client in these batches and answers, in relation to the others."""
+    if len(batches) == len(answers) == len(batches[0].requests) == 1:
+        return {batches[0].requests[0].message.client: 1}
     requests = [request for batch in batches for request in batch.requests]
     sizes = dict.fromkeys([request.message.client for request in requests] + [answer.client for answer in answers], 0)
     if requests and len(sizes) == 1:

@@ -75,6 +75,7 @@ class Outgoing:
         self._clients = clients
         self._wake = wake
         self._late: list[Entry] = []  # written with the next urgent records, or by `write_late`
+        self._is_quiet = True  # no urgent record came since the last tick
         self._waiting: deque[tuple[asyncio.Future[None], Round]] = deque()
         self._waiting_bytes = 0  # of frames
         self.phases: Final = Phases()
@@ -139,6 +140,7 @@ class Outgoing:
         if entries:
             synced = self._log.append([*self._late, *entries], spare_ns=spare_ns)
             self._late.clear()
+            self._is_quiet = False
             if synced.done() and not self._waiting and synced.exception() is None:
                 self._send(round_)
                 return
@@ -159,8 +161,14 @@ class Outgoing:
         if len(self._late) > LATE_MAX:
             self.write_late()
 
+    def on_tick(self) -> None:
+        """Write the late records, unless urgent ones keep coming: a sync of their own would delay the next vote."""
+        if self._is_quiet:
+            self.write_late()
+        self._is_quiet = True
+
     def write_late(self) -> None:
-        """Write the records for which no message waits.  Call it in a quiet moment."""
+        """Write the records for which no message waits."""
         if self._late:
             self._log.append(self._late).add_done_callback(self._on_synced)
             self._late = []
@@ -225,8 +233,9 @@ class Outgoing:
             self._clients.send_on(link, frame)
         for client, session, frame in round_.to_clients:
             self._clients.send(client, session, frame)
-        for seq in round_.executed:
-            self.phases.passed(seq, Phase.REPLIED)
+        if self.phases.timed:
+            for seq in round_.executed:
+                self.phases.passed(seq, Phase.REPLIED)
 
     def _flush(self) -> None:
         self._peers.flush()

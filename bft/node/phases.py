@@ -1,17 +1,17 @@
-"""When the latest batches passed each phase.  A benchmark combines these times with its clients' clocks.
+"""How long batches take from one phase to the next.
 
-The times are of CLOCK_MONOTONIC, which all processes of a machine share.  Those of two machines cannot be compared.
+One batch is timed at a time, and twenty a second at most.  To time every batch cost a hundredth of a lone operation.
 """
 
 import time
-from collections import OrderedDict
+from collections import deque
 from enum import IntEnum
-from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 from bft.core.effects import Accepted, Committed, Prepared, Record
+from bft.core.messages import Seq
 
-KEPT: Final = 4096  # batches: about a megabyte
+TIMED_EVERY_NS: Final = 50_000_000
 _LATEST: Final = 100
 
 
@@ -25,63 +25,42 @@ class Phase(IntEnum):
     REPLIED = 4  # its records are on disk, its replies handed to the links
 
 
-_PHASES: Final = len(Phase)
-
-
 class Phases:
-    """The times of each batch.  Marking one costs a dictionary access and a look at the clock."""
+    """The times of the latest timed batches, monotonic."""
 
     def __init__(self) -> None:
-        self._stamps: OrderedDict[int, list[int]] = OrderedDict()  # by sequence number, oldest first
-        self._proposed: dict[int, bytes] = {}  # the digest of the batch that the stamps are of, by sequence number
+        self.timed: Seq = 0  # the batch that is being timed; 0: none
+        self._stamps_ns: list[int] = []  # of that batch, by phase
+        self._next_ns = 0  # no batch before that is timed
+        self._latest: deque[list[int]] = deque(maxlen=_LATEST)
 
     def saw(self, record: Record) -> None:
         """A record is about to be written."""
         if type(record) is Accepted:
-            header = record.proposal.header.message
-            stamps = self._stamps.get(header.seq)
-            if stamps and not stamps[Phase.EXECUTED] and self._proposed.get(header.seq) != header.digest:
-                del self._stamps[header.seq]  # of a batch that a view change replaced
-            self.passed(header.seq, Phase.PRE_PREPARED)
-            self._proposed[header.seq] = header.digest
+            seq, now_ns = record.proposal.header.message.seq, time.monotonic_ns()
+            if seq <= self.timed or (not self.timed and now_ns >= self._next_ns):  # a new view begins the batch again
+                self.timed, self._stamps_ns, self._next_ns = seq, [now_ns], now_ns + TIMED_EVERY_NS
+        elif not self.timed:
+            return
         elif type(record) is Prepared:
             self.passed(record.commit.message.seq, Phase.PREPARED)
         elif type(record) is Committed:
             self.passed(record.commits[0].message.seq, Phase.COMMITTED)
 
-    def passed(self, seq: int, phase: Phase) -> None:
-        """The batch passes this phase now, and with it all earlier ones that it skipped, as a fetched batch does.
-
-        Only the first time counts: in a later view a batch may pass a phase again.
-        """
-        stamps = self._stamps.get(seq)
-        if stamps is None:
-            stamps = self._stamps[seq] = [0] * _PHASES
-            if len(self._stamps) > KEPT:
-                oldest, _ = self._stamps.popitem(last=False)
-                self._proposed.pop(oldest, None)
-        if not stamps[phase]:
-            stamps[phase] = now_ns = time.monotonic_ns()
-            earlier = phase - 1
-            while earlier >= 0 and not stamps[earlier]:
-                stamps[earlier] = now_ns
-                earlier -= 1
+    def passed(self, seq: Seq, phase: Phase) -> None:
+        """The batch passes this phase now, and with it all earlier ones that it skipped, as a fetched batch does."""
+        if seq == self.timed:
+            self._stamps_ns += [time.monotonic_ns()] * (phase + 1 - len(self._stamps_ns))
+            if phase is Phase.REPLIED:
+                self._latest.append(self._stamps_ns)
+        if phase is Phase.REPLIED and seq >= self.timed:  # state transfer may have passed over the timed one
+            self.timed = 0
 
     def medians_us(self) -> dict[str, int]:
-        """The median time from each phase to the next, of the latest answered batches; {} without any."""
-        latest = [stamps for stamps in islice(reversed(self._stamps.values()), _LATEST) if stamps[Phase.REPLIED]]
-        if not latest:
-            return {}
-        middle = (len(latest) - 1) // 2  # to import `statistics` would cost each replica half a megabyte
+        """The median time from each phase to the next; {} until a timed batch is answered."""
+        middle = (len(self._latest) - 1) // 2  # to import `statistics` would cost each replica half a megabyte
         return {
-            phase.name.lower(): sorted([stamps[phase] - stamps[phase - 1] for stamps in latest])[middle] // 1000
+            phase.name.lower(): sorted([stamps[phase] - stamps[phase - 1] for stamps in self._latest])[middle] // 1000
             for phase in Phase
-            if phase
-        }
-
-    def document(self) -> dict[str, Any]:
-        """For `/phases`: nanoseconds, 0 where a phase was not seen."""
-        return {
-            "phases": [phase.name.lower() for phase in Phase],
-            "batches": {str(seq): stamps for seq, stamps in self._stamps.items()},
+            if phase and self._latest
         }

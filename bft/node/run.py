@@ -137,7 +137,7 @@ async def _serve_epoch(
 ) -> None:
     """Serve until told to stop.  Raises also NextEpoch."""
     node = Node(config, make_replica=make_replica, make_state=make_state, epochs=epochs, estate=estate)
-    admin = AdminServer(config.listen_admin, node.status, phases=node.phases.document)
+    admin = AdminServer(config.listen_admin, node.status)
     try:
         node.bind()
         await admin.start()

@@ -167,6 +167,16 @@ async def test_records_for_which_nothing_waits_do_not_pile_up():
     assert len(held.log.written) == LATE_MAX + 1
 
 
+async def test_a_tick_writes_that_a_batch_committed_only_once_no_votes_come_that_take_the_record_along():
+    held = Held()
+    held.submit(b"vote", RecordType.PREPARED)
+    held.submit(b"reply", RecordType.COMMITTED)
+    held.outgoing.on_tick()
+    assert held.log.written == [RecordType.PREPARED]
+    held.outgoing.on_tick()
+    assert held.log.written == [RecordType.PREPARED, RecordType.COMMITTED]
+
+
 async def test_with_fast_reads_a_reply_waits_until_it_is_on_disk_that_the_batch_committed():
     """Else a crash takes back how far this replica was, and a quorum of reads may miss the write (docs/reads.md)."""
     held = Held(fast_reads=True)

@@ -1,66 +1,79 @@
-"""The stamps of a batch's phases: what a benchmark joins with its clients' clocks."""
+"""Which batches are timed, and what the medians of their phases say."""
+
+import pytest
 
 from bft.core.effects import Accepted
-from bft.core.messages import Batch
-from bft.node.phases import Phase, Phases
+from bft.node.phases import TIMED_EVERY_NS, Phase, Phases
 from tests.paper.stage import Stage
 
 STAGE = Stage(n=4, me=1)
+PAUSE_US = TIMED_EVERY_NS // 1000
 
 
-def accepted(batch: Batch, *, view: int) -> Accepted:
-    return Accepted(STAGE.proposal(seq=5, view=view, batch=batch), None)
+class Clocked:
+    """Phases, and a clock in microseconds that the test sets."""
+
+    def __init__(self) -> None:
+        self.phases = Phases()
+        self.now_us = 0
+
+    def accept(self, seq: int, *, at_us: int, view: int = 0) -> None:
+        self.now_us = at_us
+        self.phases.saw(Accepted(STAGE.proposal(seq=seq, view=view, batch=STAGE.batch(seq)), None))
+
+    def finish(self, seq: int, *, at_us: int) -> None:
+        self.now_us = at_us
+        self.phases.passed(seq, Phase.REPLIED)
 
 
-def stamps(phases: Phases) -> list[int]:
-    found: list[int] = phases.document()["batches"]["5"]
-    return found
+@pytest.fixture
+def clocked(monkeypatch) -> Clocked:
+    clocked = Clocked()
+    monkeypatch.setattr("time.monotonic_ns", lambda: 1000 * clocked.now_us)
+    return clocked
 
 
-def test_a_batch_proposed_again_in_a_later_view_keeps_its_first_stamp():
-    phases, batch = Phases(), STAGE.batch(1)
-    phases.saw(accepted(batch, view=0))
-    first = list(stamps(phases))
-    phases.saw(accepted(batch, view=1))
-    assert stamps(phases) == first
+def test_an_answered_batch_tells_how_long_each_phase_took(clocked):
+    clocked.accept(5, at_us=0)
+    for phase, at_us in zip(list(Phase)[1:], (300, 400, 450, 1000), strict=True):
+        assert clocked.phases.medians_us() == {}
+        clocked.now_us = at_us
+        clocked.phases.passed(5, phase)
+    assert clocked.phases.medians_us() == {"prepared": 300, "committed": 100, "executed": 50, "replied": 550}
 
 
-def test_another_batch_at_the_same_number_has_stamps_of_its_own():
-    """Else a request sent after the view change would seem to have been proposed before it was sent."""
-    phases = Phases()
-    phases.saw(accepted(STAGE.batch(1), view=0))
-    phases.passed(5, Phase.PREPARED)
-    first = list(stamps(phases))
-    phases.saw(accepted(STAGE.batch(2), view=1))
-    assert stamps(phases)[Phase.PRE_PREPARED] > first[Phase.PRE_PREPARED]
-    assert stamps(phases)[Phase.PREPARED] == 0
+def test_a_batch_passes_the_phases_that_it_skips_at_once(clocked):
+    clocked.accept(5, at_us=0)
+    clocked.finish(5, at_us=300)
+    assert clocked.phases.medians_us() == {"prepared": 300, "committed": 0, "executed": 0, "replied": 0}
 
 
-def test_a_batch_that_was_executed_by_its_certificate_passed_what_came_before_at_that_time():
-    phases = Phases()
-    phases.saw(accepted(STAGE.batch(1), view=0))
-    phases.passed(5, Phase.EXECUTED)
-    proposed, *others = stamps(phases)
-    phases.passed(5, Phase.COMMITTED)
-    phases.saw(accepted(STAGE.batch(1), view=1))
-    assert stamps(phases) == [proposed, *others]
-    assert others[0] == others[1] == others[2] > proposed
+def test_a_batch_that_follows_a_timed_one_closely_is_not_timed(clocked):
+    clocked.accept(5, at_us=0)
+    clocked.finish(5, at_us=300)
+    clocked.accept(6, at_us=400)
+    assert not clocked.phases.timed
+    clocked.accept(7, at_us=PAUSE_US)
+    assert clocked.phases.timed == 7
 
 
-def test_a_batch_known_by_its_certificate_alone_keeps_its_stamps_when_a_view_proposes_it():
-    phases = Phases()
-    phases.passed(5, Phase.EXECUTED)
-    first = list(stamps(phases))
-    phases.saw(accepted(STAGE.batch(1), view=1))
-    assert stamps(phases) == first
+def test_a_slow_batch_is_timed_to_its_end_although_others_follow(clocked):
+    clocked.accept(5, at_us=0)
+    clocked.accept(6, at_us=2 * PAUSE_US)
+    clocked.finish(5, at_us=3 * PAUSE_US)
+    assert clocked.phases.medians_us()["prepared"] == 3 * PAUSE_US
 
 
-def test_the_latest_batches_tell_how_long_each_phase_takes(monkeypatch):
-    phases = Phases()
-    assert phases.medians_us() == {}
-    now_us = iter([0, 300, 400, 450, 1000, 2000])
-    monkeypatch.setattr("time.monotonic_ns", lambda: 1 + 1000 * next(now_us))
-    for phase in Phase:
-        phases.passed(5, phase)
-    phases.passed(6, Phase.PRE_PREPARED)  # under way: it tells nothing yet
-    assert phases.medians_us() == {"prepared": 300, "committed": 100, "executed": 50, "replied": 550}
+def test_a_batch_that_a_new_view_proposes_again_is_timed_from_there(clocked):
+    clocked.accept(5, at_us=0)
+    clocked.accept(5, at_us=1000, view=1)
+    clocked.finish(5, at_us=1300)
+    assert clocked.phases.medians_us()["prepared"] == 300
+
+
+def test_timing_goes_on_when_state_transfer_passes_over_the_timed_batch(clocked):
+    clocked.accept(5, at_us=0)
+    clocked.finish(129, at_us=PAUSE_US)
+    clocked.accept(130, at_us=PAUSE_US)
+    clocked.finish(130, at_us=PAUSE_US + 300)
+    assert clocked.phases.medians_us()["prepared"] == 300

@@ -84,7 +84,7 @@ class StatusCollector(Collector):
             queues.add_metric([name], size)
         yield queues
         phases = GaugeMetricFamily(
-            "bft_phase_seconds", "Median time of the latest batches from one phase to the next", labels=["phase"]
+            "bft_phase_seconds", "Median time of sampled batches from one phase to the next", labels=["phase"]
         )
         for name, us in status["phase_us"].items():
             phases.add_metric([name], us / 1e6)

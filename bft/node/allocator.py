@@ -40,7 +40,7 @@ def return_free_pages() -> None:
 class FreeMemory:
     """Returns free memory to the system after enough bytes went through the replica to be worth the time.
 
-    At other times it has huge pages made.  An idle replica never truncates its log, and so stays small.
+    The first truncation also has huge pages made.  An idle replica never truncates its log, and so stays small.
     """
 
     def __init__(self) -> None:
@@ -50,13 +50,12 @@ class FreeMemory:
 
     def give_back(self, traffic_bytes: int) -> None:
         """The log was truncated.  `traffic_bytes`: on all links so far."""
+        if not self._has_huge_pages:  # only once, because all replicas pause for it at the same checkpoint
+            self._has_huge_pages = True
+            use_huge_pages()
         if traffic_bytes >= self._worked_off_bytes + _WORTHWHILE_BYTES:
             self._worked_off_bytes = traffic_bytes
             self._times = _TRUNCATIONS
         if self._times:
             self._times -= 1
             return_free_pages()
-            self._has_huge_pages = False  # each returned page breaks one up
-        elif not self._has_huge_pages:
-            use_huge_pages()
-            self._has_huge_pages = True

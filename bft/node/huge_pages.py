@@ -34,13 +34,13 @@ def line_up_arenas() -> None:
 
 
 def use_huge_pages() -> None:
-    """Move those arenas and the beginning of the heap into huge pages, which takes up to 50 ms and 5 MiB."""
+    """Move those arenas and the beginning of the heap into huge pages.  That took 55 ms on a slow machine."""
     with suppress(OSError):
         if "[never]" in _SETTING.read_text():
             return
         addresses = [id(anchor) for anchor in _anchors]
         _collapse(min(addresses), max(addresses))
-        for line in Path("/proc/self/maps").read_text().splitlines():
+        for line in Path("/proc/self/maps").read_text(errors="replace").splitlines():
             if line.endswith(" [heap]"):
                 begin, end = (int(address, 16) for address in line.split()[0].split("-"))
                 _collapse(begin, min(end, begin + _HEAP_BYTES))

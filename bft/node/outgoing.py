@@ -162,7 +162,10 @@ class Outgoing:
             self.write_late()
 
     def on_tick(self) -> None:
-        """Write the late records, unless urgent ones keep coming: a sync of their own would delay the next vote."""
+        """Write the late records, unless urgent ones keep coming: a sync of their own would delay the next vote.
+
+        The last one of a burst is written at the second tick, so after about 1.2 s.
+        """
         if self._is_quiet:
             self.write_late()
         self._is_quiet = True

@@ -1,9 +1,12 @@
 """A replica's objects lie so that huge pages can hold them, and get these pages only once it has had work."""
 
+import mmap
+import os
 import subprocess
 import sys
 
 from bft.node import allocator
+from bft.node.huge_pages import use_huge_pages
 
 MEASURE = """
 import sys
@@ -23,11 +26,18 @@ def test_most_of_a_replicas_code_lies_where_a_whole_huge_page_fits():
     assert float(measured.stdout) > 0.5  # by chance 0.7 to 0.95, and 0.4 at most without `line_up_arenas`
 
 
-def test_huge_pages_are_made_at_the_first_truncation_and_again_after_free_pages_were_returned(monkeypatch):
+def test_huge_pages_are_made_at_the_first_truncation_only_however_heavy_the_traffic(monkeypatch):
     calls: list[str] = []
     monkeypatch.setattr(allocator, "use_huge_pages", lambda: calls.append("huge"))
     monkeypatch.setattr(allocator, "return_free_pages", lambda: calls.append("return"))
     memory = allocator.FreeMemory()
-    for traffic_bytes in (1, 2, *[1 << 30] * 6):
+    for traffic_bytes in [1 << 30] * 6:
         memory.give_back(traffic_bytes)
-    assert calls == ["huge", "return", "return", "return", "huge"]
+    assert calls == ["huge", "return", "return", "return"]
+
+
+def test_a_mapped_file_whose_name_is_no_text_does_not_stop_the_replica(tmp_path):
+    file = tmp_path / os.fsdecode(b"caf\xe9")
+    file.write_bytes(b"mapped")
+    with file.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ):
+        use_huge_pages()

@@ -138,7 +138,8 @@ def attack(kind: str, directory: Path) -> tuple[float, int, float]:
         sys.stderr.write(f"{counts}\n{''.join(logs)}")
     victim = counts[0]
     share = sum(victim[1::3]) / max(1, sum(victim[::3]))
-    return share, max(log.count("view change started") for log in logs), growth
+    correct = logs[:3] if behaviour else logs  # a hostile backup may leave the view alone, which moves nobody
+    return share, max(log.count("view change started") for log in correct), growth
 
 
 def main(kinds: list[str]) -> int:

@@ -40,7 +40,7 @@ def return_free_pages() -> None:
 class FreeMemory:
     """Returns free memory to the system after enough bytes went through the replica to be worth the time.
 
-    The first truncation also has huge pages made.  An idle replica never truncates its log, and so stays small.
+    The first truncation also moves the replica into huge pages.  An idle replica stays small.
     """
 
     def __init__(self) -> None:

@@ -164,7 +164,7 @@ class Outgoing:
     def on_tick(self) -> None:
         """Write the late records, unless urgent ones keep coming: a sync of their own would delay the next vote.
 
-        The last one of a burst is written at the second tick, so after about 1.2 s.
+        The last late record of a burst waits for the second tick: up to 1.2 s with the default status intervals.
         """
         if self._is_quiet:
             self.write_late()

@@ -67,11 +67,7 @@ class Answers:
 
     def ask(self, question: StateQuestion) -> None:
         """Keep a question for a backup until `serve` answers it."""
-        if self._state.shows_everything(_name(question.link)):
-            self._questions[question.link] = question.message
-        else:
-            self._clients.send_on(question.link, _NO_RIGHT)
-            self._clients.flush()
+        self._questions[question.link] = question.message
 
     def answer(self, question: ClientQuery, round_: Round) -> None:
         """Answer from the present state, if there is an answer yet.  It leaves after the records of that state."""
@@ -162,7 +158,9 @@ class Answers:
         if self._questions:
             link, question = next(iter(self._questions.items()))
             del self._questions[link]
-            self._clients.send_on(link, encode_frame(self._core.read_state(question, now)))
+            # Checked only now, because the replica may have executed a change of rights while the question waited.
+            has_right = self._state.shows_everything(_name(link))
+            self._clients.send_on(link, encode_frame(self._core.read_state(question, now)) if has_right else _NO_RIGHT)
             self._clients.flush()
 
     def forget(self, link: Link) -> None:

@@ -11,10 +11,10 @@ from bft.codec import Inspect, Inspection, Proof, Prove, Query, Watch, encode_fr
 from bft.core.effects import Rejection
 from bft.core.events import Instant
 from bft.core.fair_share import FairShare
-from bft.core.messages import CheckpointCertificate, Refusal
+from bft.core.messages import CheckpointCertificate, FetchState, Refusal, StateChunk
 from bft.core.parameters import Parameters
 from bft.node.answers import Answers
-from bft.node.gate import ClientQuery
+from bft.node.gate import ClientQuery, StateQuestion
 from bft.node.outgoing import Round
 from bft.statemachine.kv import KeyValue, encode_events, encode_get, encode_position, encode_put, stored_key
 from bft.statemachine.replicated import ReplicatedState
@@ -154,3 +154,14 @@ def test_queries_that_waited_are_answered_a_few_at_a_time_and_those_of_each_clie
     while answers.early_due_ns is not None:
         answers.answer_early(round_)
     assert len(round_.to_links) == 11
+
+
+def test_a_question_for_a_backup_is_refused_if_the_right_is_lost_while_the_question_waits(monkeypatch):
+    """Otherwise the answer could be from a checkpoint that the replica took after the loss."""
+    sent: list[bytes] = []
+    answers, core = replica(sent)
+    core.read_state = lambda question, _: StateChunk(question.seq, ())
+    answers.ask(StateQuestion(cast("Any", Ada()), FetchState(8, (b"",))))
+    monkeypatch.setattr(ReplicatedState, "shows_everything", lambda *_: False)
+    answers.serve(Instant(0, 0))
+    assert sent == [encode_frame(Refusal(0, 0, Rejection.NO_RIGHT))]

@@ -38,6 +38,7 @@ class StaleReads:
         self._cluster = cluster
         self._links = links
         self._nonces = nonces
+        self._turns = count(next(nonces))  # chooses the replica that a read asks first
         self._wall_ns = wall_ns
         self._waiting: dict[tuple[ReplicaId, int], asyncio.Future[bytes]] = {}
         self._failed: set[ReplicaId] = set()  # replicas whose latest proof was useless or did not come: asked last
@@ -47,7 +48,7 @@ class StaleReads:
         """Ask one replica after the other until a proof holds and is not too old.  Raises NoProof."""
         reasons: dict[ReplicaId, str] = {}
         n = len(self._cluster.replicas)
-        first = next(self._nonces)
+        first = next(self._turns)
         left = sorted([(first + offset) % n for offset in range(n)], key=self._failed.__contains__)
         links_by = min(deadline, asyncio.get_running_loop().time() + ANSWER_S)
         while left:

@@ -4,6 +4,7 @@ import asyncio
 import random
 from contextlib import AsyncExitStack
 from typing import Any
+from unittest.mock import Mock
 
 import msgpack
 import pytest
@@ -222,6 +223,9 @@ async def test_a_replica_that_proves_nothing_true_is_passed_over(tmp_path, monke
             await client.put(b"b", b"2")
         liar, state = nodes[0], MerkleTrie().update({application_key(b"ka"): b"lie"})
         lie = StateProof.of(liar.config.cluster, liar.core.stable, state, b"ka").encode()
-        monkeypatch.setattr(liar._answers, "_proof", lambda _: lie)
-        found = [await client.prove(b"a") for _ in range(8)]
-        assert {each.entry.value for each in found if each.entry} == {b"1"}
+        lies = Mock(return_value=lie)
+        monkeypatch.setattr(liar._answers, "_proof", lies)
+        while not lies.called:
+            entry = await client.get(b"a", consistency="stale")
+            assert entry is not None
+            assert entry.value == b"1"

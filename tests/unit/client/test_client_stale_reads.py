@@ -124,3 +124,11 @@ async def test_an_answer_on_another_replicas_link_is_none():
     await asyncio.sleep(0)
     replicas.proofs.on_proof(2, Proof(2, b""))
     assert (await asking).proven.value == b"value 7"
+
+
+async def test_the_replicas_are_asked_in_turn():
+    """Only every second replica was asked, because a read took two numbers from the counter that chose the replica."""
+    replicas = Replicas(*[GOOD] * 4)
+    for _ in range(4):
+        await replicas.prove()
+    assert replicas.asked == [1, 2, 3, 0]

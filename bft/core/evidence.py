@@ -94,9 +94,6 @@ class EvidenceBook:
     def __contains__(self, replica: ReplicaId) -> bool:
         return replica in self.replicas
 
-    def __len__(self) -> int:
-        return len(self._by_replica)
-
     def holds(self, replica: ReplicaId) -> bool:
         """We hold a proof."""
         return replica in self._by_replica

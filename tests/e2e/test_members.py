@@ -40,7 +40,7 @@ async def test_four_replicas_become_seven_and_four_again_and_no_call_fails(runni
         held = await read_back(client)
         last = await client.call(bft.statemachine.kv.encode_put(b"last", b"1"))
     assert {key: held.get(key) for key in work.done} == work.done
-    assert running.status()["withstands"] == 1
+    await asyncio.to_thread(wait_until, lambda: running.status()["withstands"] == 1)
 
     origin, present = Epochs(load_epochs(running.directory).configs[:1]), running.directory
     assert first.receipt.verify(origin).epoch == first.receipt.verify(present).epoch == 0

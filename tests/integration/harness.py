@@ -126,6 +126,13 @@ async def running_cluster(directory: Path, n: int = 4) -> AsyncIterator[list[Nod
         yield [await stack.enter_async_context(running(replica_config(directory, i))) for i in range(n)]
 
 
+async def until_all_executed(nodes: Sequence[Node]) -> None:
+    """Wait until every node has executed what any has.  A result comes from f + 1 nodes, and a standby is later."""
+    seq = max(node.core.last_executed for node in nodes)
+    while any(node.core.last_executed < seq for node in nodes):  # noqa: ASYNC110 (the core signals nothing)
+        await asyncio.sleep(0.01)
+
+
 class RawClient:
     """One session; sends each request to all replicas and accepts f+1 equal outcomes."""
 

@@ -111,10 +111,12 @@ async def test_a_lost_disk_is_remembered_in_the_next_epoch_until_the_replica_has
 async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_it_before(tmp_path):
     """Nobody asks what was said before, opens the data again, or is refused.  A later start finds it all on disk."""
     make_cluster(tmp_path, checkpoint_interval=4, window=8)
-    old = [Node(replica_config(tmp_path, replica)) for replica in range(4)]
+    old = [Node(replica_config(tmp_path, replica)) for replica in range(3)]
     endings = [asyncio.ensure_future(ending(node)) for node in old]
     async with connect(tmp_path, identity="test") as client:
-        await until(lambda: all(node.core.asked_before(9) for node in old))
+        # Replica 3 stops early.  Of four replicas one may lag, and no node would serve it here between the epochs.
+        async with running(replica_config(tmp_path, 3)):
+            await until(lambda: all(node.core.asked_before(9) for node in old))
         for _ in range(8):
             await client.put(b"before", b"1")
         change = Change(3, None, 0)
@@ -126,14 +128,12 @@ async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_
         configs = [replace(replica_config(tmp_path, replica), cluster=client.cluster) for replica in range(3)]
         async with AsyncExitStack() as stack:
             nodes = []
-            for config, over in zip(configs, found[:3], strict=True):
+            for config, over in zip(configs, found, strict=True):
                 assert over.estate is not None
                 nodes.append(await stack.enter_async_context(running(config, epochs=over.epochs, estate=over.estate)))
             assert not any(node.core.silence for node in nodes)
             await client.put(b"after", b"2")
             executed = nodes[0].core.last_executed
-    assert found[3].estate is not None
-    await found[3].estate.close()
 
     again = Node(configs[0], epochs=found[0].epochs)
     assert again.core.last_executed == executed

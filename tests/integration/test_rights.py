@@ -11,7 +11,7 @@ from bft.client.state_reader import StateReader
 from bft.errors import ExitCode, NoQuorum
 from bft.statemachine.rights import encode_order
 from bft.storage.backup import open_certificate
-from tests.integration.harness import add_client, make_cluster, running_cluster
+from tests.integration.harness import add_client, make_cluster, running_cluster, until_all_executed
 from tests.integration.test_state_reader import administrator
 
 
@@ -50,6 +50,7 @@ async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, ca
         ):
             with pytest.raises(bft.ApplicationError, match="north has no right to read"):
                 await refused
+        await until_all_executed(nodes)
         with pytest.raises(bft.NoProof, match="may not read all keys"):
             await north.prove(b"north/price")
 
@@ -94,10 +95,11 @@ async def test_an_administrator_without_the_role_root_reads_no_backup(tmp_path):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     who = load_identity(administrator(tmp_path), cluster)
     add_client(tmp_path, "boss")
-    async with running_cluster(tmp_path), bft.connect(tmp_path, identity=tmp_path / "clients/root") as client:
+    async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity=tmp_path / "clients/root") as client:
         for words in (("grant-role", "root", "root"), ("enable",), ("grant-role", "boss", "root")):
             await client.rights(encode_order(*words))
         async with bft.connect(tmp_path, identity="boss") as boss:
             await boss.rights(encode_order("revoke-role", "root", "root"))
+        await until_all_executed(nodes)
         with pytest.raises(NoQuorum, match="a backup takes the role root"):
             await StateReader(cluster, who, open_certificate, lambda *_: None).read()

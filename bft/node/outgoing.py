@@ -74,7 +74,7 @@ class Outgoing:
         self._peers = peers
         self._clients = clients
         self._wake = wake
-        self._late: list[Entry] = []  # written with the next urgent records, or by `write_late`
+        self._unwritten: list[Entry] = []  # late records: written with the next urgent records, or by `write_late`
         self._is_quiet = True  # no urgent record came since the last tick
         self._waiting: deque[tuple[asyncio.Future[None], Round]] = deque()
         self._waiting_bytes = 0  # of frames
@@ -134,12 +134,13 @@ class Outgoing:
         """
         if self.failure is not None:
             raise self.failure
-        entries: list[Entry] = []
+        is_urgent = False
         for entry in round_.entries:
-            (self._late if entry.type in self._may_be_late else entries).append(entry)
-        if entries:
-            synced = self._log.append([*self._late, *entries], spare_ns=spare_ns)
-            self._late.clear()
+            self._unwritten.append(entry)  # in order: replay needs a batch before the record that it committed
+            is_urgent |= entry.type not in self._may_be_late
+        if is_urgent:
+            entries, self._unwritten = self._unwritten, []
+            synced = self._log.append(entries, spare_ns=spare_ns)
             self._is_quiet = False
             if synced.done() and not self._waiting and synced.exception() is None:
                 self._send(round_)
@@ -158,7 +159,7 @@ class Outgoing:
             self._waiting[-1][1].executed.extend(round_.executed)
         else:
             self._send(round_)
-        if len(self._late) > LATE_MAX:
+        if len(self._unwritten) > LATE_MAX:
             self.write_late()
 
     def on_tick(self) -> None:
@@ -172,9 +173,9 @@ class Outgoing:
 
     def write_late(self) -> None:
         """Write the records for which no message waits."""
-        if self._late:
-            self._log.append(self._late).add_done_callback(self._on_synced)
-            self._late = []
+        if self._unwritten:
+            self._log.append(self._unwritten).add_done_callback(self._on_synced)
+            self._unwritten = []
 
     async def drain(self) -> None:
         """Write and wait until nothing waits.  Raises StorageFailure."""

@@ -160,6 +160,14 @@ async def test_that_a_batch_committed_holds_nothing_back_but_is_written_before_w
     assert held.log.written == [RecordType.COMMITTED, RecordType.ACCEPTED, RecordType.PREPARED]
 
 
+async def test_the_records_of_one_round_keep_their_order():
+    """A replica that lagged accepted and committed a batch in one round, and its replay then ended before the batch."""
+    held = Held()
+    records = [RecordType.ACCEPTED, RecordType.PREPARED, RecordType.COMMITTED]
+    held.submit(b"votes", *records)
+    assert held.log.written == records
+
+
 async def test_records_for_which_nothing_waits_do_not_pile_up():
     held = Held()
     for _ in range(LATE_MAX + 1):

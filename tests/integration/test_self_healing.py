@@ -44,7 +44,7 @@ async def test_a_state_that_diverged_once_is_named_repaired_and_served_again(tmp
         await until(lambda: agree(nodes))
         with structlog.testing.capture_logs() as said:
             write_wrongly(nodes[3], b"k7")
-            await fill(client, 2 * INTERVAL)
+            await fill(client, INTERVAL)  # past one checkpoint only: a repair at a later one names no differences
             await until(lambda: nodes[3].counters.divergences == 1 and not nodes[3].core.repairing)
             await fill(client, 3 * INTERVAL)
             await until(lambda: agree(nodes))

@@ -215,7 +215,7 @@ class Link(asyncio.Protocol):
                 self._transport.close()
 
     def abort(self, reason: str) -> None:
-        """Close at once: another link needs its place."""
+        """Close at once, without what the transport still has to send."""
         self.close(reason)
         if self._transport is not None:
             self._transport.abort()

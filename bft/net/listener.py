@@ -109,7 +109,7 @@ class Listener:
         link = self._make_link()
         try:
             keep_alive(connection)
-            transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
+            await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: link,
                 connection,
                 ssl=self._context,
@@ -121,11 +121,10 @@ class Listener:
                 self._notices.warn(
                     f"{self._name} {host}", "connection refused", port=self._name, host=host, reason=link.reason
                 )
-            try:
-                await link.begun
-            except asyncio.CancelledError:
-                transport.abort()
-                raise
+            await link.begun
+        except asyncio.CancelledError:
+            link.abort("")  # also if the handshake has just ended: asyncio would wait for the other end's goodbye
+            raise
         except OSError as error:  # TLS errors and time-outs are OSErrors
             connection.close()
             self.refused["TLS handshake"] += 1

@@ -21,14 +21,18 @@ _LISTENS: Final = "0A"  # of a socket's states in /proc/net/tcp
 async def dial(link: Link, address: Address, context: ssl.SSLContext) -> asyncio.Transport:
     """Connect `link` to `address`.  Raises OSError, also for TLS errors and time-outs."""
     async with asyncio.timeout(_CONNECT_TIMEOUT_S):
-        transport, _ = await asyncio.get_running_loop().create_connection(
-            lambda: link,
-            address.host,
-            address.port,
-            ssl=context,
-            ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
-            ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
-        )
+        try:
+            transport, _ = await asyncio.get_running_loop().create_connection(
+                lambda: link,
+                address.host,
+                address.port,
+                ssl=context,
+                ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
+                ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
+            )
+        except asyncio.CancelledError:
+            link.abort("")  # if the handshake has just ended, asyncio would wait for the other end's goodbye
+            raise
     return transport
 
 

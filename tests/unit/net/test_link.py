@@ -502,15 +502,62 @@ async def test_the_oldest_frames_give_way_when_the_other_end_does_not_read(direc
     assert link.dropped == 4
 
 
-async def dialled(directory: Path, address: Address) -> tuple[Link, asyncio.Transport]:
-    """A client's end of a link, open."""
+def new_link(directory: Path, handler: Mock) -> Link:
     config = load_replica(directory / "replica-1", {})
     limits = Limits.of(config.cluster.parameters)
     subject = Subject(config.cluster.cluster, Role.CLIENT, "test")
-    link = Link(Mock(), LinkSettings(config.cluster.domain, subject, limits, limits.sdk, waiting_bytes_max=10))
+    return Link(handler, LinkSettings(config.cluster.domain, subject, limits, limits.sdk, waiting_bytes_max=10))
+
+
+async def dialled(directory: Path, address: Address) -> tuple[Link, asyncio.Transport]:
+    """A client's end of a link, open."""
+    link = new_link(directory, Mock())
     transport = await dial(link, address, client_context(directory))
     await until(lambda: link.is_open)
     return link, transport
+
+
+class Deaf(asyncio.Protocol):
+    """Reads nothing after the handshake, and so never answers a goodbye."""
+
+    def __init__(self) -> None:
+        self.transports: list[asyncio.Transport] = []
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        transport.pause_reading()
+        self.transports.append(transport)
+
+
+async def test_a_dial_that_is_cancelled_just_when_its_handshake_ends_closes_the_connection(directory, monkeypatch):
+    """It stayed open until the other end said goodbye, so a command that ended at once left a socket behind."""
+    monkeypatch.setattr("bft.net.tcp.SHUTDOWN_TIMEOUT_S", 1000)
+    other_end, context = Deaf(), replica_contexts(directory, 0)[0]
+    link = new_link(directory, Mock(admit=lambda _: dialling.cancel()))
+    async with await asyncio.get_running_loop().create_server(lambda: other_end, "127.0.0.1", ssl=context) as server:
+        address = Address(*server.sockets[0].getsockname())
+        dialling: asyncio.Task[object] = asyncio.create_task(dial(link, address, client_context(directory)))
+        await until(lambda: link.lost.done() and other_end.transports)
+        other_end.transports[0].abort()
+
+
+async def test_an_accept_that_is_cancelled_just_when_its_handshake_ends_closes_the_connection(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.listener.SHUTDOWN_TIMEOUT_S", 1000)
+    handler = Mock()
+    link = new_link(directory, handler)
+    listener = Listener("peer", Address("127.0.0.1", 0), replica_contexts(directory, 0)[0], lambda: link, Notices())
+    handler.admit = lambda _: next(iter(listener._half_open)).cancel()
+    address = listener.bind()
+    serving = asyncio.create_task(listener.serve())
+    loop = asyncio.get_running_loop()
+    transport, _ = await loop.create_connection(
+        asyncio.Protocol, address.host, address.port, ssl=client_context(directory)
+    )
+    transport.pause_reading()
+    await until(link.lost.done)
+    transport.abort()
+    serving.cancel()
+    await asyncio.wait([serving])
 
 
 async def test_a_link_can_be_given_up_in_the_moment_between_its_end_and_hearing_of_it(directory):

@@ -13,6 +13,7 @@ from bft.core.administrators import ADMINISTRATORS_KEY
 from bft.core.effects import (
     Broadcast,
     CannotRepair,
+    Committed,
     Effect,
     Persist,
     Record,
@@ -101,7 +102,11 @@ _Release = tuple[int, list[Effect]]  # leaves when that many log entries are dur
 
 
 class Host:
-    """Runs one core: steps it, writes its log, and lets sends leave after the entries before them are durable."""
+    """Runs one core: steps it, writes its log, and lets sends leave after the entries before them are durable.
+
+    As in `bft.node.outgoing`, nothing waits for the record that a batch committed, except with fast reads.  So a crash
+    may lose the record of a batch whose results have left.
+    """
 
     def __init__(
         self,
@@ -173,6 +178,7 @@ class Host:
         if self._administrators:
             self.state.put_system(ADMINISTRATORS_KEY, self._administrators)
         self._releases: deque[_Release] = deque()
+        self._awaited = 0  # messages wait until so many log entries are durable
         self._syncing = False
         self._alarm_ns: int | None = None  # virtual time
         self._armed_for_ns: int | None = None  # the deadline that the alarm is for, on the host's clock
@@ -391,6 +397,8 @@ class Host:
             match effect:
                 case Persist():
                     disk.append(effect.record)
+                    if self._parameters.fast_reads or not isinstance(effect.record, Committed):
+                        self._awaited = disk.appended
                 case Send() | Broadcast() | SendReply() | TruncateLog():
                     held.append(effect)
                 case SaveSnapshot():
@@ -401,10 +409,9 @@ class Host:
                 case _:
                     pass  # an observation
         if held:
-            self._releases.append((disk.appended, held))
+            self._releases.append((self._awaited, held))
             self._release()
-        if disk.synced < disk.appended and not self._syncing:
-            self._start_sync()
+        self._sync_if_short_of(self._awaited)
 
     def _save_snapshot(self, seq: Seq) -> None:
         trie = self.state.trie_at(seq)
@@ -418,7 +425,10 @@ class Host:
             self.disk.save_snapshot(seq, trie)
             self._handle(SnapshotSaved(seq))
 
-    def _start_sync(self) -> None:
+    def _sync_if_short_of(self, entries: int) -> None:
+        """Begin to sync the whole log, unless so many entries are durable or a sync is under way."""
+        if self._syncing or self.disk.synced >= entries:
+            return
         self._syncing = True
         delay = int(self._sync_ns * (0.5 + self._scheduler.exponential() / 2))
         self._scheduler.after(delay, self._synced, self.incarnation, self.disk.appended)
@@ -429,8 +439,7 @@ class Host:
         self._observer.on_durable(self, self.disk.sync(upto))
         self._syncing = False
         self._release()
-        if self.disk.synced < self.disk.appended:
-            self._start_sync()
+        self._sync_if_short_of(self._awaited)
 
     def _release(self) -> None:
         while self._releases and self._releases[0][0] <= self.disk.synced:
@@ -476,5 +485,7 @@ class Host:
         if due:
             self._take_round()
             self._step(Tick())
+            if self.core is not None:
+                self._sync_if_short_of(self.disk.appended)
         else:
             self._arm(deadline_ns)

@@ -106,4 +106,4 @@ def test_a_silent_replica_is_told_of_as_such(quick: Cluster) -> None:
     assert 'replica 3 does not vote: "lost its disk' in quick.bft("doctor", quick.directory, code=ExitCode.UNAVAILABLE)
     quick.up("--replica", "2")
     wait_until(lambda: silence(quick, 3) == "")
-    assert quick.status()["progress"]
+    wait_until(lambda: quick.status()["progress"])

@@ -21,7 +21,14 @@ from bft.testing.history import Action, Cas, Delete, Get, Operation, Put, Range
 from bft.testing.linearizability import check
 from bft.testing.recorder import Recorder
 from tests.integration.fake_replicas import until
-from tests.integration.harness import add_client, make_cluster, replica_config, running, running_cluster
+from tests.integration.harness import (
+    add_client,
+    make_cluster,
+    replica_config,
+    running,
+    running_cluster,
+    until_all_executed,
+)
 
 QUICK: dict[str, Any] = {"request_timeout_ns": 500_000_000, "view_change_timeout_ns": 500_000_000}
 KEYS = [b"a", b"b"]
@@ -51,6 +58,7 @@ async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path):
     make_cluster(tmp_path, durability="memory", fast_reads=True)
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as client:
         await client.put(b"a", b"1")
+        await until_all_executed(nodes)
         executed = nodes[0].core.last_executed
         read = await client.query(kv.encode_get(b"a"))
         entry = kv.decode_get(read.value)

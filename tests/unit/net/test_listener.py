@@ -5,13 +5,14 @@ import gc
 import socket
 import ssl
 import warnings
-from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from bft.admin.server import AdminServer
 from bft.config import Address
 from bft.errors import EnvironmentFailure
+from bft.net.link import Link
 from bft.net.listener import Listener
 from bft.net.notices import Notices
 from bft.net.tcp import explain
@@ -20,8 +21,7 @@ from bft.net.tcp import explain
 @pytest.mark.parametrize("turns", range(6))
 async def test_a_connection_that_comes_just_when_the_listener_stops_is_closed(turns: int):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    link: Any = asyncio.Protocol
-    listener = Listener("peer", Address("127.0.0.1", 0), context, link, Notices())
+    listener = Listener("peer", Address("127.0.0.1", 0), context, lambda: Mock(Link), Notices())
     address = listener.bind()
     serving = asyncio.ensure_future(listener.serve())
     await asyncio.sleep(0)
@@ -33,6 +33,7 @@ async def test_a_connection_that_comes_just_when_the_listener_stops_is_closed(tu
         await asyncio.wait([serving])
         await asyncio.sleep(0)
         gc.collect()
+    assert serving.cancelled()
     assert [str(warning.message) for warning in caught] == []
 
 

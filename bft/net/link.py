@@ -220,6 +220,13 @@ class Link(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
+    def on_handshake_cancelled(self) -> None:
+        """Close at once: if the handshake has just ended, asyncio would wait for the other end's goodbye."""
+        # asyncio has closed the transport too, and cannot abort one that was closed twice.  Such a transport ends
+        # within SHUTDOWN_TIMEOUT_S.
+        if not self._closing:
+            self.abort("")
+
     # --- called by the transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

@@ -109,21 +109,15 @@ class Listener:
         link = self._make_link()
         try:
             keep_alive(connection)
-            await asyncio.get_running_loop().connect_accepted_socket(
+            transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: link,
                 connection,
                 ssl=self._context,
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
                 ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
             )
-            if link.reason:
-                self.refused["identity"] += 1
-                self._notices.warn(
-                    f"{self._name} {host}", "connection refused", port=self._name, host=host, reason=link.reason
-                )
-            await link.begun
         except asyncio.CancelledError:
-            link.abort("")  # also if the handshake has just ended: asyncio would wait for the other end's goodbye
+            link.on_handshake_cancelled()
             raise
         except OSError as error:  # TLS errors and time-outs are OSErrors
             connection.close()
@@ -131,6 +125,17 @@ class Listener:
             self._notices.warn(
                 f"{self._name} {host}", "TLS handshake failed", port=self._name, host=host, reason=explain(error)
             )
+            return
+        if link.reason:
+            self.refused["identity"] += 1
+            self._notices.warn(
+                f"{self._name} {host}", "connection refused", port=self._name, host=host, reason=link.reason
+            )
+        try:
+            await link.begun
+        except asyncio.CancelledError:
+            transport.abort()
+            raise
 
 
 async def _arrival(listening: socket.socket) -> None:

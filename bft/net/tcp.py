@@ -31,7 +31,7 @@ async def dial(link: Link, address: Address, context: ssl.SSLContext) -> asyncio
                 ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
             )
         except asyncio.CancelledError:
-            link.abort("")  # if the handshake has just ended, asyncio would wait for the other end's goodbye
+            link.on_handshake_cancelled()
             raise
     return transport
 

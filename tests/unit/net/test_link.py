@@ -21,7 +21,7 @@ from bft.core.messages import Batch, Bodies, FetchBatches, Status
 from bft.errors import EnvironmentFailure
 from bft.net.clients import ClientPort
 from bft.net.inbox import Inbox
-from bft.net.link import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Link, LinkSettings
+from bft.net.link import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Link, LinkRefused, LinkSettings
 from bft.net.listener import Listener
 from bft.net.notices import Notices
 from bft.net.peers import PeerNetwork
@@ -539,6 +539,20 @@ async def test_a_dial_that_is_cancelled_just_when_its_handshake_ends_closes_the_
         dialling: asyncio.Task[object] = asyncio.create_task(dial(link, address, client_context(directory)))
         await until(lambda: link.lost.done() and other_end.transports)
         other_end.transports[0].abort()
+
+
+async def test_a_dial_that_is_cancelled_just_when_it_refuses_the_other_end_is_cancelled(directory):
+    """asyncio cannot abort a transport that was closed twice, and its AttributeError closed the whole client."""
+
+    def refuse(_: Link) -> None:
+        dialling.cancel()
+        raise LinkRefused("another key")
+
+    link = new_link(directory, Mock(admit=refuse))
+    async with client_port(directory) as (_, _, address):
+        dialling: asyncio.Task[object] = asyncio.create_task(dial(link, address, client_context(directory)))
+        await until(lambda: link.lost.done() and dialling.done())
+    assert dialling.cancelled()
 
 
 async def test_an_accept_that_is_cancelled_just_when_its_handshake_ends_closes_the_connection(directory, monkeypatch):

@@ -447,6 +447,7 @@ class Node:
         self._settle(now)
         has_questions = self._answers.has_questions()
         if has_questions:
+            self._shut_out()
             self._answers.answer_early(self._round)
         if self._round:
             self._submit()
@@ -495,6 +496,7 @@ class Node:
                 self._repeated_bytes += sum(_result_bytes(e.reply) for e in effects if isinstance(e, fx.SendReply))
         elif isinstance(opened, ClientQuery):
             self.counters.queries += 1
+            self._shut_out()
             self._answers.answer(opened, self._round)
         elif isinstance(opened, StateQuestion):
             self._answers.ask(opened)
@@ -515,6 +517,10 @@ class Node:
             self._outgoing.on_tick()
         if effects:
             self._gather(effects, began_ns)
+
+    def _shut_out(self) -> None:
+        """Close the links of revoked clients, also before each read: one round may execute a list and later writes."""
+        self._clients.shut_out(self._core.revoked, self._core.administrators)
 
     def _refuse_for_lack_of_room(self, request: Request, size: int) -> list[Effect]:
         """Refuse a large request while the disk is short of room.  Small ones go on: among them are deletes."""
@@ -543,7 +549,7 @@ class Node:
         round_, self._round = self._round, Round()
         has_time = round_.entries and not self._inbox.has_frames()
         self._outgoing.submit(round_, spare_ns=self._spare_time.expected_ns() if has_time else 0)
-        self._clients.shut_out(self._core.revoked, self._core.administrators)
+        self._shut_out()
         if round_.truncated is not None:  # after the certificate that allows it went to the log
             self._data.truncate(round_.truncated)
             links = (self._peers.traffic, self._clients.traffic)

@@ -11,11 +11,21 @@ from bft.cli import main, observe
 from bft.cli.certificates import Register
 from bft.client.identity import load_identity
 from bft.client.state_reader import StateReader
+from bft.codec import Query, Watch, encode_body, encode_frame
 from bft.errors import ExitCode, NoQuorum
 from bft.node.status import status_of
+from bft.statemachine.kv import encode_get
 from bft.storage.backup import open_certificate
 from tests.integration.fake_replicas import until
-from tests.integration.harness import add_client, make_cluster, replica_config, running, running_cluster
+from tests.integration.harness import (
+    RawClient,
+    add_client,
+    make_cluster,
+    replica_config,
+    running,
+    running_cluster,
+    until_all_executed,
+)
 from tests.integration.test_state_reader import administrator
 
 
@@ -127,11 +137,39 @@ async def test_who_revokes_itself_learns_that_it_is_shut_out(tmp_path):
             await alice.put(b"a", b"1")
 
 
+@pytest.mark.parametrize("question", [Query(1, encode_get(b"a")), Watch(0, 1, 0, encode_get(b"a"))])
+async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_later_write(
+    tmp_path, monkeypatch, question
+):
+    monkeypatch.setattr("bft.net.inbox.TURNS_NS", 1 << 60)
+    cluster = make_cluster(tmp_path, durability="memory", standby=False)
+    add_client(tmp_path, "alice")
+    async with (
+        running_cluster(tmp_path) as nodes,
+        bft.connect(tmp_path, identity="test", timeout=60) as client,
+        RawClient(tmp_path, cluster, "alice") as alice,
+    ):
+        await alice.register()
+        await until_all_executed(nodes)
+        laggard = nodes[3]
+        await until(lambda: laggard.core.readable)
+        laggard._outgoing._waiting_bytes += 1 << 40  # it takes no round, as behind a slow disk
+        await client.revoke(sign(tmp_path, "alice"))
+        await client.put(b"a", b"secret")
+        alice.writers[3].write(encode_frame(question))
+        await until(lambda: any(f.type == encode_body(question)[0] for s in laggard._inbox._clients for f in s.frames))
+        laggard._outgoing._waiting_bytes -= 1 << 40
+        laggard._schedule.wake()
+        await asyncio.wait(alice.tasks)  # all replicas have closed her links
+    assert not any(b"secret" in answer.result for answer in alice.answers)
+
+
 async def test_a_revoked_administrator_reads_no_state(tmp_path):
     cluster = make_cluster(tmp_path)
     home = administrator(tmp_path)
-    async with running_cluster(tmp_path), bft.connect(tmp_path, identity="test", timeout=60) as client:
+    async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as client:
         await client.revoke(sign(tmp_path, "root"))
+        await until_all_executed(nodes)
         reader = StateReader(cluster, load_identity(home, cluster), open_certificate, lambda *_: None)
         with pytest.raises(NoQuorum, match="certificate revoked"):
             await reader.read()

@@ -179,6 +179,8 @@ class Host:
             self.state.put_system(ADMINISTRATORS_KEY, self._administrators)
         self._releases: deque[_Release] = deque()
         self._awaited = 0  # messages wait until so many log entries are durable
+        self._written = 0  # so many are to be synced; the rest are late records
+        self._is_quiet = True  # no urgent record came since the last tick
         self._syncing = False
         self._alarm_ns: int | None = None  # virtual time
         self._armed_for_ns: int | None = None  # the deadline that the alarm is for, on the host's clock
@@ -393,12 +395,12 @@ class Host:
             return
         disk = self.disk
         held: list[Effect] = []
+        is_urgent = False
         for effect in effects:
             match effect:
                 case Persist():
                     disk.append(effect.record)
-                    if self._parameters.fast_reads or not isinstance(effect.record, Committed):
-                        self._awaited = disk.appended
+                    is_urgent |= self._parameters.fast_reads or not isinstance(effect.record, Committed)
                 case Send() | Broadcast() | SendReply() | TruncateLog():
                     held.append(effect)
                 case SaveSnapshot():
@@ -408,10 +410,13 @@ class Host:
                     return
                 case _:
                     pass  # an observation
+        if is_urgent:
+            self._awaited = self._written = disk.appended
+            self._is_quiet = False
         if held:
             self._releases.append((self._awaited, held))
             self._release()
-        self._sync_if_short_of(self._awaited)
+        self._sync()
 
     def _save_snapshot(self, seq: Seq) -> None:
         trie = self.state.trie_at(seq)
@@ -425,13 +430,13 @@ class Host:
             self.disk.save_snapshot(seq, trie)
             self._handle(SnapshotSaved(seq))
 
-    def _sync_if_short_of(self, entries: int) -> None:
-        """Begin to sync the whole log, unless so many entries are durable or a sync is under way."""
-        if self._syncing or self.disk.synced >= entries:
+    def _sync(self) -> None:
+        """Begin to sync what is written, unless a sync is under way."""
+        if self._syncing or self.disk.synced >= self._written:
             return
         self._syncing = True
         delay = int(self._sync_ns * (0.5 + self._scheduler.exponential() / 2))
-        self._scheduler.after(delay, self._synced, self.incarnation, self.disk.appended)
+        self._scheduler.after(delay, self._synced, self.incarnation, self._written)
 
     def _synced(self, incarnation: int, upto: int) -> None:
         if incarnation != self.incarnation:
@@ -439,7 +444,7 @@ class Host:
         self._observer.on_durable(self, self.disk.sync(upto))
         self._syncing = False
         self._release()
-        self._sync_if_short_of(self._awaited)
+        self._sync()
 
     def _release(self) -> None:
         while self._releases and self._releases[0][0] <= self.disk.synced:
@@ -485,7 +490,9 @@ class Host:
         if due:
             self._take_round()
             self._step(Tick())
-            if self.core is not None:
-                self._sync_if_short_of(self.disk.appended)
+            if self._is_quiet and self.core is not None:
+                self._written = self.disk.appended
+                self._sync()
+            self._is_quiet = True
         else:
             self._arm(deadline_ns)

@@ -1,4 +1,4 @@
-"""The cost of one lying replica: the same run with and without it, in virtual time, so that the answer never varies."""
+"""The cost of one lying replica: the same runs with and without it, in virtual time, so the answer never varies."""
 
 from __future__ import annotations
 
@@ -11,15 +11,16 @@ from bft.testing.scheduler import MS, SECOND
 from bft.testing.simulation import Run, simulate
 
 SIZES = (4, 7)  # the documentation shows the first
+_SEEDS = (1, 2, 3)  # the goodput of one seed alone varies by some 6 %
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
     """What happened with the liar."""
 
-    run: Run
+    run: Run  # of the first seed
     liar: int
-    goodput: float  # results a virtual second, relative to the run without it
+    goodput: float  # results a virtual second, relative to the runs without it
 
     @property
     def cells(self) -> tuple[str, str]:
@@ -30,13 +31,13 @@ class Cost:
 def measure(entry: Entry, n: int) -> Cost:
     """Raises `Violation` when safety or progress is lost."""
     scene, liar = _scene(entry.role, n)
-    run = simulate(replace(scene, byzantine=((liar, entry.name),)))
-    return Cost(run, liar, _undisturbed(entry.role, n) / run.done_ns)
+    runs = [simulate(replace(scene, seed=seed, byzantine=((liar, entry.name),))) for seed in _SEEDS]
+    return Cost(runs[0], liar, _undisturbed(entry.role, n) / sum(run.done_ns for run in runs))
 
 
 @cache
 def _undisturbed(role: Role, n: int) -> int:
-    return simulate(_scene(role, n)[0]).done_ns
+    return sum(simulate(replace(_scene(role, n)[0], seed=seed)).done_ns for seed in _SEEDS)
 
 
 def _scene(role: Role, n: int) -> tuple[Options, int]:
@@ -46,7 +47,7 @@ def _scene(role: Role, n: int) -> tuple[Options, int]:
     needs a laggard, so one replica is cut off until the others have forgotten what it lacks.
     """
     base = Options(
-        seed=1,
+        seed=_SEEDS[0],
         n=n,
         clients=3,
         requests=80,

@@ -5,8 +5,8 @@ most of the time, and a hostile client fills that time with the dearest requests
 that took more than its part rests after each request, and the others are served meanwhile.
 
 Example: a request of client A takes 1 ms and one of client B 20 ms.  Served in turn, A gets 5 % of the time.  Here B
-rests after each request for up to twice as long as the request took, and A has the replica for two thirds of the time.
-It needs more than half, because each of its requests waits for what B interrupts at several replicas.
+rests after each request for up to three times as long as the request took, and A has three quarters of the time.
+A needs more than half, because each of its requests waits for what B interrupts at several replicas.
 
 A client that has its answer asks for the next thing a moment later, so nobody may be waiting although somebody is busy.
 Disk schedulers know this as deceptive idleness (Iyer and Druschel, SOSP 2001), and wait a little as well.  A rest is
@@ -66,7 +66,7 @@ class FairShare:
             return
         clients = self._clients
         rested_until_ns = self._rests_until_ns.get(client, 0)
-        until_ns = max(now_ns, rested_until_ns) + 2 * took_ns * (clients - 1)
+        until_ns = max(now_ns, rested_until_ns) + 3 * took_ns * (clients - 1)
         self._rests_until_ns[client] = max(
             rested_until_ns,
             min(until_ns, now_ns + REST_MAX_NS),

@@ -46,7 +46,7 @@ def test_a_client_that_was_crowded_out_gets_its_part_back():
     shares.charge(b"b", 200 * MS, now_ns=SECOND)
     shares.charge(b"a", MS, now_ns=SECOND)
     shares.charge(b"b", 10 * MS, now_ns=SECOND + 210 * MS)
-    assert shares.rests_until_ns(b"b") == SECOND + 230 * MS
+    assert shares.rests_until_ns(b"b") == SECOND + 240 * MS
 
 
 def test_clients_that_cost_the_same_never_rest():

@@ -7,9 +7,6 @@ alone, so it is the same at every correct replica.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Sequence
-from itertools import islice
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -31,7 +28,6 @@ from bft.core.messages import (
     Request,
     RequestKind,
     Seq,
-    SessionId,
     View,
 )
 from bft.core.orders import Author, Orders, Times
@@ -48,8 +44,6 @@ _CLOCK_KEY = b"agreed-clock"
 _ENDED = b"the epoch has ended"
 _NOT_ADMITTED = Rejection.NOT_ADMITTED.encode()
 _IDLE_NS = SECOND // 2  # so long after a batch, the primary proposes an empty one if something is due
-
-_Fresh: TypeAlias = tuple[Authenticated[Request], Session]
 
 
 class ExecutedBatch(Struct, frozen=True):
@@ -96,18 +90,10 @@ class Execution:
         costs: list[int] = []
         operations = 0
         room = self._context.parameters.batch_result_bytes_max
-        offered = 0  # so many requests were looked at to be executed together
-        while room > 0 and (index := len(outcomes)) < len(batch.requests):
-            if offered <= index < len(batch.requests) - 1:
-                plain = self._plain_requests(batch.requests, index)
-                offered = index + len(plain)
-                if done := self._execute_together(plain, index, room):
-                    outcomes += done
-                    operations += len(done)
-                    costs += [len(outcome.results[0]) for outcome in done]
-                    room -= sum(costs[index:])
-                    continue
-            outcome, fresh = self._execute_request(batch.requests[index], position=seq_position(seq, index))
+        for index, request in enumerate(batch.requests):
+            if room <= 0:
+                break
+            outcome, fresh = self._execute_request(request, position=seq_position(seq, index))
             outcomes.append(outcome)
             operations += fresh
             costs.append(max(outcome.result_bytes, self._work))
@@ -272,48 +258,6 @@ class Execution:
             if self._archived_at[oldest.batch.digest] == seq:
                 del self._archived_at[oldest.batch.digest]
             self._archive_bytes -= oldest.batch.size
-
-    def _plain_requests(self, requests: Sequence[Authenticated[Request]], first: int) -> list[_Fresh]:
-        """The requests from there on that have one plain operation each, and are fresh whatever the others do."""
-        found: list[_Fresh] = []
-        given_up: dict[SessionId, int] = {}  # every number up to there, by the earlier ones
-        numbers: set[tuple[SessionId, int]] = set()
-        for request in islice(requests, first, None):
-            message = request.message
-            session = self.sessions.find(message)
-            if (
-                session is None
-                or message.kind is not _APPLICATION
-                or len(message.operations) != 1
-                or not self._application.is_plain(message.operations[0], session.name)
-                or self.sessions.judge(message) is not _FRESH
-                or message.number <= given_up.get(session.id, 0)
-                or (session.id, message.number) in numbers
-            ):
-                break
-            if message.acked > session.contiguous:
-                given_up[session.id] = max(given_up.get(session.id, 0), session.prefix_given(message))
-            numbers.add((session.id, message.number))
-            found.append((request, session))
-        return found
-
-    def _execute_together(self, plain: Sequence[_Fresh], first: int, room: int) -> list[Outcome]:
-        """Execute the first of these with one call of the service, because calls cost more than plain operations do.
-
-        Gives the outcomes that executing one after the other would give; none if that is not certain.
-        """
-        if len(plain) < 2 or self.orders.succession.order:
-            return []
-        asked = [(request.message.client, request.message.operations[0]) for request, _ in plain]
-        results = self._application.apply_plain(asked, seq=self.last_executed, time_ns=self.time_ns, room=room)
-        outcomes: list[Outcome] = []
-        for index, ((request, session), result) in enumerate(zip(plain, results, strict=False), start=first):
-            message = request.message
-            outcome = self._outcome(request, _EXECUTED, (result,))
-            position = seq_position(self.last_executed, index)
-            self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
-            outcomes.append(outcome)
-        return outcomes
 
     def _execute_request(self, request: Authenticated[Request], *, position: int) -> tuple[Outcome, int]:
         """The request's outcome and how many operations it executed for the first time."""

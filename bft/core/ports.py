@@ -74,16 +74,6 @@ class Application(Protocol):
         """
         ...
 
-    def is_plain(self, operation: bytes, client_name: str) -> bool:
-        """Whether this client's operation may go to ``apply_plain``, which checks no rights."""
-        ...
-
-    def apply_plain(
-        self, asked: Sequence[tuple[ClientKey, bytes]], *, seq: Seq, time_ns: int, room: int
-    ) -> list[bytes]:
-        """Execute the first of these operations of several clients; none if ``apply_all`` might answer differently."""
-        ...
-
     def change_rights(self, order: bytes, *, client_name: str, is_administrator: bool) -> bytes:
         """Execute an order about who may do what, and return the encoded result."""
         ...

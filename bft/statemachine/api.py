@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 CODE_LENGTH_MAX: Final = 32
 MESSAGE_LENGTH_MAX: Final = 256
 NO_QUERIES: Final = "no_queries"
-PLAIN_GROWTH_MAX: Final = 1024  # bytes; see `StateMachine.is_plain`
 STORE_BYTES_MAX: Final = 1 << 30  # what a service may hold, unless its cluster is configured otherwise
 
 
@@ -202,21 +201,6 @@ class StateMachine(ABC):
         refused or do much work.
         """
         return []
-
-    def is_plain(self, operation: bytes) -> bool:
-        """Whether `apply_many` takes this operation, as a rule, and treats all clients alike.
-
-        Operations of several clients then come in one call, with an empty `ctx.client` and without `ctx.grants`.  None
-        of them may make the store larger than by its own length and `PLAIN_GROWTH_MAX`.
-        """
-        return False
-
-    def permits_plain(self, grants: "Grants", operation: bytes) -> bool:
-        """Whether a client with these rights may have this plain operation executed as if rights were off.
-
-        False, the default, refuses nothing: the operation is then executed by itself, with its client's `ctx.grants`.
-        """
-        return False
 
     def due_ns(self, store: ReadStore) -> int | None:
         """When something ends by itself, on the agreed clock: `on_due` is then called, even if no client asks."""

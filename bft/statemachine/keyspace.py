@@ -214,11 +214,6 @@ class KeySpace:
         """Return the quota that the current operation goes past; its prefix has this space's in front."""
         return None if self._quotas is None else self._quotas.exceeded
 
-    @property
-    def was_over_quota(self) -> bool:
-        """Whether a write since `begin` left more than a quota allows, even if a later write made room."""
-        return self._quotas is not None and self._quotas.was_over
-
     def set_quotas(self, limits: dict[bytes, Limits]) -> None:
         """Limit what the keys under these prefixes hold; counts under those that had no quota before."""
         known = {prefix: used for prefix, used, _ in self._quotas or ()}

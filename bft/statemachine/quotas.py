@@ -33,12 +33,10 @@ class Quotas:
         self._used: Final = {prefix: used[prefix] for prefix in limits}
         self._lengths: Final = sorted({len(prefix) for prefix in limits})
         self._before: dict[bytes, Usage] = {}  # the current operation, where it changed something
-        self.was_over = False  # some write of the current operation left more than a quota allows
 
     def begin(self) -> None:
         """Open an operation."""
         self._before = {}
-        self.was_over = False
 
     def rollback(self) -> None:
         """Take back what the current operation changed."""
@@ -53,10 +51,7 @@ class Quotas:
             used = self._used.get(prefix)
             if used is not None:
                 self._before.setdefault(prefix, used)
-                size, count = self._used[prefix] = Usage(used.bytes + grown, used.keys + keys)
-                bytes_max, keys_max = self._limits[prefix]
-                if (bytes_max is not None and size > bytes_max) or (keys_max is not None and count > keys_max):
-                    self.was_over = True
+                self._used[prefix] = Usage(used.bytes + grown, used.keys + keys)
 
     @property
     def exceeded(self) -> Excess | None:

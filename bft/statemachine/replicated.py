@@ -6,15 +6,7 @@ from hashlib import sha256
 from itertools import accumulate, islice
 from typing import Final, NamedTuple, Protocol
 
-from bft.statemachine.api import (
-    PLAIN_GROWTH_MAX,
-    STORE_BYTES_MAX,
-    ApplicationError,
-    Context,
-    Poll,
-    ReadContext,
-    StateMachine,
-)
+from bft.statemachine.api import STORE_BYTES_MAX, ApplicationError, Context, Poll, ReadContext, StateMachine
 from bft.statemachine.keyspace import ReadView
 from bft.statemachine.quotas import Limits, Usage
 from bft.statemachine.results import encode_all_ok, encode_error, encode_ok
@@ -221,42 +213,6 @@ class ReplicatedState:
             room -= max(len(result), counted)
         return results, work
 
-    def is_plain(self, operation: bytes, client_name: str) -> bool:
-        """Whether `apply_plain` may get this client's operation; see `StateMachine.is_plain` and `permits_plain`."""
-        service, grants = self._service, self._rights.of(client_name)
-        try:
-            return service.is_plain(operation) and (grants is None or service.permits_plain(grants, operation))
-        except (MemoryError, RecursionError):
-            raise
-        except _BUGS:  # the same on every replica
-            return False
-
-    def apply_plain(self, asked: Sequence[tuple[bytes, bytes]], *, seq: int, time_ns: int, room: int) -> list[bytes]:
-        """Execute the first of these plain operations of several clients together, until their results fill `room`.
-
-        `is_plain` has checked the rights for each.  None is executed unless the results are certain to be those of
-        `apply_all` for one after the other, so the store and the quotas have to have room for each of them.
-        """
-        store = self._store.application
-        operations = [operation for _, operation in asked]
-        size_max = store.size + sum(map(len, operations)) + PLAIN_GROWTH_MAX * len(operations)
-        if size_max > self.store_bytes_max:
-            return []
-        self._last_seq, self._last_time_ns, self._due_is_stale = seq, time_ns, True
-        context = Context(
-            store,
-            time_ns,
-            b"",
-            "",
-            seq,
-            self._operations + 1,
-            lost_revisions=self._lost_revisions,
-            version=self.versions.service,
-        )
-        results = self._apply_many(context, operations, 0, room) or []
-        self._operations += len(results)
-        return results
-
     @property
     def due_ns(self) -> int | None:
         """When time alone changes the state, on the agreed clock."""
@@ -322,9 +278,7 @@ class ReplicatedState:
         is_dear = store.work > _FREE_WORK * (1 + len(results)) and (
             store.work > _FREE_WORK + sum(map(_free_work, operations[start:end]))
         )
-        # Without a client these are several requests, and a later one must not make room for an earlier one.
-        is_over_quota = store.excess if context.client else store.was_over_quota
-        if self._is_full() or is_over_quota or end > len(operations) or is_dear:
+        if self._is_full() or store.excess or end > len(operations) or is_dear:
             store.rollback()
             return None
         if sum(map(len, results)) >= room:

@@ -31,11 +31,6 @@ class ObservedState(ReplicatedState):
         self.applied += [(seq, time_ns, client, operation) for operation in operations[: len(results)]]
         return results, work
 
-    def apply_plain(self, asked: Sequence[tuple[bytes, bytes]], *, seq: int, time_ns: int, room: int) -> list[bytes]:
-        results = super().apply_plain(asked, seq=seq, time_ns=time_ns, room=room)
-        self.applied += [(seq, time_ns, client, operation) for client, operation in asked[: len(results)]]
-        return results
-
     def damage(self, chance: random.Random) -> None:
         """One value becomes another by itself, in every checkpoint held."""
         self.damaged = True

@@ -1007,18 +1007,6 @@ MUTANTS = (
         "if False]",
     ),
     Mutant(
-        "writes that are executed together need no rights",
-        _STATE,
-        " and (grants is None or service.permits_plain(grants, operation))",
-        "",
-    ),
-    Mutant(
-        "writes that are executed together pass a quota on the way",
-        _STATE,
-        "store.excess if context.client else store.was_over_quota",
-        "store.excess",
-    ),
-    Mutant(
         "a standby is not recalled in time",
         _REPLICA,
         "if self._deadlines.due(Timer.STANDBY, now_ns):\n            self._standby_policy.recall()",

@@ -87,13 +87,8 @@ class History:
         self._revisions: Final = revisions
         self._bytes_max: Final = bytes_max
 
-    def append(self, store: ReadWriteStore, changes: Iterable[Change], *, of_one_request: bool = True) -> None:
-        """Add events in the order of their revisions, all of an operation together.
-
-        Those of several requests come into the segments into which they would come one by one.  In a request, what is
-        after a new segment counts without the tail's trailer: that is so since version 1.
-        """
-        size_after_segment = _HEADER_BYTES if of_one_request else len(_EMPTY)
+    def append(self, store: ReadWriteStore, changes: Iterable[Change]) -> None:
+        """Add events in the order of their revisions, all of an operation together."""
         record = store.peek(_TAIL) or _EMPTY
         size = len(record)
         header = record[:_HEADER_BYTES]
@@ -104,7 +99,7 @@ class History:
             if revision != latest:
                 if size >= SEGMENT_BYTES:
                     header = self._seal(store, header, parts, latest, count)
-                    size, count, parts = size_after_segment, 0, []
+                    size, count, parts = _HEADER_BYTES, 0, []
                 latest = revision
                 count += 1
             head = encode(revision, len(key), len(entry))

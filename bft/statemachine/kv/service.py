@@ -41,7 +41,6 @@ from bft.statemachine.kv.types import (
     Relation,
     Target,
 )
-from bft.statemachine.rights import Grants
 
 HISTORY_REVISIONS: Final = 10_000
 HISTORY_BYTES: Final = 32 << 20
@@ -147,18 +146,9 @@ class KeyValue(StateMachine):
             revision += 1
         if events:
             work = ctx.store.work
-            self._history.append(ctx.store, events, of_one_request=ctx.client != b"")
+            self._history.append(ctx.store, events)
             ctx.store.work = work  # as in `apply`
         return list(map(_pack_revision, range(ctx.revision, revision)))
-
-    def is_plain(self, operation: bytes) -> bool:
-        """Whether this is a put without a ttl."""
-        return operation[:2] == _PLAIN_PUT_HEAD
-
-    def permits_plain(self, grants: Grants, operation: bytes) -> bool:
-        """Whether the client may write the key of this put."""
-        put = _plain_put(operation)
-        return put is not None and grants.around("write", put[1]) is not None
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         opcode, *arguments = _decode(operation)

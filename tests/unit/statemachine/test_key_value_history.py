@@ -4,9 +4,8 @@ import msgpack
 import pytest
 
 from bft.statemachine import kv
-from bft.statemachine.keyspace import KeySpace
 from bft.statemachine.kv import EventKind, Put
-from bft.statemachine.kv.history import REVISION_EVENTS_MAX, History
+from bft.statemachine.kv.history import REVISION_EVENTS_MAX
 from bft.statemachine.results import Ok, decode_result
 from tests.unit.statemachine.kv_client import Client
 
@@ -218,15 +217,3 @@ def test_an_operation_that_replaces_more_than_an_answer_holds_says_that_it_does_
     assert [event.previous for event in events] == [None] * 5
     assert events[1].entry is not None
     assert events[1].entry.version == 2
-
-
-def test_events_of_several_requests_come_into_the_segments_into_which_they_would_come_one_by_one():
-    for size in range(990, 1000):  # some of these fill a segment but for a few bytes
-        changes = [(revision, b"k", bytes(size), None) for revision in range(1, 13)]
-        together, apart = KeySpace(b"", work_max=1 << 30), KeySpace(b"", work_max=1 << 30)
-        together.begin()
-        History(100, 1 << 20).append(together, changes, of_one_request=False)
-        apart.begin()
-        for change in changes:
-            History(100, 1 << 20).append(apart, [change])
-        assert together.take_changes() == apart.take_changes()

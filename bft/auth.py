@@ -12,10 +12,9 @@ from typing import Any, Final, TypeAlias, TypeVar
 from bft.codec import (
     Claim,
     Decoded,
-    ForeseenVotes,
     Limits,
     MessageType,
-    SharedAnswers,
+    Replies,
     decode_body,
     decode_request,
     encode_payload,
@@ -33,7 +32,6 @@ from bft.core.messages import (
     NewView,
     PeerMessage,
     Prepare,
-    PrePrepare,
     Proposal,
     Refusal,
     ReplicaId,
@@ -160,8 +158,6 @@ class Authenticator:
         self._quorums = Quorums.of(limits.n)
         self._pool = pool
         self._verified = VerifiedStatements() if verified is None else verified
-        self._foreseen = ForeseenVotes()
-        self._answers = SharedAnswers(limits)
         self.verifications = 0  # of signatures; known ones are not counted
         self._client_key_refusal = lru_cache(maxsize=CLIENT_KEYS_MAX)(_client_key_refusal)
 
@@ -182,10 +178,6 @@ class Authenticator:
         await self._verify_async(self._unknown(decoded.claims))
         return decoded.unverified
 
-    def foresee_votes(self, header: Authenticated[PrePrepare]) -> None:
-        """The protocol accepted the proposal with this header: votes that agree with it are now opened quickly."""
-        self._foreseen.expect(header)
-
     def open_vote(
         self, sender: ReplicaId, frame_type: int, body: bytes, is_redundant: Callable[[Prepare | Commit], bool]
     ) -> PeerMessage | None:
@@ -193,12 +185,6 @@ class Authenticator:
 
         `is_redundant` sees the vote before its signatures are verified, and must not act on it.
         """
-        vote = self._foreseen.find(sender, frame_type, body)
-        if vote is not None:
-            if is_redundant(vote.message):
-                return None
-            self._verify_one(frame_type, vote)
-            return vote
         decoded = self._decode_peer(sender, frame_type, body)
         message = decoded.unverified
         if not isinstance(message, Authenticated) or not isinstance(message.message, (Prepare, Commit)):
@@ -226,7 +212,8 @@ class Authenticator:
         The link proves the sender, and f + 1 equal outcomes from distinct links prove the outcome.  For a receipt, call
         `verify_reply` too.
         """
-        replies = self._answers.read(body)
+        decoded: Decoded[Replies] = decode_body(MessageType.REPLIES, body, self.limits)
+        replies = decoded.unverified.replies
         signer = replies[0].result.message.replica
         if signer != sender:
             raise InvalidMessage(f"replica {sender} sent a reply of replica {signer}")

@@ -45,7 +45,6 @@ class ReplyCollector:
         self._n = quorums.n
         self._needed = replies_needed(quorums, fast_reads=fast_reads)
         self._votes: dict[ReplicaId, Reply] = {}
-        self._latest: Outcome | None = None  # the latest outcome that was found to answer this request
 
     def add(self, sender: ReplicaId, reply: Reply) -> Accepted | None:
         """Take the reply that came on ``sender``'s link; return the outcome once enough replicas report it.
@@ -55,13 +54,11 @@ class ReplyCollector:
         """
         if not 0 <= sender < self._n or reply.result.message.replica != sender:
             return None
-        outcome = reply.outcome  # mostly the very object that the others have, see `SharedAnswers`
-        if outcome is not self._latest and not self._answers(outcome):
+        outcome = reply.outcome
+        if not self._answers(outcome):
             return None
-        self._latest, self._votes[sender] = outcome, reply
-        if len(self._votes) < self._needed:
-            return None
-        equal = [vote for vote in self._votes.values() if vote.outcome is outcome or vote.outcome == outcome]
+        self._votes[sender] = reply
+        equal = [vote for vote in self._votes.values() if vote.outcome == outcome]
         return Accepted(outcome, tuple(equal)) if len(equal) >= self._needed else None
 
     def _answers(self, outcome: Outcome) -> bool:

@@ -1,11 +1,9 @@
 """Messages to bytes and back; docs/protocol.md describes the format.  Everything that fails is an InvalidMessage."""
 
 from bft.codec.bodies import decode_body, decode_request
-from bft.codec.foreseen import ForeseenVotes
 from bft.codec.frames import PROTOCOL_VERSION, FrameMessage, encode_body, encode_frame
 from bft.codec.limits import Limits
 from bft.codec.outside import EpochLinks, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
-from bft.codec.shared_answers import SharedAnswers
 from bft.codec.splitter import FrameSplitter
 from bft.codec.statements import Claim, Decoded, decode_payload, encode_payload, message_type
 from bft.codec.wire import MessageType
@@ -15,7 +13,6 @@ __all__ = [
     "Claim",
     "Decoded",
     "EpochLinks",
-    "ForeseenVotes",
     "FrameMessage",
     "FrameSplitter",
     "Hello",
@@ -28,7 +25,6 @@ __all__ = [
     "Query",
     "QueryAnswer",
     "Replies",
-    "SharedAnswers",
     "Watch",
     "decode_body",
     "decode_payload",

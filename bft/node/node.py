@@ -588,9 +588,7 @@ class Node:
     def _persist(self, record: fx.Record) -> None:
         self._outgoing.phases.saw(record)
         self._round.entries.append(self._data.encode(record))
-        if type(record) is fx.Accepted:
-            self._authenticator.foresee_votes(record.proposal.header)
-        elif type(record) is fx.Stable:
+        if isinstance(record, fx.Stable):
             self._snapshots.certified(record.certificate)
 
     def _on_snapshot_saved(self, seq: Seq) -> None:

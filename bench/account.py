@@ -15,9 +15,9 @@ from typing import Final
 from bench.janitor import workplace
 from bft.client import connect
 from bft.errors import ExitCode
+from bft.ops import launcher
+from bft.ops.ports import free_base_port
 from bft.testing.run_counted import CALLS_FILE, LIBRARIES, SIGNAL
-from deploy import launcher
-from deploy.ports import free_base_port
 
 _OPERATIONS: Final = 200
 _WARM_UP: Final = 50

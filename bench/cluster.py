@@ -19,8 +19,8 @@ from bench.links import Links, proxied
 from bench.options import Options
 from bft.config import load_cluster
 from bft.errors import BftError
-from deploy import launcher
-from deploy.ports import free_base_port
+from bft.ops import launcher
+from bft.ops.ports import free_base_port
 
 _STATUS_TIMEOUT_S: Final = 5.0
 _GONE_S: Final = 0.01

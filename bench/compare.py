@@ -14,7 +14,7 @@ from bench.janitor import workplace
 from bench.ratios import CONFIDENCE, Ratio, ratio
 from bench.subject import Step
 from bft.errors import ConfigurationError, VerificationFailed
-from deploy import launcher
+from bft.ops import launcher
 
 _TURN_S: Final = 0.4  # shorter than what disturbs a machine, longer than an operation
 _TURNS_MIN: Final = 4  # of each build in a round

@@ -21,10 +21,10 @@ from bench.options import Options
 from bench.systems import Session, System
 from bft.errors import EnvironmentFailure, Timeout
 from bft.etcd.messages import PutRequest, RangeRequest, RangeResponse
+from bft.ops import launcher
+from bft.ops.ports import free_base_port
 from crypto.ca import CERTIFICATE_FILE, CertificateAuthority
 from crypto.keys import PrivateKey
-from deploy import launcher
-from deploy.ports import free_base_port
 
 _MEMBERS: Final = 3
 _APART: Final = 100

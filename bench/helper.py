@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bft.errors import BftError, ConfigurationError, ExitCode
-from deploy import launcher
+from bft.ops import launcher
 
 _LINE_BYTES_MAX: Final = 1 << 30  # a history comes in one line
 _END_S: Final = 10.0

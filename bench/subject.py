@@ -9,7 +9,7 @@ from typing import TypeAlias
 from bench import systems
 from bench.cluster import Cluster, made
 from bench.options import Options
-from deploy import launcher
+from bft.ops import launcher
 
 Step: TypeAlias = Callable[[str], None]  # tells a person what happens now
 

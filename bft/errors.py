@@ -58,6 +58,12 @@ def _unpickled(kind: type[BftError], args: tuple[Any, ...]) -> BftError:
     return kind.__new__(kind, *args)
 
 
+class InvalidArgument(BftError):
+    """The caller asked for something that makes no sense; the text says what to ask for instead."""
+
+    exit_code = ExitCode.USAGE
+
+
 class ConfigurationError(BftError):
     """A setting is unknown, missing or makes no sense; the text names it and says what to do."""
 

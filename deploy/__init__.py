@@ -1,1 +1,1 @@
-"""Launching clusters: local processes, one host a replica, the demo. Uses the public SDK and the CLI only."""
+"""The demo, which runs from a checkout.  Nothing imports this package."""

@@ -22,9 +22,9 @@ from rich.console import Console
 
 import bft
 from bft.errors import BftError
-from deploy import launcher
+from bft.ops import launcher
+from bft.ops.ports import free_base_port
 from deploy.load import Load
-from deploy.ports import free_base_port
 from deploy.show import Show
 
 REPLICAS: Final = 4

@@ -33,8 +33,8 @@ def administrators(directory: Path, *, names: tuple[str, ...], threshold: int | 
 
     There is no way back. Later the administrators change who they are with `bft propose administrators`.
     """
-    from bft.cli.certificates import Register
     from bft.core.administrators import Administrators, encode_admission
+    from bft.ops.certificates import Register
     from bft.statemachine.api import ApplicationError
 
     names = tuple(dict.fromkeys(names))

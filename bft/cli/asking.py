@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from bft.cli.output import plain
 from bft.cli.paths import PATH, check_place
 from bft.cli.real import Real
 from bft.errors import BftError
+from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
     from bft.cli.recording import RecordingClient

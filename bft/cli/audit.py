@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from bft.cli.asking import where_to_administer
-from bft.cli.orders import in_words
-from bft.cli.output import examples, plain, print_json, print_table
+from bft.cli.output import examples, print_json, print_table
 from bft.cli.paths import PATH
 from bft.errors import EnvironmentFailure
+from bft.ops.descriptions import in_words
+from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
     from datetime import datetime

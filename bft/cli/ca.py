@@ -13,7 +13,7 @@ from bft.cli.real import Real
 from bft.errors import BftError, ConfigurationError, ExitCode
 
 if TYPE_CHECKING:
-    from bft.cli.certificates import Register
+    from bft.ops.certificates import Register
     from crypto.revocation import RevocationList
 
 
@@ -32,8 +32,8 @@ def show(directory: Path, as_json: bool) -> None:
 
     Those that are revoked or expire within 30 days are marked. With --json: files, serial numbers and fingerprints too.
     """
-    from bft.cli.certificates import listed
     from bft.cli.output import print_json, print_table, short
+    from bft.ops.certificates import listed
 
     found = list(listed(directory))
     if as_json:
@@ -61,9 +61,9 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
     Anybody who has these two files, cluster.toml and ca.crt can use the cluster under this name. Existing files are
     replaced only if their certificate is revoked.
     """
-    from bft.cli.certificates import Register
-    from bft.cli.home import CLIENTS
     from bft.cli.provision import add_identity, certify
+    from bft.ops.certificates import Register
+    from bft.ops.directory import CLIENTS
     from crypto.certificates import Role, is_name
 
     if not is_name(name):
@@ -100,7 +100,7 @@ def etcd(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Pat
 
     They are of no use at the replicas. They cannot be revoked, so they are short-lived.
     """
-    from bft.cli.certificates import Register
+    from bft.ops.certificates import Register
     from crypto.certificates import is_name
     from crypto.files import replace
 
@@ -129,7 +129,7 @@ def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
     The old certificates stay valid until then, so nobody is interrupted. A certificate whose files went to another
     machine is written to DIR/NAME.crt: copy it there, in place of the old client.crt or replica.crt.
     """
-    from bft.cli.certificates import Register
+    from bft.ops.certificates import Register
 
     with Register.open(directory) as register:
         register.check_current()
@@ -145,7 +145,7 @@ def renew_ca(directory: Path) -> None:
 
     Key and name of the CA stay, so old and new certificates work together until the old CA's last day.
     """
-    from bft.cli.certificates import Register
+    from bft.ops.certificates import Register
 
     with Register.open(directory, may_be_expired=True) as register:
         register.check_current()
@@ -188,8 +188,8 @@ def revoke(
     this sends the latest list again. The key of a replica cannot be revoked, because it is pinned: `bft cluster
     reconfigure --replace` puts a new replica in its place.
     """
-    from bft.cli.certificates import Register
     from bft.cli.output import print_json
+    from bft.ops.certificates import Register
 
     with Register.open(directory) as register:
         register.check_current()

@@ -10,16 +10,17 @@ from bft.cli.appoint import administrators
 from bft.cli.dashboard import dashboard
 from bft.cli.deciding import hint_at_threshold
 from bft.cli.operands import REPLICAS, cluster_directory
-from bft.cli.output import Group, examples, plain
+from bft.cli.output import Group, examples
 from bft.cli.paths import PATH
 from bft.cli.real import Real
 from bft.cli.reconfigure import reconfigure
 from bft.cli.upgrade import upgrade
 from bft.errors import ExitCode
+from bft.ops.escaping import plain
 from bft.statemachine.loader import KEY_VALUE
 
 if TYPE_CHECKING:
-    from bft.cli.fleet import NotReady, ReplicaStopped
+    from bft.ops.lifecycle import NotReady, ReplicaStopped
 
 _BASE_PORT: Final = 7100
 
@@ -159,8 +160,8 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     If some of its replicas are on other machines, wait only until those in DIR answer. Replicas that run already are
     left alone. Each replica is a process that writes to DIR/replica-N/replica.log.
     """
-    from bft.cli.fleet import NotReady, ReplicaStopped, bring_up, parse_behaviours
-    from bft.cli.home import Home
+    from bft.ops.directory import Home
+    from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up, parse_behaviours
 
     home = Home.open(directory)
     replicas = home.select(replica)
@@ -201,10 +202,10 @@ def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float
     Stops when one does not come back, or when the cluster could not do without the next; the others go on running. If
     you interrupt it, `bft cluster up` starts what is down.
     """
-    from bft.cli.fleet import NotReady, ReplicaStopped, bring_up
-    from bft.cli.home import Home
-    from bft.cli.restart import restart_rolling
-    from deploy import launcher
+    from bft.ops import launcher
+    from bft.ops.directory import Home
+    from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up
+    from bft.ops.rolling_restart import restart_rolling
 
     home = Home.open(directory)
     replicas = home.select(replica)
@@ -228,9 +229,9 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 
     Exits with 1 if a replica of the cluster still answers on this machine, because something else started it.
     """
-    from bft.cli.fleet import still_there
-    from bft.cli.home import Home
-    from deploy import launcher
+    from bft.ops import launcher
+    from bft.ops.directory import Home
+    from bft.ops.lifecycle import still_there
 
     home = Home.open(directory)
     homes = {home.replica(number): number for number in home.select(replica)}
@@ -253,10 +254,10 @@ def status(directory: Path, as_json: bool) -> int:
 
     Each line of the table is what that replica says of itself. Exits with 7 when the cluster makes no progress.
     """
-    from bft.cli.home import Home
-    from bft.cli.observe import check_certificate, observe
     from bft.cli.output import print_json, print_table
-    from bft.cli.verdict import describe
+    from bft.ops.directory import Home
+    from bft.ops.health import describe
+    from bft.ops.observation import check_certificate, observe
 
     home = Home.open(directory)
     observations = observe(home)
@@ -286,7 +287,7 @@ def kubernetes(directory: Path, image: str, storage: str) -> None:
     from bft.cli.members import homes
     from bft.cli.output import print_json
     from bft.config import load_cluster
-    from deploy.kubernetes import manifests
+    from bft.ops.kubernetes import manifests
 
     print_json(manifests(load_cluster(directory), homes(directory), image=image, storage=storage))
 
@@ -326,8 +327,8 @@ def _cells(row: dict[str, Any], primary: int | None) -> list[str]:
 @click.option("--follow", "-f", is_flag=True, help="Print new lines as they come, until Ctrl-C.")
 def logs(directory: Path, replica: int | None, lines: int, follow: bool) -> None:
     """Print what the replicas in DIR wrote."""
-    from bft.cli.home import Home
-    from deploy import launcher
+    from bft.ops import launcher
+    from bft.ops.directory import Home
 
     home = Home.open(directory)
     paths = {number: home.replica(number) / launcher.LOG_FILE for number in home.select(replica)}

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
-from bft.cli.output import plain
 from bft.errors import BftError, ExitCode
+from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
     from bft.client import Client
@@ -136,7 +136,7 @@ def identifier(proposal: "Proposal") -> str:
 
 def what(proposal: "Proposal") -> str:
     """The order in words.  A hostile administrator may have proposed any bytes."""
-    from bft.cli.orders import in_words
+    from bft.ops.descriptions import in_words
 
     try:
         return plain(in_words(proposal.kind, proposal.order))

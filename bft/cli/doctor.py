@@ -11,9 +11,9 @@ from bft.cli.output import examples
 from bft.errors import ExitCode
 
 if TYPE_CHECKING:
-    from bft.cli.home import Home
-    from bft.cli.observe import Observation
     from bft.core.quorum import Quorums
+    from bft.ops.directory import Home
+    from bft.ops.observation import Observation
 
 
 @click.command(epilog=examples("bft doctor mycluster", "bft doctor mycluster --json"))
@@ -27,11 +27,11 @@ def doctor(directory: Path, as_json: bool) -> int:
     import time
     from dataclasses import replace
 
-    from bft.cli.home import Home
-    from bft.cli.observe import check_certificate, observe
     from bft.cli.output import print_json
-    from bft.cli.verdict import judge, stands_still, stuck
     from bft.core.quorum import Quorums
+    from bft.ops.directory import Home
+    from bft.ops.health import judge, stands_still, stuck
+    from bft.ops.observation import check_certificate, observe
 
     home = Home.open(directory)
     earlier = observe(home)
@@ -157,7 +157,7 @@ def _untold(home: "Home", observations: "Sequence[Observation]", *, weak: int) -
     """
     from shlex import quote
 
-    from bft.cli.home import CA_DIRECTORY
+    from bft.ops.directory import CA_DIRECTORY
     from crypto.ca import KEY_FILE, REVOCATIONS_FILE
     from crypto.digests import sha256
 
@@ -180,9 +180,9 @@ def _last_words(home: "Home", observations: "Sequence[Observation]") -> list[str
     """For each replica of this machine that does not answer: the last line of its log, and how to start it again."""
     from shlex import quote
 
-    from bft.cli.fleet import last_words
-    from bft.cli.output import plain
-    from deploy import launcher
+    from bft.ops import launcher
+    from bft.ops.escaping import plain
+    from bft.ops.lifecycle import last_words
 
     found = []
     for observation in observations:

@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from bft.cli.accusations import open_evidence
 from bft.cli.offline import offline
 from bft.cli.operands import cluster_directory
 from bft.cli.output import Group, examples
 from bft.cli.paths import PATH
 from bft.errors import ConfigurationError, InvalidMessage, VerificationFailed
+from bft.ops.evidence import open_evidence
 
 if TYPE_CHECKING:
-    from bft.cli.observe import Observation
     from bft.config import ClusterConfig
     from bft.core.messages import Evidence
+    from bft.ops.observation import Observation
 
 
 @click.group(
@@ -44,10 +44,10 @@ def list_evidence(directory: Path, save: Path | None, as_json: bool) -> None:
 
     Every proof is verified here before it is shown.
     """
-    from bft.cli.home import Home
-    from bft.cli.observe import check_certificate, observe
     from bft.core.quorum import Quorums
     from bft.errors import NoQuorum
+    from bft.ops.directory import Home
+    from bft.ops.observation import check_certificate, observe
 
     home = Home.open(directory)
     observations = observe(home)

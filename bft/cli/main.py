@@ -7,8 +7,8 @@ from typing import Any, Final, NoReturn
 import click
 
 from bft import __version__
-from bft.cli.output import plain
 from bft.errors import ApplicationError, BftError, ExitCode, NoQuorum, Timeout
+from bft.ops.escaping import plain
 
 _INTERRUPTED: Final = 130  # 128 + SIGINT, as shells have it
 

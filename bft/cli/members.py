@@ -14,24 +14,24 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
-from bft.cli.certificates import Register
 from bft.cli.deciding import carry_out
-from bft.cli.fleet import start
-from bft.cli.home import CA_DIRECTORY, CA_FILE, CLUSTER_FILE, Home, replica_directory
-from bft.cli.observe import observe
 from bft.cli.provision import PORTS_APART, make_whole
-from bft.cli.verdict import describe
 from bft.config import Address, ReplicaEntry, dump_replica, read_file
 from bft.core.messages import RequestKind
 from bft.core.quorum import Quorums
 from bft.epochs import KNOWN_EPOCHS, Change, Epochs, load_epochs
 from bft.errors import ApplicationError, ConfigurationError, NoQuorum
+from bft.ops import launcher
+from bft.ops.certificates import Register
+from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLUSTER_FILE, Home, replica_directory
+from bft.ops.health import describe
+from bft.ops.lifecycle import start
+from bft.ops.observation import observe
 from bft.storage.backup import open_certificate, write_genesis
 from bft.storage.directory import begin
 from crypto.ca import host_name
 from crypto.files import locked
 from crypto.keys import PrivateKey
-from deploy import launcher
 
 if TYPE_CHECKING:
     from bft.client import Client

@@ -54,11 +54,6 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title:
     console.print(table(columns, rows, title=title))
 
 
-def plain(text: str) -> str:
-    """Text as part of a line.  Characters that do not print are escaped, so that nobody's words steer the terminal."""
-    return "".join([c if c.isprintable() else c.encode("unicode_escape").decode() for c in text])
-
-
 def short(digest: str | None) -> str:
     """The first characters of a digest, enough for people to compare."""
     return "-" if not digest else digest[:12]

@@ -12,12 +12,12 @@ from pathlib import Path
 from shlex import quote
 from typing import Final, TypeVar
 
-from bft.cli.home import CA_DIRECTORY, CA_FILE, CLIENTS, CLUSTER_FILE, SUCCESSOR, replica_directory
 from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, read_file
 from bft.config.cluster import Option
 from bft.core.administrators import ADMINISTRATORS_KEY, CA_DECIDES, Administrators
 from bft.core.parameters import ORIGIN, Parameters
 from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, CLUSTER_FILE, SUCCESSOR, replica_directory
 from bft.statemachine.api import STORE_BYTES_MAX, ApplicationError
 from bft.statemachine.loader import ServiceNotFound, load_service, parts_of
 from bft.statemachine.store import system_key

@@ -77,9 +77,9 @@ def reconfigure(
         return
     if replaced is not None:
         raise click.UsageError("--out gives all replicas new keys: leave --replace out")
-    from bft.cli.certificates import Register
-    from bft.cli.home import CA_DIRECTORY, MADE, Home
     from bft.cli.provision import Genesis, Plan, check, check_free, create_next_epoch, next_step, rehearse_next_epoch
+    from bft.ops.certificates import Register
+    from bft.ops.directory import CA_DIRECTORY, MADE, Home
     from bft.statemachine.replicated import genesis_content
     from bft.statemachine.trie import MerkleTrie
     from crypto.files import locked, replace

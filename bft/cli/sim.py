@@ -223,7 +223,7 @@ def _checked_families(families: tuple[str, ...]) -> tuple[str, ...]:
 def _checked_behaviours(texts: tuple[str, ...], sizes: Sequence[int]) -> tuple[tuple[int, str], ...]:
     if not texts:
         return ()
-    from bft.cli.fleet import parse_behaviours
+    from bft.ops.lifecycle import parse_behaviours
     from bft.testing.byzantine import parse
 
     try:

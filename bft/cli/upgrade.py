@@ -14,9 +14,9 @@ from bft.cli.real import Real
 from bft.errors import BftError, ExitCode
 
 if TYPE_CHECKING:
-    from bft.cli.home import Home
-    from bft.cli.observe import Observation
     from bft.core.quorum import Quorums
+    from bft.ops.directory import Home
+    from bft.ops.observation import Observation
     from bft.statemachine.versions import Versions
 
 _POLL_S: Final = 0.2
@@ -46,10 +46,10 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
     Do this after the new version is installed everywhere: until then new replicas execute as the old ones do. Nothing
     stops meanwhile. There is no way back to the old version.
     """
-    from bft.cli.home import Home
-    from bft.cli.observe import observe
     from bft.cli.output import print_table
     from bft.core.quorum import Quorums
+    from bft.ops.directory import Home
+    from bft.ops.observation import observe
 
     home = Home.open(directory)
     quorums = Quorums.of(len(home.config.replicas))
@@ -135,7 +135,7 @@ def _order(home: "Home", identity: str, wanted: "Versions", *, timeout_s: float)
 
 def _wait(home: "Home", wanted: "Versions", *, without: Collection[int], timeout_s: float) -> "Sequence[Observation]":
     """Return when the replicas that answer have executed past the order."""
-    from bft.cli.observe import observe
+    from bft.ops.observation import observe
 
     until = time.monotonic() + timeout_s
     while True:

@@ -18,8 +18,8 @@ from typing import IO, Final, cast
 
 import bft
 from bft.core.parameters import Parameters
+from bft.ops import launcher
 from bft.statemachine.kv.service import HISTORY_BYTES
-from deploy import launcher
 from tests.integration.harness import add_client, make_cluster
 
 CLIENTS: Final = (

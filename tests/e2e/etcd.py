@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from socket import socket
 from subprocess import PIPE, Popen
 
-from deploy.ports import free_base_port
+from bft.ops.ports import free_base_port
 from tests.e2e.harness import ENVIRONMENT, Cluster
 
 

@@ -15,8 +15,8 @@ from typing import Any
 from bft.cli import main
 from bft.client import Client
 from bft.errors import BftError
-from deploy import launcher
-from deploy.ports import free_base_port
+from bft.ops import launcher
+from bft.ops.ports import free_base_port
 
 ROOT = Path(__file__).parents[2]
 ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT)}

@@ -14,10 +14,10 @@ import pytest
 import bft
 from bft.core.effects import Rejection
 from bft.errors import ExitCode
+from bft.ops.ports import free_base_port
 from crypto.ca import CertificateAuthority
 from crypto.certificates import Certificate
 from crypto.keys import PrivateKey
-from deploy.ports import free_base_port
 from tests.e2e.harness import ENVIRONMENT, Cluster, stop, wait_until
 
 pytestmark = pytest.mark.e2e

@@ -7,7 +7,7 @@ import pytest
 
 from bft.config.replica import FIRST_START
 from bft.errors import ExitCode
-from deploy import launcher
+from bft.ops import launcher
 from tests.e2e.harness import Cluster, kill, wait_until
 
 pytestmark = pytest.mark.e2e

@@ -7,7 +7,7 @@ import pytest
 
 from bft.client import connect
 from bft.errors import ExitCode
-from deploy import launcher
+from bft.ops import launcher
 from tests.e2e.harness import Cluster, load, read_back
 
 pytestmark = pytest.mark.e2e

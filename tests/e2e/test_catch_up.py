@@ -13,7 +13,7 @@ import pytest
 import bft
 from bft.client import ClientSettings
 from bft.config import load_cluster
-from deploy import launcher
+from bft.ops import launcher
 from tests.e2e.harness import Cluster, kill, load, wait_until
 
 pytestmark = pytest.mark.e2e

@@ -20,10 +20,10 @@ from bft.config import load_cluster
 from bft.core.effects import Accepted, CheckpointTaken, Prepared
 from bft.core.messages import Commit, Statement
 from bft.errors import ExitCode
+from bft.ops import launcher
 from bft.storage import segments
 from bft.storage.logfile import PAGE, Identity, entries_of, read_content
 from bft.storage.records import RecordType, decode_record, read_accepted_again
-from deploy import launcher
 from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, load, read_back, wait_until
 from tests.e2e.recording_replica import FRAMES, contradictions, statements
 

@@ -19,11 +19,11 @@ from bench.proxy import Line
 from bft.client import Client, ClientSettings, connect
 from bft.config import Address, ClusterConfig, load_cluster
 from bft.errors import BftError, Overloaded, Timeout
+from bft.ops import launcher
 from bft.statemachine import kv
 from bft.testing.history import Action, Cas, Delete, Get, Listing, Operation, Put, Range
 from bft.testing.linearizability import check, check_by_witness
 from bft.testing.recorder import Recorder
-from deploy import launcher
 from tests.e2e.harness import Cluster, kill, wait_until
 
 pytestmark = pytest.mark.e2e

@@ -11,7 +11,7 @@ import bft
 from bft.client import connect
 from bft.epochs import Epochs, load_epochs
 from bft.errors import ExitCode, VerificationFailed
-from deploy import launcher
+from bft.ops import launcher
 from tests.e2e.harness import Cluster, kill, load, read_back, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]

@@ -8,7 +8,7 @@ import pytest
 
 from bft.client import connect
 from bft.errors import ExitCode
-from deploy import launcher
+from bft.ops import launcher
 from tests.e2e.harness import Cluster, Load, load, read_back, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]  # many replicas start, while 64 callers want the processor

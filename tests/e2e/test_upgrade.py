@@ -13,8 +13,8 @@ import pytest
 
 from bft.client import connect
 from bft.errors import ExitCode
-from deploy import launcher
-from deploy.ports import free_base_port
+from bft.ops import launcher
+from bft.ops.ports import free_base_port
 from tests.e2e.harness import ROOT, Cluster, load, read_back, stop, wait_until
 from tests.e2e.test_planned_stops import CALLERS, longest, works
 

@@ -19,6 +19,7 @@ from bft.core.messages import Outcome, Refusal, Reply, ReplyStatus, Request, Req
 from bft.core.parameters import Parameters
 from bft.core.replica import Replica
 from bft.node import Node
+from bft.ops.ports import free_base_port
 from bft.statemachine.kv import KeyValue
 from bft.statemachine.versions import NEWEST, Versions
 from bft.storage.directory import begin
@@ -26,7 +27,6 @@ from crypto import tls
 from crypto.ca import CertificateAuthority
 from crypto.certificates import Role, der_of_pem
 from crypto.keys import PrivateKey
-from deploy.ports import free_base_port
 
 KEY_VALUE = "bft.statemachine.kv:KeyValue"
 

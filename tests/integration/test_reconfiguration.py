@@ -9,12 +9,12 @@ import pytest
 
 import bft
 from bft.cli import main
-from bft.cli.certificates import Register
-from bft.cli.home import Home
 from bft.config import load_cluster
 from bft.errors import ExitCode, NoQuorum
+from bft.ops.certificates import Register
+from bft.ops.directory import Home
+from bft.ops.ports import free_base_port
 from bft.storage.backup import verify
-from deploy.ports import free_base_port
 from tests.integration.fake_replicas import until
 from tests.integration.harness import add_client, make_cluster, running_cluster
 from tests.integration.test_state_reader import administrator

@@ -7,13 +7,14 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 
 import bft
-from bft.cli import main, observe
-from bft.cli.certificates import Register
+from bft.cli import main
 from bft.client.identity import load_identity
 from bft.client.state_reader import StateReader
 from bft.codec import Query, Watch, encode_body, encode_frame
 from bft.errors import ExitCode, NoQuorum
 from bft.node.status import status_of
+from bft.ops import observation
+from bft.ops.certificates import Register
 from bft.statemachine.kv import encode_get
 from bft.storage.backup import open_certificate
 from tests.integration.fake_replicas import until
@@ -112,7 +113,7 @@ async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_
 
         async def findings() -> str:
             documents = {node.config.entry.admin: json.dumps(status_of(node)) for node in nodes}
-            monkeypatch.setattr(observe, "fetch_json", lambda address, _: json.loads(documents[address]))
+            monkeypatch.setattr(observation, "fetch_json", lambda address, _: json.loads(documents[address]))
             await asyncio.to_thread(main.run, ["doctor", str(tmp_path)])
             told: str = capfd.readouterr().out
             return told

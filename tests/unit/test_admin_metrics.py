@@ -7,10 +7,9 @@ from typing import Any
 import pytest
 from prometheus_client import CollectorRegistry
 
-import deploy
 from bft.admin import metrics
 
-MONITORING = Path(deploy.__file__).parent / "monitoring"
+MONITORING = Path(__file__).parents[2] / "deploy" / "monitoring"
 
 
 def exported(**changes: Any) -> CollectorRegistry:

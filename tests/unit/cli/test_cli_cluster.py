@@ -20,13 +20,12 @@ import msgpack
 import msgpack.fallback
 import pytest
 
-from bft.cli import fleet, observe
-from bft.cli.verdict import ENDED, Verdict
 from bft.config import Address, load_cluster, load_replica
 from bft.errors import EnvironmentFailure, ExitCode
 from bft.node.identity import load_identity
+from bft.ops import launcher, lifecycle, observation
+from bft.ops.health import ENDED, Verdict
 from crypto.certificates import Certificate, Role
-from deploy import launcher
 
 
 class Outcome(NamedTuple):
@@ -413,7 +412,7 @@ def test_the_status_names_every_replica_that_does_not_answer(bft, cluster):
 
 
 def test_the_status_names_the_process_of_a_removed_cluster_that_still_has_the_ports(bft, cluster, monkeypatch):
-    monkeypatch.setattr(observe, "fetch_json", lambda *_: {"id": 2, "cluster": "removed", "epoch": 0, "pid": 559})
+    monkeypatch.setattr(observation, "fetch_json", lambda *_: {"id": 2, "cluster": "removed", "epoch": 0, "pid": 559})
     out = bft("doctor", cluster).out
     assert "replica 2 does not answer at 127.0.0.1:203: replica 2 of cluster removed, process 559, answers there" in out
 
@@ -421,13 +420,13 @@ def test_the_status_names_the_process_of_a_removed_cluster_that_still_has_the_po
 def test_the_replicas_of_the_next_epoch_are_not_taken_for_those_of_the_old_one(bft, cluster, monkeypatch):
     """They may have its addresses, and its cluster's id."""
     name = load_cluster(cluster).cluster
-    monkeypatch.setattr(observe, "fetch_json", lambda *_: {"id": 2, "cluster": name, "epoch": 1, "pid": 559})
+    monkeypatch.setattr(observation, "fetch_json", lambda *_: {"id": 2, "cluster": name, "epoch": 1, "pid": 559})
     assert f"replica 2 of epoch 1 of cluster {name}, process 559, answers there" in bft("doctor", cluster).out
 
 
 def test_up_says_that_an_epoch_has_ended(bft, cluster, monkeypatch):
     """Its replicas run and answer, but execute nothing."""
-    monkeypatch.setattr(fleet, "bring_up", lambda *_, **__: Verdict(False, 0, ENDED, ()))
+    monkeypatch.setattr(lifecycle, "bring_up", lambda *_, **__: Verdict(False, 0, ENDED, ()))
     assert ENDED in bft("cluster", "up", cluster).out
 
 
@@ -500,7 +499,7 @@ def test_down_tells_of_replicas_that_answer_though_their_directory_knows_no_proc
         "id": 2, "cluster": config.cluster, "epoch": 0, "pid": 559, "view": 0, "primary": 0, "active": True,
         "last_executed": 0, "stable_checkpoint": {"seq": 0, "root": ""}, "state_root": "",
     }  # fmt: skip
-    monkeypatch.setattr(observe, "fetch_json", lambda *_: status)
+    monkeypatch.setattr(observation, "fetch_json", lambda *_: status)
     result = bft("cluster", "down", cluster)
     assert result.code == ExitCode.FAILED
     assert result.out.startswith("replica 2 still answers at 127.0.0.1:203: process 559 ")

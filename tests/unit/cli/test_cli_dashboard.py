@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from bft.cli import dashboard
-from bft.cli.dashboard import server
-from bft.cli.home import Home
 from bft.errors import ExitCode
+from bft.ops import dashboard
+from bft.ops.dashboard import server
+from bft.ops.directory import Home
 
 PARTS = ("page.html", "page.css", "page.js")
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from bft.cli import observe
-from bft.cli.observe import fetch_json
-from bft.cli.replica_status import read_status
 from bft.config import Address, load_cluster
+from bft.ops import observation
+from bft.ops.observation import fetch_json
+from bft.ops.replica_status import read_status
 
 STEERS = "\x1b]0;owned\x07[/red]\ud800"
 PEERS = [{"id": peer, "connected": True, "trouble": ""} for peer in range(3)]
@@ -55,7 +55,7 @@ def test_a_status_that_makes_no_sense_breaks_no_command_and_steers_no_terminal(b
         replica = admins[address]
         return status(replica, config.cluster) | ({lie: LIES[lie]} if replica == 3 else {})
 
-    monkeypatch.setattr(observe, "fetch_json", answer)
+    monkeypatch.setattr(observation, "fetch_json", answer)
     monkeypatch.setattr("time.sleep", lambda _: None)
     result = bft(*command, cluster)
     assert result.code == 0
@@ -72,7 +72,7 @@ def test_an_accusation_that_proves_nothing_accuses_only_who_makes_it(bft, cluste
         lies = {"evidence": [{"accused": 0, "frame": "00"}], "convictions": {"0": 5}} if admins[address] == 3 else {}
         return status(admins[address], config.cluster) | lies
 
-    monkeypatch.setattr(observe, "fetch_json", answer)
+    monkeypatch.setattr(observation, "fetch_json", answer)
     monkeypatch.setattr("time.sleep", lambda _: None)
     result = bft(*command, cluster)
     assert "replica 3 shows evidence that proves nothing" in result.out + result.err
@@ -91,7 +91,7 @@ def test_the_doctor_says_that_the_store_is_nearly_full_when_a_correct_replica_sa
         store = {"bytes": 95 if admins[address] < full else 5, "bytes_max": 100}
         return status(admins[address], config.cluster) | {"store": store}
 
-    monkeypatch.setattr(observe, "fetch_json", answer)
+    monkeypatch.setattr(observation, "fetch_json", answer)
     monkeypatch.setattr("time.sleep", lambda _: None)
     assert ("the store is nearly full" in bft("doctor", cluster).out) == (full == 2)
 
@@ -107,7 +107,7 @@ def test_the_doctor_names_a_quota_that_is_nearly_used_up_when_a_correct_replica_
         leases = {"of": "south", "unit": "leases", "used": used, "most": 100}
         return status(admins[address], config.cluster) | {"quotas": [quota, quota, leases]}
 
-    monkeypatch.setattr(observe, "fetch_json", answer)
+    monkeypatch.setattr(observation, "fetch_json", answer)
     monkeypatch.setattr("time.sleep", lambda _: None)
     told = bft("doctor", cluster).out
     assert ("the quota of keys under 'north/' is nearly used up" in told) == (full == 2)
@@ -122,7 +122,7 @@ def test_a_replica_that_claims_a_view_of_its_own_is_not_shown_as_the_primary(bft
         replica = admins[address]
         return status(replica, config.cluster) | ({"view": 3} if replica == 3 else {})
 
-    monkeypatch.setattr(observe, "fetch_json", answer)
+    monkeypatch.setattr(observation, "fetch_json", answer)
     rows = [line.split() for line in bft("cluster", "status", cluster).out.splitlines()]
     assert [row[0] for row in rows if row and row[-1] == "primary"] == ["0"]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from bft.audit import Answer
-from bft.cli.orders import in_words
 from bft.core import audit_trail
 from bft.core.messages import RequestKind
+from bft.ops.descriptions import in_words
 from bft.statemachine.kv import KeyValue
 from bft.statemachine.replicated import ReplicatedState, genesis_content, restored_content
 from bft.statemachine.results import Ok

@@ -10,7 +10,7 @@ import pytest
 
 from bft.etcd.messages import PutRequest, RangeRequest, RangeResponse
 from bft.etcd.port import listening
-from deploy.ports import free_base_port
+from bft.ops.ports import free_base_port
 from tests.unit.etcd.cluster import DeskCluster, gateway_on
 
 

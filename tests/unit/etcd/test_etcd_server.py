@@ -9,10 +9,10 @@ import pytest
 from bft.etcd import messages as m
 from bft.etcd.port import listening
 from bft.etcd.server import serving
+from bft.ops.ports import free_base_port
 from bft.statemachine import kv
 from crypto.ca import CertificateAuthority
 from crypto.keys import PrivateKey
-from deploy.ports import free_base_port
 from tests.unit.etcd.cluster import DeskCluster, gateway_on
 
 

@@ -26,11 +26,11 @@ from bft.net.listener import Listener
 from bft.net.notices import Notices
 from bft.net.peers import PeerNetwork
 from bft.net.tcp import dial
+from bft.ops.ports import free_base_port
 from crypto import tls
 from crypto.ca import CertificateAuthority
 from crypto.certificates import Certificate, Role, Subject
 from crypto.keys import PrivateKey
-from deploy.ports import free_base_port
 from tests.integration.harness import add_client, make_cluster
 
 HELLO = encode_frame(Hello("test-0badcafe", 0, Role.CLIENT, "test"))

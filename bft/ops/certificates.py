@@ -8,12 +8,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, Self
 
-import click
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from bft.cli.home import CA_DIRECTORY, CA_FILE, CLIENTS, CLUSTER_FILE, MADE, SUCCESSOR, Home
 from bft.client.identity import CERTIFICATE_FILE, identity_directory, load_identity
 from bft.config import load_cluster
-from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
+from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, CLUSTER_FILE, MADE, SUCCESSOR, Home
 from crypto.ca import AUTHORITY_DAYS, LEAF_DAYS, CertificateAuthority, read_issued, read_revocations
 from crypto.certificates import (
     Certificate,
@@ -138,7 +140,7 @@ class Register:
                 if c.subject_identity.name == name and c.subject_identity.role is not Role.REPLICA
             ]
             if not of_name and name in [f"replica-{entry.id}" for entry in self._home.config.replicas]:
-                raise click.UsageError(f"{name}: {_NOT_REVOKED}")
+                raise InvalidArgument(f"{name}: {_NOT_REVOKED}")
             if not of_name:
                 raise EnvironmentFailure(f"{name}: no client or administrator; `bft ca show` lists them")
             found |= {c.serial: c.subject_identity.uri for c in of_name}
@@ -146,7 +148,7 @@ class Register:
             serial = _serial(text)
             who = next((c.subject_identity for c in issued if c.serial == serial), None)
             if who is not None and who.role is Role.REPLICA:
-                raise click.UsageError(f"--serial {text}: {_NOT_REVOKED}")
+                raise InvalidArgument(f"--serial {text}: {_NOT_REVOKED}")
             found[serial] = "a certificate that is not on file" if who is None else who.uri
         return found
 
@@ -168,7 +170,7 @@ class Register:
         """Refuse, before anything is signed, an administrator that the cluster would not listen to."""
         who = load_identity(identity_directory(self._home.directory, identity), self._home.config)
         if Certificate.from_der(who.certificate).serial in _serials(self.authority.revocations) | set(revoked):
-            raise click.UsageError(f"{identity} is revoked itself, or would be: tell the cluster --as somebody else")
+            raise InvalidArgument(f"{identity} is revoked itself, or would be: tell the cluster --as somebody else")
 
     @property
     def several_decide(self) -> bool:
@@ -205,10 +207,6 @@ class Register:
 
 def listed(directory: Path) -> Iterator[dict[str, Any]]:
     """The CA's certificate first, then every other."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
     home = Home.open(directory)
     with _unusable_is_misconfigured():
         ca_der = authority_of_pem(home.config.ca.read_bytes())
@@ -262,7 +260,7 @@ def _serial(text: str) -> int:
     except ValueError:
         serial = 0
     if not 0 < serial < 1 << _SERIAL_BITS:
-        raise click.UsageError(f"--serial {text}: no serial number, which is hexadecimal")
+        raise InvalidArgument(f"--serial {text}: no serial number, which is hexadecimal")
     return serial
 
 

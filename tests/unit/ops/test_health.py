@@ -6,13 +6,13 @@ from typing import Any, cast
 
 import pytest
 
-from bft.cli.fleet import last_words
-from bft.cli.observe import Observation
-from bft.cli.verdict import judge, stands_still, stuck
 from bft.config import Address
 from bft.core.amnesia import LOST
 from bft.core.parameters import Parameters
 from bft.core.quorum import Quorums
+from bft.ops.health import judge, stands_still, stuck
+from bft.ops.lifecycle import last_words
+from bft.ops.observation import Observation
 
 PARAMETERS = Parameters(n=4)
 FOUR = Quorums.of(4)

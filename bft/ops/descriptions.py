@@ -2,17 +2,19 @@
 
 from typing import Any, Final
 
+import msgpack
+
 from bft.core.messages import RequestKind
+from bft.epochs import Change
+from bft.statemachine.kv import prefix_end
+from bft.statemachine.rights import described
+from crypto.succession import ORDER_SIZE, named_in
 
 _ACCESSES: Final = {"read": "read", "write": "write", "readwrite": "read and write"}
 
 
 def in_words(kind: RequestKind, order: bytes) -> str:
     """Return what the order tells the replicas to do, for people; names and keys in it are escaped where needed."""
-    import msgpack
-
-    from crypto.succession import named_in
-
     if kind is RequestKind.RIGHTS:
         return _about_rights(msgpack.unpackb(order))
     if kind is RequestKind.REVOKE:
@@ -30,8 +32,6 @@ def in_words(kind: RequestKind, order: bytes) -> str:
 
 
 def _about_a_replica(order: bytes) -> str:
-    from bft.epochs import Change
-    from crypto.succession import ORDER_SIZE
 
     change = Change.decode(order[ORDER_SIZE:])
     if change.entry is None:
@@ -59,8 +59,6 @@ def _with_keys(deciding: list[Any]) -> str:
 
 
 def _about_rights(order: list[Any]) -> str:
-    from bft.statemachine.kv import prefix_end
-    from bft.statemachine.rights import described
 
     match order:
         case ["enable" | "disable" as switch]:

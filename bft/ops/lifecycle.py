@@ -8,14 +8,14 @@ from importlib import import_module
 from shlex import quote
 from typing import Final
 
-from bft.cli.home import CLUSTER_FILE, Home
-from bft.cli.observe import Observation, observe
-from bft.cli.verdict import ENDED, Verdict, judge
 from bft.config import ClusterConfig, load_replica
 from bft.core.parameters import ORIGIN
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode
-from deploy import launcher
+from bft.ops import launcher
+from bft.ops.directory import CLUSTER_FILE, Home
+from bft.ops.health import ENDED, Verdict, judge
+from bft.ops.observation import Observation, observe
 
 BYZANTINE_MODULE: Final = "bft.testing.run_byzantine"  # by name only: no product module imports it
 _POLL_S: Final = 0.1

@@ -15,9 +15,9 @@ from bft.cli.provision import Plan, create_cluster
 from bft.config import load_cluster, load_replica
 from bft.epochs import Change
 from bft.errors import ConfigurationError
+from bft.ops import kubernetes
 from bft.statemachine import kv
 from crypto.keys import PrivateKey
-from deploy import kubernetes
 
 NAMES = ("bft-0", "bft-1", "bft-2", "bft-3")
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from bft.cli import dashboard
+from bft.ops import dashboard
 
 pytestmark = pytest.mark.skipif(shutil.which("node") is None, reason="node is not installed")
 N = 4

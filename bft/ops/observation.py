@@ -17,12 +17,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from bft.cli.accusations import sort_out
-from bft.cli.home import CLIENTS, Home
-from bft.cli.replica_status import read_identity, read_status
 from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
+from bft.ops.directory import CLIENTS, Home
+from bft.ops.evidence import sort_out
+from bft.ops.replica_status import read_identity, read_status
 
 if TYPE_CHECKING:
     from bft.client.identity import Identity

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
-from bft.cli.output import plain
+from bft.ops.escaping import plain
 from bft.statemachine.versions import Versions
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")

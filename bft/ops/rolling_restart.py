@@ -5,12 +5,12 @@ from collections.abc import Callable, Sequence
 from shlex import quote
 from typing import Any, Final
 
-from bft.cli.fleet import NotReady, check_alive, check_settings, log_tail, start, still_waiting
-from bft.cli.home import Home
-from bft.cli.observe import observe
-from bft.cli.verdict import describe
 from bft.errors import EnvironmentFailure
-from deploy import launcher
+from bft.ops import launcher
+from bft.ops.directory import Home
+from bft.ops.health import describe
+from bft.ops.lifecycle import NotReady, check_alive, check_settings, log_tail, start, still_waiting
+from bft.ops.observation import observe
 
 _POLL_S: Final = 0.2
 _PATIENCE_S: Final = 10.0  # with replicas that are too busy to answer, or in a view change

@@ -27,9 +27,9 @@ def dashboard(directory: Path, listen: str, port: int | None) -> None:
     """
     import asyncio
 
-    from bft.cli.dashboard.server import serve
-    from bft.cli.home import Home
     from bft.config import Address
+    from bft.ops.dashboard.server import serve
+    from bft.ops.directory import Home
 
     home = Home.open(directory)
     if port is None:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy import launcher
+from bft.ops import launcher
 
 SLEEPER = """
 import os, resource, signal, sys, time

@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from bft.admin.http import Document, HttpServer, Page
-from bft.cli.home import Home
-from bft.cli.observe import observe
-from bft.cli.verdict import describe
 from bft.config import Address
 from bft.errors import EnvironmentFailure
 from bft.net.tcp import explain
+from bft.ops.directory import Home
+from bft.ops.health import describe
+from bft.ops.observation import observe
 
 _FRESH_S: Final = 0.9  # the page asks each second
 _FILES: Final = {

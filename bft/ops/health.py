@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from bft.cli.home import Home
-from bft.cli.observe import Observation
 from bft.core.parameters import Parameters
 from bft.core.quorum import Quorums
+from bft.ops.directory import Home
+from bft.ops.observation import Observation
 
 ENDED: Final = "has ended: it goes on where `bft cluster reconfigure` made its next epoch"  # of a cluster
 _CLOCKS_APART_S: Final = 10  # replicas refuse proposals from 30 s away; all are asked within a few seconds

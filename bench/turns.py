@@ -6,10 +6,9 @@ in:   lines of a number S: work for S seconds; end of input: give the verdict an
 out:  {"ready": true, "machine": ..., "duration_s": S} after the warm-up; the figures of each turn; {"verdict": ...}
 """
 
-import asyncio
 import time
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from bench import helper, machine
 from bench.figures import percentile
@@ -19,9 +18,6 @@ from bench.options import Options
 from bench.subject import started
 from bench.verdict import checks
 from bft.errors import ConfigurationError, EnvironmentFailure
-
-# A standby executes the last batches up to 0.2 s later.  That work must not slow down the other side's turn.
-_AFTERMATH_S: Final = 0.25
 
 
 def check(options: Options) -> None:
@@ -60,7 +56,6 @@ async def _turn(load: Load, pids: Sequence[int], seconds: float) -> dict[str, An
     begin_s, before = load.soon(), _used(load, pids)
     work = await load.work(begin_s, begin_s + seconds)
     took_s = max(work.ended_s, default=begin_s + seconds) - begin_s
-    await asyncio.sleep(_AFTERMATH_S)
     busy_s, cpu_s, load_cpu_s = (b - a for a, b in zip(before, _used(load, pids), strict=True))
     operations, ordered = len(work.ended_s), sorted(work.latency_ms)
     return {

@@ -20,7 +20,6 @@ _COUNTERS: Final = {
     "executed_operations": "Operations executed for the first time",
     "executed_requests": "Requests in executed batches",
     "executed_batches": "Executed batches",
-    "batches_without_standbys": "Batches that this replica led while f backups stood by",
     "queries": "Queries answered",
     "view_changes": "Views left",
     "rounds": "Rounds of the core",

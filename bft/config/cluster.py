@@ -76,7 +76,7 @@ def _protocol_keys() -> dict[str, str]:
 
 
 _PROTOCOL_KEYS: Final = _protocol_keys()
-_FLAGS: Final = frozenset({"fast_reads", "standby"})
+_FLAGS: Final = frozenset({"fast_reads"})
 
 
 @dataclass(frozen=True, slots=True)

@@ -87,8 +87,8 @@ class Context:
     def send(self, to: ReplicaId, message: PeerMessage) -> None:
         self.effects.append(Send(to, message))
 
-    def broadcast(self, message: PeerMessage, left_out: tuple[ReplicaId, ...] = ()) -> None:
-        self.effects.append(Broadcast(message, left_out))
+    def broadcast(self, message: PeerMessage) -> None:
+        self.effects.append(Broadcast(message))
 
     def answer(self, replies: list[Reply]) -> None:
         self.effects += [SendReply(reply.outcome.client, reply) for reply in replies]

@@ -146,10 +146,9 @@ class Send(Struct, frozen=True, gc=False):
 
 
 class Broadcast(Struct, frozen=True, gc=False):
-    """Send to every other replica, but for those that stand by."""
+    """Send to every other replica."""
 
     message: PeerMessage
-    left_out: tuple[ReplicaId, ...] = ()
 
 
 class SendReply(Struct, frozen=True, gc=False):

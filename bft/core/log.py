@@ -36,9 +36,7 @@ class Slot(Struct):
     certified: CertifiedBatch | None = None  # committed-local
     prepared: PreparedCertificate | None = None  # of the highest view in which we prepared
     prepared_batch: Batch | None = None  # its body
-    prepared_ns: int = 0  # when, monotonic
     earlier: Batch | None = None  # accepted in an earlier view, the last one; see `leave_view`
-    left_out: tuple[ReplicaId, ...] = ()  # standbys that do not get our proposal and votes of this view
 
     def leave_view(self) -> None:
         """Forget the view's votes; keep the batch that we prepared here, and the last one that we accepted.
@@ -53,7 +51,6 @@ class Slot(Struct):
         self.header = self.batch = None
         self.prepares = {}
         self.commits = {}
-        self.left_out = ()
 
     def body(self, digest: Digest) -> Batch | None:
         """The batch with this digest, if this slot holds it."""

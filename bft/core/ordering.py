@@ -71,7 +71,7 @@ class Ordering:
         many = min(max(in_flight, self._requests_lately // 2), self._context.parameters.batch_requests_max)
         return not in_flight or requests >= many
 
-    def propose(self, batch: Batch, *, left_out: tuple[ReplicaId, ...]) -> None:
+    def propose(self, batch: Batch) -> None:
         """As primary, give the batch the next sequence number."""
         seq = self.next_seq
         self.next_seq += 1
@@ -79,30 +79,15 @@ class Ordering:
         header = self._context.sign(PrePrepare(self._current.view, seq, batch.digest, self._context.id))
         slot = self.log.slot(seq)
         proposal = Proposal(header, batch)
-        slot.header, slot.batch, slot.left_out = header, batch, left_out
+        slot.header, slot.batch = header, batch
         self._context.persist(effects.Accepted(proposal, None))
-        self._context.broadcast(proposal, left_out)
+        self._context.broadcast(proposal)
         self._advance(slot)
-
-    def include(self, slot: Slot, standbys: tuple[ReplicaId, ...]) -> None:
-        """Send these standbys what they were left out of, and all that we say about the slot from now on."""
-        slot.left_out = tuple([replica for replica in slot.left_out if replica not in standbys])
-        for replica in standbys:
-            if not slot.has_vote_of(replica) and (proposal := self.own_proposal(slot)) is not None:
-                self._context.send(replica, proposal)
-            for vote in self.own_votes(slot):
-                self._context.send(replica, vote)
 
     # --- handlers; the caller has checked that the message is for the current view and between the watermarks
 
     def on_proposal(
-        self,
-        sender: ReplicaId,
-        proposal: Proposal,
-        *,
-        convictions: Convictions,
-        may_be_empty: bool,
-        left_out: tuple[ReplicaId, ...],
+        self, sender: ReplicaId, proposal: Proposal, *, convictions: Convictions, may_be_empty: bool
     ) -> bool:
         """A proposal of the current primary; True if it is accepted."""
         header = proposal.header
@@ -117,8 +102,6 @@ class Ordering:
             self._context.reject(sender, proposal, reason)
         else:
             slot.header = slot.header or header
-            if left_out:  # a standby's PREPARE can overtake the proposal
-                slot.left_out = tuple([replica for replica in left_out if replica not in slot.prepares])
             self._context.is_counted = True
             self._accept_body(slot, proposal.batch)
             return True
@@ -137,8 +120,6 @@ class Ordering:
         else:
             slot.prepares[prepare.replica] = vote
             self._context.is_counted = True
-            if prepare.replica in slot.left_out:
-                self.include(slot, (prepare.replica,))
             self._advance(slot)
 
     def on_commit(self, sender: ReplicaId, vote: Authenticated[Commit]) -> None:
@@ -355,7 +336,7 @@ class Ordering:
             slot.prepares[self._context.id] = prepare
         self._context.persist(effects.Accepted(Proposal(header, batch), prepare))
         if prepare is not None:
-            self._context.broadcast(prepare, slot.left_out)
+            self._context.broadcast(prepare)
         self._advance(slot)
 
     def _advance(self, slot: Slot) -> None:
@@ -370,11 +351,11 @@ class Ordering:
             prepares = slot.matching_prepares(digest)
             if 1 + len(prepares) >= quorum:  # the header is the primary's vote
                 slot.prepared = PreparedCertificate(header, tuple(prepares[: quorum - 1]))
-                slot.prepared_batch, slot.prepared_ns = batch, self._context.now_ns
+                slot.prepared_batch = batch
                 commit = self._context.sign(Commit(header.message.view, slot.seq, digest, me))
                 slot.commits[me] = commit
                 self._context.persist(effects.Prepared(slot.prepared, commit))
-                self._context.broadcast(commit, slot.left_out)
+                self._context.broadcast(commit)
         if slot.certified is None and len(slot.commits) >= quorum:
             commits = slot.matching_commits(digest)
             if len(commits) >= quorum:

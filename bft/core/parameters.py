@@ -54,7 +54,6 @@ class Parameters:
 
     # Clients read without ordering, and therefore accept every ordered result on a quorum of replies, not on f + 1.
     fast_reads: bool = False
-    standby: bool = True  # f backups may stand by while batches commit sooner without them; may differ among replicas
 
     request_timeout_ns: int = 2 * SECOND  # from hearing of a request to its execution
     view_change_timeout_ns: int = 2 * SECOND  # from a quorum of VIEW-CHANGEs to the NEW-VIEW

@@ -76,7 +76,6 @@ from bft.core.resignation import Resignation
 from bft.core.retransmission import Retransmission
 from bft.core.sessions import Disposition
 from bft.core.slow_primary import SlowPrimaryDetector
-from bft.core.standby import StandbyPolicy, Standbys
 from bft.core.state_transfer import CatchUp, Repair, StateServer
 from bft.core.suspicion import Suspicion
 from bft.core.timers import Deadlines, Timer
@@ -132,8 +131,6 @@ class Replica:
             pending=self._pending,
             suspicion=self._suspicion,
         )
-        self._standbys = Standbys(context, current, self._ordering)
-        self._standby_policy = StandbyPolicy(context, self._ordering, self._standbys, self._status)
         self._amnesia = AmnesiaGuard(
             context,
             current,
@@ -319,7 +316,7 @@ class Replica:
         batch = self._next_batch(proofs)
         if not (batch.requests or batch.evidence or self._owes_empty_batch()):
             return False
-        self._ordering.propose(batch, left_out=self._standby_policy.choose(batch))
+        self._ordering.propose(batch)
         return True
 
     def _is_worth_a_batch(self) -> bool:
@@ -373,11 +370,7 @@ class Replica:
         is_null = batch.digest == NULL_DIGEST  # only a NEW-VIEW proposes that
         may_be_empty = wanted or (not is_null and self._amnesiac_helper.tolerates_batch(sender))
         if not self._ordering.on_proposal(
-            sender,
-            proposal,
-            convictions=self._execution.convictions,
-            may_be_empty=may_be_empty,
-            left_out=self._standbys.on_proposal(header.seq),
+            sender, proposal, convictions=self._execution.convictions, may_be_empty=may_be_empty
         ):
             return
         if not (wanted or batch.evidence):
@@ -390,12 +383,9 @@ class Replica:
 
     def _on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
         prepare, header = vote.message, vote.message.header.message
-        self._standbys.on_prepare(sender)
         if prepare.replica != sender:
             self._context.reject(sender, vote, Rejection.WRONG_SIGNER)
         elif self._is_current(sender, vote, view=header.view, seq=header.seq):
-            if self._standby_policy.on_prepare(header.seq):
-                self._is_settled = False  # a timer is due sooner
             self._ordering.on_prepare(sender, vote)
 
     def _on_commit(self, sender: ReplicaId, vote: Authenticated[Commit]) -> None:
@@ -440,8 +430,6 @@ class Replica:
 
     def _execute_first_time(self, certified: CertifiedBatch) -> None:
         """Execute a batch that committed here or was fetched; a repair executes some again."""
-        if self._standbys.is_late(certified.seq):
-            self._context.send(self.primary, self._status())
         self._execute(certified)
         self._clock.on_executed(certified.batch)
 
@@ -453,7 +441,6 @@ class Replica:
         self._pending.on_executed(requests, executed.costs)
         self._context.answer(self._execution.replies(executed.outcomes, view=self.view, seq=seq))
         self._slow_primary.on_executed(seq)
-        self._standby_policy.on_executed(seq)
         self._context.note(effects.Executed(seq, certified.view, certified.batch, executed.operations))
         for accused in executed.convicted:
             self._context.note(effects.Convicted(accused, seq))
@@ -563,7 +550,6 @@ class Replica:
         self._suspicion.leave_view()
         self._view_changes.leave(view, cause, self.stable, self._ordering.prepared_certificates())
         self._slow_primary.leave_view(as_slow=cause is ViewChangeCause.SLOW_PRIMARY)
-        self._standby_policy.leave_view()
         self._ordering.leave_view()
 
     def _change_view(self) -> None:
@@ -600,7 +586,6 @@ class Replica:
         self._clock.enter_view()
         self._view_changes.enter(new_view)
         self._slow_primary.leave_view(as_slow=False)
-        self._standby_policy.leave_view()
         self._equivocation.keep(message)
         self._ordering.leave_view()
         bodies = self._view_changes.take_bodies()
@@ -615,7 +600,6 @@ class Replica:
             self._clock.lead(again)
         self._pending.enter_view()
         self._ordering.enter_view(message.pre_prepares, bodies)
-        self._standbys.enter_view()
         self._add_unfinished()
         self._retransmission.fetch_bodies()
         self._retransmission.relay_requests(heard_before_ns=self._context.now_ns)
@@ -684,7 +668,6 @@ class Replica:
         self._context.guilty.note_recorded(self._execution.convictions)
 
     def _on_start(self) -> None:
-        self._standbys.enter_view()
         self._clock.on_state()
         self._add_unfinished()
         for seq, root in self._passed_in_replay:  # the vote may have been lost with the log's torn tail
@@ -741,9 +724,7 @@ class Replica:
                 return
             self._context.persist(effects.Fetched(certified))
             self._execute_first_time(certified)
-        if proven and self._standbys.fetches_from(sender, last_executed=self.last_executed):
-            self._catch_up.follow(sender, self.last_executed)
-        elif proven and self._catch_up.behind(self.last_executed):
+        if proven and self._catch_up.behind(self.last_executed):
             self._catch_up.ask_batches(self.last_executed, state_at=self.stable.seq)
 
     def _on_state_chunk(self, sender: ReplicaId, message: StateChunk) -> None:
@@ -836,7 +817,6 @@ class Replica:
             status_ns=self._status_due_ns,
             transfer_ns=self._catch_up.deadline_ns,
             propose_ns=self._pending.ready_ns if self._current.active and self._ordering.is_primary else None,
-            standby_ns=self._standby_policy.overdue_ns,
         )
 
     def _on_tick(self, *, primary_is_sending: bool) -> None:
@@ -854,8 +834,6 @@ class Replica:
         if self._deadlines.due(Timer.TRANSFER, now_ns):
             self._catch_up.on_timeout(self.stable, executed=self.last_executed)
             self._retarget()
-        if self._deadlines.due(Timer.STANDBY, now_ns):
-            self._standby_policy.recall()
         if self._deadlines.due(Timer.STATUS, now_ns):
             self._on_status_timeout()
 
@@ -865,7 +843,6 @@ class Replica:
         executed = self.last_executed
         behind = self._catch_up.behind(executed) or self.stable.seq > executed
         self._context.broadcast(self._status())
-        self._standby_policy.on_told()
         for sender, message in self._ahead.release():
             self._on_message(sender, message)
         self._amnesia.ask()
@@ -893,10 +870,6 @@ class Replica:
         self._straggler_helper.on_status(sender, status)
         self._resignation.on_status(sender, status)
         self._retransmission.on_status(sender, status)
-        self._standbys.on_status(sender, status, last_executed=self.last_executed)
-        self._standby_policy.on_status(sender, status, arrived_ns=self._suspicion.arrived_ns)
-        if self._standbys.fetches_from(sender, last_executed=self.last_executed):
-            self._catch_up.follow(sender, self.last_executed)
 
     # --- what the shell and observers may read
 
@@ -933,11 +906,6 @@ class Replica:
     @property
     def primary(self) -> ReplicaId:
         return self._context.quorums.primary(self._current.view)
-
-    @property
-    def batches_without_standbys(self) -> int:
-        """How many of the batches that this replica led were executed while f backups stood by."""
-        return self._standby_policy.batches
 
     @property
     def is_missed(self) -> bool:
@@ -1055,8 +1023,6 @@ class Replica:
         """
         slot = self._ordering.log.get(vote.seq)
         if slot is None or slot.header is None:
-            return False
-        if vote.replica in slot.left_out or self._standbys.waits_for(vote):  # a standby asks for our votes
             return False
         # A batch that committed in an earlier view is prepared again: others may need our COMMIT in this one.
         useless = self._context.id in slot.commits if type(vote) is Prepare else slot.certified is not None

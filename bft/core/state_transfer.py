@@ -54,7 +54,6 @@ class Source:
 
     status: Status | None = None  # its last one
     owes_batches: bool = False  # it was asked for batches and has not answered yet
-    asked_for_batches_ns: int = 0  # last, monotonic
     compared: Seq = 0  # the last checkpoint about which it was asked why its state differs
     is_slow: bool = False  # it let a question's time pass; it is spared while more than f others are left
     is_useless: bool = False  # it lied about the present target, or does not hold it
@@ -142,17 +141,6 @@ class CatchUp:
         self._ask_batches(able[self._turn % len(able)], after=last_executed)
         return True
 
-    def follow(self, peer: ReplicaId, last_executed: Seq) -> None:
-        """Ask this peer for the next batches if it claims to hold them, unless an answer is probably on its way."""
-        source = self._sources[peer]
-        is_recent = (
-            self._context.now_ns < source.asked_for_batches_ns + self._context.parameters.status_interval_ns // 2
-        )
-        if self.transferring or (source.owes_batches and is_recent) or source.status is None:
-            return
-        if source.status.oldest_batch <= last_executed + 1 <= source.status.last_executed:
-            self._ask_batches(peer, after=last_executed)
-
     def compare_batches(self, peer: ReplicaId, checkpoint: Seq) -> None:
         """Ask a peer whose state at this checkpoint differs from ours for the COMMITs behind it, once a checkpoint.
 
@@ -166,7 +154,6 @@ class CatchUp:
 
     def _ask_batches(self, peer: ReplicaId, *, after: Seq) -> None:
         self._sources[peer].owes_batches = True
-        self._sources[peer].asked_for_batches_ns = self._context.now_ns
         self._context.send(peer, FetchBatches(after))
 
     def on_batches(self, sender: ReplicaId, message: Batches, last_executed: Seq) -> list[CertifiedBatch]:

@@ -13,7 +13,6 @@ class Timer(IntEnum):
     STATUS = 2  # tell the others where we stand, retransmit
     TRANSFER = 3  # a peer must have answered a FetchState
     PROPOSE = 4  # a client that rested may be served again
-    STANDBY = 5  # the standbys are needed
 
 
 class Deadlines:
@@ -31,10 +30,9 @@ class Deadlines:
         status_ns: int | None,
         transfer_ns: int | None,
         propose_ns: int | None,
-        standby_ns: int | None,
     ) -> None:
         """Arm or re-arm each; None disarms.  Called after every event, which seldom changes any."""
-        at = (request_ns, new_view_ns, status_ns, transfer_ns, propose_ns, standby_ns)
+        at = (request_ns, new_view_ns, status_ns, transfer_ns, propose_ns)
         if at != self._at:
             self._at = at
             self.earliest_ns = None

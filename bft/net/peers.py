@@ -6,7 +6,7 @@ peer that we cannot reach can still reach us.
 
 import ssl
 from collections import Counter
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from typing import Final
 
 from bft.codec import MessageType
@@ -123,12 +123,10 @@ class PeerNetwork:
             dialer.link.send(frame)
             self._unflushed = True
 
-    def broadcast(self, frame: bytes, left_out: Container[int] = ()) -> None:
-        """Queue a frame for every other replica that is not left out."""
+    def broadcast(self, frame: bytes) -> None:
+        """Queue a frame for every other replica."""
         self._unflushed = True
         for peer, dialer in self.dialers.items():
-            if peer in left_out:
-                continue
             if dialer.link is None:
                 self.unsent[peer] += 1
             else:

@@ -565,8 +565,10 @@ class Node:
                 answers.append(effect)
             elif type(effect) is fx.Persist:
                 self._persist(effect.record)
-            elif type(effect) is fx.Broadcast or type(effect) is fx.Send:
-                outgoing.send(round_, effect)
+            elif type(effect) is fx.Broadcast:
+                outgoing.send(round_, None, effect.message)
+            elif type(effect) is fx.Send:
+                outgoing.send(round_, effect.to, effect.message)
             elif type(effect) is fx.Executed:
                 batches.append(effect.batch)
                 if outgoing.phases.timed:

@@ -12,8 +12,8 @@ from typing import Final
 from msgspec import Struct, field
 
 from bft.codec import Replies, encode_frame
-from bft.core.effects import Broadcast, Send, SendReply
-from bft.core.messages import Outcome, Refusal, Reply, ReplyStatus, Seq
+from bft.core.effects import SendReply
+from bft.core.messages import Outcome, PeerMessage, Refusal, ReplicaId, Reply, ReplyStatus, Seq
 from bft.errors import StorageFailure
 from bft.net.clients import ClientPort
 from bft.net.link import Link
@@ -35,7 +35,7 @@ class Round(Struct):
     """The records and messages of one round, encoded already, so that encoding overlaps the disk's work."""
 
     entries: list[Entry] = field(default_factory=list)
-    to_peers: list[tuple[Send | Broadcast, bytes]] = field(default_factory=list)
+    to_peers: list[tuple[ReplicaId | None, bytes]] = field(default_factory=list)  # None: to all others
     to_clients: list[tuple[bytes, int, bytes]] = field(default_factory=list)  # client, session, frame
     to_links: list[tuple[Link, bytes]] = field(default_factory=list)  # answers to queries
     executed: list[Seq] = field(default_factory=list)  # batches that this round executed
@@ -91,9 +91,9 @@ class Outgoing:
         return len(self._waiting) > ROUNDS_MAX or self._waiting_bytes > WAITING_BYTES_MAX
 
     @staticmethod
-    def send(round_: Round, effect: Send | Broadcast) -> None:
-        """Add a message to peers."""
-        round_.to_peers.append((effect, encode_frame(effect.message)))
+    def send(round_: Round, to: ReplicaId | None, message: PeerMessage) -> None:
+        """Add a message to one peer, or to all (None)."""
+        round_.to_peers.append((to, encode_frame(message)))
 
     def reply(self, round_: Round, answers: Iterable[SendReply]) -> None:
         """Add answers for connected clients; a session gets all answers under one signature in one frame."""
@@ -228,11 +228,11 @@ class Outgoing:
         self._flush()
 
     def _queue(self, round_: Round) -> None:
-        for effect, frame in round_.to_peers:
-            if isinstance(effect, Broadcast):
-                self._peers.broadcast(frame, effect.left_out)
+        for to, frame in round_.to_peers:
+            if to is None:
+                self._peers.broadcast(frame)
             else:
-                self._peers.send(effect.to, frame)
+                self._peers.send(to, frame)
         for link, frame in round_.to_links:  # before replies, which may be from a newer state of the same round
             self._clients.send_on(link, frame)
         for client, session, frame in round_.to_clients:

@@ -45,7 +45,6 @@ def status_of(node: "Node") -> dict[str, Any]:
         "executed_operations": counters.executed_operations,
         "executed_requests": counters.executed_requests,
         "executed_batches": counters.executed_batches,
-        "batches_without_standbys": core.batches_without_standbys,
         "queries": counters.queries,
         "view_changes": counters.view_changes,
         "rejections": dict(counters.rejections),

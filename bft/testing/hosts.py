@@ -456,7 +456,7 @@ class Host:
             case Broadcast():
                 self._observer.on_sent(self, effect.message)
                 for target in range(self._parameters.n):
-                    if target != self.id and target not in effect.left_out:
+                    if target != self.id:
                         self._carrier.to_replica(self.address, target, effect.message)
             case Send():
                 self._observer.on_sent(self, effect.message)

@@ -83,7 +83,7 @@ def test_a_replica_whose_directory_is_an_older_copy_notices_and_votes_again(quic
 @pytest.mark.timeout(300)
 def test_a_replica_that_is_deployed_a_second_time_notices_and_votes_again(quick: Cluster) -> None:
     """The files of `cluster init`, copied again after a loss, look like a replica that never ran."""
-    its_vote_is_needed(quick, 3, without=2)  # otherwise it may stand by, and have said nothing that it could forget
+    its_vote_is_needed(quick, 3, without=2)  # peers do not keep a vote that comes after their quorum
     quick.up("--replica", "2")
     kill(quick, 3)
     shutil.rmtree(data_of(quick, 3))

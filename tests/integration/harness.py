@@ -127,7 +127,7 @@ async def running_cluster(directory: Path, n: int = 4) -> AsyncIterator[list[Nod
 
 
 async def until_all_executed(nodes: Sequence[Node]) -> None:
-    """Wait until every node has executed what any has.  A result comes from f + 1 nodes, and a standby is later."""
+    """Wait until every node has executed what any has.  A result comes from f + 1 nodes, and others may lag."""
     seq = max(node.core.last_executed for node in nodes)
     while any(node.core.last_executed < seq for node in nodes):  # noqa: ASYNC110 (the core signals nothing)
         await asyncio.sleep(0.01)

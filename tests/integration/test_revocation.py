@@ -143,7 +143,7 @@ async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_
     tmp_path, monkeypatch, question
 ):
     monkeypatch.setattr("bft.net.inbox.TURNS_NS", 1 << 60)
-    cluster = make_cluster(tmp_path, durability="memory", standby=False)
+    cluster = make_cluster(tmp_path, durability="memory")
     add_client(tmp_path, "alice")
     async with (
         running_cluster(tmp_path) as nodes,

@@ -37,7 +37,6 @@ _PENDING = "bft/core/pending.py"
 _SUSPICION = "bft/core/suspicion.py"
 _HELPING = "bft/core/helping.py"
 _SLOW_PRIMARY = "bft/core/slow_primary.py"
-_STANDBY = "bft/core/standby.py"
 _RIGHTS = "bft/statemachine/rights.py"
 _STATE = "bft/statemachine/replicated.py"
 _KEY_VALUE = "bft/statemachine/kv/service.py"
@@ -1006,21 +1005,4 @@ MUTANTS = (
         "if r.message.kind in _MAY_UPGRADE]",
         "if False]",
     ),
-    Mutant(
-        "a standby is not recalled in time",
-        _REPLICA,
-        "if self._deadlines.due(Timer.STANDBY, now_ns):\n            self._standby_policy.recall()",
-        "if self._deadlines.due(Timer.STANDBY, now_ns):\n            self._standby_policy.leave_view()",
-    ),
-    Mutant("a standby that takes part gets no votes", _ORDERING, "if prepare.replica in slot.left_out:", "if False:"),
-    Mutant("standing by costs no stake", _STANDBY, "            self._savings -= _STAKE\n", ""),
-    Mutant("a backup that executes late recalls nobody", _STANDBY, "if late_ns > lacked.usual_ns:", "if False:"),
-    Mutant("a backup keeps late COMMITs to itself", _REPLICA, "if self._standbys.is_late(certified.seq):", "if False:"),
-    Mutant("dear batches make the usual time", _STANDBY, "if timed.usual_ns <= bound_ns:", "if True:"),
-    Mutant(
-        "a cheap batch keeps the timer of a dear one", _REPLICA, "self._is_settled = False  # a timer is", "pass  #"
-    ),
-    Mutant("a recall gives back a stake that is lost", _STANDBY, "_save(self._stake_left())", "_save(self._stake)"),
-    Mutant("an early PREPARE does not bring a standby in", _ORDERING, " if replica not in slot.prepares])", "])"),
-    Mutant("a standby asks again at every STATUS", _TRANSFER, " or (source.owes_batches and is_recent)", ""),
 )

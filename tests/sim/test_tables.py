@@ -16,7 +16,7 @@ def overflowing(**settings: object) -> Run:
     """Clients that open one session after the other, while the replicas restart in turn."""
     small = {"sessions_max": 9, "sessions_per_client_max": 3, "reply_bytes_max": 600, "session_reply_bytes_max": 400}
     options = {"clients": 4, "requests": 50, "think_ns": 60_000_000, "session_requests": 3, "restarts": 8}
-    return scenario(21, limits=tuple(small.items()), **(options | settings))
+    return scenario(18, limits=tuple(small.items()), **(options | settings))
 
 
 def test_tables_that_overflow_are_the_same_at_restarted_replicas():

@@ -12,8 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from bft.codec import FrameSplitter, Limits, decode_body
-from bft.core.effects import Broadcast, SendReply
-from bft.core.messages import Status
+from bft.core.effects import SendReply
 from bft.core.parameters import Parameters
 from bft.errors import StorageFailure
 from bft.node import outgoing as module
@@ -113,14 +112,12 @@ class Held:
     def __init__(self, *, fast_reads: bool = False) -> None:
         self.log = HeldLog()
         self.sent: list[bytes] = []
-        peers = cast("Any", SimpleNamespace(broadcast=lambda frame, _: self.sent.append(frame), flush=lambda: None))
+        peers = cast("Any", SimpleNamespace(broadcast=self.sent.append, flush=lambda: None))
         clients = cast("Any", SimpleNamespace(flush=lambda: None))
         self.outgoing = Outgoing(cast("Any", self.log), peers, clients, lambda: None, fast_reads=fast_reads)
 
     def submit(self, frame: bytes, *records: RecordType) -> None:
-        self.outgoing.submit(
-            Round([Entry(kind, 1, b"") for kind in records], [(Broadcast(Status(0, True, 0, 0, 1)), frame)])
-        )
+        self.outgoing.submit(Round([Entry(kind, 1, b"") for kind in records], [(None, frame)]))
 
 
 @pytest.mark.parametrize("kind", [kind for kind in RecordType if kind is not RecordType.COMMITTED])

@@ -61,7 +61,6 @@ class Cluster:
             message = effect.message
             if isinstance(message, Authenticated) and getattr(message.message, "replica", None) == sender:
                 self.signed[sender] += 1
-            everybody = range(len(self.stages))
-            for target in [effect.to] if isinstance(effect, fx.Send) else sorted({*everybody} - {*effect.left_out}):
+            for target in [effect.to] if isinstance(effect, fx.Send) else range(len(self.stages)):
                 if target != sender and target not in self.dead:
                     sent += [(target, new) for new in self.stages[target].step(Received(sender, message))]

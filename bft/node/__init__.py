@@ -1,10 +1,5 @@
 """The asyncio shell round the core: one replica as a process."""
 
-# ruff: noqa: E402
-from bft.node.huge_pages import line_up_arenas
-
-line_up_arenas()
-
 import bft.telemetry  # noqa: F401 (before the others, because it says what structlog loads)
 from bft.node.node import Node, ReplicaFactory, StateFactory
 from bft.node.run import run

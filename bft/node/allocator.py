@@ -10,8 +10,6 @@ import ctypes
 from contextlib import suppress
 from typing import Final
 
-from bft.node.huge_pages import use_huge_pages
-
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
@@ -38,21 +36,14 @@ def return_free_pages() -> None:
 
 
 class FreeMemory:
-    """Returns free memory to the system after enough bytes went through the replica to be worth the time.
-
-    The first truncation also moves the replica into huge pages.  An idle replica stays small.
-    """
+    """Returns free memory to the system after enough bytes went through the replica to be worth the time."""
 
     def __init__(self) -> None:
         self._worked_off_bytes = 0  # on all links
         self._times = 0  # that it is still worth the time
-        self._has_huge_pages = False
 
     def give_back(self, traffic_bytes: int) -> None:
         """The log was truncated.  `traffic_bytes`: on all links so far."""
-        if not self._has_huge_pages:  # only once, because all replicas pause for it at the same checkpoint
-            self._has_huge_pages = True
-            use_huge_pages()
         if traffic_bytes >= self._worked_off_bytes + _WORTHWHILE_BYTES:
             self._worked_off_bytes = traffic_bytes
             self._times = _TRUNCATIONS

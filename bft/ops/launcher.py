@@ -180,10 +180,6 @@ def _spawn(
             setsid=True,
             setsigmask=[],
         )
-    # Replicas that share cores wake each other with every vote.  Under this policy the woken one does not interrupt the
-    # sender, which still has to send to the others.  Its share of the processor stays the same.  sched(7)
-    with contextlib.suppress(OSError):  # a sandbox forbids it, or the replica has ended
-        os.sched_setscheduler(pid, os.SCHED_BATCH, os.sched_param(0))
     return _recognisable(pid, directory)
 
 

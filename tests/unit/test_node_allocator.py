@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from bft.node import allocator
+
 MEASURE = """
 import resource
 from pathlib import Path
@@ -53,3 +55,12 @@ def test_large_blocks_are_used_again_and_returned_once_much_went_through_the_rep
     assert faults < 100
     assert kept_mb > 50
     assert left_mb < 10
+
+
+def test_free_pages_are_returned_at_three_truncations_after_heavy_traffic_and_then_no_more(monkeypatch):
+    returned: list[None] = []
+    monkeypatch.setattr(allocator, "return_free_pages", lambda: returned.append(None))
+    memory = allocator.FreeMemory()
+    for _ in range(6):
+        memory.give_back(1 << 30)
+    assert len(returned) == 3

@@ -69,18 +69,6 @@ def test_starting_twice_leaves_the_first_process_alone(directory):
     assert second.process == first.process
 
 
-def test_a_started_process_does_not_interrupt_the_one_that_wakes_it(directory):
-    assert os.sched_getscheduler(start(directory).process.pid) == os.SCHED_BATCH
-
-
-def test_a_process_is_started_where_its_scheduling_policy_cannot_be_set(directory, monkeypatch):
-    def refuse(*_: object) -> None:
-        raise PermissionError(errno.EPERM, "Operation not permitted")
-
-    monkeypatch.setattr(os, "sched_setscheduler", refuse)
-    assert start(directory).process == launcher.find(directory)
-
-
 def test_a_started_process_has_a_session_of_its_own(directory):
     pid = start(directory).process.pid
     assert os.getsid(pid) == pid != os.getsid(0)

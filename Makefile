@@ -21,7 +21,7 @@ PIP := $(PY) -m pip --quiet --disable-pip-version-check --no-input
 READY := .venv/.ready
 LOCK := deploy/requirements-dev.lock
 
-.PHONY: help setup demo test check format sim crash soak attacks mutants mutants-sim track-record twins bench account lock clean
+.PHONY: help setup demo test check format sim crash soak attacks mutants mutants-sim track-record twins bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -73,9 +73,6 @@ track-record: $(READY) ## Put known bugs of other systems into our code; their s
 
 bench: $(READY) ## Measure this machine: one caller, many, bundles, an equivocating primary (< 5 minutes)
 	@$(BIN)/bft bench suite
-
-account: $(READY) ## Count what a replica does for one lone operation, beside the budget of each stage (a minute)
-	@$(PY) -m bench.account
 
 lock: $(READY) ## Pin the newest allowed dependencies again, with hashes (needs pip-tools)
 	@for extra in "-dev --extra=dev --extra=bench --extra=etcd --extra=tracing" " --constraint=$(LOCK)"; do \

@@ -1,12 +1,11 @@
 """The one gate for signed messages: nobody sees a message before all of its signatures are verified.
 
 `bft.codec` first reads the message and checks its shape, which is cheap.  The signatures in it, nested ones included,
-then form one list, which is verified here or in a pool.  Verified statements are remembered, and so are our own: the
+then form one list, which is verified here.  Verified statements are remembered, and so are our own: the
 header in every PREPARE costs one verification, and so does a request that came from its client and from a backup.
 """
 
 from collections.abc import Callable, Sequence
-from functools import lru_cache
 from typing import Any, Final, TypeAlias, TypeVar
 
 from bft.codec import (
@@ -47,7 +46,6 @@ from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage
 from crypto import merkle
 from crypto.keys import InvalidKey, PrivateKey, PublicKey
-from crypto.pool import WORTHWHILE, Verification, VerifierPool
 from crypto.signatures import Domain
 from crypto.verifier import verify
 
@@ -55,7 +53,6 @@ S = TypeVar("S", bound=SignedMessage)
 _Unknown: TypeAlias = dict[bytes, tuple[int, Authenticated[Any]]]  # claims that are not verified yet, by their keys
 
 VERIFIED_MAX: Final = 65_536  # statements; half as many are enough for a full table of pending requests, and votes
-CLIENT_KEYS_MAX: Final = 16_384  # verdicts on client keys remembered
 _REQUEST: Final = MessageType.REQUEST  # Python 3.11 is slow to find the member of an enum
 _KINDS: Final = tuple(bytes((kind,)) for kind in range(max(MessageType) + 1))
 _SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
@@ -138,7 +135,7 @@ class Authenticator:
     """Opens the frames of one cluster and epoch.  Raises InvalidMessage for everything unacceptable.
 
     `replica_keys[i]` is replica i's pinned raw public key.  `verified` is shared with the replica's own `KeySigner`.
-    Without a `pool`, `open_peer_async` verifies inline.  Use it from one thread.
+    Use an authenticator from one thread.
     """
 
     def __init__(
@@ -147,7 +144,6 @@ class Authenticator:
         replica_keys: Sequence[bytes],
         limits: Limits,
         *,
-        pool: VerifierPool | None = None,
         verified: VerifiedStatements | None = None,
     ) -> None:
         if len(replica_keys) != limits.n:
@@ -156,10 +152,8 @@ class Authenticator:
         self._prefixes = _prefixes(domain)
         self.limits = limits
         self._quorums = Quorums.of(limits.n)
-        self._pool = pool
         self._verified = VerifiedStatements() if verified is None else verified
         self.verifications = 0  # of signatures; known ones are not counted
-        self._client_key_refusal = lru_cache(maxsize=CLIENT_KEYS_MAX)(_client_key_refusal)
 
     # --- between replicas
 
@@ -170,12 +164,6 @@ class Authenticator:
         """
         decoded = self._decode_peer(sender, frame_type, body)
         self._verify(self._unknown(decoded.claims))
-        return decoded.unverified
-
-    async def open_peer_async(self, sender: ReplicaId, frame_type: int, body: bytes) -> PeerMessage:
-        """As `open_peer`, with the signatures verified in the pool."""
-        decoded = self._decode_peer(sender, frame_type, body)
-        await self._verify_async(self._unknown(decoded.claims))
         return decoded.unverified
 
     def open_vote(
@@ -236,7 +224,7 @@ class Authenticator:
     def is_genuine(self, statement: Authenticated[Any]) -> bool:
         """Whether the replica that the statement names signed it.  Nested statements are not checked."""
         message = statement.message
-        return 0 <= message.replica < self.limits.n and verify(*self._to_verify(message_type(message), statement))
+        return 0 <= message.replica < self.limits.n and self._is_signed(message_type(message), statement)
 
     def _unknown(self, claims: Sequence[Claim]) -> _Unknown:
         """The claims that are not verified yet, each once and in their order."""
@@ -247,7 +235,7 @@ class Authenticator:
         """Verify up to the first that fails."""
         for key, (kind, statement) in unknown.items():
             self.verifications += 1
-            if not verify(*self._to_verify(kind, statement)):
+            if not self._is_signed(kind, statement):
                 raise _forged(statement.message)
             self._verified.add(key)
 
@@ -256,27 +244,11 @@ class Authenticator:
         if not self._verified.knows(key):
             self._verify({key: (kind, statement)})
 
-    async def _verify_async(self, unknown: _Unknown) -> None:
-        if self._pool is None or len(unknown) < WORTHWHILE:
-            self._verify(unknown)
-            return
-        self.verifications += len(unknown)
-        if not await self._pool.verify_all_async([self._to_verify(*claim) for claim in unknown.values()]):
-            raise InvalidMessage(f"one of {len(unknown)} signatures does not verify")
-        for key in unknown:
-            self._verified.add(key)
-
-    def _to_verify(self, kind: int, statement: Authenticated[Any]) -> Verification:
-        """The key that the statement must be signed with, the signed bytes, and the signature.
-
-        The codec checked that a replica exists.  Raises InvalidMessage for a bad client key.
-        """
+    def _is_signed(self, kind: int, statement: Authenticated[Any]) -> bool:
+        """Whether the signer that the statement names signed it.  The codec checked that a named replica exists."""
         message = statement.message
-        if type(message) is not Request:
-            signer = self._keys[message.replica]
-        elif reason := self._client_key_refusal(signer := message.client):
-            raise InvalidMessage(f"a request's client key: {reason}")
-        return signer, self._prefixes[kind] + statement.payload, statement.signature
+        signer = message.client if type(message) is Request else self._keys[message.replica]
+        return verify(signer, self._prefixes[kind] + statement.payload, statement.signature)
 
     # --- shape
 
@@ -335,15 +307,12 @@ def _evidence_in(message: PeerMessage) -> Sequence[Evidence]:
     return ()
 
 
-def _client_key_refusal(raw: bytes) -> str | None:
-    """Why no request of this key is accepted, or None."""
-    try:
-        PublicKey(raw)
-    except InvalidKey as error:
-        return str(error)
-    return None
-
-
 def _forged(message: SignedMessage) -> InvalidMessage:
-    signer = "its client" if isinstance(message, Request) else f"replica {message.replica}"
-    return InvalidMessage(f"a {type(message).__name__} that {signer} did not sign")
+    """The error for a statement whose signature does not verify."""
+    if not isinstance(message, Request):
+        return InvalidMessage(f"a {type(message).__name__} that replica {message.replica} did not sign")
+    try:
+        PublicKey(message.client)
+    except InvalidKey as error:
+        return InvalidMessage(f"a request's client key: {error}")
+    return InvalidMessage("a Request that its client did not sign")

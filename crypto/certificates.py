@@ -26,7 +26,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, SignatureAlgorithmOID
 
 from crypto.digests import sha256
-from crypto.keys import InvalidKey, PublicKey, verify
+from crypto.keys import InvalidKey, PublicKey
+from crypto.verifier import verify
 
 CERTIFICATE_BYTES_MAX = 8 * 1024
 

@@ -1,4 +1,4 @@
-"""Ed25519 keys, by libsodium and in PKCS#8 files; `crypto.verifier` verifies more quickly.  RFC 8032, RFC 8410"""
+"""Ed25519 keys, by libsodium and in PKCS#8 files; `crypto.verifier` verifies signatures.  RFC 8032, RFC 8410"""
 
 import secrets
 from dataclasses import dataclass
@@ -14,13 +14,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
     load_pem_public_key,
 )
-from nacl.bindings import (
-    crypto_core_ed25519_is_valid_point,
-    crypto_sign,
-    crypto_sign_open,
-    crypto_sign_seed_keypair,
-)
-from nacl.exceptions import BadSignatureError
+from nacl.bindings import crypto_core_ed25519_is_valid_point, crypto_sign, crypto_sign_seed_keypair
 
 from crypto.files import UnsafeFile, read_secret, write_new
 
@@ -170,19 +164,3 @@ class PrivateKey:
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a private key is not pickled")
-
-
-def verify(public_raw: bytes, data: bytes, signature: bytes) -> bool:
-    """Whether `signature` is `public_raw`'s over `data`; malformed keys and signatures are simply False.
-
-    Releases the GIL.  libsodium refuses small-order and non-canonical keys, a small-order R and S >= L, so that no
-    third party can turn a valid signature into another valid one.
-    """
-    # The lengths are checked here because the C function trusts them.
-    if len(public_raw) != PUBLIC_KEY_SIZE or len(signature) != SIGNATURE_SIZE:
-        return False
-    try:
-        crypto_sign_open(signature + data, public_raw)
-    except BadSignatureError:
-        return False
-    return True

@@ -10,7 +10,7 @@ Every part before the payload has a fixed or a stated length, so two different i
 from dataclasses import dataclass, field
 
 from crypto.keys import PrivateKey
-from crypto.keys import verify as verify_raw
+from crypto.verifier import verify as verify_raw
 
 _TAG = b"bft-signature-v1\0"
 _CLUSTER_BYTES_MAX = 2**16 - 1

@@ -10,7 +10,6 @@
     listen_client = "0.0.0.0:7200"
     listen_admin = "127.0.0.1:7300"
     durability = "fsync"               # "os": survives a crash of the process only; "memory": survives nothing
-    verify_threads = "auto"            # threads that verify signatures; 0: none but the main one
     log_level = "info"                 # debug, info, warning, error
     joins = true                       # cluster.toml does not name it yet: it waits until the cluster takes it in
 
@@ -47,7 +46,6 @@ _KEYS: Final = (
     "listen_client",
     "listen_admin",
     "durability",
-    "verify_threads",
     "log_level",
     "joins",
 )
@@ -76,7 +74,6 @@ class ReplicaConfig:
     genesis: Path  # the restored state, if cluster.toml names its root
     first_start: Path  # marks a replica that never ran
     durability: Durability = Durability.FSYNC
-    verify_threads: int | None = None  # None: `crypto.pool.default_threads`
     log_level: str = "info"
     joins: bool = False
 
@@ -114,7 +111,6 @@ class ReplicaConfig:
             listen_client=table.address("listen_client", entry.client if entry else None),
             listen_admin=table.address("listen_admin", entry.admin if entry else None),
             durability=Durability(table.choice("durability", tuple(Durability), Durability.FSYNC)),
-            verify_threads=_verify_threads(table),
             log_level=table.choice("log_level", LOG_LEVELS, "info"),
             joins=joins,
         )
@@ -129,7 +125,3 @@ def dump_replica(replica_id: int, **settings: str | int | bool) -> str:
     """The text of a replica.toml with these settings, everything else at its default."""
     document: dict[str, Any] = {"id": replica_id} | settings
     return tomli_w.dumps(document)
-
-
-def _verify_threads(table: Table) -> int | None:
-    return None if table.says("verify_threads", "auto", default="auto") else table.integer("verify_threads")

@@ -83,10 +83,6 @@ class Table:
             raise self.fail(key, "must be true or false")
         return value
 
-    def says(self, key: str, word: str, *, default: str) -> bool:
-        """Whether the value of `key` is `word`."""
-        return bool(self._get(key, default) == word)
-
     def choice(self, key: str, choices: Collection[str], default: str) -> str:
         value = self._get(key, default)
         if value not in choices:

@@ -4,7 +4,6 @@ This happens when it is the sender's turn and not when the frame arrives, so tha
 own sender.
 """
 
-import asyncio
 from collections import Counter
 from collections.abc import Callable
 from typing import Final, NamedTuple, TypeAlias
@@ -42,8 +41,6 @@ _ANSWERS: Final[dict[int, type]] = {  # large, and useful only as an answer to o
 }
 _LARGE_BYTES: Final = 16 << 10  # smaller requests cost less to read again than to remember
 _NAMES: Final = {int(kind): kind.name for kind in MessageType}
-# A shorter frame holds too few signatures to be worth a change of threads (`crypto.pool.WORTHWHILE`).
-_POOLED_BYTES: Final = 1024
 
 
 class ClientQuery(NamedTuple):
@@ -75,45 +72,28 @@ class Gate:
         clients: ClientPort,
         is_redundant: Callable[[Prepare | Commit], bool],
         expects: Callable[[int, type], bool],
-        *,
-        pooled: bool,
     ) -> None:
         self._authenticator = authenticator
         self._clients = clients
         self._is_redundant = is_redundant
         self._expects = expects
-        self._pooled = pooled
         # Those that somebody still holds, by client and hash of the frame.
         self._large: WeakValueDictionary[tuple[ClientKey, int], Authenticated[Request]] = WeakValueDictionary()
         self.invalid: Counter[str] = Counter()  # frames that were refused, by type
         self.received: dict[str, int] = {}  # frames that came, by type
         self.redundant = 0  # votes after the quorum was complete, and answers to no question
 
-    def open(self, frame: Frame) -> "Opened | asyncio.Future[Opened]":
-        """The content of the frame; None if it is refused or redundant.
-
-        A long frame of a replica gives a future, because threads may verify its signatures.
-        """
+    def open(self, frame: Frame) -> Opened:
+        """The content of the frame; None if the frame is refused or redundant."""
         name = _NAMES[frame.type]
         self.received[name] = self.received.get(name, 0) + 1
         sender = frame.source.replica
-        if sender is not None and self._pooled and len(frame.body) > _POOLED_BYTES:
-            return asyncio.ensure_future(self._open_long(frame, sender))
         try:
             return self._open_client(frame) if sender is None else self._open_peer(frame, sender)
         except InvalidMessage as error:
-            self._refuse(frame, error)
+            self.invalid[name] += 1
+            frame.link.close(f"{name}: {error}")
             return None
-
-    async def _open_long(self, frame: Frame, sender: int) -> Opened:
-        try:
-            if self._is_unwanted(frame, sender):
-                return None
-            message = await self._authenticator.open_peer_async(sender, frame.type, frame.body)
-        except InvalidMessage as error:
-            self._refuse(frame, error)
-            return None
-        return Received(sender, message, frame.waits_since_ns)
 
     def _open_peer(self, frame: Frame, sender: int) -> Event | None:
         if frame.type in _VOTES:
@@ -133,11 +113,6 @@ class Gate:
             return False
         self.redundant += 1
         return True
-
-    def _refuse(self, frame: Frame, error: InvalidMessage) -> None:
-        name = _NAMES[frame.type]
-        self.invalid[name] += 1
-        frame.link.close(f"{name}: {error}")
 
     def _open_client(self, frame: Frame) -> Event | ClientQuery | StateQuestion:
         if frame.type == _REQUEST:

@@ -5,7 +5,7 @@ import json
 import secrets
 import socket
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
@@ -72,7 +72,6 @@ from bft.statemachine.replicated import ReplicatedState
 from bft.statemachine.versions import Versions
 from bft.storage.directory import DataDirectory, Recovered
 from bft.storage.logfile import Identity
-from crypto.pool import VerifierPool, default_threads
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,12 +163,8 @@ class Node:
         # `recovered` is not kept: it may hold hundreds of megabytes of batches, which the core frees as it goes on.
         self._data, recovered = _open_data(config, estate, limits)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
-        threads = default_threads() if config.verify_threads is None else config.verify_threads
-        self._pool = VerifierPool(threads)
         self._schedule = Schedule(self._run_round)
         self._round = Round()  # the one under way, or the next one
-        self._frames: Iterable[Frame] = ()  # the rest of the round under way
-        self._opening: tuple[Frame, asyncio.Future[Opened]] | None = None  # threads verify its signatures
         self._local: list[Event] = []  # from the shell itself
         self._has_room = False  # on the disk, as this round has seen
         self._repeated_bytes = 0  # in this round, of results that clients asked for again
@@ -218,10 +213,10 @@ class Node:
             status=lambda: json.dumps(self.status()).encode(),
             shares=self._core.shares,
         )
-        authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, pool=self._pool, verified=verified)
+        authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, verified=verified)
         self._authenticator = authenticator
         core = self._core
-        self._gate = Gate(authenticator, self._clients, core.is_redundant, core.expects, pooled=threads > 0)
+        self._gate = Gate(authenticator, self._clients, core.is_redundant, core.expects)
         fast_reads = cluster.parameters.fast_reads
         self._outgoing = Outgoing(
             self._data.log, self._peers, self._clients, self._schedule.wake, fast_reads=fast_reads
@@ -397,7 +392,6 @@ class Node:
         self._clients.close()
         self._answers.watches.close()
         await asyncio.to_thread(self._snapshots.close)  # a save may take long, and the links are to close now
-        self._pool.close()
         self._outgoing.close()
         estate = self._over.result().estate if self._over.done() and not self._over.cancelled() else None
         if estate is None:
@@ -412,34 +406,21 @@ class Node:
         return Instant(time.monotonic_ns(), time.time_ns())
 
     def _run_round(self) -> int | None:
-        """Frames, what the shell has to tell, and the timers; returns when the next round is due, as `Schedule` has it.
-
-        A frame with many signatures interrupts the round while threads verify them.
-        """
+        """Frames, the shell's own events, and the timers; returns when the next round is due, as `Schedule` has it."""
         if self._outgoing.failure is not None:
             raise self._outgoing.failure
         if self._outgoing.is_full:
             return None  # it wakes us
         now = self._now()
-        if self._opening is None:
-            self._frames = self._inbox.take(
-                from_replicas=_FROM_REPLICAS, from_clients=_FROM_CLIENTS, longer_alone=_LONGER_ALONE
-            )
-            self._repeated_bytes = self._answers.took_ns = 0
-            self._has_room = False
-        else:
-            (frame, opening), self._opening = self._opening, None
-            self._consume(frame, opening.result(), now)
-        for frame in self._frames:
-            opened = self._gate.open(frame)
-            if type(opened) is not Received and isinstance(opened, asyncio.Future):
-                self._opening = frame, opened
-                self._schedule.wait_for(opened)
-                return None
-            self._consume(frame, opened, now)
+        self._repeated_bytes = self._answers.took_ns = 0
+        self._has_room = False
+        # No name holds the iterator, so the time of the last frame ends with the loop.
+        for frame in self._inbox.take(
+            from_replicas=_FROM_REPLICAS, from_clients=_FROM_CLIENTS, longer_alone=_LONGER_ALONE
+        ):
+            self._consume(frame, self._gate.open(frame), now)
             if self._answers.took_ns > _ANSWERING_NS or self._repeated_bytes > _REPEATED_BYTES:
                 break  # only clients cause such work
-        self._frames = ()  # the time of the last frame ends here
         return self._end_round(now)
 
     def _end_round(self, now: Instant) -> int | None:

@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 # A timer that is so late means that the process was stopped or starved.  The peers' messages still wait in the sockets
 # and are read first.  Otherwise a pause would look like a silent primary.
@@ -41,12 +41,7 @@ class Schedule:
             self._is_next_due = True
             self._loop.call_soon(self._begin)
 
-    def wait_for(self, work: "asyncio.Future[Any]") -> None:
-        """The next round runs when this work is done, whoever calls `wake` before."""
-        self._is_next_due = True
-        work.add_done_callback(self._begin)
-
-    def _begin(self, *_: object) -> None:
+    def _begin(self) -> None:
         if self._end.done():
             return
         self._is_next_due = False

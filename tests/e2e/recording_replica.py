@@ -4,7 +4,6 @@ What was written survives `kill -9` of the process, so the record holds every st
 of a replica, before and after all crashes.  The link proved who sent a frame.
 """
 
-import asyncio
 import os
 import struct
 import sys
@@ -31,7 +30,7 @@ def record_frames(path: Path) -> None:
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     open_frame = Gate.open
 
-    def record_and_open(gate: Gate, frame: Frame) -> Opened | asyncio.Future[Opened]:
+    def record_and_open(gate: Gate, frame: Frame) -> Opened:
         if frame.source.replica is not None and frame.type in _STATEMENTS:
             body = bytes(frame.body)
             os.write(descriptor, _HEAD.pack(len(body), frame.source.replica, frame.type) + body)

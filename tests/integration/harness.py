@@ -39,7 +39,6 @@ def make_cluster(
     service: str = KEY_VALUE,
     service_options: Any = None,
     durability: str = "fsync",
-    verify_threads: int = 0,
     **parameters: Any,
 ) -> ClusterConfig:
     """Write the files of a cluster with one client, `clients/test`."""
@@ -60,9 +59,7 @@ def make_cluster(
         (home / "ca.crt").write_bytes(authority.pem)
         (home / "replica.crt").write_bytes(authority.issue_replica(i, key.public, ["127.0.0.1"]))
         key.save(home / "replica.key")
-        (home / "replica.toml").write_text(
-            dump_replica(i, durability=durability, verify_threads=verify_threads, log_level="warning")
-        )
+        (home / "replica.toml").write_text(dump_replica(i, durability=durability, log_level="warning"))
         begin(home)
     add_client(directory, "test")
     return cluster

@@ -102,7 +102,3 @@ def link_of(message: PeerMessage) -> ReplicaId:
 
 def open_at(authenticator: Authenticator, message: PeerMessage, sender: ReplicaId | None = None) -> PeerMessage:
     return authenticator.open_peer(link_of(message) if sender is None else sender, *encode_body(message))
-
-
-async def open_async_at(authenticator: Authenticator, message: PeerMessage) -> PeerMessage:
-    return await authenticator.open_peer_async(link_of(message), *encode_body(message))

@@ -31,7 +31,6 @@ from bft.core.messages import (
 from bft.core.parameters import Parameters
 from bft.errors import InvalidMessage
 from crypto.keys import PrivateKey
-from crypto.pool import VerifierPool
 from crypto.signatures import Domain
 from tests.unit.auth_messages import (
     BATCH,
@@ -54,22 +53,9 @@ from tests.unit.auth_messages import (
     N,
     forged,
     gate,
-    open_async_at,
     open_at,
     request,
 )
-
-
-class CountingPool(VerifierPool):
-    """Counts the signatures that it is asked about."""
-
-    def __init__(self):
-        super().__init__(0)
-        self.asked = 0
-
-    async def verify_all_async(self, items):
-        self.asked += len(items)
-        return await super().verify_all_async(items)
 
 
 def refusal(message, authenticator=None):
@@ -82,16 +68,6 @@ class TestGoodMessages:
     @pytest.mark.parametrize("name", MESSAGES)
     def test_what_its_signers_signed_is_let_through(self, name):
         assert open_at(gate(), MESSAGES[name]) == MESSAGES[name]
-
-    @pytest.mark.parametrize("name", MESSAGES)
-    @pytest.mark.parametrize("threads", [0, 2])
-    async def test_it_is_let_through_by_the_pool_as_well(self, name, threads):
-        pool = VerifierPool(threads)
-        try:
-            opened = await open_async_at(gate(pool=pool), MESSAGES[name])
-        finally:
-            pool.close()
-        assert opened == MESSAGES[name]
 
     @pytest.mark.parametrize("message", [FetchBatches(3), Status(1, True, 2, 3, 4)])
     def test_what_nobody_signs_is_let_through(self, message):
@@ -187,23 +163,10 @@ class TestForgeries:
             open_at(authenticator, message)
         assert "did not sign" in refusal(NESTED_FORGERIES[name](), authenticator)
 
-    @pytest.mark.parametrize("name", NESTED_FORGERIES)
-    @pytest.mark.parametrize("threads", [0, 2])
-    async def test_the_pool_refuses_it_as_well(self, name, threads):
-        pool = VerifierPool(threads)
-        try:
-            with pytest.raises(InvalidMessage):
-                await open_async_at(gate(pool=pool), NESTED_FORGERIES[name]())
-        finally:
-            pool.close()
-
-    async def test_a_refused_message_leaves_nothing_of_it_known(self):
+    def test_a_forged_statement_inside_a_message_does_not_become_known(self):
         verified = VerifiedStatements()
-        authenticator = gate(pool=CountingPool(), verified=verified)
-        forgery = NESTED_FORGERIES["view-change of a new-view"]()
-        with pytest.raises(InvalidMessage):
-            await open_async_at(authenticator, forgery)
-        assert len(verified) == 0
+        refusal(NESTED_FORGERIES["view-change of a new-view"](), gate(verified=verified))
+        assert not verified.knows(VerifiedStatements.key(MessageType.VIEW_CHANGE, forged(VIEW_CHANGES[2])))
 
     def test_a_refused_message_is_refused_every_time(self):
         authenticator = gate()
@@ -312,13 +275,12 @@ class TestVotes:
 
 
 class TestWhatIsKnown:
-    async def test_nothing_is_verified_twice(self):
-        pool = CountingPool()
-        authenticator = gate(pool=pool)
+    def test_nothing_is_verified_twice(self):
+        authenticator = gate()
         for _ in range(3):
-            await open_async_at(authenticator, NEW_VIEW)
+            open_at(authenticator, NEW_VIEW)
         distinct = 1 + len(VIEW_CHANGES) + 1 + len(STABLE.checkpoints) + 1 + len(PREPARES)
-        assert pool.asked == distinct
+        assert authenticator.verifications == distinct
 
     def test_a_known_header_leaves_one_signature_of_a_prepare(self):
         authenticator = gate()

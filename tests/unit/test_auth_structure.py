@@ -30,8 +30,7 @@ from bft.core.messages import (
     ViewChange,
 )
 from bft.errors import InvalidMessage
-from crypto.keys import verify
-from crypto.pool import VerifierPool
+from crypto.verifier import verify
 from tests.unit.auth_messages import (
     BATCH,
     CERTIFIED,
@@ -48,7 +47,6 @@ from tests.unit.auth_messages import (
     VIEW_CHANGES,
     D,
     gate,
-    open_async_at,
     open_at,
     sign,
 )
@@ -65,7 +63,7 @@ EVIDENCE = "evidence of no conflict"
 
 @pytest.fixture
 def verified(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
-    """The signatures that were verified, by the gate or in its pool."""
+    """The signatures that the gate verified."""
     seen: list[bytes] = []
 
     def recording(public_raw: bytes, data: bytes, signature: bytes) -> bool:
@@ -73,7 +71,6 @@ def verified(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
         return verify(public_raw, data, signature)
 
     monkeypatch.setattr("bft.auth.verify", recording)
-    monkeypatch.setattr("crypto.pool.verify", recording)
     return seen
 
 
@@ -271,13 +268,6 @@ class TestUnfounded:
         message, reason = UNFOUNDED[name]
         with pytest.raises(InvalidMessage) as caught:
             open_at(gate(), message)
-        assert (str(caught.value), verified) == (reason, [])
-
-    @pytest.mark.parametrize("name", UNFOUNDED)
-    async def test_it_costs_the_pool_nothing_either(self, name, verified):
-        message, reason = UNFOUNDED[name]
-        with pytest.raises(InvalidMessage) as caught:
-            await open_async_at(gate(pool=VerifierPool(0)), message)
         assert (str(caught.value), verified) == (reason, [])
 
     @pytest.mark.parametrize("name", UNFOUNDED)

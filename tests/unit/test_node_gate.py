@@ -1,6 +1,5 @@
 """The gate hands the core what came on the links."""
 
-import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -9,9 +8,7 @@ import pytest
 from bft.codec import encode_body
 from bft.core.events import Received
 from bft.core.messages import Request, RequestKind
-from bft.net.inbox import Frame
 from bft.node.gate import Gate
-from crypto.pool import VerifierPool
 from tests.unit.auth_messages import CLIENT, CLIENT_KEY, MESSAGES, NEW_VIEW, forged, gate, link_of
 
 ARRIVED_NS = 1 << 50
@@ -24,7 +21,7 @@ def test_what_a_peer_sent_says_when_it_was_read(name):
     link = SimpleNamespace(close=pytest.fail)
     frame = cast("Any", SimpleNamespace(source=source, waits_since_ns=ARRIVED_NS, link=link))
     frame.type, frame.body = encode_body(message)
-    opened = Gate(gate(), cast("Any", None), lambda _: False, lambda *_: True, pooled=False).open(frame)
+    opened = Gate(gate(), cast("Any", None), lambda _: False, lambda *_: True).open(frame)
     assert opened == Received(source.replica, message, ARRIVED_NS)
 
 
@@ -33,7 +30,7 @@ def test_a_large_request_that_still_waits_is_not_read_again_when_its_client_repe
     message = CLIENT.sign(Request(CLIENT_KEY.public.raw, 1, 1, 0, RequestKind.APPLICATION, (bytes(100_000),)))
     frame = cast("Any", SimpleNamespace(source=SimpleNamespace(replica=None, key=CLIENT_KEY.public.raw), link=None))
     clients = cast("Any", SimpleNamespace(remember=lambda *_: None))
-    of_clients = Gate(gate(), clients, lambda _: False, lambda *_: True, pooled=False)
+    of_clients = Gate(gate(), clients, lambda _: False, lambda *_: True)
 
     def opened() -> Any:
         frame.type, frame.body = encode_body(message)
@@ -44,22 +41,12 @@ def test_a_large_request_that_still_waits_is_not_read_again_when_its_client_repe
     assert opened().request is first.request
 
 
-def long_frame(message: Any, closed: list[str]) -> Frame:
+def test_a_forged_frame_is_counted_and_its_connection_closed():
+    closed = list[str]()
     frame = cast("Any", SimpleNamespace(source=SimpleNamespace(replica=2), waits_since_ns=ARRIVED_NS))
     frame.link = SimpleNamespace(close=closed.append)
-    frame.type, frame.body = encode_body(message)
-    return cast("Frame", frame)
-
-
-async def test_threads_verify_a_long_frame_and_a_forged_one_is_refused_as_any_other():
-    pool, closed = VerifierPool(1), list[str]()
-    opening = Gate(gate(pool=pool), cast("Any", None), lambda _: False, lambda *_: True, pooled=True)
-    try:
-        for message, opened in ((NEW_VIEW, Received(2, NEW_VIEW, ARRIVED_NS)), (forged(NEW_VIEW), None)):
-            future = opening.open(long_frame(message, closed))
-            assert isinstance(future, asyncio.Future)
-            assert await future == opened
-    finally:
-        pool.close()
+    frame.type, frame.body = encode_body(forged(NEW_VIEW))
+    opening = Gate(gate(), cast("Any", None), lambda _: False, lambda *_: True)
+    assert opening.open(frame) is None
     assert closed == ["NEW_VIEW: a NewView that replica 2 did not sign"]
     assert opening.invalid == {"NEW_VIEW": 1}

@@ -61,17 +61,6 @@ async def test_a_round_runs_when_it_is_due(rounds):
     assert time.monotonic_ns() >= due_ns
 
 
-async def test_no_round_runs_before_the_work_that_it_waits_for_is_done(rounds):
-    work = asyncio.get_running_loop().create_future()
-    rounds.schedule.wait_for(work)
-    rounds.schedule.wake()
-    for _ in range(5):
-        await asyncio.sleep(0)
-    assert rounds.count == 1
-    work.set_result(None)
-    await until(rounds, 2)
-
-
 async def test_the_error_of_a_round_ends_them_all():
     def fail() -> int | None:
         raise KeyError("a bug")

@@ -62,14 +62,13 @@ def test_a_replica_listens_where_it_is_advertised_unless_told_otherwise(home):
     assert config.listen_peer == Address("10.9.9.9", 9)
     assert config.listen_client == config.entry.client
     assert config.durability is Durability.FSYNC
-    assert config.verify_threads is None
 
 
 def test_environment_variables_override_the_file(home):
-    environment = {"BFT_LISTEN_PEER": "[::]:1", "BFT_VERIFY_THREADS": "3", "BFT_DURABILITY": "memory", "BFT_PORT": "x"}
+    environment = {"BFT_LISTEN_PEER": "[::]:1", "BFT_ID": "2", "BFT_DURABILITY": "memory", "BFT_PORT": "x"}
     config = load_replica(home, environment)
     assert config.listen_peer == Address("::", 1)
-    assert (config.verify_threads, config.durability) == (3, Durability.MEMORY)
+    assert (config.id, config.durability) == (2, Durability.MEMORY)
 
 
 @pytest.mark.parametrize(
@@ -107,8 +106,8 @@ def test_the_clients_cluster_in_the_environment_is_no_setting_of_a_replica(home)
 
 
 def test_a_wrong_environment_variable_is_named(home):
-    with pytest.raises(ConfigurationError, match="environment variable BFT_VERIFY_THREADS: must be a whole number"):
-        load_replica(home, {"BFT_VERIFY_THREADS": "-1"})
+    with pytest.raises(ConfigurationError, match="environment variable BFT_ID: must be a whole number"):
+        load_replica(home, {"BFT_ID": "-1"})
 
 
 def test_a_missing_file_is_a_failure_of_the_environment(home):

@@ -23,8 +23,9 @@ from bft.core.messages import (
 )
 from bft.core.parameters import Parameters
 from crypto.digests import tagged
-from crypto.keys import PrivateKey, verify
+from crypto.keys import PrivateKey
 from crypto.signatures import Domain
+from crypto.verifier import verify
 from tests.paper.stage import Stage, sent
 
 PARAMETERS = Parameters(n=4)

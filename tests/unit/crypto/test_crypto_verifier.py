@@ -1,4 +1,4 @@
-"""Replicas verify with two libraries, which have to accept the same signatures."""
+"""The verifier follows its own rules where RFC 8032 leaves choices, whatever the library would accept."""
 
 import random
 from hashlib import sha512
@@ -7,32 +7,29 @@ import pytest
 from nacl.bindings import crypto_core_ed25519_add, crypto_scalarmult_ed25519_base_noclamp
 
 from crypto import keys, verifier
+from crypto.verifier import verify
 
 ORDER = 2**252 + 27742317777372353535851937790883648493
 NEUTRAL = (1).to_bytes(32, "little")
 OF_ORDER_4 = bytes(32)
 SECRET, NONCE, DATA = 12345, 678, b"a request"
 
-both = pytest.mark.parametrize("verify", [keys.verify, verifier.verify], ids=["libsodium", "dalek"])
-
 
 def point(scalar: int) -> bytes:
     return crypto_scalarmult_ed25519_base_noclamp(scalar.to_bytes(32, "little"))
 
 
-def signature_with(r: bytes, nonce: int, *, added_to_s: int = 0) -> bytes:
+def signature_with(r: bytes, nonce: int, *, added_to_s: int = 0, key: bytes | None = None) -> bytes:
     """The key's owner signs with an R of their own choice.  RFC 8032 §5.1.6"""
-    k = int.from_bytes(sha512(r + point(SECRET) + DATA).digest(), "little")
+    k = int.from_bytes(sha512(r + (key or point(SECRET)) + DATA).digest(), "little")
     return r + ((nonce + k * SECRET) % ORDER + added_to_s).to_bytes(32, "little")
 
 
-@both
-def test_a_signer_may_choose_its_nonce(verify):
+def test_a_signer_may_choose_its_nonce():
     assert verify(point(SECRET), DATA, signature_with(point(NONCE), NONCE))
 
 
-@both
-def test_r_has_to_lie_in_the_prime_order_subgroup(verify):
+def test_r_has_to_lie_in_the_prime_order_subgroup():
     outside = crypto_core_ed25519_add(point(NONCE), OF_ORDER_4)
     assert not verify(point(SECRET), DATA, signature_with(outside, NONCE))
 
@@ -44,11 +41,16 @@ def test_r_has_to_lie_in_the_prime_order_subgroup(verify):
 )
 def test_a_malformed_signature_is_refused_without_asking_the_library(monkeypatch, signature):
     monkeypatch.delattr(verifier, "Ed25519Signature")
-    assert not verifier.verify(point(SECRET), DATA, signature)
+    assert not verify(point(SECRET), DATA, signature)
 
 
-@both
-def test_s_has_one_encoding(verify):
+def test_no_signature_verifies_under_a_key_outside_the_prime_order_subgroup():
+    """With a component of order 4 in the key, about every fourth signature satisfies the equation."""
+    key = crypto_core_ed25519_add(point(SECRET), OF_ORDER_4)
+    assert not any(verify(key, DATA, signature_with(point(nonce), nonce, key=key)) for nonce in range(1, 65))
+
+
+def test_s_has_one_encoding():
     assert not verify(point(SECRET), DATA, signature_with(point(NONCE), NONCE, added_to_s=ORDER))
 
 
@@ -58,5 +60,5 @@ def test_a_signature_verifies_until_any_one_bit_of_it_changes():
         key, data = keys.PrivateKey(chance.randbytes(32)), chance.randbytes(bit)
         signature = key.sign(data)
         changed = (int.from_bytes(signature) ^ 1 << bit).to_bytes(64)
-        assert verifier.verify(key.public.raw, data, signature)
-        assert not verifier.verify(key.public.raw, data, changed)
+        assert verify(key.public.raw, data, signature)
+        assert not verify(key.public.raw, data, changed)

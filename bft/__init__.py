@@ -14,7 +14,7 @@ __version__: Final = "0.1.0"
 _HOMES: Final = {
     name: module
     for module, names in {
-        "bft.client": "Change Client ClientClosed ClientSettings Compare Delete DeleteRange EpochEnded Event EventKind "
+        "bft.client": "Change Client ClientClosed ClientSettings Compare Delete DeleteRange Event EventKind "
         "Get LeaseLost LockHeld NoProof NoReceipt NotAuthorised Put Range Result ResultLost UpgradeNeeded connect",
         "bft.errors": "ApplicationError BftError Compacted NoQuorum Overloaded SessionLost Timeout VerificationFailed",
         "bft.receipt": "Receipt",

@@ -7,7 +7,6 @@ from bft.client import ClientSettings as ClientSettings
 from bft.client import Compare as Compare
 from bft.client import Delete as Delete
 from bft.client import DeleteRange as DeleteRange
-from bft.client import EpochEnded as EpochEnded
 from bft.client import Event as Event
 from bft.client import EventKind as EventKind
 from bft.client import Get as Get

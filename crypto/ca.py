@@ -182,10 +182,6 @@ class CertificateAuthority:
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         return builder.sign(_library_private(self._key), None).public_bytes(Encoding.PEM)
 
-    def end_epoch(self, epoch: int, successor: bytes, *, until_ns: int) -> bytes:
-        """The order to end this epoch of the cluster in favour of `successor`, a digest of 32 bytes."""
-        return give(self._key, Domain(self.cluster, epoch), Order.END_EPOCH, successor, until_ns=until_ns)
-
     def change_replica(self, epoch: int, change: bytes, *, until_ns: int) -> bytes:
         """The order to this epoch to go on in the next one after `change`, a digest of 32 bytes."""
         return give(self._key, Domain(self.cluster, epoch), Order.CHANGE_REPLICA, change, until_ns=until_ns)

@@ -19,7 +19,6 @@ _SIGNED_SIZE = DIGEST_SIZE + 8
 class Order(IntEnum):
     """The kind under which the CA signs an order; no message has it."""
 
-    END_EPOCH = 255  # the replicas stop, and the next epoch begins with their state
     CHANGE_REPLICA = 254  # the replicas go on at once as the next epoch
     APPOINT = 253  # several administrators decide from now on
 

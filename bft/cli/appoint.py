@@ -40,7 +40,6 @@ def administrators(directory: Path, *, names: tuple[str, ...], threshold: int | 
     names = tuple(dict.fromkeys(names))
     threshold = threshold or len(names) // 2 + 1
     with Register.open(directory) as register:
-        register.check_current()
         if register.several_decide:
             raise ConfigurationError("several administrators decide here already: `bft propose administrators`")
         valid = register.in_force()

@@ -3,7 +3,6 @@
 import asyncio
 import sys
 import time
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -85,7 +84,7 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
 
 async def _order_up_to_a_checkpoint(cluster: Path, config: "ClusterConfig", identity: str) -> int:
     """Order batches without effect until a checkpoint is due, and return its sequence number."""
-    from bft.client import EpochEnded, connect
+    from bft.client import connect
     from bft.statemachine.kv import encode_status
 
     if config.service != KEY_VALUE:
@@ -94,15 +93,10 @@ async def _order_up_to_a_checkpoint(cluster: Path, config: "ClusterConfig", iden
         )
     interval = config.parameters.checkpoint_interval
     async with connect(cluster, identity=identity) as client:
-        order_nothing = partial(client.call, encode_status())
-        try:
-            seq = (await order_nothing()).seq
-        except EpochEnded:  # a cluster whose epoch has ended still answers this
-            order_nothing = partial(client.end_epoch, b"")
-            seq = (await order_nothing()).seq
+        seq = (await client.call(encode_status())).seq
         due = -(-seq // interval) * interval
         while seq < due:
-            seq = (await order_nothing()).seq
+            seq = (await client.call(encode_status())).seq
     return due
 
 

@@ -69,7 +69,6 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
     if not is_name(name):
         raise click.UsageError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
     with Register.open(directory) as register:
-        register.check_current()
         role = Role.ADMIN if admin else Role.CLIENT
         if public_key is not None:
             certificate = certify(directory, register.authority, name, role, public_key, days=days)
@@ -107,7 +106,6 @@ def etcd(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Pat
     if not is_name(name):
         raise click.UsageError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
     with Register.open(directory) as register:
-        register.check_current()
         try:
             key, certificate = register.authority.issue_etcd(name, hosts, days=days)
         except ValueError as error:
@@ -132,7 +130,6 @@ def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
     from bft.ops.certificates import Register
 
     with Register.open(directory) as register:
-        register.check_current()
         for name in names:
             path, until = register.renew(name, days=days)
             click.echo(f"{name}: {path}, valid until {until}; a running process takes it at its next start")
@@ -148,7 +145,6 @@ def renew_ca(directory: Path) -> None:
     from bft.ops.certificates import Register
 
     with Register.open(directory, may_be_expired=True) as register:
-        register.check_current()
         click.echo(f"the CA of {register.authority.cluster} is valid until {register.renew_authority()}")
     click.echo(f"copy {directory / 'ca.crt'} to every replica and client, and restart the replicas one at a time")
     click.echo("then renew the replicas' own certificates, which end with the old one: bft ca renew")
@@ -192,7 +188,6 @@ def revoke(
     from bft.ops.certificates import Register
 
     with Register.open(directory) as register:
-        register.check_current()
         if register.several_decide:
             raise ConfigurationError(
                 "the CA alone shuts nobody out here, because several administrators decide: `bft propose expel`"
@@ -217,7 +212,7 @@ def _tell(
     """Have the cluster take the list over.  Returns the list that it holds then, which has every entry of this one."""
     import asyncio
 
-    from bft.client import EpochEnded, connect
+    from bft.client import connect
 
     async def tell(latest: "RevocationList") -> "RevocationList":
         async with connect(directory, identity=identity, timeout=timeout) as client:
@@ -228,10 +223,6 @@ def _tell(
 
     try:
         return asyncio.run(tell(revocations))
-    except EpochEnded as error:
-        raise ConfigurationError(
-            "this epoch of the cluster has ended, so it was not told: revoke in the directory of the next epoch"
-        ) from error
     except (BftError, ValueError) as error:  # ValueError: the list is longer than a request may be
         again = f"bft ca revoke {quote(str(directory))}"
         told = BftError(f"the list is signed, but the cluster was not told; `{again}` tells it: {error}")

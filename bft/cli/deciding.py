@@ -81,25 +81,21 @@ async def when_approved(client: "Client", kind: "RequestKind", order: bytes, *, 
 
     Raises BftError if the proposal comes to nothing.
     """
-    from bft.client import EpochEnded
     from bft.core.proposals import VALID_NS_MAX, decode_proposals, encode_decision
     from bft.statemachine.results import Error, decode_result
 
-    try:
+    time_ns, deciding, found = decode_proposals(await client.decide(encode_decision("show")))
+    waiting = [each for each in found if each.is_open(time_ns) and each.kind is kind]
+    proposal = next((each for each in waiting if each.order[:same] == order[:same]), None)
+    if proposal is None:
+        decision = encode_decision("propose", int(kind), order, VALID_NS_MAX)
+        _, _, (proposal,) = decode_proposals(await client.decide(decision))
+    show(proposal, time_ns, deciding)
+    click.echo(f"waiting until others approve it: bft approve {identifier(proposal)}", err=True)
+    while proposal.is_open(time_ns):
+        await asyncio.sleep(_POLL_S)
         time_ns, deciding, found = decode_proposals(await client.decide(encode_decision("show")))
-        waiting = [each for each in found if each.is_open(time_ns) and each.kind is kind]
-        proposal = next((each for each in waiting if each.order[:same] == order[:same]), None)
-        if proposal is None:
-            decision = encode_decision("propose", int(kind), order, VALID_NS_MAX)
-            _, _, (proposal,) = decode_proposals(await client.decide(decision))
-        show(proposal, time_ns, deciding)
-        click.echo(f"waiting until others approve it: bft approve {identifier(proposal)}", err=True)
-        while proposal.is_open(time_ns):
-            await asyncio.sleep(_POLL_S)
-            time_ns, deciding, found = decode_proposals(await client.decide(encode_decision("show")))
-            proposal = next((each for each in found if each.digest == proposal.digest), proposal)
-    except EpochEnded:  # it was the order to end it
-        return
+        proposal = next((each for each in found if each.digest == proposal.digest), proposal)
     if not proposal.outcome or isinstance(decode_result(proposal.outcome), Error):
         raise BftError(f"proposal {identifier(proposal)} came to nothing: {state(proposal, time_ns, deciding)}")
 

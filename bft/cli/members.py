@@ -63,7 +63,6 @@ async def change_members(
 
     left = list(sites)
     with Register.open(directory) as register, locked(directory / CA_DIRECTORY):
-        register.check_current()
         async with connect(directory, identity=identity) as client:
             members = _Members(directory, register, client, identity, report)
             if replaced is not None:

@@ -1,4 +1,4 @@
-"""Makes all files of a new cluster, or of a cluster's next epoch, durably, or none."""
+"""Makes all files of a new cluster durably, or none."""
 
 import re
 import secrets
@@ -17,7 +17,7 @@ from bft.config.cluster import Option
 from bft.core.administrators import ADMINISTRATORS_KEY, CA_DECIDES, Administrators
 from bft.core.parameters import ORIGIN, Parameters
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, CLUSTER_FILE, SUCCESSOR, replica_directory
+from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, CLUSTER_FILE, replica_directory
 from bft.statemachine.api import STORE_BYTES_MAX, ApplicationError
 from bft.statemachine.loader import ServiceNotFound, load_service, parts_of
 from bft.statemachine.store import system_key
@@ -73,7 +73,7 @@ class Genesis:
 
 def create_cluster(directory: Path, plan: Plan, genesis: Genesis | None = None) -> ClusterConfig:
     """Make the cluster's directory.  Raises EnvironmentFailure rather than touch one that holds anything."""
-    check_free(directory)
+    _check_free(directory)
     cluster = _cluster_id(plan.name or re.sub(r"[^A-Za-z0-9._-]", "", directory.resolve().name).strip(".") or "cluster")
     check(plan)
 
@@ -88,7 +88,7 @@ def create_cluster(directory: Path, plan: Plan, genesis: Genesis | None = None) 
         else:
             for name, role in (("default", Role.CLIENT), ("admin", Role.ADMIN)):
                 add_identity(staging / CLIENTS / name, authority, name, role, days=LEAF_DAYS)
-        return _write_replicas(staging, authority, 0, keys, plan, genesis, administrators=administrators)
+        return _write_replicas(staging, authority, keys, plan, genesis, administrators=administrators)
 
     return make_whole(directory, write)
 
@@ -116,34 +116,7 @@ def _certify(staging: Path, authority: CertificateAuthority, administrators: Adm
         (staging / f"{name}.crt").write_bytes(issue(name, PublicKey(client.key)))
 
 
-def create_next_epoch(
-    directory: Path, old: Path, epoch: int, keys: Sequence[PrivateKey], plan: Plan, genesis: Genesis
-) -> ClusterConfig:
-    """Make the directory of `epoch`, which follows that in `old`: the same id, CA and clients, these replicas."""
-
-    def write(staging: Path) -> ClusterConfig:
-        try:
-            shutil.copytree(old / CA_DIRECTORY, staging / CA_DIRECTORY, ignore=shutil.ignore_patterns(SUCCESSOR))
-            if (old / CLIENTS).is_dir():
-                shutil.copytree(old / CLIENTS, staging / CLIENTS)
-        except shutil.Error as error:
-            raise EnvironmentFailure(f"cannot be copied: {error.args[0][0][2]}") from error
-        authority = CertificateAuthority.load(staging / CA_DIRECTORY)
-        administrators = _administrators_of(genesis)
-        return _write_replicas(staging, authority, epoch, keys, plan, genesis, administrators=administrators)
-
-    return make_whole(directory, write)
-
-
-def rehearse_next_epoch(directory: Path, old: Path, epoch: int, plan: Plan, genesis: Genesis) -> None:
-    """Make all files but the state, with other keys, and remove them: errors must come before the old epoch ends."""
-    directory.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix=f".{directory.name}.", suffix=_UNFINISHED, dir=directory.parent) as place:
-        keys = [PrivateKey.generate() for _ in range(plan.replicas)]
-        create_next_epoch(Path(place, "next"), old, epoch, keys, plan, genesis)
-
-
-def check_free(directory: Path) -> None:
+def _check_free(directory: Path) -> None:
     """Raises EnvironmentFailure if it holds anything."""
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise EnvironmentFailure(f"{directory} exists and is never overwritten: name another directory, or remove it")
@@ -246,7 +219,6 @@ def check(plan: Plan) -> None:
 def _write_replicas(
     directory: Path,
     authority: CertificateAuthority,
-    epoch: int,
     keys: Sequence[PrivateKey],
     plan: Plan,
     genesis: Genesis | None,
@@ -256,7 +228,7 @@ def _write_replicas(
     hosts = list(plan.hosts) if len(plan.hosts) > 1 else [*plan.hosts] * plan.replicas
     config = ClusterConfig(
         cluster=authority.cluster,
-        epoch=epoch,
+        epoch=0,
         service=plan.service,
         ca=directory / CA_FILE,
         replicas=_entries(keys, hosts, plan),

@@ -3,7 +3,6 @@
 from bft.client.client import Client, connect
 from bft.client.errors import (
     ClientClosed,
-    EpochEnded,
     LeaseLost,
     LockHeld,
     NoProof,
@@ -54,7 +53,6 @@ __all__ = [
     "DeleteRangeResult",
     "DeleteResult",
     "Entry",
-    "EpochEnded",
     "Event",
     "EventKind",
     "Get",

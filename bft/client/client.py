@@ -180,22 +180,6 @@ class Client(KeyValueClient):
         loop, deadline = self._checked(revocations, timeout)
         return (await self._call(loop, revocations, deadline, RequestKind.REVOKE)).value
 
-    async def end_epoch(self, order: bytes, *, timeout: float | None = None) -> Result:
-        """Send the replicas the CA's order to end the epoch, as `bft cluster reconfigure` does.
-
-        Returns the order that ended the epoch, which may be an earlier one.
-
-        >>> try:
-        ...     await client.end_epoch(b"not signed by the CA")
-        ... except bft.ApplicationError as error:
-        ...     print(error.code)
-        no_order
-
-        Raises what `call` raises.
-        """
-        loop, deadline = self._checked(order, timeout)
-        return await self._call(loop, order, deadline, RequestKind.END_EPOCH)
-
     async def change_replica(self, order: bytes, *, timeout: float | None = None) -> Result:
         """Send the replicas the CA's order to change one of them, as `bft cluster reconfigure` does.
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from bft.client.bundler import Bundler, PendingCall, Waiter
 from bft.client.collector import Accepted, ReplyCollector, ViewTracker, replies_needed
-from bft.client.errors import EpochEnded, NotAuthorised, ResultLost, UpgradeNeeded
+from bft.client.errors import NotAuthorised, ResultLost, UpgradeNeeded
 from bft.client.exchange import Exchange
 from bft.client.ports import Links
 from bft.client.primary_probe import PrimaryProbe
@@ -391,10 +391,7 @@ class Dispatcher:
             text = "the result is no longer held; the operation was sent and may have executed"
             for call in exchange.calls[surely:]:
                 _fail(call.waiter, Timeout(text, ambiguous=True))
-        elif outcome.status is ReplyStatus.REFUSED:
-            self._finish(exchange, now)
-            for call in exchange.calls:
-                _fail(call.waiter, EpochEnded())
+        # REFUSED answers only a registration.
         # OUTSIDE_WINDOW does not happen, because `SessionWindow` keeps to the window.
 
     def _finish(self, exchange: Exchange, now: float) -> None:
@@ -473,10 +470,6 @@ def _not_authorised(text: str) -> Callable[[bool], BftError]:
     )
 
 
-def _epoch_ended(ambiguous: bool) -> EpochEnded:  # noqa: FBT001 (what `Dispatcher.close` calls)
-    return EpochEnded(ambiguous=ambiguous)
-
-
 # Reasons of a refusal after which the request may be taken later, in words for the caller.
 _NO_ROOM: Final[dict[str, str]] = {
     Rejection.OVERLOADED: "the replicas are overloaded",
@@ -486,7 +479,6 @@ _NO_ROOM: Final[dict[str, str]] = {
 _SHUT_OUT: Final[dict[str, Callable[[bool], BftError]]] = {
     Rejection.REVOKED: _not_authorised("this client's certificate is revoked"),
     Rejection.NOT_ADMITTED: _not_authorised(Rejection.NOT_ADMITTED),
-    Rejection.EPOCH_ENDED: _epoch_ended,
 }
 
 

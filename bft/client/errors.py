@@ -18,20 +18,6 @@ class NotAuthorised(BftError):
         self.ambiguous = ambiguous
 
 
-class EpochEnded(BftError):
-    """The cluster has moved to its next epoch, whose cluster.toml the client needs.
-
-    With `ambiguous` the operation was sent and may have executed.
-    """
-
-    exit_code = ExitCode.CONFIGURATION
-
-    def __init__(self, *, ambiguous: bool = False) -> None:
-        text = "this epoch of the cluster has ended: use the cluster.toml of the next one"
-        super().__init__(f"{text}; the operation may have executed" if ambiguous else text)
-        self.ambiguous = ambiguous
-
-
 class UpgradeNeeded(BftError):
     """The cluster does not know such a request before its next upgrade; it was not executed."""
 

@@ -196,7 +196,6 @@ class Rejection(StrEnum):
     UNANSWERABLE = "lost its disk and cannot say"
     REVOKED = "certificate revoked"
     NOT_ADMITTED = "the administrators have not admitted this name with this key: `bft propose admit`"
-    EPOCH_ENDED = "the epoch has ended"
     TOO_NEW = "the version of execution in force does not know this request: `bft cluster upgrade`"
     NO_RIGHT = "a backup takes the role root, because rights are on"
 

@@ -41,7 +41,6 @@ _APPLICATION, _REGISTER = RequestKind.APPLICATION, RequestKind.REGISTER
 _FRESH, _EXECUTED = Disposition.FRESH, ReplyStatus.EXECUTED
 _WALL_KEY = b"clock"  # proofs of the state show it
 _CLOCK_KEY = b"agreed-clock"
-_ENDED = b"the epoch has ended"
 _NOT_ADMITTED = Rejection.NOT_ADMITTED.encode()
 _IDLE_NS = SECOND // 2  # so long after a batch, the primary proposes an empty one if something is due
 
@@ -84,7 +83,7 @@ class Execution:
         self.last_executed = seq
         self.sessions.counts_names = self.version >= 2
         self._archive_batch(certified)
-        if not (batch.requests or self.orders.succession.order):
+        if not batch.requests:
             self._application.pass_time(seq=seq, time_ns=self.time_ns)
         outcomes: list[Outcome] = []
         costs: list[int] = []
@@ -151,7 +150,7 @@ class Execution:
 
     def is_due(self, clock_ns: int) -> bool:
         """Whether time alone changes the state by then, and no batch was executed shortly before."""
-        due_ns = None if self.orders.succession.order else self._application.due_ns  # the next epoch goes on from here
+        due_ns = self._application.due_ns
         return due_ns is not None and clock_ns >= max(due_ns, self.time_ns + _IDLE_NS)
 
     def checkpoint(self) -> Digest:
@@ -269,8 +268,6 @@ class Execution:
         session = self.sessions.find(message)
         if disposition is not _FRESH or session is None:
             return self._answer_again(request, disposition), 0
-        if self.orders.succession.order and message.kind != RequestKind.END_EPOCH:
-            return self._outcome(request, ReplyStatus.REFUSED, (_ENDED,)), 0
         if message.kind != _APPLICATION:
             return self._carry_out(request, session, position=position), 1
         results, self._work = self._application.apply_all(

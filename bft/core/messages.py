@@ -55,7 +55,6 @@ class RequestKind(IntEnum):
     REGISTER = 1  # opens a session: operations = (X.509 certificate in DER,); session = 0, number = a fresh nonce,
     # by convention the client's clock in ns: when the table is full only a recent one evicts
     REVOKE = 2  # in a session: operations = (the CA's list of revoked certificates in DER,); only the first is executed
-    END_EPOCH = 3  # in a session: operations = (the CA's order,), likewise; the service executes nothing after it
     RIGHTS = 4  # in a session: operations = (a change of who may do what,), likewise; see bft/statemachine/rights.py
     UPGRADE = 5  # in a session: operations = (the next versions of execution, as "2.2",), likewise
     CHANGE_REPLICA = 6  # in a session: operations = (the CA's order,), likewise; see bft/core/succession.py

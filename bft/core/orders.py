@@ -1,7 +1,7 @@
 """The one place where an administrator's order is carried out.
 
 A request that is neither a registration nor an operation of the service has one order: a list of revoked certificates,
-the end of the epoch, another replica, a change of rights.  The result depends on the agreed state and the order alone.
+another replica, an upgrade, a change of rights.  The result depends on the agreed state and the order alone.
 
 Where several administrators decide together, such a request is refused.  Its order has to be proposed, and is carried
 out when enough of them have approved it.
@@ -28,10 +28,6 @@ from bft.statemachine.results import encode_error, encode_ok
 from bft.statemachine.rights import TOGETHER, encode_order
 
 _NO_LIST = encode_error("no_revocations", "this is no list of revoked certificates that the cluster's CA signed")
-_NO_ORDER = encode_error(
-    "no_order",
-    "this is no order of the cluster's CA to end this epoch, or its time is over: is the signer's clock right?",
-)
 _NOT_TOLD = encode_error(
     "permission_denied", "the audit trail takes the role root, or an administrator's certificate while rights are off"
 )
@@ -136,8 +132,6 @@ class Orders:
 
     def _is_question(self, kind: RequestKind, order: bytes) -> bool:
         """Whether a request changes nothing, so that nobody has to approve it."""
-        if kind is RequestKind.END_EPOCH:
-            return bool(self.succession.order)
         return kind is RequestKind.AUDIT or (kind is RequestKind.RIGHTS and order == encode_order("show"))
 
     def _decide(self, request: Authenticated[Request], by: Author, at: Times) -> Done:
@@ -207,8 +201,6 @@ class Orders:
             return self._tell(order, by, time_ns)
         if kind is RequestKind.REVOKE:
             return self._revoke(order)
-        if kind is RequestKind.END_EPOCH:
-            return self._end_epoch(order, time_ns)
         if kind is RequestKind.UPGRADE:
             return self._upgrade(order, by)
         if kind is RequestKind.CHANGE_REPLICA:
@@ -229,21 +221,6 @@ class Orders:
         return Done(
             result, _COST_OF_A_LIST * len(order), _pack([bytes_of(serial) for serial in added]) if added else b""
         )
-
-    def _end_epoch(self, order: bytes, time_ns: int) -> Done:
-        """Execute the CA's order to end the epoch, from any client; the answer is the order that counts.
-
-        After the end any order gets the same answer, so that an operator who needs a checkpoint can have this ordered
-        until there is one.
-        """
-        if self.succession.last_seq is not None:
-            return Done(_CHANGING)
-        had_ended = bool(self.succession.order)
-        if self._admission.ends_epoch(order, time_ns=time_ns):
-            self.succession.end(order, self._application)
-        if not self.succession.order:
-            return Done(_NO_ORDER)
-        return Done(encode_ok(self.succession.order), change=b"" if had_ended else order)
 
     def _upgrade(self, order: bytes, by: Author) -> Done:
         before = str(self._application.versions).encode()

@@ -48,10 +48,6 @@ class Admission(Protocol):
         """None when this is no list that the CA signed."""
         ...
 
-    def ends_epoch(self, order: bytes, *, time_ns: int) -> bool:
-        """Whether the CA orders this epoch to end at this time."""
-        ...
-
     def changes_replica(self, order: bytes, *, time_ns: int) -> bool:
         """Whether the CA orders at this time a change to a replica, after which the others go on."""
         ...

@@ -34,7 +34,6 @@ _VOID: Final = encode_error("void", "the administrators changed before it was ap
 # `expel` takes the place of REVOKE: a list of the CA alone shuts nobody out.
 _CAN_BE_PROPOSED: Final = frozenset(
     {
-        RequestKind.END_EPOCH,
         RequestKind.RIGHTS,
         RequestKind.UPGRADE,
         RequestKind.CHANGE_REPLICA,

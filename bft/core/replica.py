@@ -1011,11 +1011,6 @@ class Replica:
         """Those who decide, and the clients that they admitted; the same object until they change."""
         return self._execution.orders.administrators
 
-    @property
-    def successor(self) -> bytes:
-        """The CA's order that ended this epoch; empty: the epoch goes on."""
-        return self._execution.orders.succession.order
-
     def is_redundant(self, vote: Prepare | Commit) -> bool:
         """Whether a vote, not yet verified, could change nothing here, so that its signature need not be checked.
 

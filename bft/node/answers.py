@@ -21,7 +21,6 @@ from bft.state_proof import StateProof
 from bft.statemachine.api import Poll
 from bft.statemachine.replicated import ReplicatedState
 
-_ENDED: Final = encode_frame(Refusal(0, 0, Rejection.EPOCH_ENDED))
 _NO_RIGHT: Final = encode_frame(Refusal(0, 0, Rejection.NO_RIGHT))
 _EARLY_BYTES_MAX: Final = 256 << 10  # of one link's questions that wait
 _EARLY_OVERHEAD_BYTES: Final = 256  # of each
@@ -78,8 +77,6 @@ class Answers:
             self._clients.flush()
         elif isinstance(query, Prove):
             round_.to_links.append((link, encode_frame(Proof(query.nonce, self._proof(link, query.key)))))
-        elif self._core.successor:  # the next epoch may have written since
-            round_.to_links.append((link, _ENDED))
         elif isinstance(query, Watch):
             if self._core.readable:
                 self.watches.take(link, query, self._core.last_executed)

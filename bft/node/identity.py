@@ -109,10 +109,6 @@ class CertificateAdmission:
             return None
         return RevokedCertificates(found.number, found.serials)
 
-    def ends_epoch(self, order: bytes, *, time_ns: int) -> bool:
-        """Whether our CA orders this epoch to end at this time."""
-        return self._is_given(order, Order.END_EPOCH, time_ns)
-
     def changes_replica(self, order: bytes, *, time_ns: int) -> bool:
         """Whether our CA orders at this time a change to this epoch's replicas that they can make while they work."""
         if self._cluster is None:

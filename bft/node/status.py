@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 from bft import __version__
 from bft.codec import encode_body
 from crypto.digests import sha256
-from crypto.succession import named_in
 
 if TYPE_CHECKING:
     from bft.node.node import Node
@@ -61,7 +60,6 @@ def status_of(node: "Node") -> dict[str, Any]:
         ],
         "convictions": {str(accused): seq for accused, seq in core.convictions.items()},
         "revocations": sha256(core.revocations).hex() if core.revocations else "",
-        "successor": named_in(core.successor).hex(),
         "peers": [
             {
                 "id": peer,

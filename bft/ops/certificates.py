@@ -1,6 +1,5 @@
 """The certificates of a cluster's directory: lists, renews and revokes them."""
 
-import os
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -13,9 +12,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from bft.client.identity import CERTIFICATE_FILE, identity_directory, load_identity
-from bft.config import load_cluster
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
-from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, CLUSTER_FILE, MADE, SUCCESSOR, Home
+from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, Home
 from crypto.ca import AUTHORITY_DAYS, LEAF_DAYS, CertificateAuthority, read_issued, read_revocations
 from crypto.certificates import (
     Certificate,
@@ -61,25 +59,6 @@ class Register:
                     f"the CA in {directory} is of cluster {authority.cluster}, not {home.config.cluster}"
                 )
             yield cls(home, authority)
-
-    @property
-    def successor(self) -> Path:
-        """Where the keys of the next epoch's replicas are while that epoch is made."""
-        return self._home.directory / CA_DIRECTORY / SUCCESSOR
-
-    @property
-    def next_epoch(self) -> Path | None:
-        """The directory that `bft cluster reconfigure` made, with a copy of this CA; None if there is none."""
-        record = self.successor / MADE
-        if not record.exists() or not ((made := Path(os.fsdecode(record.read_bytes()))) / CLUSTER_FILE).exists():
-            return None  # also when it was about to be made
-        here, there = self._home.config, load_cluster(made)
-        return made if (there.cluster, there.epoch) == (here.cluster, here.epoch + 1) else None
-
-    def check_current(self) -> None:
-        """Raises ConfigurationError if the CA moved on to the next epoch, which could not revoke these certificates."""
-        if (made := self.next_epoch) is not None:
-            raise ConfigurationError(f"this epoch has ended, and the cluster and its CA go on in {made}")
 
     def renew_authority(self) -> str:
         """Renew the CA's certificate, also in the cluster's directory and in those of its replicas; until when."""

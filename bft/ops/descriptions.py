@@ -8,7 +8,7 @@ from bft.core.messages import RequestKind
 from bft.epochs import Change
 from bft.statemachine.kv import prefix_end
 from bft.statemachine.rights import described
-from crypto.succession import ORDER_SIZE, named_in
+from crypto.succession import ORDER_SIZE
 
 _ACCESSES: Final = {"read": "read", "write": "write", "readwrite": "read and write"}
 
@@ -20,8 +20,6 @@ def in_words(kind: RequestKind, order: bytes) -> str:
     if kind is RequestKind.REVOKE:
         serials = ", ".join([f"{int.from_bytes(serial):x}" for serial in msgpack.unpackb(order)])
         return f"revoke the certificates {serials}"
-    if kind is RequestKind.END_EPOCH:
-        return f"end the epoch in favour of the next one, {named_in(order).hex()[:16]}"
     if kind is RequestKind.CHANGE_REPLICA:
         return _about_a_replica(order)
     if kind is RequestKind.UPGRADE:

@@ -18,8 +18,6 @@ CLUSTER_FILE: Final = "cluster.toml"
 CA_FILE: Final = "ca.crt"
 CA_DIRECTORY: Final = "ca"
 CLIENTS: Final = "clients"
-SUCCESSOR: Final = "successor"  # in the CA's directory: the keys of the next epoch's replicas, while that epoch is made
-MADE: Final = "made"  # beside them, and kept: the path of the next epoch's directory
 
 
 def replica_directory(cluster: Path, replica: int) -> Path:

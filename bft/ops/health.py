@@ -15,7 +15,6 @@ from bft.core.quorum import Quorums
 from bft.ops.directory import Home
 from bft.ops.observation import Observation
 
-ENDED: Final = "has ended: it goes on where `bft cluster reconfigure` made its next epoch"  # of a cluster
 _CLOCKS_APART_S: Final = 10  # replicas refuse proposals from 30 s away; all are asked within a few seconds
 _MANY_REJECTIONS: Final = 100  # a second; every view change causes a few
 
@@ -87,8 +86,6 @@ def _reserve(withstands: int, most: int) -> str:
 def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], parameters: Parameters) -> str:
     """Why the cluster executes nothing; "" if it can."""
     quorums = Quorums.of(parameters.n)
-    if sum(bool(o.get("successor")) for o in reachable) >= quorums.weak:
-        return ENDED
     if len(reachable) < quorums.quorum:
         return f"makes no progress: {len(reachable)} of {quorums.n} replicas answer, {quorums.quorum} are needed"
     if len(in_view) < quorums.quorum:

@@ -41,8 +41,7 @@ def manifests(config: ClusterConfig, homes: Mapping[ReplicaEntry, Path], *, imag
     """
     if config.genesis_root is not None:
         raise ConfigurationError(
-            "the state that a restored cluster or a next epoch begins with does not fit into a Secret: run it without "
-            "Kubernetes"
+            "the state that a restored cluster begins with does not fit into a Secret: run it without Kubernetes"
         )
     labels = {"app.kubernetes.io/name": "bft", "app.kubernetes.io/instance": _label(config.cluster.lower())}
     items = [_disruption_budget(len(homes), labels), _network_policy(config.replicas[0], labels)]

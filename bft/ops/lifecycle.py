@@ -14,7 +14,7 @@ from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode
 from bft.ops import launcher
 from bft.ops.directory import CLUSTER_FILE, Home
-from bft.ops.health import ENDED, Verdict, judge
+from bft.ops.health import Verdict, judge
 from bft.ops.observation import Observation, observe
 
 BYZANTINE_MODULE: Final = "bft.testing.run_byzantine"  # by name only: no product module imports it
@@ -54,7 +54,7 @@ def bring_up(
 ) -> Verdict | None:
     """Start these replicas, but for those that run, and wait until they answer.
 
-    If they are the whole cluster, they must also make progress, unless its epoch has ended: the verdict says which.
+    If they are the whole cluster, they must also make progress.
     Raises ConfigurationError, EnvironmentFailure, ReplicaStopped or NotReady.
     """
     check_settings(home, replicas)
@@ -73,7 +73,7 @@ def bring_up(
         observations = observe(home, replicas)
         waiting = still_waiting(observations, links_needed, launches)
         verdict = judge(observations, home.config.parameters) if is_whole else None
-        if not waiting and (verdict is None or verdict.progress or verdict.summary == ENDED):
+        if not waiting and (verdict is None or verdict.progress):
             return verdict
         if time.monotonic() > deadline:
             if not waiting and verdict is not None:

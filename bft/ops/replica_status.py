@@ -160,7 +160,6 @@ _STATUS: Final[dict[str, Reader]] = {
         "closed_links": _counters,
         "convictions": _by_replica,
         "revocations": _text,
-        "successor": _text,
         "queues": _counters,
         "disk": _counters,
         "phase_us": _counters,

@@ -124,7 +124,7 @@ class Context(_Asked):
         self.client_name = client_name
         self.grants = grants
         self.version = version
-        self.seq: Final = seq  # of the batch; several operations share one, and a next epoch counts anew
+        self.seq: Final = seq  # of the batch; several operations share one, and a restored cluster counts anew
         self.revision: Final = revision  # number of this operation in the agreed order, from 1, never reused
         # In a cluster that was restored from a backup: revisions that the old cluster may have given out after the
         # backup.  A client may remember them, but here they never happened.

@@ -50,39 +50,27 @@ _KEPT_AT_GENESIS: Final = (
 )
 
 
-def genesis_content(
-    items: Iterable[tuple[bytes, bytes]], *, same_authority: bool = False, store_bytes_max: int | None = None
-) -> dict[bytes, bytes]:
-    """Return what a new cluster begins with when it gets a state: the service's, the rights, the time, the count.
-
-    Under the same CA also the revocations.  Not the sessions: a session's id is its place in the order of the old
-    cluster, and the new cluster counts from 1.
-    """
-    kept = (*_KEPT_AT_GENESIS, system_key(b"revocations")) if same_authority else _KEPT_AT_GENESIS
-    content = {
-        key: value for key, value in items if is_application_key(key) or key in kept or key.startswith(_KEPT_PREFIXES)
-    }
-    if record := content.get(_POSITION_RECORD):
-        position, versions = _read_position(record)
-        content[_POSITION_RECORD] = _position_record(position._replace(seq=0), versions)
-    if store_bytes_max is not None:
-        content[system_key(_LIMIT_KEY)] = store_bytes_max.to_bytes(8)
-    return content
-
-
 def restored_content(
     items: Iterable[tuple[bytes, bytes]], *, now_ns: int, store_bytes_max: int | None = None
 ) -> dict[bytes, bytes]:
-    """As `genesis_content`, of a state that may lack the latest operations of the old cluster.
+    """Return what a new cluster begins with when it gets a backup: the service's keys, the rights, the time, the count.
+
+    Not the sessions: a session's id is its place in the order of the old cluster, and the new cluster counts from 1.
 
     Clients may remember revisions that the old cluster gave out after the backup.  So that no revision gets a second
     meaning, the new cluster begins to count at the present time in microseconds: no cluster executes a million
     operations a second, so its parent, and an earlier restored one, never got so far.
     """
-    content = genesis_content(items, store_bytes_max=store_bytes_max)
+    content = {
+        key: value
+        for key, value in items
+        if is_application_key(key) or key in _KEPT_AT_GENESIS or key.startswith(_KEPT_PREFIXES)
+    }
+    if store_bytes_max is not None:
+        content[system_key(_LIMIT_KEY)] = store_bytes_max.to_bytes(8)
     position, versions = _read_position(content.get(_POSITION_RECORD))
     last = max(now_ns // 1000, position.operations + _RESTORED_APART)
-    content[_POSITION_RECORD] = _position_record(position._replace(operations=last), versions)
+    content[_POSITION_RECORD] = _position_record(position._replace(operations=last, seq=0), versions)
     content[system_key(_RESTORED_KEY)] = _RESTORED.pack(position.operations + 1, last + 1)
     return content
 

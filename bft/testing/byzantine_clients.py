@@ -230,13 +230,13 @@ def _replay(count: int = 5, every_ms: int = 100) -> ClientBehaviour:
 
 
 def _garbage_certificate(every_ms: int = 100) -> ClientBehaviour:
-    """Registers, revokes and ends the epoch with what the CA did not sign, and revokes with real lists."""
+    """Registers, revokes and changes replicas with what the CA did not sign, and revokes with real lists."""
 
     def attack(context: ClientContext) -> Strike:
         others = context.heard[-1].message.client if context.heard else bytes(32)
         certificate = context.random.choice((b"", bytes(64), context.certificate[:-1], context.certificate + others))
         request = context.registration(nonce=context.time_ns, certificate=certificate)
-        kind = (RequestKind.END_EPOCH, RequestKind.REVOKE)[context.number % 3 > 0]
+        kind = (RequestKind.CHANGE_REPLICA, RequestKind.REVOKE)[context.number % 3 > 0]
         signed = context.revocations if context.number % 2 else certificate
         orders = Request(context.key, context.session, context.number, 0, kind, (signed,) * 3)
         return context.to_all(context.signer.sign(request)) + context.to_all(context.signer.sign(orders))

@@ -37,7 +37,6 @@ from bft.testing.symbolic import (
     Registry,
     symbolic_certificate,
     symbolic_change,
-    symbolic_end,
     symbolic_name,
 )
 from crypto.merkle import verify_inclusion
@@ -108,7 +107,6 @@ class SimulatedClient:
         self._issued_before = 0  # in earlier sessions
         self._sessions = 0
         self._former_key: ClientKey | None = None  # to be revoked
-        self._orders = 0  # to end the epoch, still to be sent
         self._window: SessionWindow | None = None
         self._collecting: dict[tuple[int, int], _InFlight] = {}
         self._told: list[Operation] = []
@@ -197,16 +195,6 @@ class SimulatedClient:
             for request, entry in self._collecting.items()
         }
 
-    def end_epoch(self, times: int) -> None:
-        """Have so many orders of the CA executed, one after the other.  Each names another successor; the first counts.
-
-        Only for a client that is done.
-        """
-        self._orders = times - 1
-        if self._window is not None:
-            successor = b"after %d" % self._scheduler.now_ns
-            self._submit_in_session(self._window, RequestKind.END_EPOCH, (symbolic_end(successor),))
-
     def upgrade(self) -> None:
         """Order the version after the first, if a session is open."""
         if self._window is not None and self._window.is_open:
@@ -277,8 +265,6 @@ class SimulatedClient:
         elif self._former_key is not None:
             self._submit(self._registration(self._former_key))
             self._former_key = None
-        elif self._orders:
-            self.end_epoch(self._orders)
 
     def _on_decided(self, kind: RequestKind, outcome: Outcome) -> None:
         if kind is RequestKind.PROPOSAL and self._decider is not None:

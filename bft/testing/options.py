@@ -88,7 +88,6 @@ class Options:
     view_change_timeout_ns: int = 800 * MS
     limits: tuple[tuple[str, Any], ...] = ()  # other fields of `Parameters`
     store_bytes_max: int = STORE_BYTES_MAX
-    ends_epoch: bool = False  # once all requests are done
     changes: int = 0  # of a replica, one after the other while the clients' requests go on; each begins an epoch
     rights: bool = False  # clients change who may do what, and refuse each other
     old_code: tuple[int, ...] = ()  # replicas that know version 1 alone until some time; the cluster begins with it
@@ -221,7 +220,6 @@ class Options:
             keyed=seed % _KEYED_EVERY == 0,
             byzantine_clients=hostile_clients,
             restarts=tables.choice((2, 4, 8)),
-            ends_epoch=tables.random() < 0.5,
             changes=changes,
             rights=rights,
             old_code=old_code,

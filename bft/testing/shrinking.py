@@ -33,7 +33,6 @@ _ORDINARY = {
     "restarts": 0,
     "limits": (),
     "session_requests": 0,
-    "ends_epoch": False,
     "changes": 0,
     "rights": False,
     "administrators": 0,

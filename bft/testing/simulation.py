@@ -205,8 +205,6 @@ class Simulation(Carrier):
         self._settle()
         if self.options.old_code:
             self._upgrade()
-        if self.options.ends_epoch:
-            self._end_epoch()
         self._judge_history()
         return self._report()
 
@@ -275,15 +273,6 @@ class Simulation(Carrier):
         for host, saved in zip(self.hosts, states, strict=True):
             host.succeed(Disk(begins, saved))
         return self._run()
-
-    def _end_epoch(self) -> None:
-        """The epoch ends, a replica restarts from a snapshot made after that, and knows which order counted."""
-        self.clients[0].end_epoch(2 * self.options.checkpoint_interval + 1)
-        self._settle()
-        self._scheduler.run_until(self._scheduler.now_ns + 2 * self.options.snapshot_ns)
-        self._faults.restart(self.options.seed % self.options.n)
-        self.clients[0].end_epoch(1)
-        self._settle()
 
     def watch(self, after_ns: int) -> None:
         """Run the fault phase and `after_ns` more in a network that delivers; demand nothing."""

@@ -158,7 +158,6 @@ class ClientSigner:
 
 _CERTIFICATE_PREFIX = b"symbolic certificate of "
 _REVOCATIONS_PREFIX = b"symbolic list of revoked certificates "
-_END_PREFIX = b"symbolic end of the epoch for "
 _CHANGE_PREFIX = b"symbolic change of "
 _APPOINT_PREFIX = b"symbolic appointment of "
 _SERIAL_BYTES = 20
@@ -172,11 +171,6 @@ def symbolic_certificate(client: ClientKey) -> bytes:
 def symbolic_revocations(number: int, clients: Iterable[ClientKey]) -> bytes:
     """A list of the CA as `SymbolicAdmission` reads it.  Nothing keeps a scenario from forging one."""
     return _REVOCATIONS_PREFIX + number.to_bytes(8, "big") + b"".join([client[:_SERIAL_BYTES] for client in clients])
-
-
-def symbolic_end(successor: bytes) -> bytes:
-    """The CA's order to end the epoch, as `SymbolicAdmission` reads it."""
-    return _END_PREFIX + successor
 
 
 def symbolic_change(replica: ReplicaId, begun: Seq = 0) -> bytes:
@@ -226,9 +220,6 @@ class SymbolicAdmission:
         number, serials = encoded[len(_REVOCATIONS_PREFIX) :][:8], encoded[len(_REVOCATIONS_PREFIX) + 8 :]
         each = [serials[at : at + _SERIAL_BYTES] for at in range(0, len(serials), _SERIAL_BYTES)]
         return RevokedCertificates(int.from_bytes(number, "big"), frozenset([int.from_bytes(s, "big") for s in each]))
-
-    def ends_epoch(self, order: bytes, *, time_ns: int) -> bool:
-        return order.startswith(_END_PREFIX)
 
     def changes_replica(self, order: bytes, *, time_ns: int) -> bool:
         return order.startswith(_CHANGE_PREFIX + self._begun.to_bytes(8, "big"))

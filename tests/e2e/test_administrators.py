@@ -105,11 +105,11 @@ def test_a_stolen_ca_key_admits_nobody_and_no_administrator_rules_alone(cluster:
             assert shut_out(*words, cluster=cluster.directory, identity=stolen)
     certificate = Certificate.from_pem((east.directory / "clients/east/client.crt").read_bytes())
     revoked = authority.revoke([certificate.serial]).der
-    end = authority.end_epoch(0, bytes(32), until_ns=2**63)
+    change = authority.change_replica(0, bytes(32), until_ns=2**63)
 
     async def give_orders() -> None:
         async with bft.connect(east.directory, identity="east") as client:
-            for order in (client.revoke(revoked), client.end_epoch(end)):
+            for order in (client.revoke(revoked), client.change_replica(change)):
                 with pytest.raises(bft.ApplicationError, match="several administrators decide"):
                     await order
 
@@ -117,36 +117,28 @@ def test_a_stolen_ca_key_admits_nobody_and_no_administrator_rules_alone(cluster:
     assert east.kv("get", "east/price") == "100"
 
 
-def test_what_was_proposed_survives_restart_restore_and_the_next_epoch(cluster: Cluster, tmp_path: Path) -> None:
-    north, south, west = (Company(cluster, tmp_path / name, name) for name in ADMINISTRATORS)
+def test_what_was_proposed_survives_restart_and_restore(cluster: Cluster, tmp_path: Path) -> None:
+    north, south = (Company(cluster, tmp_path / name, name) for name in ("north", "south"))
     north.decides("propose", "rights", "add-role", "later")
     cluster.bft("cluster", "restart", cluster.directory, "--together")
     for number in range(5):  # past a checkpoint
         north.kv("put", "key", str(number))
     backup = tmp_path / "state.backup"
     cluster.bft("backup", cluster.directory, "--out", backup, "--as", "north", "--fresh")
-
-    command = (*BFT, "cluster", "reconfigure", cluster.directory, "--out", tmp_path / "next", "--as", "north")
-    with subprocess.Popen(command, env=ENVIRONMENT) as ending:
-        wait_until(lambda: "end the epoch" in west.decides("proposals"))
-        (of_epoch,) = [each for each in _proposals(west) if "end the epoch" in each["what"]]
-        west.decides("approve", of_epoch["id"], "--yes")
-    assert ending.returncode == 0
     stop(cluster)
 
     restored = tmp_path / "restored"
     cluster.bft("restore", backup, "--cluster", cluster.directory, "--out", restored, "-p", str(free_base_port(4)))
-    for following in (Cluster(tmp_path / "next"), Cluster(restored)):
-        following.up()
-        try:
-            south.take(following.directory)
-            if following.directory == restored:  # it has a new CA
-                shutil.copy(restored / "south.crt", south.directory / "clients/south/client.crt")
-            later = next(each for each in _proposals(south) if "later" in each["what"])
-            assert "carried out" in south.decides("approve", later["id"], "--yes")
-            assert south.kv("get", "key") == "4"
-        finally:
-            stop(following)
+    following = Cluster(restored)
+    following.up()
+    try:
+        south.take(restored)
+        shutil.copy(restored / "south.crt", south.directory / "clients/south/client.crt")  # of the new CA
+        later = next(each for each in _proposals(south) if "later" in each["what"])
+        assert "carried out" in south.decides("approve", later["id"], "--yes")
+        assert south.kv("get", "key") == "4"
+    finally:
+        stop(following)
 
 
 def test_another_replica_takes_two_administrators(cluster: Cluster, tmp_path: Path) -> None:

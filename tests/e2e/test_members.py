@@ -90,7 +90,6 @@ async def test_replicas_that_are_killed_while_an_epoch_ends_go_on_in_one_of_the_
     await asyncio.to_thread(wait_until, lambda: running.status()["withstands"] == 1)
 
 
-def test_what_only_a_stop_can_change_is_refused_with_the_way_to_do_it(running: Cluster) -> None:
-    assert "needs --out" in reconfigure(running, "--replicas", "5", "--store-mib", "2048", code=ExitCode.USAGE)
+def test_a_command_that_names_no_possible_change_is_refused_with_the_reason(running: Cluster) -> None:
     assert "how many --replicas" in reconfigure(running, code=ExitCode.USAGE)
     assert "replicas 0 to 3" in reconfigure(running, "--replace", "4", code=ExitCode.USAGE)

@@ -419,9 +419,6 @@ MUTANTS = (
         "the revoked keep their sessions", _EXECUTION, "if self.orders.revocations.encoded != revoked:", "if False:"
     ),
     Mutant("the revoked register again", _EXECUTION, "if serial in self.orders.revocations.serials:", "if False:"),
-    Mutant("an epoch goes on after its end", _EXECUTION, "if self.orders.succession.order and", "if False and"),
-    Mutant("an epoch has two successors", _SUCCESSION, "if not self.order:", "if True:"),
-    Mutant("anybody ends an epoch", _ORDERS, "if self._admission.ends_epoch(order, time_ns=time_ns):", "if True:"),
     Mutant(
         "batches are executed after the end of an epoch",
         _REPLICA,
@@ -874,7 +871,7 @@ MUTANTS = (
         "            if length > len(key):\n                return\n",
         "",
     ),
-    Mutant("rights: the next epoch begins without them", _STATE, "    system_key(_RIGHTS_KEY),\n", ""),
+    Mutant("rights: a restored cluster begins without them", _STATE, "    system_key(_RIGHTS_KEY),\n", ""),
     Mutant(
         "rights: a fetched state brings none", _STATE, 'self._enforce(Rights(rights or b""))', "self._enforce(Rights())"
     ),

@@ -3,7 +3,6 @@
 import pytest
 
 from bft.core.sessions import Sessions
-from bft.core.succession import Succession
 from bft.statemachine.api import STORE_BYTES_MAX
 from bft.testing.options import Options
 from bft.testing.simulation import Run, scenario
@@ -51,13 +50,6 @@ def test_results_that_are_forgotten_in_memory_alone_are_noticed(monkeypatch):
     monkeypatch.setattr(Sessions, "_forget_outcomes", forget_in_memory)
     with pytest.raises(Violation, match=r"two roots|another state"):
         overflowing()
-
-
-def test_a_replica_that_forgets_over_a_restart_that_the_epoch_ended_is_noticed(monkeypatch):
-    assert overflowing(ends_epoch=True).accepted == 200
-    monkeypatch.setattr(Succession, "load", lambda self, application: None)
-    with pytest.raises(Violation, match=r"two roots|another state|answers"):
-        overflowing(ends_epoch=True)
 
 
 def test_seeds_draw_tables_that_overflow_and_restarts_that_meet_them():

@@ -16,6 +16,7 @@ from bft.statemachine.store import system_key
 from bft.statemachine.trie import MerkleTrie
 from crypto.ca import CertificateAuthority
 from crypto.keys import PrivateKey
+from crypto.succession import Order, give
 from tests.integration.harness import make_cluster
 
 LATER = 1 << 62
@@ -104,11 +105,11 @@ def test_an_order_counts_for_one_epoch_one_change_and_one_purpose(world):
     first = Epochs((world.config,))
     order = world.order(world.config, change)
     second = first.extended((world.link(world.config, order),))
-    stop = world.authority.end_epoch(0, change.digest, until_ns=LATER) + change.encode()
+    appointment = give(world.authority._key, world.config.domain, Order.APPOINT, change.digest, until_ns=LATER)
     for epochs, forged in (
         (second, order),
         (first, order[: -len(change.encode())] + other.encode()),
-        (first, stop),
+        (first, appointment + change.encode()),
         (first, b""),
     ):
         with pytest.raises(VerificationFailed):

@@ -62,17 +62,6 @@ def test_what_is_no_certificate_is_not_admitted(authority, garbage):
     assert admission.admit(garbage, client=NAME_OF_KEY, time_ns=time.time_ns()) is None
 
 
-def test_only_the_ca_ends_an_epoch_and_only_this_one_and_not_for_ever(authority, tmp_path):
-    admission = CertificateAdmission(Domain(CLUSTER, 3), der_of_pem(authority.pem))
-    good = authority.end_epoch(3, bytes(32), until_ns=100)
-    stranger = CertificateAuthority.create(tmp_path, CLUSTER)
-    others = authority.end_epoch(2, bytes(32), until_ns=100), stranger.end_epoch(3, bytes(32), until_ns=100)
-    assert admission.ends_epoch(good, time_ns=100)
-    assert not admission.ends_epoch(good, time_ns=101)
-    for wrong in (*others, good[:-1], good + b"\0", bytes(len(good)), bytes(32) + b"\xff" * 8 + good[40:], b""):
-        assert not admission.ends_epoch(wrong, time_ns=100)
-
-
 def test_only_the_ca_appoints_administrators_and_only_those_that_it_signed(authority, tmp_path):
     admission = CertificateAdmission(Domain(CLUSTER, 3), der_of_pem(authority.pem))
     good = authority.appoint(3, b"north and south", until_ns=100)
@@ -81,9 +70,12 @@ def test_only_the_ca_appoints_administrators_and_only_those_that_it_signed(autho
     others = (
         authority.appoint(2, b"north and south", until_ns=100),
         stranger.appoint(3, b"north and south", until_ns=100),
-        authority.end_epoch(3, sha256(b"north and south"), until_ns=100) + b"north and south",
+        authority.change_replica(3, sha256(b"north and south"), until_ns=100) + b"north and south",
         good.replace(b"south", b"north"),
         good[:-1],
+        good + b"\0",
+        bytes(len(good)),
+        good[:32] + b"\xff" * 8 + good[40:],  # valid for ever
         b"",
     )
     assert [admission.appointed(order, time_ns=100) for order in others] == [None] * len(others)

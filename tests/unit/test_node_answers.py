@@ -32,23 +32,23 @@ class Ada:
 
 
 def replica(
-    sent: list[bytes], *, readable: bool = True, successor: bytes = b"", on_flush: Callable[[], object] = lambda: None
+    sent: list[bytes], *, readable: bool = True, on_flush: Callable[[], object] = lambda: None
 ) -> tuple[Answers, SimpleNamespace]:
     """One that has one entry, `k`, in its state at the stable checkpoint 4, and its core."""
     state = ReplicatedState(KeyValue())
     state.apply(encode_put(b"k", b"v"), client=bytes(32), client_name="ada", seq=4, time_ns=1)
     root, stage = state.checkpoint(4), Stage(n=4, me=1)
     stable = CheckpointCertificate(tuple(stage.checkpoint(replica, seq=4, root=root) for replica in (0, 2, 3)))
-    core = SimpleNamespace(readable=readable, last_executed=4, last_prepared=4, stable=stable, successor=successor)
+    core = SimpleNamespace(readable=readable, last_executed=4, last_prepared=4, stable=stable)
     clients = SimpleNamespace(send_on=lambda _, frame: sent.append(frame), flush=on_flush)
     parts = (cluster_of(Parameters(n=4)), cast("Any", core), state, cast("Any", clients))
     return Answers(*parts, lambda: None, status=lambda: b"{}", shares=FairShare()), core
 
 
-def answers_to(query: Query | Watch | Prove | Inspect, *, readable: bool = True, successor: bytes = b"") -> list[bytes]:
+def answers_to(query: Query | Watch | Prove | Inspect, *, readable: bool = True) -> list[bytes]:
     """The frames with which a replica answers at once."""
     sent: list[bytes] = []
-    answers, _ = replica(sent, readable=readable, successor=successor)
+    answers, _ = replica(sent, readable=readable)
     round_ = Round()
     answers.answer(ClientQuery(cast("Any", Ada()), query), round_)
     return sent + [frame for _, frame in round_.to_links]
@@ -83,20 +83,13 @@ async def test_a_watch_that_comes_while_a_replica_may_not_be_read_from_is_answer
     assert sent == answers_to(Watch(0, 7, 0, encode_get(b"k")))
 
 
-@pytest.mark.parametrize("query", [Query(7, encode_get(b"k")), Watch(0, 7, 0, encode_get(b"k"))])
-def test_a_replica_whose_epoch_has_ended_refers_readers_to_the_next_one(query):
-    """What it holds may have been overwritten there."""
-    ended = encode_frame(Refusal(0, 0, Rejection.EPOCH_ENDED))
-    assert answers_to(query, successor=b"next") == [ended]
-
-
 def test_what_the_service_keeps_back_is_not_told_by_a_proof():
     nothing = [encode_frame(Proof(7, b""))]
     assert answers_to(Prove(7, stored_key(b"k"))) != nothing
     assert answers_to(Prove(7, b"t")) == nothing
 
 
-@pytest.mark.parametrize("condition", [{}, {"readable": False}, {"successor": b"next"}])
+@pytest.mark.parametrize("condition", [{}, {"readable": False}])
 def test_an_administrator_is_told_the_status_in_every_condition(condition):
     assert answers_to(Inspect(7), **condition) == [encode_frame(Inspection(7, b"{}"))]
 

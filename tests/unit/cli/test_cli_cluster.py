@@ -23,8 +23,7 @@ import pytest
 from bft.config import Address, load_cluster, load_replica
 from bft.errors import EnvironmentFailure, ExitCode
 from bft.node.identity import load_identity
-from bft.ops import launcher, lifecycle, observation
-from bft.ops.health import ENDED, Verdict
+from bft.ops import launcher, observation
 from crypto.certificates import Certificate, Role
 
 
@@ -152,11 +151,11 @@ def test_an_init_that_fails_leaves_nothing(bft, tmp_path, monkeypatch):
 
 
 def test_what_an_init_left_that_was_killed_is_removed_by_the_next(bft, tmp_path, monkeypatch):
-    """It holds keys; those of a CA that goes on, if it was `bft cluster reconfigure`."""
+    """The unfinished directory holds private keys."""
     with monkeypatch.context() as killed:
         killed.setattr("bft.cli.provision.sync_tree", full_disk)
         killed.setattr("shutil.rmtree", lambda *_, **__: None)
-        killed.setattr("bft.cli.provision.check_free", lambda _: None)
+        killed.setattr("bft.cli.provision._check_free", lambda _: None)
         bft("cluster", "init", tmp_path / "c", "--replicas", "4")
     (left,) = tmp_path.glob(".c.*")
     assert (left / "ca" / "ca.key").exists()
@@ -422,12 +421,6 @@ def test_the_replicas_of_the_next_epoch_are_not_taken_for_those_of_the_old_one(b
     name = load_cluster(cluster).cluster
     monkeypatch.setattr(observation, "fetch_json", lambda *_: {"id": 2, "cluster": name, "epoch": 1, "pid": 559})
     assert f"replica 2 of epoch 1 of cluster {name}, process 559, answers there" in bft("doctor", cluster).out
-
-
-def test_up_says_that_an_epoch_has_ended(bft, cluster, monkeypatch):
-    """Its replicas run and answer, but execute nothing."""
-    monkeypatch.setattr(lifecycle, "bring_up", lambda *_, **__: Verdict(False, 0, ENDED, ()))
-    assert ENDED in bft("cluster", "up", cluster).out
 
 
 @pytest.mark.parametrize(

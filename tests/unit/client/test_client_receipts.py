@@ -84,7 +84,7 @@ def test_a_result_made_by_hand_has_no_receipt():
         _ = Result(b"value", 1).receipt
 
 
-@pytest.mark.parametrize("kind", [RequestKind.REVOKE, RequestKind.END_EPOCH])
+@pytest.mark.parametrize("kind", [RequestKind.REVOKE, RequestKind.RIGHTS])
 def test_of_what_was_no_operation_of_the_service_there_is_no_receipt(kind):
     """One was given, and `Receipt.verify` refused it."""
     world, waiter = World.registered(), Waiter()

@@ -1,9 +1,9 @@
 """A client that the replicas shut out learns it, and believes no single replica."""
 
 from bft.client.bundler import PendingCall
-from bft.client.errors import EpochEnded, NotAuthorised
+from bft.client.errors import NotAuthorised
 from bft.core.effects import Rejection
-from bft.core.messages import Refusal, ReplyStatus, RequestKind
+from bft.core.messages import Refusal, RequestKind
 from tests.unit.client.world import Waiter, World
 
 
@@ -53,22 +53,3 @@ def test_a_list_of_revoked_certificates_travels_in_a_request_of_its_own():
     world.dispatcher.flush(world.now)
     sent = [(request.message.kind, request.message.operations) for request in world.take()]
     assert sent == [(kinds[0], (b"a",)), (kinds[1], (b"list",)), (kinds[2], (b"b",))]
-
-
-def test_an_operation_after_the_end_of_the_epoch_did_not_execute():
-    world = World.registered()
-    (waiter,) = world.submit(b"a")
-    (request,) = world.take()
-    world.answer(request, status=ReplyStatus.REFUSED, results=(b"the epoch has ended",), replicas=(1, 2))
-    assert isinstance(waiter.error, EpochEnded)
-    assert not waiter.error.ambiguous
-
-
-def test_a_reader_learns_of_the_end_from_f_plus_1_replicas():
-    world = World.registered()
-    (waiter,) = world.submit(b"a")
-    for replica, ended in ((1, False), (1, False), (3, True)):
-        world.dispatcher.on_refusal(replica, Refusal(0, 0, Rejection.EPOCH_ENDED), world.now)
-        assert waiter.done() == ended
-    assert isinstance(waiter.error, EpochEnded)
-    assert waiter.error.ambiguous

@@ -9,7 +9,7 @@ from bft.core import audit_trail
 from bft.core.messages import RequestKind
 from bft.ops.descriptions import in_words
 from bft.statemachine.kv import KeyValue
-from bft.statemachine.replicated import ReplicatedState, genesis_content, restored_content
+from bft.statemachine.replicated import ReplicatedState, restored_content
 from bft.statemachine.results import Ok
 from bft.statemachine.versions import FIRST
 from crypto.ca import CertificateAuthority
@@ -98,13 +98,11 @@ def test_the_oldest_lines_go_when_the_trail_is_full_and_leave_nothing_in_the_sta
     assert len(list(cluster.state.range_system(b"audit/"))) == 4
 
 
-@pytest.mark.parametrize("way", ["restart or state transfer", "reconfigure", "restore"])
+@pytest.mark.parametrize("way", ["restart or state transfer", "restore"])
 def test_the_trail_goes_on_where_it_was(cluster, tmp_path, way):
     cluster.change("admin", "add-role", "before")
     content = cluster.checkpoint()
-    if way == "reconfigure":
-        content = genesis_content(content.items(), same_authority=True)
-    elif way == "restore":
+    if way == "restore":
         content = restored_content(content.items(), now_ns=cluster.now_ns)
     state = ReplicatedState(KeyValue())
     state.restore(CHECKPOINT, content.items())

@@ -15,7 +15,7 @@ from bft.core.execution import Execution
 from bft.core.messages import Batch, CertifiedBatch, ClientKey, Commit, Outcome, ReplyStatus, Request, RequestKind
 from bft.core.proposals import OF_ONE_MAX, ORDER_BYTES_MAX, Proposal, decode_proposals, encode_decision
 from bft.statemachine.kv import KeyValue, encode_get, encode_put, stored_key
-from bft.statemachine.replicated import ReplicatedState, genesis_content, restored_content
+from bft.statemachine.replicated import ReplicatedState, restored_content
 from bft.statemachine.results import Error, Ok, decode_result
 from bft.statemachine.rights import Rights, encode_order
 from bft.statemachine.versions import FIRST
@@ -26,7 +26,6 @@ from bft.testing.symbolic import (
     SymbolicSigner,
     symbolic_appointment,
     symbolic_change,
-    symbolic_end,
 )
 from crypto.digests import sha256
 from tests.unit.core.parts import new_context
@@ -169,7 +168,6 @@ def test_the_proposers_own_second_approval_is_not_anothers(cluster: Cluster) -> 
     [
         (RequestKind.RIGHTS, ADD_ROLE),
         (RequestKind.REVOKE, b"a list that the CA signed"),
-        (RequestKind.END_EPOCH, symbolic_end(b"mine")),
         (RequestKind.CHANGE_REPLICA, symbolic_change(1)),
         (RequestKind.UPGRADE, b"3.1"),
         (RequestKind.ADMISSION, encode_admission("expel", "north")),
@@ -359,14 +357,11 @@ def test_a_replica_that_loaded_the_state_goes_on_as_the_others(cluster: Cluster)
     assert other.root == cluster.root
 
 
-@pytest.mark.parametrize("following", [genesis_content, lambda items: restored_content(items, now_ns=BEGIN_NS)])
-def test_a_next_epoch_and_a_restored_cluster_keep_administrators_and_proposals(
-    cluster: Cluster, following: Any
-) -> None:
+def test_a_restored_cluster_keeps_administrators_and_proposals(cluster: Cluster) -> None:
     cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "alice", key_of("alice"), False))
     made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
     cluster.restarted()  # takes a checkpoint
-    after = Cluster(following(cluster.state.snapshot_items(cluster._execution.last_executed)))
+    after = Cluster(restored_content(cluster.state.snapshot_items(cluster._execution.last_executed), now_ns=BEGIN_NS))
     after.now_ns = cluster.now_ns
     assert after.register("alice", is_administrator=False)
     assert not after.register("mallory", is_administrator=False)

@@ -41,7 +41,7 @@ from bft.statemachine.kv import (
     stored_key,
 )
 from bft.statemachine.kv.types import OF_LEASE
-from bft.statemachine.replicated import ReplicatedState, genesis_content, restored_content
+from bft.statemachine.replicated import ReplicatedState, restored_content
 from bft.statemachine.results import Error, Ok, decode_result
 from bft.statemachine.rights import Rights, encode_order
 from bft.testing.symbolic import ClientSigner, Registry, SymbolicSigner
@@ -380,13 +380,11 @@ def test_what_touches_everybody_takes_the_right_on_everything(cluster: Cluster) 
     assert code(cluster.call("owner", encode_delete_range(b"order/x", b"order/y"))) == ""
 
 
-@pytest.mark.parametrize("way", ["restart or state transfer", "reconfigure", "restore"])
+@pytest.mark.parametrize("way", ["restart or state transfer", "restore"])
 def test_rights_outlive_the_replicas(authority: CertificateAuthority, way: str) -> None:
     old = with_rights(authority, KeyValue())
     content = old.checkpoint()
-    if way == "reconfigure":
-        content = genesis_content(content.items(), same_authority=True)
-    elif way == "restore":
+    if way == "restore":
         content = restored_content(content.items(), now_ns=old.now_ns)
     state = ReplicatedState(KeyValue())
     state.restore(CHECKPOINT, content.items())

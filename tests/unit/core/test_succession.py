@@ -8,6 +8,7 @@ import pytest
 
 from bft.core.effects import SaveSnapshot
 from bft.core.events import ClientRequest, Start
+from bft.core.execution import Execution
 from bft.core.messages import (
     Authenticated,
     CheckpointCertificate,
@@ -25,7 +26,7 @@ from bft.core.succession import CHANGE_KEY, SEQ
 from bft.statemachine.kv import KeyValue, encode_put
 from bft.statemachine.replicated import ReplicatedState
 from bft.statemachine.results import Error, Ok, decode_result
-from bft.testing.symbolic import SymbolicAdmission, symbolic_change, symbolic_end
+from bft.testing.symbolic import SymbolicAdmission, symbolic_change
 from tests.paper.stage import Stage, executed, sent
 from tests.unit.core.requests import operation, outcomes, register
 
@@ -109,14 +110,18 @@ def test_a_replica_at_the_end_answers_no_fast_read(stage: Stage) -> None:
 
 def test_an_epoch_has_one_successor(stage: Stage) -> None:
     stage.order(2, change())
-    again, stop = outcomes(
-        stage.order(3, change(2, symbolic_change(2)), operation(3, symbolic_end(b"other"), kind=RequestKind.END_EPOCH))
-    )
-    for outcome in (again, stop):
-        refused = decode_result(outcome.results[0])
-        assert isinstance(refused, Error)
-        assert refused.code == "changing"
-    assert not stage.replica.successor
+    (again,) = outcomes(stage.order(3, change(2, symbolic_change(2))))
+    refused = decode_result(again.results[0])
+    assert isinstance(refused, Error)
+    assert refused.code == "changing"
+    assert stage.replica._application.get_system(CHANGE_KEY) == SEQ.pack(4) + CHANGE
+
+
+def test_a_replica_that_adopts_the_last_checkpoint_knows_that_the_epoch_is_over(stage: Stage) -> None:
+    replica = over(stage).replica
+    adopting = Execution(replica._context, SymbolicAdmission(), replica._application)
+    adopting.adopt(4)
+    assert adopting.is_over
 
 
 def test_only_the_ca_changes_replicas(stage: Stage) -> None:

@@ -58,9 +58,6 @@ class Authority:
         _, number, *serials = encoded.split()
         return RevokedCertificates(int(number), frozenset(map(int, serials)))
 
-    def ends_epoch(self, order: bytes, *, time_ns: int) -> bool:
-        return order.startswith(b"end")
-
     def changes_replica(self, order: bytes, *, time_ns: int) -> bool:
         return False
 
@@ -151,9 +148,6 @@ def lines(prepare: Callable[[ReplicatedState], None]) -> Iterator[str]:
     yield batch("a revocation", call("bob", b"revoked 1 2", kind=RequestKind.REVOKE), call("eve", kv.encode_status()))
     yield batch("older lists, and none", *[call("bob", b, kind=RequestKind.REVOKE) for b in (b"revoked 0 1", b"x")])
     yield batch("the revoked come again", register("eve", 2))
-    yield batch("no end of the epoch", call("bob", b"x", kind=RequestKind.END_EPOCH))
-    yield batch("the end of the epoch", call("bob", b"end 1", kind=RequestKind.END_EPOCH), call("ada", b"x"))
-    yield batch("after the end", call("bob", b"end 2", kind=RequestKind.END_EPOCH), wait_s=100)
 
 
 def _keys_and_values(script: Script) -> Iterator[str]:

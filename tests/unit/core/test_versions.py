@@ -22,7 +22,7 @@ from bft.core.messages import (
 )
 from bft.core.parameters import SECOND
 from bft.statemachine import Context, StateMachine
-from bft.statemachine.replicated import ReplicatedState, genesis_content, restored_content
+from bft.statemachine.replicated import ReplicatedState, restored_content
 from bft.statemachine.results import Error, Ok, decode_result
 from bft.statemachine.versions import FIRST, NEWEST, UnknownVersion, Versions
 from tests.paper.stage import Stage, rejections, sent
@@ -147,7 +147,7 @@ def test_every_way_to_take_over_a_state_takes_over_its_versions(versions: Versio
     state = state_of(stage)
     root = state.checkpoint(8)
     content = dict(state.snapshot_items(8))
-    for items in (content, genesis_content(content.items()), restored_content(content.items(), now_ns=1)):
+    for items in (content, restored_content(content.items(), now_ns=1)):
         other = ReplicatedState(Teller())
         other.restore(8, items.items())
         assert other.versions == versions

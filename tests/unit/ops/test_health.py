@@ -187,12 +187,6 @@ def test_one_replica_that_claims_a_far_checkpoint_or_another_primary_changes_not
     assert verdict.findings == ()
 
 
-def test_a_cluster_whose_epoch_ended_is_not_taken_for_one_that_works():
-    ended = judge([up(i, successor="ab") for i in range(4)], PARAMETERS)
-    assert (ended.progress, ended.summary.split(":")[0]) == (False, "has ended")
-    assert judge([up(0, successor="ab"), *(up(i) for i in (1, 2, 3))], PARAMETERS).progress
-
-
 @pytest.mark.parametrize(
     "fault",
     [

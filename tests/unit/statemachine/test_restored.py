@@ -3,7 +3,7 @@
 import pytest
 
 from bft.statemachine import kv
-from bft.statemachine.replicated import genesis_content, restored_content
+from bft.statemachine.replicated import restored_content
 from bft.statemachine.results import Error
 from tests.unit.statemachine.kv_client import SECOND, Client
 
@@ -69,17 +69,3 @@ def test_two_clusters_restored_from_one_backup_share_no_revision(old):
     assert later.put(b"k", b"v") > given[-1]
     again = restored(earlier, now_ns=0)  # with a clock that is wrong
     assert again.put(b"k", b"v") > given[-1]
-
-
-def test_the_next_epoch_of_a_restored_cluster_still_knows_which_revisions_were_lost(old):
-    new = restored(old)
-    new.put(b"k", b"v")
-    new.state.checkpoint(1)
-    following = begun_with(genesis_content(new.state.snapshot_items(1), same_authority=True))
-    assert isinstance(kv.decode_events(following.value(kv.encode_events(177))), int)
-
-
-def test_a_next_epoch_alone_loses_no_revision(old):
-    old.state.checkpoint(1)
-    following = begun_with(genesis_content(old.state.snapshot_items(1), same_authority=True))
-    assert [event.revision for event in following.events(1)] == [1, 2, 3, 4, 5]

@@ -3,8 +3,7 @@
 import pytest
 
 from bft.statemachine import kv
-from bft.statemachine.api import STORE_BYTES_MAX
-from bft.statemachine.replicated import ReplicatedState, genesis_content
+from bft.statemachine.replicated import ReplicatedState
 from bft.statemachine.results import Error
 from tests.unit.statemachine.kv_client import SECOND, Client
 
@@ -100,10 +99,3 @@ def test_a_replica_that_restarts_before_the_first_operation_has_the_configured_l
     state.checkpoint(1)
     restarted.restore(1, state.snapshot_items(1))
     assert restarted.store_bytes_max == 5000
-
-
-def test_a_next_epoch_can_have_another_limit(full):
-    full.state.checkpoint(1)
-    following = ReplicatedState(kv.KeyValue())
-    following.restore(0, genesis_content(full.state.snapshot_items(1), store_bytes_max=STORE_BYTES_MAX).items())
-    assert following.store_bytes_max == STORE_BYTES_MAX

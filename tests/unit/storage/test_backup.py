@@ -11,7 +11,7 @@ from bft.config import Address, ClusterConfig, ReplicaEntry
 from bft.core import messages as m
 from bft.core.parameters import Parameters
 from bft.errors import EnvironmentFailure, VerificationFailed
-from bft.statemachine.replicated import genesis_content
+from bft.statemachine.replicated import restored_content
 from bft.statemachine.store import application_key, system_key
 from bft.statemachine.trie import MerkleTrie
 from bft.storage import backup
@@ -109,12 +109,13 @@ def test_a_genesis_keeps_the_services_keys_the_time_and_the_count_and_no_session
         system_key(b"statemachine/position"): position,
         system_key(b"session/1"): b"s",
     }
-    backup.write_genesis(tmp_path / "g", genesis_content(items.items()).items())
+    backup.write_genesis(tmp_path / "g", restored_content(items.items(), now_ns=0).items())
     kept = backup.read_genesis(tmp_path / "g")
     assert kept == {
         application_key(b"k"): b"v",
         system_key(b"clock"): b"time",
-        system_key(b"statemachine/position"): (7).to_bytes(8) + bytes(8) + (11).to_bytes(8),
+        system_key(b"statemachine/position"): (7 + 10**9).to_bytes(8) + bytes(8) + (11).to_bytes(8),
+        system_key(b"statemachine/restored"): (8).to_bytes(8) + (8 + 10**9).to_bytes(8),
     }
 
 

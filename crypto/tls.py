@@ -13,10 +13,13 @@ Sessions are not resumed: every connection proves its certificate anew.
 import ssl
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from crypto.certificates import Certificate, InvalidCertificate, authority_of_pem
 from crypto.files import UnsafeFile, read_secret
 from crypto.keys import InvalidKey
+
+_POST_QUANTUM_OPENSSL: Final = (3, 5)  # from this version on, the default key exchange is X25519MLKEM768
 
 
 def server_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
@@ -67,10 +70,12 @@ def _context(protocol: ssl._SSLMethod) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.maximum_version = ssl.TLSVersion.TLSv1_3
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_TICKET
-    # With its own long list of groups OpenSSL 3.0 needs three times the processor time for each handshake, and replicas
-    # that restart or begin an epoch connect to everybody at once.
-    with suppress(ssl.SSLError):  # Python 3.11.2 does not take this name, and goes on with the long list
-        context.set_ecdh_curve("X25519")
+    # With its own long list of groups OpenSSL 3.0 needs three times the CPU time for each handshake, and replicas that
+    # restart or begin an epoch connect to everybody at once.  A newer OpenSSL keeps its list, because pinning X25519
+    # would switch off the post-quantum key exchange.  That list has X25519 too, so old and new versions connect.
+    if ssl.OPENSSL_VERSION_INFO < _POST_QUANTUM_OPENSSL:
+        with suppress(ssl.SSLError):  # Python 3.11.2 does not take this name, and goes on with the long list
+            context.set_ecdh_curve("X25519")
     if protocol == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0
     return context

@@ -6,7 +6,7 @@ application got to read and to write, not whether connecting failed.
 
 import asyncio
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from unittest.mock import Mock
@@ -19,6 +19,8 @@ from crypto.keys import InvalidKey, PrivateKey
 from crypto.tls import client_context, peer_certificate, server_context
 
 CLUSTER = "demo-3f9a2c1b"
+X25519, X25519MLKEM768 = 0x001D, 0x11EC  # the numbers of these groups in TLS
+KEY_SHARE = 51  # the number of this extension
 
 
 @dataclass
@@ -135,6 +137,32 @@ async def test_the_connection_is_tls_1_3_and_cannot_be_resumed(files):
     assert ssl_object.version() == "TLSv1.3"
     assert ssl_object.compression() is None
     assert not ssl_object.session.has_ticket
+
+
+def negotiated_group(server: ssl.SSLContext, client: ssl.SSLContext) -> int:
+    """The group of the key share in the ServerHello.  RFC 8446 §4.1.3"""
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    for side in (client.wrap_bio(to_client, to_server), server.wrap_bio(to_server, to_client, server_side=True)):
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    hello = to_client.read()
+    at = 44 + hello[43] + 5  # after the headers, version, random, session id, cipher, compression and a length
+    while int.from_bytes(hello[at : at + 2]) != KEY_SHARE:
+        at += 4 + int.from_bytes(hello[at + 2 : at + 4])
+    return int.from_bytes(hello[at + 4 : at + 6])
+
+
+def test_the_key_exchange_is_post_quantum_where_openssl_has_that(files):
+    group = negotiated_group(server_context(**files.of("replica")), client_context(**files.of("client")))
+    assert group == (X25519MLKEM768 if ssl.OPENSSL_VERSION_INFO >= (3, 5) else X25519)
+
+
+@pytest.mark.parametrize(("version", "pinned"), [((3, 0), True), ((3, 4), True), ((3, 5), False), ((4, 0), False)])
+def test_only_an_openssl_without_post_quantum_key_exchange_is_pinned_to_x25519(files, monkeypatch, version, pinned):
+    monkeypatch.setattr(ssl, "OPENSSL_VERSION_INFO", (*version, 0, 0, 0))
+    monkeypatch.setattr(ssl.SSLContext, "set_ecdh_curve", pin := Mock())
+    server_context(**files.of("replica"))
+    assert pin.called == pinned
 
 
 async def test_a_python_that_does_not_know_x25519_by_name_connects_to_one_that_does(files, monkeypatch):

@@ -10,6 +10,7 @@ import click
 
 from bft.cli.asking import as_administrator
 from bft.cli.deciding import ORDER_VALID_NS, hint_at_threshold
+from bft.cli.hints import current_hints
 from bft.cli.operands import AfterDirectory, cluster_directory
 from bft.cli.output import examples
 from bft.errors import ConfigurationError
@@ -63,7 +64,9 @@ def administrators(directory: Path, *, names: tuple[str, ...], threshold: int | 
             return
         asyncio.run(_appoint(directory, identity, register.authority, order))
         register.note_appointed(order)
-    click.echo("they decide from now on: `bft propose` and `bft approve`")
+    click.echo(
+        current_hints().complete("they decide from now on, with `bft propose`; `bft proposals` lists what waits")
+    )
 
 
 def _administrator(name: str, valid: "Sequence[Certificate]") -> "Certificate":

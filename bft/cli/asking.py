@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.cli.paths import PATH, check_place
 from bft.cli.real import Real
 from bft.errors import BftError
@@ -21,30 +22,45 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 
+def _identity_option(default: str) -> Callable[[F], F]:
+    """The one option that names the identity.  Commands differ only in the identity that they take by default."""
+    return click.option(
+        "--as",
+        "identity",
+        metavar="NAME",
+        default=default,
+        show_default=True,
+        envvar="BFT_AS",
+        help="The identity to act as: a name in the cluster's clients/, or a directory.  [env: BFT_AS]",
+    )
+
+
+def _note_cluster(_ctx: click.Context, _parameter: click.Parameter, path: Path) -> Path:
+    current_hints().cluster = path.parent if path.is_file() else path
+    return path
+
+
 _CLUSTER = click.option(
     "--cluster",
     metavar="PATH",
     type=PATH,
-    envvar="BFT_CLUSTER",
+    envvar=CLUSTER_VARIABLE,
     required=True,
+    callback=_note_cluster,
     help="The cluster's directory, or cluster.toml.  [env: BFT_CLUSTER]",
 )
-_IDENTITY = click.option(
-    "--identity",
-    metavar="NAME",
-    default="default",
-    show_default=True,
-    help="The client to ask as; its files are in clients/NAME.",
-)
-as_administrator = click.option(
-    "--as",
-    "identity",
-    metavar="NAME",
-    default="admin",
-    show_default=True,
-    envvar="BFT_AS",
-    help="An administrator's name, or its directory.  [env: BFT_AS]",
-)
+
+
+def as_client(command: F) -> F:
+    """Add `--as` to a command that any client may give."""
+    return _identity_option("default")(command)
+
+
+def as_administrator(command: F) -> F:
+    """Add `--as` to a command of administrators."""
+    return _identity_option("admin")(command)
+
+
 _TIMEOUT = click.option(
     "--timeout",
     type=Real(0.01),
@@ -54,7 +70,7 @@ _TIMEOUT = click.option(
 )
 _OPTIONS = (
     _CLUSTER,
-    _IDENTITY,
+    as_client,
     _TIMEOUT,
     click.option(
         "--receipt",
@@ -75,7 +91,7 @@ def common(command: F) -> F:
 
 def where_to_ask(command: F) -> F:
     """Add the options of a command that asks in its own way."""
-    return _CLUSTER(_IDENTITY(_TIMEOUT(command)))
+    return _CLUSTER(as_client(_TIMEOUT(command)))
 
 
 def where_to_administer(command: F) -> F:

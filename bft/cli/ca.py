@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from bft.cli.asking import as_administrator
 from bft.cli.operands import AfterDirectory, cluster_directory
 from bft.cli.output import Group, examples
 from bft.cli.paths import PATH
@@ -142,12 +143,15 @@ def renew_ca(directory: Path) -> None:
 
     Key and name of the CA stay, so old and new certificates work together until the old CA's last day.
     """
+    from bft.epochs import load_epochs
     from bft.ops.certificates import Register
 
     with Register.open(directory, may_be_expired=True) as register:
         click.echo(f"the CA of {register.authority.cluster} is valid until {register.renew_authority()}")
     click.echo(f"copy {directory / 'ca.crt'} to every replica and client, and restart the replicas one at a time")
-    click.echo("then renew the replicas' own certificates, which end with the old one: bft ca renew")
+    renew = f"bft ca renew {quote(str(directory))}"
+    replicas = " ".join(f"replica-{entry.id}" for entry in load_epochs(directory).current.replicas)
+    click.echo(f"then renew the replicas' own certificates, which end with the old one: {renew} {replicas}")
 
 
 @ca.command(
@@ -159,14 +163,7 @@ def renew_ca(directory: Path) -> None:
 @click.option(
     "--serial", "serials", metavar="HEX", multiple=True, help="Only this certificate, and no other of the same key."
 )
-@click.option(
-    "--as",
-    "identity",
-    metavar="NAME",
-    default="admin",
-    show_default=True,
-    help="The administrator that tells the cluster.",
-)
+@as_administrator
 @click.option("--timeout", type=Real(0.01), default=30.0, show_default=True, help="How many seconds to wait for it.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def revoke(

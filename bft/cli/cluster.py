@@ -9,6 +9,7 @@ import click
 from bft.cli.appoint import administrators
 from bft.cli.dashboard import dashboard
 from bft.cli.deciding import hint_at_threshold
+from bft.cli.hints import current_hints
 from bft.cli.operands import REPLICAS, cluster_directory
 from bft.cli.output import Group, examples
 from bft.cli.paths import PATH
@@ -270,7 +271,7 @@ def status(directory: Path, as_json: bool) -> int:
         print_table(columns, [_cells(row, condition["primary"]) for row in condition["replicas"]])
         click.echo(f"cluster {condition['cluster']} {condition['summary']}")
         for finding in condition["findings"]:
-            click.echo(f"  {finding}")
+            click.echo(f"  {current_hints().complete(finding)}")
     return ExitCode.OK if condition["progress"] else ExitCode.UNAVAILABLE
 
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from bft.cli.hints import current_hints
 from bft.cli.operands import cluster_directory
 from bft.cli.output import examples
 from bft.errors import ExitCode
@@ -53,6 +54,7 @@ def doctor(directory: Path, as_json: bool) -> int:
         *_last_words(home, observations),
     ]
     notes = [*_newer_version(observations, quorums), *(_slow_python() if home.local else ())]
+    findings, notes = ([current_hints().complete(line) for line in lines] for lines in (findings, notes))
     if as_json:
         print_json(
             {

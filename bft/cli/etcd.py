@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from bft.cli.asking import as_client
 from bft.cli.operands import cluster_directory
 from bft.cli.output import examples
 from bft.cli.paths import PATH
@@ -50,21 +51,15 @@ class _Listen(click.ParamType[str]):
 )
 @click.option("--certificate", metavar="FILE", type=PATH, help="Serve with TLS; `bft ca etcd` makes this file.")
 @click.option("--key", metavar="FILE", type=PATH, help="The certificate's key.")
-@click.option(
-    "--identity",
-    metavar="NAME",
-    default="default",
-    show_default=True,
-    help="The client to ask as; it needs the right to read all keys.",
-)
+@as_client
 def etcd(directory: Path, listen: str, certificate: Path | None, key: Path | None, identity: str) -> None:
     """Serve etcd's v3 interface, for programs that know etcd and not us.
 
     A client of etcd believes whoever answers it. So run this process beside each client: it is the one that checks that
     enough replicas agree. Any number of them may work side by side. docs/etcd.md says what differs from etcd.
 
-    A program that reaches the address can use the whole store. So an address that other machines reach needs a
-    certificate, and then clients need one too, which `bft ca etcd` makes.
+    The identity needs the right to read all keys, and a program that reaches the address can use the whole store. So an
+    address that other machines reach needs a certificate, and then clients need one too, which `bft ca etcd` makes.
     """
     if (certificate is None) != (key is None):
         raise click.UsageError("--certificate and --key belong together")

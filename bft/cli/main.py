@@ -1,12 +1,15 @@
 """The `bft` command: finds the subcommand, and turns every failure into one line and an exit code."""
 
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from typing import Any, Final, NoReturn
 
 import click
 
 from bft import __version__
+from bft.cli.hints import Hints
 from bft.errors import ApplicationError, BftError, ExitCode, NoQuorum, Timeout
 from bft.ops.escaping import plain
 
@@ -93,8 +96,30 @@ class LazyGroup(click.Group):
 
 @click.group(cls=LazyGroup, epilog=_EPILOG, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(__version__, prog_name="bft")
-def bft() -> None:
+@click.pass_context
+def bft(ctx: click.Context) -> None:
     """A replicated service that gives correct answers even while some of its replicas lie."""
+    ctx.with_resource(_showing_client_log())
+
+
+@contextmanager
+def _showing_client_log() -> Iterator[None]:
+    """Print on stderr what the SDK logs: that a client waits for the cluster, and why."""
+    import logging
+
+    class Notices(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            click.echo(plain(record.getMessage()), err=True)
+
+    log, notices = logging.getLogger("bft.client"), Notices()
+    log.setLevel(logging.INFO)
+    log.propagate = False  # `bft etcd` gives the root logger a handler, which would print each line again
+    log.addHandler(notices)
+    try:
+        yield
+    finally:
+        log.removeHandler(notices)
+        log.propagate = True
 
 
 def main() -> NoReturn:
@@ -104,19 +129,20 @@ def main() -> NoReturn:
 
 def run(arguments: list[str]) -> int:
     """Carry out a command line and return its exit code.  Every foreseen failure is one line on stderr."""
+    hints = Hints(bft)
     try:
-        result: Any = bft.main(arguments, prog_name="bft", standalone_mode=False)
+        result: Any = bft.main(arguments, obj=hints, prog_name="bft", standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.format_message())
         return ExitCode.USAGE
     except click.ClickException as error:
-        return _fail(_usage(error), ExitCode.USAGE)
+        return _fail(hints.complete(_usage(error)), ExitCode.USAGE)
     except click.exceptions.Exit as error:
         return error.exit_code
     except (click.Abort, KeyboardInterrupt):
         return _fail("interrupted", _INTERRUPTED)
     except BftError as error:
-        return _fail(_told(error), error.exit_code)
+        return _fail(hints.complete(_told(error)), error.exit_code)
     except SystemExit as error:
         if error.code != 1:
             raise

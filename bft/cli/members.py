@@ -162,7 +162,8 @@ class _Members:
             if condition["progress"] and at_work >= min(len(others), Quorums.of(self.count + 1).quorum):
                 return
             if not is_told:
-                self._report("waiting until the other replicas are at work; `bft cluster status` says more")
+                status = f"bft cluster status {quote(str(self._directory))}"
+                self._report(f"waiting until the other replicas are at work; `{status}` says more")
                 is_told = True
             await asyncio.sleep(_POLL_S)
 
@@ -247,7 +248,7 @@ class _Members:
         elif not await self._answers(entry):
             self._report(
                 f"copy {quote(str(home))} to {entry.peer.host}, and start it there: bft replica run {home.name}\n"
-                "on Kubernetes, apply what `bft cluster kubernetes` prints instead\n"
+                f"on Kubernetes, apply what `bft cluster kubernetes {quote(str(self._directory))}` prints instead\n"
                 "this command waits until it runs; if you interrupt it, give it again"
             )
         while not await self._answers(entry):  # noqa: ASYNC110 (another process changes it)

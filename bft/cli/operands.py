@@ -7,9 +7,9 @@ from typing import Any, Final
 
 import click
 
+from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.cli.paths import PATH
 
-CLUSTER_VARIABLE: Final = "BFT_CLUSTER"
 _CLUSTER_FILE: Final = "cluster.toml"
 _UNNAMED: Final = f"name the cluster's directory, or set {CLUSTER_VARIABLE}"
 _NEGATIVE: Final = re.compile(r"-\.?[0-9]")
@@ -18,7 +18,10 @@ _NEGATIVE: Final = re.compile(r"-\.?[0-9]")
 def _named(_ctx: click.Context, _parameter: click.Parameter, directory: Path | None) -> Path:
     if directory is None:
         raise click.UsageError(_UNNAMED)
-    return directory.parent if directory.name == _CLUSTER_FILE and directory.is_file() else directory
+    if directory.name == _CLUSTER_FILE and directory.is_file():
+        directory = directory.parent
+    current_hints().cluster = directory
+    return directory
 
 
 class _Replicas(click.IntRange):

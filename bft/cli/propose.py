@@ -8,6 +8,7 @@ import click
 
 from bft.cli.asking import where_to_administer
 from bft.cli.deciding import ask, brief, decided, exactly, identifier, make_proposal, propose_orders, show, state, what
+from bft.cli.hints import current_hints
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.cli.paths import PATH
 from bft.cli.rights import rights
@@ -118,7 +119,8 @@ def proposals(*, as_json: bool, **where: Any) -> None:
         print_json(_document(time_ns, deciding, found))
         return
     if not deciding.threshold:
-        click.echo("one administrator decides, the holder of the CA's key: `bft cluster administrators` names several")
+        several = current_hints().complete("`bft cluster administrators` names several")
+        click.echo(f"one administrator decides, the holder of the CA's key: {several}")
         return
     click.echo(f"{deciding.threshold} of {', '.join(deciding.deciding)} decide")
     if found:

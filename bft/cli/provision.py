@@ -155,8 +155,8 @@ def add_identity(directory: Path, authority: CertificateAuthority, name: str, ro
             raise EnvironmentFailure(f"{directory} exists without client.crt: name another, or remove it") from error
         if not _holds_revoked(directory, authority):
             raise EnvironmentFailure(
-                f"{directory} exists and is never overwritten: `bft ca renew` gives its key a new certificate, "
-                "`bft ca revoke` shuts it out"
+                f"{directory} exists and is never overwritten: `bft ca renew DIR {name}` gives its key a new "
+                f"certificate, `bft ca revoke DIR {name}` shuts it out"
             ) from error
     key = PrivateKey.generate()
     issue = authority.issue_admin if role is Role.ADMIN else authority.issue_client

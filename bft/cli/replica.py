@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from bft.cli.hints import current_hints
 from bft.cli.output import Group, examples, print_json
 from bft.cli.paths import PATH
 from bft.errors import ExitCode
@@ -62,6 +63,7 @@ def repair(directory: Path, force: bool, delete: bool, as_json: bool) -> int:
     from bft.storage.logfile import Identity
 
     os.environ.pop("BFT_CLUSTER", None)
+    current_hints().replica = directory
     config = in_present_epoch(load_replica(directory))
     cluster = config.cluster
     lock = Lock.acquire(config.data)

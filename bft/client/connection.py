@@ -1,6 +1,7 @@
 """The client's links to the replicas, its event loop, and the parts that speak over the links."""
 
 import asyncio
+import logging
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -13,7 +14,7 @@ from bft.client.dispatcher import Dispatcher
 from bft.client.errors import ClientClosed, by_reason
 from bft.client.fast_reads import FastReads
 from bft.client.identity import Identity
-from bft.client.links import WAITING_BYTES_MAX, ReplicaLink
+from bft.client.links import NOT_CONNECTED_YET, WAITING_BYTES_MAX, ReplicaLink
 from bft.client.result import NOTHING, Result
 from bft.client.settings import ClientSettings
 from bft.client.stale_reads import StaleReads
@@ -32,6 +33,9 @@ _FULL: Final = {
     "client, or use several identities (`bft ca issue`)",
     ALL_HAVE_TOO_MANY: "it has as many connections as it can have: try again later",
 }
+_CHECK_S: Final = 0.1  # how often `open` checks whether enough replicas can still be reached
+_SLOW_OPEN_S: Final = 3.0  # a cluster that can be reached and takes longer is slow
+_log = logging.getLogger("bft.client")
 
 
 class Connection:
@@ -83,14 +87,37 @@ class Connection:
         self._dial()
         try:
             async with asyncio.timeout(timeout):
+                await self._log_if_slow(opened, timeout, session=session)
                 await opened
         except TimeoutError:
+            opened.cancel()
             error = self._not_opened(session=session)
             await self.close()
             raise error from None
         except BaseException:
+            opened.cancel()
             await self.close()
             raise
+
+    async def _log_if_slow(self, opened: asyncio.Future[Result], timeout: float, *, session: bool) -> None:
+        """Log once what the client waits for: as soon as too many replicas failed, or when opening takes long."""
+        slow_at = self._now() + _SLOW_OPEN_S
+        while True:
+            await asyncio.wait((opened,), timeout=_CHECK_S)
+            if opened.done():
+                return
+            reachable = sum(link.trouble in ("", NOT_CONNECTED_YET) for link in self._links)
+            if reachable < self._replicas_needed(session=session) or self._now() >= slow_at:
+                break
+        addresses: dict[str, list[str]] = {}
+        for replica in self.replicas:
+            addresses.setdefault(replica.trouble or "connected, no session yet", []).append(replica.address)
+        reasons = "; ".join(f"{', '.join(some)}: {reason}" for reason, some in addresses.items())
+        _log.info("trying to reach cluster %s for up to %g s: %s", self._cluster.cluster, timeout, reasons)
+
+    def _replicas_needed(self, *, session: bool) -> int:
+        parameters = self._cluster.parameters
+        return replies_needed(Quorums.of(parameters.n), fast_reads=parameters.fast_reads) if session else 1
 
     def _dial(self) -> None:
         settings = LinkSettings(
@@ -275,8 +302,7 @@ class Connection:
     def _not_opened(self, *, session: bool) -> BftError:
         trouble = self.trouble()
         up = sum(link.is_up for link in self._links)
-        parameters = self._cluster.parameters
-        needed = replies_needed(Quorums.of(parameters.n), fast_reads=parameters.fast_reads) if session else 1
+        needed = self._replicas_needed(session=session)
         if up < needed:
             text = f"connected to {up} of {len(self._links)} replicas, needs {needed}: {trouble}"
             return NoQuorum(text, replies=up)

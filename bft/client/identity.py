@@ -4,6 +4,7 @@ import ssl
 import time
 from dataclasses import dataclass
 from pathlib import Path
+from shlex import join
 from typing import Final
 
 from bft.config import ClusterConfig, read_file
@@ -57,13 +58,12 @@ def load_identity(directory: Path, cluster: ClusterConfig) -> Identity:
         der = der_of_pem(certificate_path.read_bytes())
         certificate = verify_certificate(der, ca_der, cluster=cluster.cluster, at_time_ns=time.time_ns())
     except ExpiredCertificate as error:
-        raise ConfigurationError(
-            f"{certificate_path}: {error}: `bft ca renew CLUSTER {directory.name}`, where the CA is, renews it"
-        ) from error
+        renew = join(["bft", "ca", "renew", str(cluster.ca.parent), directory.name])
+        raise ConfigurationError(f"{certificate_path}: {error}: `{renew}`, where the CA is, renews it") from error
     except InvalidCertificate as error:
         raise ConfigurationError(f"{certificate_path}: {error}; {cluster.ca} must be the CA that issued it") from error
     except FileNotFoundError as error:
-        raise EnvironmentFailure(f"{certificate_path}: no such file; {_others(directory)}") from error
+        raise EnvironmentFailure(f"{certificate_path}: no such file; {_others(directory, cluster)}") from error
     except OSError as error:
         raise EnvironmentFailure.of_file(certificate_path, error) from error
     subject = certificate.subject_identity
@@ -81,8 +81,9 @@ def load_identity(directory: Path, cluster: ClusterConfig) -> Identity:
     return Identity(key, subject, der, context)
 
 
-def _others(directory: Path) -> str:
+def _others(directory: Path, cluster: ClusterConfig) -> str:
     """Advice for a missing identity: use another one that exists, or have one made."""
     names = sorted(path.parent.name for path in directory.parent.glob(f"*/{CERTIFICATE_FILE}"))
     there = f"the identities here are {', '.join(names)}, and " if names and directory.parent.name == CLIENTS else ""
-    return f"{there}`bft ca issue` makes one where the CA's key is"
+    issue = join(["bft", "ca", "issue", str(cluster.ca.parent), directory.name])
+    return f"{there}`{issue}` makes one where the CA's key is"

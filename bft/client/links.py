@@ -19,6 +19,7 @@ PAUSE_MAX_S: Final = 2.0
 WAITING_BYTES_MAX: Final = 8 << 20  # queued for a replica that does not read
 TURN_FRAMES: Final = 256  # more than a correct replica sends at once
 TURN_BYTES: Final = 128 << 10  # likewise; a longer frame has a turn of its own
+NOT_CONNECTED_YET: Final = "not connected yet"  # the trouble until the first attempt ends
 Frames = list[tuple[int, bytes]]
 
 
@@ -106,7 +107,7 @@ class ReplicaLink:
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
         self._opened_at = math.inf  # the latest link, in the loop's time
         self._is_abandoned = False
-        self.trouble = "not connected yet"  # empty while connected
+        self.trouble = NOT_CONNECTED_YET  # empty while connected
 
     @property
     def is_up(self) -> bool:

@@ -103,8 +103,8 @@ class StaleReads:
             del self._waiting[asked]
         if not encoded:
             raise VerificationFailed(
-                "has no stable checkpoint yet (`bft backup --fresh` has one taken), or the service does not let this "
-                "key be proven, or rights are on and this client may not read all keys"
+                "has no stable checkpoint yet (`bft backup take --fresh` has one taken), or the service does not let "
+                "this key be proven, or rights are on and this client may not read all keys"
             )
         proof = StateProof.decode(encoded)
         proven = proof.verify(self._cluster)

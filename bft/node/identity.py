@@ -4,6 +4,7 @@ import ssl
 import time
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from shlex import quote
 
 from bft.config import ClusterConfig, ReplicaConfig, read_file
 from bft.core.messages import ClientKey
@@ -60,9 +61,9 @@ def load_identity(config: ReplicaConfig, *, is_pinned: bool = True) -> OwnIdenti
             raise EnvironmentFailure(f"the clock is wrong: it says {today}, when {config.certificate} was not made yet")
         certificate = verify_certificate(der, ca_der, cluster=cluster.cluster, at_time_ns=now_ns, role=Role.REPLICA)
     except ExpiredCertificate as error:
-        raise ConfigurationError(
-            f"{config.certificate}: {error}: `bft ca renew CLUSTER replica-{config.id}`, where the CA is, renews it"
-        ) from error
+        above = config.certificate.absolute().parent.parent  # the cluster's directory, unless the replica was moved
+        renew = f"bft ca renew {quote(str(above)) if (above / 'ca').is_dir() else 'DIR'} replica-{config.id}"
+        raise ConfigurationError(f"{config.certificate}: {error}: `{renew}`, where the CA is, renews it") from error
     except InvalidCertificate as error:
         raise ConfigurationError(
             f"{config.certificate}: {error}; {cluster.ca} must be the CA that issued it"

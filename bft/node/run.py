@@ -8,6 +8,7 @@ import sys
 from collections.abc import Coroutine
 from dataclasses import replace
 from pathlib import Path
+from shlex import quote
 from typing import Any, Final
 
 import structlog
@@ -49,7 +50,7 @@ def run(
     try:
         config = load_replica(directory)
     except BftError as error:
-        return _fail(error)
+        return _fail(error, directory)
     telemetry.configure(config.log_level)
     structlog.contextvars.bind_contextvars(replica=config.id)
     allow_open_files()
@@ -60,9 +61,9 @@ def run(
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(serve(config, make_replica=make_replica, make_state=make_state))
     except BftError as error:
-        return _fail(error)
+        return _fail(error, directory)
     except UnknownVersion as error:
-        return _fail(_outdated(error))
+        return _fail(_outdated(error), directory)
     except Exception:  # noqa: BLE001 (the top of the process: our own bug stops the replica, and is told in full)
         _log.critical("stopped by a bug", exc_info=True)
         return ExitCode.FAILED
@@ -193,6 +194,7 @@ def _outdated(error: UnknownVersion) -> Outdated:
     )
 
 
-def _fail(error: BftError) -> ExitCode:
-    sys.stderr.write(f"error: {error}\n")
+def _fail(error: BftError, directory: Path) -> ExitCode:
+    repair = "`bft replica repair"  # storage suggests this command, but knows only the directory of the data
+    sys.stderr.write(f"error: {error}\n".replace(repair, f"{repair} {quote(str(directory))}"))
     return error.exit_code

@@ -79,7 +79,7 @@ class Register:
         old = _read(path) if path in places else self._latest(name)
         self._verify(old)  # only a key that this CA certified before is certified again
         if old.serial in _serials(self.authority.revocations):
-            raise ConfigurationError(f"{name} is revoked: `bft ca issue` makes a new key and certificate")
+            raise ConfigurationError(f"{name} is revoked: `bft ca issue DIR {name}` makes a new key and certificate")
         self.authority.keep(old.pem, old.serial)  # the CA may have issued it before it kept copies
         replace(path, self._issue_again(old, days), mode=0o644)
         return path, _date(_read(path).not_after)

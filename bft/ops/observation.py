@@ -102,7 +102,7 @@ def check_certificate(home: Home, observations: Sequence[Observation]) -> None:
         return
     raise ConfigurationError(
         f"only an administrator sees how a cluster is, and {home.directory / CLIENTS} has no administrator's "
-        "certificate: `bft ca issue NAME --admin` makes one where the CA's key is"
+        "certificate: `bft ca issue DIR NAME --admin` makes one where the CA's key is"
     )
 
 

@@ -16,7 +16,7 @@ def gateway(
 ) -> Iterator[str]:
     """A gateway that runs until the block ends; its address.  It gets a socket that is `kept` as systemd passes it."""
     address = address or f"127.0.0.1:{free_base_port(1)}"
-    options = ["--listen", address, "--identity", identity]
+    options = ["--listen", address, "--as", identity]
     command = [sys.executable, "-m", "bft.cli.main", "etcd", str(cluster.directory), *options]
     passed = [] if kept is None else [kept.fileno()]
     if kept is not None:

@@ -5,6 +5,7 @@ import contextlib
 import io
 import json
 import os
+import re
 import signal
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -39,7 +40,7 @@ class Cluster:
         with redirected() as printed:
             ended = main.run([str(argument) for argument in arguments])
         assert ended == code, f"{arguments} ended with {ended}\n{printed()}"
-        return printed()
+        return re.sub(r"(?m)^trying to reach cluster .*\n", "", printed())  # said or not, as the machine is busy
 
     def up(self, *arguments: str) -> str:
         return self.bft("cluster", "up", self.directory, *arguments)

@@ -45,7 +45,7 @@ class Company:
         return self._cluster.bft(*words, "--cluster", self.directory, "--as", self.name, code=code)
 
     def kv(self, *words: str, code: int = 0) -> str:
-        return self._cluster.bft("kv", *words, "--cluster", self.directory, "--identity", self.name, code=code)
+        return self._cluster.bft("kv", *words, "--cluster", self.directory, "--as", self.name, code=code)
 
 
 def shut_out(*words: str, cluster: Path, identity: str | Path) -> bool:
@@ -54,7 +54,7 @@ def shut_out(*words: str, cluster: Path, identity: str | Path) -> bool:
     In a process of its own: two refusals end the client while it dials the others, and it leaves those sockets to the
     garbage collector, which would fail another test.
     """
-    command = (*BFT, "kv", *words, "--cluster", cluster, "--identity", identity)
+    command = (*BFT, "kv", *words, "--cluster", cluster, "--as", identity)
     done = subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, check=False)
     return done.returncode == ExitCode.CONFIGURATION and Rejection.NOT_ADMITTED in done.stderr
 

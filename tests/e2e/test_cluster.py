@@ -257,9 +257,7 @@ def test_the_client_of_another_ca_is_told_in_one_line_and_harms_nobody(shared: C
     stranger = Cluster(tmp_path / "stranger")
     stranger.bft("cluster", "init", stranger.directory, "--replicas", "4", "--name", "stranger")
     identity = stranger.directory / "clients" / "default"
-    text = shared.bft(
-        "kv", "get", "x", "--cluster", shared.directory, "--identity", identity, code=ExitCode.CONFIGURATION
-    )
+    text = shared.bft("kv", "get", "x", "--cluster", shared.directory, "--as", identity, code=ExitCode.CONFIGURATION)
     assert text.startswith("error: ")
     assert text.count("\n") == 1
     config = load_cluster(shared.directory)

@@ -73,7 +73,7 @@ async def test_an_upgrade_costs_no_call_and_until_the_switch_there_is_a_way_back
                 await asyncio.to_thread(start, old, replica, code)
             assert (await asyncio.to_thread(old.status))["view"] >= 2
             await asyncio.to_thread(old.bft, "cluster", "restart", old.directory)
-            assert "`bft cluster upgrade` lets them" in await asyncio.to_thread(old.bft, "doctor", old.directory)
+            assert f"upgrade {old.directory}` lets them" in await asyncio.to_thread(old.bft, "doctor", old.directory)
             since = time.monotonic()
             await asyncio.to_thread(old.bft, "cluster", "upgrade", old.directory)
             await work.grows(by=500)

@@ -54,4 +54,4 @@ async def test_a_client_is_not_told_that_a_cluster_is_dead_which_only_administra
         shutil.rmtree(tmp_path / f"replica-{replica}")
     for command in (["cluster", "status"], ["doctor"], ["evidence", "list"]):
         assert await asyncio.to_thread(main.run, [*command, str(tmp_path)]) == ExitCode.CONFIGURATION
-        assert "`bft ca issue NAME --admin`" in capsys.readouterr().err
+        assert " NAME --admin` makes one" in capsys.readouterr().err

@@ -103,7 +103,7 @@ async def test_the_example_of_the_documentation_runs_as_printed(tmp_path):
 async def test_the_command_line_saves_and_verifies_what_it_did(tmp_path, capfd):
     make_cluster(tmp_path, durability="memory")
     public = public_half(tmp_path, tmp_path / "public")
-    where = ("--cluster", tmp_path, "--identity", "test", "--receipt", tmp_path / "r")
+    where = ("--cluster", tmp_path, "--as", "test", "--receipt", tmp_path / "r")
     async with running_cluster(tmp_path):
         for command, code, asked, told in (
             (("put", "greeting", "hello"), ExitCode.OK, "put 'greeting' 'hello'", ""),
@@ -139,7 +139,7 @@ async def test_the_command_line_says_when_what_it_did_cannot_be_proven(tmp_path,
     async with AsyncExitStack() as stack:
         for replica in range(4):  # more than f: this cluster is lost, and the client does not see it
             await stack.enter_async_context(running(replica_config(tmp_path, replica), signs_badly))
-        where = ("--cluster", tmp_path, "--identity", "test")
+        where = ("--cluster", tmp_path, "--as", "test")
         assert await cli("kv", "put", "k", "v", *where) == ExitCode.OK
         capfd.readouterr()
         assert await cli("kv", *commands, *where, "--receipt", tmp_path / "r") == ExitCode.VERIFICATION

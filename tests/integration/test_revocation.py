@@ -125,7 +125,7 @@ async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_
         await until(lambda: all(node.core.revoked for node in nodes))
         assert "revoke" not in await findings()
         (tmp_path / "ca" / "revoked.crl").unlink()
-        assert "the next `bft ca revoke` takes it over" in await findings()
+        assert f"the next `bft ca revoke {tmp_path}` takes it over" in await findings()
 
 
 async def test_who_revokes_itself_learns_that_it_is_shut_out(tmp_path):

@@ -41,6 +41,32 @@ def test_every_help_is_plain_text_that_fits_a_terminal(bft, command):
     assert all(len(line) <= 120 for line in text.splitlines())
 
 
+def _parameters(path: tuple[str, ...]) -> list[click.Parameter]:
+    command: click.Command | None = main.bft
+    for name in path:
+        assert isinstance(command, click.Group)
+        command = command.get_command(click.Context(command), name)
+    assert command is not None
+    return command.params
+
+
+def test_one_option_and_one_variable_name_the_identity_in_every_command():
+    found = [
+        (tuple(option.opts), option.name, option.envvar, option.help)
+        for path in COMMANDS
+        for option in _parameters(path)
+        if isinstance(option, click.Option) and (option.name == "identity" or {"--as", "--identity"} & {*option.opts})
+    ]
+    assert {each[:3] for each in found} == {(("--as",), "identity", "BFT_AS")}
+    assert len(set(found)) == 1
+
+
+def test_every_command_that_asks_a_cluster_takes_an_identity():
+    asking = [path for path in COMMANDS if {"cluster", "timeout"} <= {p.name for p in _parameters(path)}]
+    assert ("kv", "get") in asking
+    assert [path for path in asking if "identity" not in {p.name for p in _parameters(path)}] == []
+
+
 def test_the_help_of_bft_lists_every_group(bft):
     result = bft("--help")
     assert result.code == ExitCode.OK

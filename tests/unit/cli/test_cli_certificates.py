@@ -121,7 +121,7 @@ def test_a_replicas_certificate_is_not_revoked(bft, cluster):
     for arguments in (["replica-0"], ["--serial", f"{serial:x}"]):
         result = bft("ca", "revoke", cluster, *arguments)
         assert result.code == ExitCode.USAGE
-        assert "reconfigure --replace" in result.err
+        assert f"reconfigure {cluster} --replace" in result.err
 
 
 def test_a_renewed_certificate_is_of_the_same_key_and_name_and_lasts_longer(bft, cluster):
@@ -144,7 +144,7 @@ def test_a_ca_that_expired_signs_nothing_and_says_so(bft, cluster, monkeypatch, 
     monkeypatch.setattr("crypto.ca.datetime", Later)
     result = bft("ca", command[0], cluster, *command[1:])
     assert result.code == ExitCode.CONFIGURATION
-    assert "the CA's certificate has expired: `bft ca renew-ca`" in result.err
+    assert f"the CA's certificate has expired: `bft ca renew-ca {cluster}`" in result.err
 
 
 @pytest.mark.parametrize("command", [("issue", "alice"), ("renew", "default"), ("revoke", "default")], ids=" ".join)
@@ -167,8 +167,8 @@ def test_a_client_with_an_expired_certificate_is_told_how_to_renew_it(bft, clust
     monkeypatch.setattr(time, "time_ns", lambda: later)
     result = bft("kv", "get", "x", "--cluster", cluster)
     assert result.code == ExitCode.CONFIGURATION
-    assert "the certificate has expired: `bft ca renew CLUSTER default`" in result.err
-    with pytest.raises(ConfigurationError, match="expired: `bft ca renew CLUSTER replica-2`"):
+    assert f"the certificate has expired: `bft ca renew {cluster} default`" in result.err
+    with pytest.raises(ConfigurationError, match=f"expired: `bft ca renew {cluster} replica-2`"):
         load_identity(config)
 
 

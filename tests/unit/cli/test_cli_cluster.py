@@ -451,8 +451,8 @@ def test_the_doctor_notes_that_the_checksums_lack_their_compiled_part(bft, clust
 
 
 def test_a_client_without_an_answer_is_sent_to_the_doctor(bft, cluster):
-    result = bft("kv", "get", "x", "--timeout", "0.3", "--cluster", cluster)
-    assert_one_line(result, ExitCode.UNAVAILABLE, "`bft doctor DIR`")
+    result = bft("kv", "get", "x", "--timeout", "0.05", "--cluster", cluster)  # too short for a line that it waits
+    assert_one_line(result, ExitCode.UNAVAILABLE, f"`bft doctor {cluster}`")
 
 
 def test_the_doctor_knows_a_process_that_was_stopped_by_a_signal(bft, cluster, tmp_path, monkeypatch):

@@ -14,7 +14,7 @@ from crypto import ca
 @pytest.mark.parametrize("address", ["0.0.0.0:2379", "[::]:2379", "10.0.0.5:2379", "example.org:2379"])
 def test_an_address_that_others_reach_needs_a_certificate(tmp_path: Path, capsys, address: str) -> None:
     assert main.run(["etcd", str(tmp_path), "--listen", address]) == ExitCode.USAGE
-    assert "`bft ca etcd` makes" in capsys.readouterr().err
+    assert f"`bft ca etcd {tmp_path}` makes" in capsys.readouterr().err
 
 
 def test_a_certificate_that_is_none_is_named_before_anything_is_served(tmp_path: Path, capsys) -> None:

@@ -6,6 +6,7 @@ import pytest
 
 from bft.cli.asking import as_line, entry_document
 from bft.client import Entry
+from bft.config import load_cluster
 from bft.errors import ExitCode
 
 
@@ -14,11 +15,16 @@ def assert_one_line(err: str) -> None:
     assert err.count("\n") == 1
 
 
-def test_a_cluster_that_does_not_answer_is_one_line_and_exit_code_7(bft, cluster):
-    result = bft("kv", "get", "x", "--cluster", cluster, "--timeout", "0.2")
-    assert result.code == ExitCode.UNAVAILABLE
-    assert_one_line(result.err)
-    assert "connected to 0 of 4 replicas, needs 2" in result.err
+def test_a_cluster_that_is_down_gets_a_line_while_it_is_tried_then_one_error_and_exit_code_7(bft, cluster):
+    """The timeout is shorter than the time after which any opening counts as slow."""
+    result = bft("kv", "get", "x", "--cluster", cluster, "--timeout", "1", "--json")
+    assert (result.code, result.out) == (ExitCode.UNAVAILABLE, "")
+    trying, error = result.err.split("\n", 1)
+    assert trying.startswith("trying to reach cluster acme")
+    assert all(str(replica.client) in trying for replica in load_cluster(cluster).replicas)
+    assert "Connection refused" in trying
+    assert_one_line(error)
+    assert "connected to 0 of 4 replicas, needs 2" in error
 
 
 def test_a_missing_cluster_is_one_line(bft, tmp_path):
@@ -28,10 +34,15 @@ def test_a_missing_cluster_is_one_line(bft, tmp_path):
 
 
 def test_a_missing_identity_is_one_line_that_says_how_to_make_it(bft, cluster):
-    result = bft("kv", "get", "x", "--cluster", cluster, "--identity", "nobody")
+    result = bft("kv", "get", "x", "--cluster", cluster, "--as", "nobody")
     assert result.code == ExitCode.ENVIRONMENT
     assert_one_line(result.err)
     assert "bft ca issue" in result.err
+
+
+def test_the_identity_comes_from_the_environment_too(bft, cluster, monkeypatch):
+    monkeypatch.setenv("BFT_AS", "nobody")
+    assert f"`bft ca issue {cluster} nobody`" in bft("kv", "get", "x", "--cluster", cluster).err
 
 
 def test_a_client_that_names_no_identity_is_told_which_one_it_has(bft, cluster):
@@ -108,7 +119,7 @@ def test_a_transaction_that_makes_no_sense_is_one_line(bft, cluster, options, sa
     [((), 2), (("a", "--hex", "00"), 2), (("--hex", "0"), 2), (("--file", "/nowhere/at/all"), 4), (("a",), 7)],
 )
 def test_a_call_that_cannot_be_made_is_one_line(bft, cluster, options, code):
-    result = bft("call", *options, "--cluster", cluster, "--timeout", "0.2")
+    result = bft("call", *options, "--cluster", cluster, "--timeout", "0.05")  # too short for a line that it waits
     assert result.code == code
     assert_one_line(result.err)
 

@@ -138,7 +138,7 @@ def test_damage_is_named_never_cut_away_and_repaired_on_demand(
     assert code == ExitCode.DATA_DIRECTORY
     assert line.startswith("error: ")
     assert says in line
-    assert "bft replica repair" in line
+    assert f"`bft replica repair {home}`" in line
     repaired = bft("replica", "repair", home)
     assert repaired.code == ExitCode.OK
     (damaged,) = [line for line in repaired.out.splitlines() if ": damaged: " in line]

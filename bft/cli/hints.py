@@ -1,0 +1,60 @@
+"""Puts the directory that the user named into the commands that a message suggests, so that they can be pasted.
+
+The code that raises an error seldom knows that directory.  So a message suggests a command in backticks without the
+directory, as in `bft ca show`, or with `DIR` where operands follow, as in `bft ca issue DIR alice`.
+"""
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+import click
+
+CLUSTER_VARIABLE: Final = "BFT_CLUSTER"
+_HINT: Final = re.compile(r"`bft ([^`]+)`")
+
+
+@dataclass(slots=True)
+class Hints:
+    """The directories that one command line named; the `obj` of its click context."""
+
+    root: click.Command  # `bft`
+    cluster: Path | None = None
+    replica: Path | None = None
+
+    def complete(self, text: str) -> str:
+        """The text, with the directory in each suggested command that takes one."""
+        return _HINT.sub(lambda hint: f"`bft {' '.join(self._completed(hint[1].split(' ')))}`", text)
+
+    def _completed(self, words: list[str]) -> list[str]:
+        command, name = self._command(words)
+        rest = words[len(name) :]
+        directory = self.replica if name[:1] == ["replica"] else self.cluster
+        takes = [p for p in command.params if p.envvar == CLUSTER_VARIABLE or name[:1] == ["replica"]]
+        if directory is None or not takes:
+            return words
+        named = quote(str(directory))
+        if isinstance(takes[0], click.Option):
+            return words if "--cluster" in rest else [*words, "--cluster", named]
+        if rest[:1] == ["DIR"]:
+            return [*name, named, *rest[1:]]
+        return [*name, named, *rest] if not rest or rest[0].startswith("--") else words
+
+    def _command(self, words: list[str]) -> tuple[click.Command, list[str]]:
+        """The command with which these words begin, and the words of its name."""
+        command, context = self.root, click.Context(self.root)
+        name: list[str] = []
+        for word in words:
+            if not isinstance(command, click.Group) or (below := command.get_command(context, word)) is None:
+                break
+            command = below
+            name.append(word)
+        return command, name
+
+
+def current_hints() -> Hints:
+    """The hints of the command that runs."""
+    hints: Hints = click.get_current_context().obj
+    return hints

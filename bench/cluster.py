@@ -146,7 +146,7 @@ async def made(options: Options, directory: Path) -> AsyncIterator[Cluster]:
 async def _bft(*arguments: object, durability: str = "fsync") -> None:
     """Carry out a `bft` command in a process of its own.  Raises ProcessFailed."""
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "bft.cli.main", *map(str, arguments)),
+        *(sys.executable, "-P", "-m", "bft.cli.main", *map(str, arguments)),
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.DEVNULL,
         stderr=asyncio.subprocess.PIPE,

@@ -55,7 +55,9 @@ async def compare(
         async with AsyncExitStack() as stack:
             places = [stack.enter_context(workplace()) for _ in builds]
             sides = [
-                await stack.enter_async_context(helper.started(*command, python=str(python), cwd=build, scratch=place))
+                await stack.enter_async_context(
+                    helper.started(*command, python=str(python), build=build, scratch=place)
+                )
                 for build, python, place in zip(builds, pythons, places, strict=True)
             ]
             ready = await together(*(side.hear() for side in sides))

@@ -129,7 +129,7 @@ class Gateway(_Server):
         async with made(Options(), self.directory / "cluster") as cluster:
             address = f"127.0.0.1:{free_base_port(1)}"
             (self.directory / "address").write_text(address)
-            command = [sys.executable, "-m", "bft.cli.main", "etcd", str(cluster.directory), "--listen", address]
+            command = [sys.executable, "-P", "-m", "bft.cli.main", "etcd", str(cluster.directory), "--listen", address]
             async with self._serving([command]) as gateway:
                 yield [*(pid for pid in cluster.pids() if pid is not None), *gateway]
 

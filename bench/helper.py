@@ -54,19 +54,27 @@ class Helper:
 
 @contextlib.asynccontextmanager
 async def started(
-    *arguments: str, python: str = sys.executable, cwd: Path | None = None, scratch: Path | None = None
+    *arguments: str, python: str = sys.executable, build: Path | None = None, scratch: Path | None = None
 ) -> AsyncIterator[Helper]:
-    """Run `python -m ARGUMENTS` until the block ends; its temporary files go to `scratch`."""
+    """Run `python -m ARGUMENTS` until the block ends; its temporary files go to `scratch`.
+
+    With `build`, the process and its children run the code of that checkout.
+    """
+    environment = launcher.replica_environment() | ({} if scratch is None else {"TMPDIR": str(scratch)})
+    if build is not None:
+        paths = (str(build.absolute()), environment.get("PYTHONPATH"))
+        environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
     process = await asyncio.create_subprocess_exec(
         python,
+        "-P",
         "-m",
         *arguments,
-        cwd=cwd,
+        cwd=build,
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
         limit=_LINE_BYTES_MAX,
-        env=launcher.replica_environment() | ({} if scratch is None else {"TMPDIR": str(scratch)}),
+        env=environment,
         start_new_session=True,  # Ctrl-C reaches only the run, which then ends the others
     )
     if process.stdin is None:

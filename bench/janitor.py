@@ -25,7 +25,7 @@ def workplace() -> Iterator[Path]:
     """A temporary directory for one run.  Nothing that was started in it outlives the block."""
     directory = Path(tempfile.mkdtemp(prefix="bft-bench-"))
     janitor = subprocess.Popen(
-        [sys.executable, "-m", "bench.janitor", str(directory)],
+        [sys.executable, "-P", "-m", "bench.janitor", str(directory)],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,

@@ -70,7 +70,7 @@ class Cluster:
 
     async def bft(self, *arguments: str | Path, codes: Sequence[int] = (0,)) -> str:
         """Carry out a command line and return its output.  Raises DemoFailed."""
-        command = [sys.executable, "-m", "bft.cli.main", *map(str, arguments)]
+        command = [sys.executable, "-P", "-m", "bft.cli.main", *map(str, arguments)]
         process = await asyncio.create_subprocess_exec(
             *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
         )

@@ -22,6 +22,8 @@ LOG_FILE: Final = "replica.log"
 REPLICA_MODULE: Final = "bft.node"
 # In the shell of a user BFT_CLUSTER says which cluster clients mean; a replica would take it for a setting of its own.
 _NOT_INHERITED: Final = "BFT_CLUSTER"
+# The child starts its own session, because the `posix_spawn` of some Pythons (conda-forge's) has no `setsid`.
+_IN_A_NEW_SESSION: Final = "import os, sys; os.setsid(); os.execv(sys.executable, [sys.executable, *sys.argv[1:]])"
 _POLL_S: Final = 0.02
 _RECOGNISED_S: Final = 5.0
 _INTERRUPTS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -53,7 +55,8 @@ def start(
     """Run the replica in `directory` as a detached process, unless it runs.  Raises OSError.
 
     The process has its own session, no terminal, and appends its output to replica.log.  `module` gets the directory
-    and `arguments`, and the environment of this process with `settings` added.
+    and `arguments`, and the environment of this process with `settings` added.  The process imports nothing from the
+    current directory.
     """
     directory = directory.resolve()
     log = directory / LOG_FILE
@@ -170,14 +173,13 @@ def _spawn(
     with _handing_nothing_down():
         pid = os.posix_spawn(
             sys.executable,
-            [sys.executable, "-m", module, str(directory), *arguments],
+            [sys.executable, "-I", "-S", "-c", _IN_A_NEW_SESSION, "-P", "-m", module, str(directory), *arguments],
             {**replica_environment(), **settings},
             file_actions=[
                 (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
                 (os.POSIX_SPAWN_OPEN, 1, str(log), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600),
                 (os.POSIX_SPAWN_DUP2, 1, 2),
             ],
-            setsid=True,
             setsigmask=[],
         )
     return _recognisable(pid, directory)
@@ -205,13 +207,13 @@ def _handing_nothing_down() -> Iterator[None]:
 
 
 def _recognisable(pid: int, directory: Path) -> ReplicaProcess:
-    """The new process, once `is_replica` knows it: the system shows its command line a moment after the start."""
+    """The new process, once it has its own session and `is_replica` knows it; both take a moment after the start."""
     stat = _stat(pid)
     process = ReplicaProcess(pid, stat.started if stat else 0)
     deadline = time.monotonic() + _RECOGNISED_S
-    while not is_replica(process, directory) and time.monotonic() < deadline:
+    while time.monotonic() < deadline:
         stat = _stat(pid)
-        if stat is None or not stat.alive:
+        if stat is None or not stat.alive or (stat.session == pid and is_replica(process, directory)):
             break
         time.sleep(0.001)
     return process
@@ -220,17 +222,20 @@ def _recognisable(pid: int, directory: Path) -> ReplicaProcess:
 class _Stat(NamedTuple):
     alive: bool
     stopped: bool
+    session: int
     started: int
 
 
 def _stat(pid: int) -> _Stat | None:
-    """State and start time of a process; proc(5)."""
+    """State, session and start time of a process; proc(5)."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     except OSError:
         return None
     fields = text.rpartition(")")[2].split()  # the name before it may contain blanks and parentheses
-    return _Stat(alive=fields[0] not in "ZXx", stopped=fields[0] in "Tt", started=int(fields[19]))
+    return _Stat(
+        alive=fields[0] not in "ZXx", stopped=fields[0] in "Tt", session=int(fields[3]), started=int(fields[19])
+    )
 
 
 def _lives(process: ReplicaProcess, directory: Path) -> bool:

@@ -96,7 +96,7 @@ def _execute(
     }
     with tempfile.TemporaryDirectory(prefix="bft-determinism-") as directory:
         done = subprocess.run(  # noqa: S603 (this very module)
-            [sys.executable, "-c", f"import {__name__} as this; this.main()"],
+            [sys.executable, "-P", "-c", f"import {__name__} as this; this.main()"],
             input=task,
             capture_output=True,
             cwd=directory,

@@ -74,6 +74,26 @@ def test_a_started_process_has_a_session_of_its_own(directory):
     assert os.getsid(pid) == pid != os.getsid(0)
 
 
+def test_a_process_gets_its_session_from_a_python_whose_posix_spawn_has_no_setsid(directory, monkeypatch):
+    posix_spawn = os.posix_spawn
+
+    def as_in_conda(*arguments, **options):
+        if options.get("setsid"):
+            raise NotImplementedError("posix_spawn: setsid unavailable on this platform")
+        return posix_spawn(*arguments, **options)
+
+    monkeypatch.setattr(os, "posix_spawn", as_in_conda)
+    pid = launcher.start(directory, "sleeper").process.pid
+    assert os.getsid(pid) == pid
+
+
+def test_a_started_process_imports_nothing_from_the_current_directory(directory, monkeypatch):
+    (directory / "sleeper.py").write_text("print('impostor'); print('ready')")
+    monkeypatch.chdir(directory)
+    start(directory)
+    assert launcher.tail(directory / launcher.LOG_FILE, 10) == ["ready"]
+
+
 def test_a_started_process_does_not_hold_the_lock_of_the_script_that_starts_it(directory):
     reading, lock = os.pipe()
     os.set_inheritable(lock, True)

@@ -62,7 +62,7 @@ async def started(
     """
     environment = launcher.replica_environment() | ({} if scratch is None else {"TMPDIR": str(scratch)})
     if build is not None:
-        paths = (str(build.absolute()), environment.get("PYTHONPATH"))
+        paths = (str(Path.cwd() / build), environment.get("PYTHONPATH"))
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
     process = await asyncio.create_subprocess_exec(
         python,

@@ -1,6 +1,5 @@
 """`bft cluster`: make, start, watch and stop the replicas of a cluster."""
 
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -168,7 +167,7 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     replicas = home.select(replica)
     try:
         verdict = bring_up(
-            home, replicas, behaviours=parse_behaviours(behaviours, replicas), timeout_s=timeout, report=click.echo
+            home, replica, behaviours=parse_behaviours(behaviours, replicas), timeout_s=timeout, report=click.echo
         )
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
@@ -203,19 +202,17 @@ def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float
     Stops when one does not come back, or when the cluster could not do without the next; the others go on running. If
     you interrupt it, `bft cluster up` starts what is down.
     """
-    from bft.ops import launcher
     from bft.ops.directory import Home
-    from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up
+    from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up, shut_down
     from bft.ops.rolling_restart import restart_rolling
 
     home = Home.open(directory)
-    replicas = home.select(replica)
     try:
         if rolling:
-            restart_rolling(home, replicas, grace_s=grace, timeout_s=timeout, report=click.echo)
+            restart_rolling(home, replica, grace_s=grace, timeout_s=timeout, report=click.echo)
         else:
-            launcher.stop([home.replica(number) for number in replicas], grace_s=grace)
-            bring_up(home, replicas, behaviours={}, timeout_s=timeout, report=click.echo)
+            shut_down(home, replica, grace_s=grace)
+            bring_up(home, replica, timeout_s=timeout, report=click.echo)
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
         raise
@@ -230,16 +227,12 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 
     Exits with 1 if a replica of the cluster still answers on this machine, because something else started it.
     """
-    from bft.ops import launcher
     from bft.ops.directory import Home
-    from bft.ops.lifecycle import still_there
+    from bft.ops.lifecycle import shut_down
 
-    home = Home.open(directory)
-    homes = {home.replica(number): number for number in home.select(replica)}
-    stopped = launcher.stop(list(homes), grace_s=grace)
-    for path, killed in stopped.items():
-        click.echo(f"replica {homes[path]} {'had to be killed' if killed else 'stopped'}")
-    left = still_there(home, [number for path, number in homes.items() if path not in stopped])
+    stopped, left = shut_down(Home.open(directory), replica, grace_s=grace)
+    for number, killed in stopped.items():
+        click.echo(f"replica {number} {'had to be killed' if killed else 'stopped'}")
     for text in left:
         click.echo(text)
     if not stopped and not left:
@@ -257,13 +250,9 @@ def status(directory: Path, as_json: bool) -> int:
     """
     from bft.cli.output import print_json, print_table
     from bft.ops.directory import Home
-    from bft.ops.health import describe
-    from bft.ops.observation import check_certificate, observe
+    from bft.ops.health import cluster_status
 
-    home = Home.open(directory)
-    observations = observe(home)
-    check_certificate(home, observations)
-    condition = describe(home, observations)
+    condition = cluster_status(Home.open(directory))
     if as_json:
         print_json(condition)
     else:
@@ -328,28 +317,11 @@ def _cells(row: dict[str, Any], primary: int | None) -> list[str]:
 @click.option("--follow", "-f", is_flag=True, help="Print new lines as they come, until Ctrl-C.")
 def logs(directory: Path, replica: int | None, lines: int, follow: bool) -> None:
     """Print what the replicas in DIR wrote."""
-    from bft.ops import launcher
     from bft.ops.directory import Home
+    from bft.ops.lifecycle import read_logs
 
-    home = Home.open(directory)
-    paths = {number: home.replica(number) / launcher.LOG_FILE for number in home.select(replica)}
-    ends = {}
-    for number, path in paths.items():
-        ends[number] = path.stat().st_size if path.exists() else 0
-        for line in launcher.tail(path, lines):
-            click.echo(f"{number} | {plain(line)}")
-    while follow:
-        time.sleep(0.2)
-        for number, path in paths.items():
-            if path.exists() and path.stat().st_size > ends[number]:
-                with path.open("rb") as file:
-                    file.seek(ends[number])
-                    text = file.read()
-                whole, _, _ = text.rpartition(b"\n")
-                if whole:
-                    ends[number] += len(whole) + 1
-                    for line in whole.decode(errors="replace").splitlines():
-                        click.echo(f"{number} | {plain(line)}")
+    for number, line in read_logs(Home.open(directory), replica, lines=lines, follow=follow):
+        click.echo(f"{number} | {plain(line)}")
 
 
 cluster.add_command(administrators)

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import multiprocessing
-import signal
 import sys
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass, field, replace
-from multiprocessing import resource_tracker
+from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 import click
@@ -19,105 +16,8 @@ from bft.cli.real import Real
 from bft.errors import ConfigurationError, ExitCode
 
 if TYPE_CHECKING:
+    from bft.testing.campaign import Draw, SeedResult, Summary
     from bft.testing.options import Options
-
-
-@dataclass(frozen=True, slots=True)
-class SeedResult:
-    """The result of one seed."""
-
-    seed: int
-    n: int
-    violation: str | None  # None: everything held
-    events: int
-    virtual_ms: int
-    accepted: int
-    view_changes: int
-    accused: int
-    families: tuple[str, ...]
-    trace_hash: str
-    options: str  # expanded; empty unless it failed
-    coverage: dict[str, int] = field(default_factory=dict)  # buckets of bft.testing.coverage, how often each
-
-
-@dataclass(frozen=True, slots=True)
-class Summary:
-    """The results of all seeds."""
-
-    results: tuple[SeedResult, ...]
-    seconds: float
-
-    @property
-    def violations(self) -> list[SeedResult]:
-        return [result for result in self.results if result.violation is not None]
-
-
-@dataclass(frozen=True, slots=True)
-class Draw:
-    """The choices from which the seeds draw."""
-
-    families: tuple[str, ...]
-    behaviours: tuple[tuple[int, str], ...] = ()  # by replica: these in place of the replicas that are faulty for good
-
-    def options(self, seed: int, n: int) -> Options:
-        """Those of a run.  Raises UsageError when more replicas are faulty than any promise holds for."""
-        from bft.testing.options import Family, Options
-
-        options = Options.draw(seed, n, tuple(Family(family) for family in self.families))
-        if not self.behaviours:
-            return options
-        try:
-            return replace(options, byzantine=self.behaviours, crash_stop=(), twins=(), rounds=())
-        except ValueError as error:
-            raise click.UsageError(str(error)) from error
-
-
-def run_seed(task: tuple[int, int, Draw]) -> SeedResult:
-    """Run one drawn seed: (seed, n, what it draws from)."""
-    from bft.testing.simulation import simulate
-    from bft.testing.violation import Violation
-
-    seed, n, draw = task
-    options = draw.options(seed, n)
-    drawn = tuple(str(family) for family in options.families)
-    try:
-        run = simulate(options)
-    except Violation as violation:
-        virtual_ms = violation.now_ns // 1_000_000
-        described = options.describe()
-        return SeedResult(seed, n, str(violation), violation.event, virtual_ms, 0, 0, 0, drawn, "", described)
-    return SeedResult(
-        seed=seed,
-        n=n,
-        violation=None,
-        events=run.events,
-        virtual_ms=run.virtual_ns // 1_000_000,
-        accepted=run.accepted,
-        view_changes=run.view_changes,
-        accused=len(run.accused),
-        families=drawn,
-        trace_hash=run.trace_hash,
-        options="",
-        coverage=run.coverage,
-    )
-
-
-def run_sim(seeds: Sequence[int], sizes: Sequence[int], *, jobs: int, draw: Draw) -> Iterator[SeedResult]:
-    """Every seed with every cluster size, as they finish."""
-    tasks = [(seed, n, draw) for n in sizes for seed in seeds]
-    if jobs == 1:
-        yield from map(run_seed, tasks)
-        return
-    # Ctrl-C reaches every process of a terminal.  Workers inherit that it is held back, and end with the pool.
-    resource_tracker.ensure_running()  # which would let it pass again if the pool started it
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-    try:
-        # spawned, not forked: a fresh interpreter a worker, whatever threads this one has
-        with multiprocessing.get_context("spawn").Pool(jobs) as pool:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
-            yield from pool.imap_unordered(run_seed, tasks)
-    finally:
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
 
 
 @click.command(
@@ -166,6 +66,8 @@ def sim(  # noqa: PLR0917 - click passes them by name
 
     Exits with 1 when a property did not hold, and prints the command that shows it again.
     """
+    from bft.testing.campaign import Draw, Summary, run_seeds, within
+
     if list_behaviours:
         _print_behaviours(as_json=as_json)
         return ExitCode.OK
@@ -181,10 +83,10 @@ def sim(  # noqa: PLR0917 - click passes them by name
         raise click.UsageError("--shrink needs --seed: which run?")
     clusters = sizes or (4, 7)
     started = time.monotonic()
-    running = run_sim(range(start, start + seeds), clusters, jobs=jobs or multiprocessing.cpu_count(), draw=chosen)
+    running = run_seeds(range(start, start + seeds), clusters, jobs=jobs, draw=chosen)
     results: list[SeedResult] = []
     try:
-        for result in _with_progress(_within(budget, running, started), len(clusters) * seeds):
+        for result in _with_progress(within(budget, running, started), len(clusters) * seeds):
             results.append(result)  # noqa: PERF402 (an interrupted campaign keeps them)
     finally:
         summary = Summary(tuple(results), time.monotonic() - started)
@@ -194,6 +96,7 @@ def sim(  # noqa: PLR0917 - click passes them by name
 
 
 def _print_behaviours(*, as_json: bool) -> None:
+
     from bft.testing.behaviours.grammar import COMBINATORS
     from bft.testing.byzantine import CATALOGUE
 
@@ -211,6 +114,7 @@ def _print_behaviours(*, as_json: bool) -> None:
 
 
 def _checked_families(families: tuple[str, ...]) -> tuple[str, ...]:
+
     from bft.testing.options import Family
 
     known = [str(family) for family in Family]
@@ -221,10 +125,11 @@ def _checked_families(families: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _checked_behaviours(texts: tuple[str, ...], sizes: Sequence[int]) -> tuple[tuple[int, str], ...]:
-    if not texts:
-        return ()
     from bft.ops.lifecycle import parse_behaviours
     from bft.testing.byzantine import parse
+
+    if not texts:
+        return ()
 
     try:
         behaviours = parse_behaviours(texts, range(min(sizes)))
@@ -235,17 +140,10 @@ def _checked_behaviours(texts: tuple[str, ...], sizes: Sequence[int]) -> tuple[t
     return tuple(sorted(behaviours.items()))
 
 
-def _within(budget: float | None, results: Iterator[SeedResult], started: float) -> Iterator[SeedResult]:
-    """The results that come in time; an abandoned generator ends its processes."""
-    for result in results:
-        yield result
-        if budget is not None and time.monotonic() - started >= budget:
-            return
-
-
 def _print_json(summary: Summary) -> None:
-    results = [{key: value for key, value in asdict(r).items() if key != "coverage"} for r in summary.results]
     from bft.testing.coverage import rare_last
+
+    results = [{key: value for key, value in asdict(r).items() if key != "coverage"} for r in summary.results]
 
     buckets, fresh = rare_last([result.coverage for result in summary.results])
     print_json(
@@ -254,18 +152,11 @@ def _print_json(summary: Summary) -> None:
             "coverage": {
                 "buckets": buckets,
                 "new_in_last_tenth": fresh,
-                "counts": dict(sorted(_coverage(summary).items())),
+                "counts": dict(sorted(summary.coverage.items())),
             },
             "results": results,
         }
     )
-
-
-def _coverage(summary: Summary) -> Counter[str]:
-    counts: Counter[str] = Counter()
-    for result in summary.results:
-        counts.update(result.coverage)
-    return counts
 
 
 def _show_options(seeds: Sequence[int], sizes: Sequence[int], draw: Draw) -> None:
@@ -275,6 +166,7 @@ def _show_options(seeds: Sequence[int], sizes: Sequence[int], draw: Draw) -> Non
 
 
 def _shrink_one(options: Options, *, seconds: float) -> int:
+
     from bft.testing.shrinking import attempt, shrink, tell
 
     failure = attempt(options)
@@ -300,12 +192,13 @@ def _shrink_one(options: Options, *, seconds: float) -> int:
 
 
 def _show_one(options: Options, *, quiet: bool) -> int:
-    from bft.testing.simulation import simulate
+
+    from bft.testing import simulation
     from bft.testing.violation import Violation
 
     click.echo(options.describe())
     try:
-        run = simulate(options, None if quiet else click.echo)
+        run = simulation.simulate(options, None if quiet else click.echo)
     except Violation as violation:
         click.echo(f"VIOLATION {violation}")
         return ExitCode.FAILED
@@ -317,6 +210,7 @@ def _show_one(options: Options, *, quiet: bool) -> int:
 
 
 def _with_progress(results: Iterator[SeedResult], total: int) -> Iterator[SeedResult]:
+
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
@@ -369,7 +263,7 @@ def _print_coverage(summary: Summary) -> None:
     """Few lines: how much of what can happen did, and whether further seeds still find more; --json has it all."""
     from bft.testing.coverage import rare_last
 
-    counts = _coverage(summary)
+    counts = summary.coverage
     remarkable = ("view change: ", "convicted by ", "state transfer")
     rows = sorted((name, f"{count:,}") for name, count in counts.items() if name.startswith(remarkable))
     if rows:
@@ -381,7 +275,3 @@ def _print_coverage(summary: Summary) -> None:
         f"{buckets} buckets of what occurred in which phase under which faults, {fresh} of them only in the last tenth"
         f" of the seeds; {rejections} kinds of rejection, {len(behaviours)} Byzantine behaviours"
     )
-
-
-if __name__ == "__main__":
-    sim()

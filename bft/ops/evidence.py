@@ -1,44 +1,123 @@
-"""Accusations that a replica shows: each is verified before anybody reads that a replica is faulty."""
+"""Proofs that a replica contradicted itself: collects them from replicas or their logs, saves and verifies them.
 
+A file of evidence is the EVIDENCE frame of docs/protocol.md, byte for byte.
+"""
+
+from collections import Counter
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from shlex import quote
+from typing import Any, NamedTuple
 
-from bft.errors import InvalidMessage, VerificationFailed
+from bft.auth import Authenticator
+from bft.codec import FrameSplitter, Limits, MessageType, encode_frame
+from bft.config import ClusterConfig, load_replica
+from bft.core.evidence import proofs_in
+from bft.core.messages import Checkpoint, Evidence, ViewChange
+from bft.core.quorum import Quorums
+from bft.epochs import Epochs, in_present_epoch
+from bft.errors import ConfigurationError, InvalidMessage, NoQuorum, VerificationFailed
+from bft.ops.accusations import open_evidence
+from bft.ops.directory import Home
+from bft.ops.launcher import replica_environment
+from bft.ops.observation import Observation, check_certificate, observe
+from bft.ops.progress import Report, ignore
+from bft.storage.logfile import Identity
+from bft.storage.records import decode_records, of_epoch
+from bft.storage.segments import read
 
-if TYPE_CHECKING:
-    from bft.config import ClusterConfig
-    from bft.core.messages import Evidence
+
+class Proof(NamedTuple):
+    """Verified evidence against one replica, and where it was found."""
+
+    evidence: Evidence
+    held_by: list[int]
+    recorded_at: int | None = None  # the batch that put the replica's guilt on record
+
+    def save(self, directory: Path) -> Path:
+        """Write the evidence to a file in this directory, and return the file."""
+        directory.mkdir(parents=True, exist_ok=True)
+        file = directory / f"replica-{self.evidence.accused}.evidence"
+        file.write_bytes(encode_frame(self.evidence))
+        return file
 
 
-def open_evidence(body: bytes, config: "ClusterConfig") -> "Evidence":
-    """The evidence in a frame's body, if it proves the accused faulty.  Raises VerificationFailed."""
-    from bft.auth import Authenticator
-    from bft.codec import Limits, MessageType
-    from bft.core.evidence import proves
-    from bft.core.quorum import Quorums
+def collect(home: Home, *, report: Report = ignore) -> list[Proof]:
+    """The proofs that the running replicas hold; accusations that prove nothing go to `report`.  Raises NoQuorum."""
+    observations = observe(home)
+    check_certificate(home, observations)
+    if not any(o.reachable for o in observations):
+        raise NoQuorum(
+            f"no replica of {home.config.cluster} answers: start them with "
+            f"`bft cluster up {quote(str(home.directory))}`"
+        )
+    proofs: dict[int, Proof] = {}
+    recorded = _recorded(observations, weak=Quorums.of(len(home.config.replicas)).weak)
+    for observation in observations:
+        if observation.baseless:
+            report(f"replica {observation.id} shows evidence that proves nothing: {observation.baseless}")
+        for evidence in observation.proofs:
+            proof = proofs.setdefault(evidence.accused, Proof(evidence, [], recorded.get(evidence.accused)))
+            proof.held_by.append(observation.id)
+    return [proofs[accused] for accused in sorted(proofs)]
 
-    authenticator = Authenticator(config.domain, config.replica_keys, Limits.of(config.parameters))
+
+def audit_logs(directories: Sequence[Path]) -> list[Proof]:
+    """The contradictions in the logs in these replicas' directories, which are only read."""
+    configs = [in_present_epoch(load_replica(directory, replica_environment())) for directory in directories]
+    cluster = configs[0].cluster
+    if any(config.cluster.domain != cluster.domain for config in configs):
+        raise ConfigurationError("these replicas belong to different clusters: audit one cluster at a time")
+    limits = Limits.of(cluster.parameters)
+    authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits)
+    logs = [
+        decode_records(of_epoch(entries, limits.parameters.begins.seq) or (), limits, truncated=truncated)
+        for truncated, entries in (read(config.data, Identity(cluster.incarnation, config.id)) for config in configs)
+    ]
+    proofs = proofs_in(logs, genuine=authenticator.is_genuine)
+    return [Proof(proof, [config.id for config in configs]) for proof in proofs]
+
+
+def verify_file(file: Path, epochs: Epochs) -> Evidence:
+    """The evidence in a file, if it holds in one of the epochs.  Raises VerificationFailed."""
     try:
-        proof: Any = authenticator.open_peer(0, MessageType.EVIDENCE, body)
+        return epochs.find(lambda config: open_evidence(_frame_body(file.read_bytes(), config), config))
+    except VerificationFailed as error:
+        raise VerificationFailed(f"{file} proves nothing: {error}") from error
+
+
+def describe(proof: Evidence) -> dict[str, Any]:
+    """The two statements as JSON."""
+    first, second = proof.first.message, proof.second.message
+
+    def claim(statement: Any, digest: bytes) -> str:
+        if isinstance(statement, ViewChange):
+            return digest.hex()
+        return (statement.root if isinstance(statement, Checkpoint) else statement.digest).hex()
+
+    return {
+        "accused": proof.accused,
+        "statements": " ".join(dict.fromkeys((type(first).__name__, type(second).__name__))),
+        "view": getattr(first, "view", None),
+        "seq": getattr(first, "seq", None),
+        "first": claim(first, proof.first.digest),
+        "second": claim(second, proof.second.digest),
+    }
+
+
+def _recorded(observations: Sequence[Observation], *, weak: int) -> dict[int, int]:
+    """The batches that put a replica's guilt on record, as f+1 replicas tell them."""
+    told = Counter(pair for o in observations for pair in (o.get("convictions") or {}).items())
+    return {accused: seq for (accused, seq), replicas in told.items() if replicas >= weak}
+
+
+def _frame_body(frame: bytes, config: ClusterConfig) -> bytes:
+
+    splitter = FrameSplitter(Limits.of(config.parameters).peer)
+    try:
+        frames = splitter.feed(frame)
     except InvalidMessage as error:
-        raise VerificationFailed(str(error)) from error
-    # The authenticator refuses such evidence too.  It is checked again, because a verdict depends on it.
-    if not proves(proof, Quorums.of(config.parameters.n), config.parameters):
-        raise VerificationFailed("the two statements do not contradict each other")
-    opened: Evidence = proof
-    return opened
-
-
-def sort_out(shown: Sequence[dict[str, Any]], config: "ClusterConfig") -> "tuple[tuple[Evidence, ...], str]":
-    """The proofs that hold, and what is wrong with the first of the others; "" if all hold.
-
-    `shown` is the `evidence` of a replica's status.  An accusation that does not hold says something about the replica
-    that shows it, and nothing about the accused.
-    """
-    proofs, trouble = [], ""
-    for accusation in shown:
-        try:
-            proofs.append(open_evidence(bytes.fromhex(accusation["frame"]), config))
-        except (VerificationFailed, ValueError) as error:
-            trouble = trouble or str(error)
-    return tuple(proofs), trouble
+        raise VerificationFailed(f"not a frame: {error}") from error
+    if len(frames) != 1 or splitter.buffered or frames[0][0] != MessageType.EVIDENCE:
+        raise VerificationFailed("not one whole EVIDENCE frame")
+    return frames[0][1]

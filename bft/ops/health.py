@@ -13,7 +13,7 @@ from typing import Any, Final
 from bft.core.parameters import Parameters
 from bft.core.quorum import Quorums
 from bft.ops.directory import Home
-from bft.ops.observation import Observation
+from bft.ops.observation import Observation, check_certificate, observe
 
 _CLOCKS_APART_S: Final = 10  # replicas refuse proposals from 30 s away; all are asked within a few seconds
 _MANY_REJECTIONS: Final = 100  # a second; every view change causes a few
@@ -27,6 +27,13 @@ class Verdict:
     withstands: int  # how many more replicas may fail before it cannot
     summary: str  # one line
     findings: tuple[str, ...]  # everything that is not as it should be
+
+
+def cluster_status(home: Home) -> dict[str, Any]:
+    """Ask all replicas, and return what `bft cluster status --json` prints.  Raises ConfigurationError."""
+    observations = observe(home)
+    check_certificate(home, observations)
+    return describe(home, observations)
 
 
 def describe(home: Home, observations: Sequence[Observation]) -> dict[str, Any]:

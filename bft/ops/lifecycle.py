@@ -1,12 +1,12 @@
-"""`bft cluster up`: starts the replicas whose files are here, and waits until the cluster works."""
+"""Starts the replicas whose files are here and waits until the cluster works; stops them; reads their logs."""
 
 import json
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from importlib import import_module
 from shlex import quote
-from typing import Final
+from typing import Final, NamedTuple
 
 from bft.config import ClusterConfig, load_replica
 from bft.core.parameters import ORIGIN
@@ -16,6 +16,7 @@ from bft.ops import launcher
 from bft.ops.directory import CLUSTER_FILE, Home
 from bft.ops.health import Verdict, judge
 from bft.ops.observation import Observation, observe
+from bft.ops.progress import Report, ignore
 
 BYZANTINE_MODULE: Final = "bft.testing.run_byzantine"  # by name only: no product module imports it
 _POLL_S: Final = 0.1
@@ -46,32 +47,33 @@ class NotReady(BftError):
 
 def bring_up(
     home: Home,
-    replicas: Sequence[int],
+    replica: int | None = None,
     *,
-    behaviours: Mapping[int, str],
-    timeout_s: float,
-    report: Callable[[str], None],
+    behaviours: Mapping[int, str] | None = None,
+    timeout_s: float = 30.0,
+    report: Report = ignore,
 ) -> Verdict | None:
-    """Start these replicas, but for those that run, and wait until they answer.
+    """Start this replica, or all whose files are here, and wait until they answer.  A running replica is left alone.
 
     If they are the whole cluster, they must also make progress.
     Raises ConfigurationError, EnvironmentFailure, ReplicaStopped or NotReady.
     """
+    replicas = home.select(replica)
     check_settings(home, replicas)
     launches = {}
-    for replica in replicas:
-        launches[replica] = launch = start(home, replica, behaviours.get(replica))
+    for number in replicas:
+        launches[number] = launch = start(home, number, (behaviours or {}).get(number))
         state = "runs already" if launch.already_running else "started"
-        report(f"replica {replica} {state}, pid {launch.process.pid}")
+        report(f"replica {number} {state}, pid {launch.process.pid}")
     n = len(home.config.replicas)
     is_whole = len(replicas) == n  # otherwise the other replicas may be down
-    links_needed = Quorums.of(n).quorum - 1 if is_whole else 0
+    peers_needed = Quorums.of(n).quorum - 1 if is_whole else 0
     deadline = time.monotonic() + timeout_s
     while True:
-        for replica, launch in launches.items():
-            check_alive(home, replica, launch)
+        for number, launch in launches.items():
+            check_alive(home, number, launch)
         observations = observe(home, replicas)
-        waiting = still_waiting(observations, links_needed, launches)
+        waiting = still_waiting(observations, peers_needed, launches)
         verdict = judge(observations, home.config.parameters) if is_whole else None
         if not waiting and (verdict is None or verdict.progress):
             return verdict
@@ -82,13 +84,46 @@ def bring_up(
                     f"`bft doctor {quote(str(home.directory))}` says more",
                     log_tail=(),
                 )
-            replica, why = next(iter(waiting.items()))
+            number, why = next(iter(waiting.items()))
             raise NotReady(
-                f"replica {replica} is not ready after {timeout_s:g} s: {why}; its log is "
-                f"{home.replica(replica) / launcher.LOG_FILE}, `bft doctor {quote(str(home.directory))}` says more",
-                log_tail=log_tail(home, replica, launches[replica]),
+                f"replica {number} is not ready after {timeout_s:g} s: {why}; its log is "
+                f"{home.replica(number) / launcher.LOG_FILE}, `bft doctor {quote(str(home.directory))}` says more",
+                log_tail=log_tail(home, number, launches[number]),
             )
         time.sleep(_POLL_S)
+
+
+class Shutdown(NamedTuple):
+    """The result of `shut_down`."""
+
+    stopped: dict[int, bool]  # for each replica that ran: whether it had to be killed
+    still_running: list[str]  # a line for each replica that answers although `bring_up` did not start it
+
+
+def shut_down(home: Home, replica: int | None = None, *, grace_s: float = 10.0) -> Shutdown:
+    """Stop this replica, or all that `bring_up` started here.  A replica is killed after `grace_s`."""
+    replicas = {home.replica(number): number for number in home.select(replica)}
+    stopped = {replicas[path]: killed for path, killed in launcher.stop(list(replicas), grace_s=grace_s).items()}
+    return Shutdown(stopped, _still_there(home, [number for number in replicas.values() if number not in stopped]))
+
+
+def read_logs(home: Home, replica: int | None = None, *, lines: int, follow: bool = False) -> Iterator[tuple[int, str]]:
+    """The last lines of each replica's log, with the replica's number; with `follow` also all later lines."""
+    paths = {number: home.replica(number) / launcher.LOG_FILE for number in home.select(replica)}
+    ends = {}
+    for number, path in paths.items():
+        ends[number] = path.stat().st_size if path.exists() else 0
+        yield from ((number, line) for line in launcher.tail(path, lines))
+    while follow:
+        time.sleep(_POLL_S)
+        for number, path in paths.items():
+            if path.exists() and path.stat().st_size > ends[number]:
+                with path.open("rb") as file:
+                    file.seek(ends[number])
+                    whole, _, _ = file.read().rpartition(b"\n")
+                if whole:
+                    ends[number] += len(whole) + 1
+                    yield from ((number, line) for line in whole.decode(errors="replace").splitlines())
 
 
 def check_settings(home: Home, replicas: Sequence[int]) -> None:
@@ -134,7 +169,7 @@ def check_alive(home: Home, replica: int, launch: launcher.Launch) -> None:
 
 
 def still_waiting(
-    observations: Sequence[Observation], links_needed: int, launches: Mapping[int, launcher.Launch]
+    observations: Sequence[Observation], peers_needed: int, launches: Mapping[int, launcher.Launch]
 ) -> dict[int, str]:
     """The replicas that are not ready, each with the reason."""
     waiting = {}
@@ -148,7 +183,7 @@ def still_waiting(
             waiting[o.id] = f"process {o.get('pid')} answers at {o.asked}"
             continue
         peers = o.get("peers") or []
-        if sum(peer["connected"] for peer in peers) < links_needed:
+        if sum(peer["connected"] for peer in peers) < peers_needed:
             missing = [
                 f"{peer['id']} ({peer['trouble'] or 'not linked back'})" for peer in peers if not peer["connected"]
             ]
@@ -156,7 +191,7 @@ def still_waiting(
     return waiting
 
 
-def still_there(home: Home, replicas: Sequence[int]) -> list[str]:
+def _still_there(home: Home, replicas: Sequence[int]) -> list[str]:
     """The replicas that answer on this machine though no process of theirs is known in the cluster's directory."""
     return [
         f"replica {o.id} still answers at {o.asked}: process {o.get('pid')} was started in another way, or in a "

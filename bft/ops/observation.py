@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Any, Final
 from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
+from bft.ops.accusations import sort_out
 from bft.ops.directory import CLIENTS, Home
-from bft.ops.evidence import sort_out
 from bft.ops.replica_status import read_identity, read_status
 
 if TYPE_CHECKING:

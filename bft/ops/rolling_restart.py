@@ -1,7 +1,6 @@
-"""`bft cluster restart`: one replica at a time, so that clients notice nothing."""
+"""Restarts one replica at a time, so that clients notice nothing."""
 
 import time
-from collections.abc import Callable, Sequence
 from shlex import quote
 from typing import Any, Final
 
@@ -11,19 +10,21 @@ from bft.ops.directory import Home
 from bft.ops.health import describe
 from bft.ops.lifecycle import NotReady, check_alive, check_settings, log_tail, start, still_waiting
 from bft.ops.observation import observe
+from bft.ops.progress import Report, ignore
 
 _POLL_S: Final = 0.2
 _PATIENCE_S: Final = 10.0  # with replicas that are too busy to answer, or in a view change
 
 
 def restart_rolling(
-    home: Home, replicas: Sequence[int], *, grace_s: float, timeout_s: float, report: Callable[[str], None]
+    home: Home, only: int | None = None, *, grace_s: float = 20.0, timeout_s: float = 60.0, report: Report = ignore
 ) -> None:
-    """Stop and start each of these replicas, the primary last, and wait until it votes again before the next.
+    """Stop and start each replica whose files are here, or `only` one; the primary last, each when the last votes.
 
     Stops at the first obstacle: whatever was not restarted by then goes on running.  Raises ConfigurationError,
     EnvironmentFailure, ReplicaStopped or NotReady.
     """
+    replicas = home.select(only)
     check_settings(home, replicas)
     for replica in replicas:
         if launcher.find(home.replica(replica)) is None:
@@ -59,7 +60,7 @@ def _restart_one(
     *,
     grace_s: float,
     timeout_s: float,
-    report: Callable[[str], None],
+    report: Report,
 ) -> None:
     """Return when the cluster withstands as many faults as before, and nothing new is wrong with the replica."""
     began = time.monotonic()

@@ -70,6 +70,19 @@ def test_ctrl_c_ends_a_campaign_with_one_line(workers, later_s):
     assert campaign.returncode == 130
 
 
+def test_the_workers_of_a_campaign_import_nothing_from_the_current_directory(tmp_path):
+    marker = tmp_path / "imported"
+    (tmp_path / "pickle.py").write_text(
+        f"import os, sys; open({str(marker)!r}, 'w').close(); del sys.path[0], sys.modules['pickle']; import pickle"
+    )
+    script = "from bft.cli.main import main; main()"
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin" / "run").write_text(f"if __name__ == '__main__':\n    {script}")  # as the installed command
+    command = [sys.executable, tmp_path / "bin" / "run", "sim", "--seeds", "1", "-n", "1", "--jobs", "2"]
+    subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
+    assert not marker.exists()
+
+
 def test_a_replica_misbehaves_as_it_is_told(bft):
     result = bft("sim", "--seed", 1, "-n", 4, "--quiet", "--behaviour", "0=equivocate_split")
     assert result.code == ExitCode.OK

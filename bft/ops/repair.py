@@ -1,0 +1,49 @@
+"""Examines the data of a stopped replica, and sets damaged data aside so that the replica can join again."""
+
+from pathlib import Path
+from typing import NamedTuple
+
+from bft.codec import Limits
+from bft.config import load_replica
+from bft.epochs import in_present_epoch
+from bft.errors import ForeignDataError
+from bft.ops.launcher import replica_environment
+from bft.storage import repair
+from bft.storage.directory import Lock
+from bft.storage.logfile import Identity
+
+
+class RepairResult(NamedTuple):
+    """What was found and done."""
+
+    findings: list[repair.Finding]
+    aside: Path | None  # where the old data is kept
+    conclusion: str
+
+
+def repair_replica(directory: Path, *, force: bool = False, delete: bool = False) -> RepairResult:
+    """Set the data aside if it is damaged, or with `force`; with `delete` keep no copy.  Raises BftError."""
+    config = in_present_epoch(load_replica(directory, replica_environment()))
+    cluster = config.cluster
+    lock = Lock.acquire(config.data)
+    try:
+        if repair.is_lost(config.data):
+            return RepairResult([], None, "it holds nothing that could be damaged: start the replica")
+        try:
+            findings = repair.examine(
+                config.data, Identity(cluster.incarnation, config.id), Limits.of(cluster.parameters)
+            )
+        except ForeignDataError:
+            if not force:
+                raise
+            findings = []
+        if not force and all(finding.sound for finding in findings):
+            return RepairResult(findings, None, "nothing is damaged, and nothing was changed")
+        aside = repair.set_aside(config.data)
+        if delete:
+            repair.discard(aside)
+    finally:
+        lock.release()
+    kept = "was deleted" if delete else f"is in {aside}"
+    conclusion = f"what was here {kept}; start the replica: it joins again from its peers"
+    return RepairResult(findings, None if delete else aside, conclusion)

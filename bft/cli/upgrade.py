@@ -109,7 +109,7 @@ def _believable(claims: "Sequence[T]", quorums: "Quorums") -> "T":
 
 
 def _claims(observation: "Observation") -> "tuple[Versions, Versions]":
-    """The versions that a replica says are in force, and that it knows; the first code that had any says nothing."""
+    """The versions that a replica says are in force, and that it knows; the first ones if the replica names none."""
     from bft.statemachine.versions import FIRST
 
     claimed = observation.get("execution")

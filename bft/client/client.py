@@ -239,7 +239,7 @@ class Client(KeyValueClient):
         ...     await client.upgrade("9.9")
         ... except bft.UpgradeNeeded as error:
         ...     print(error)
-        the cluster takes no such request before an administrator has run `bft cluster upgrade`
+        the replicas do not know that version of execution, or this client may not upgrade
 
         Raises what `call` raises.
         """
@@ -320,7 +320,7 @@ class Client(KeyValueClient):
         loop, deadline = self._checked(operation, timeout)
         agreed = await self._read_unordered(loop, operation, deadline)
         if agreed is not None:
-            with suppress(ApplicationError, ValueError):  # from replicas of an earlier release, or another service
+            with suppress(ApplicationError, ValueError):  # from another service
                 if (value := _answered(agreed.result)) is not None:
                     return kv.decode_status(value)
         return await super().store_status(timeout=max(deadline - loop.time(), _LEAST_S))

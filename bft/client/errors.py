@@ -19,10 +19,10 @@ class NotAuthorised(BftError):
 
 
 class UpgradeNeeded(BftError):
-    """The cluster does not know such a request before its next upgrade; it was not executed."""
+    """The replicas refuse to order an upgrade; the upgrade was not executed."""
 
     def __init__(self) -> None:
-        super().__init__("the cluster takes no such request before an administrator has run `bft cluster upgrade`")
+        super().__init__("the replicas do not know that version of execution, or this client may not upgrade")
 
 
 class ResultLost(BftError):

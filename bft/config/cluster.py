@@ -4,7 +4,7 @@ cluster = "demo-3f9a2c1b"
 epoch = 0
 service = "bft.statemachine.kv:KeyValue"
 ca = "ca.crt"                      # relative to this file
-execution = "2.2"                  # the versions of execution that it begins with, if not the first: docs/consensus.md
+execution = "1.2"                  # the versions of execution that it begins with, if not the first: docs/consensus.md
 store_bytes_max = 4294967296       # what the service may hold; agreed when the cluster begins: see docs/key-value.md
 genesis_root = "..."               # only of a restored cluster: the Merkle root of the state that it begins with
 threshold = 2                      # so many administrators decide together, if several do; agreed when it begins
@@ -218,7 +218,7 @@ def _read_versions(table: Table) -> Versions:
     try:
         return Versions.parse(table.text("execution", default=str(FIRST)))
     except ValueError:
-        raise table.fail("execution", 'must be two versions, such as "2.1"') from None
+        raise table.fail("execution", 'must be two versions, such as "1.2"') from None
 
 
 def _read_root(table: Table) -> bytes | None:

@@ -196,7 +196,7 @@ class Rejection(StrEnum):
     UNANSWERABLE = "lost its disk and cannot say"
     REVOKED = "certificate revoked"
     NOT_ADMITTED = "the administrators have not admitted this name with this key: `bft propose admit`"
-    TOO_NEW = "the version of execution in force does not know this request: `bft cluster upgrade`"
+    TOO_NEW = "this replica does not know that version of execution, or the client may not upgrade"
     NO_RIGHT = "a backup takes the role root, because rights are on"
 
 

@@ -15,7 +15,6 @@ from bft.core.convictions import Convictions
 from bft.core.effects import Rejection
 from bft.core.invariants import invariant
 from bft.core.messages import (
-    SINCE_VERSION,
     Authenticated,
     Batch,
     BatchResult,
@@ -81,7 +80,6 @@ class Execution:
         self.time_ns = max(self.time_ns + 1, batch.clock_ns)
         self.wall_ns = batch.time_ns or self.wall_ns
         self.last_executed = seq
-        self.sessions.counts_names = self.version >= 2
         self._archive_batch(certified)
         if not batch.requests:
             self._application.pass_time(seq=seq, time_ns=self.time_ns)
@@ -104,22 +102,13 @@ class Execution:
         self._application.finish_batch()
         return ExecutedBatch(tuple(outcomes), tuple(costs), operations, convicted)
 
-    @property
-    def version(self) -> int:
-        """The version of bft by whose rules the next batch is executed; see docs/consensus.md."""
-        return self._application.versions.bft
-
     def can_be_proposed(self, request: Request) -> bool:
-        """Whether the version in force knows requests of this kind: a replica with older code could not read others.
+        """Whether this replica helps to order the request: any request but an upgrade that the replica must refuse.
 
         An order to upgrade takes a quorum of replicas that know the next version, and only they vote for it.  So never
         do two groups of replicas execute by different rules, and no order leaves a cluster that nobody can run.  Only
         those who may give such an order have it proposed, because until a quorum knows the version it costs a view.
         """
-        if request.kind not in SINCE_VERSION:  # known from the beginning
-            return True
-        if request.kind is not RequestKind.UPGRADE and self.version < SINCE_VERSION[request.kind]:
-            return False
         upgrade = self.orders.proposals.upgrade_in(request)
         if upgrade is None:
             return True
@@ -131,11 +120,8 @@ class Execution:
         )
 
     def is_early(self, batch: Batch) -> bool:
-        """Whether a batch has to wait for a later version, which a correct primary knows to be in force already."""
-        for request in batch.requests:
-            if request.message.kind in SINCE_VERSION and not self.can_be_proposed(request.message):
-                return True
-        return False
+        """Whether a batch holds an upgrade that this replica refuses now, perhaps only because it is behind."""
+        return not all(self.can_be_proposed(request.message) for request in batch.requests)
 
     @property
     def is_over(self) -> bool:
@@ -188,7 +174,7 @@ class Execution:
     def _continue_from(self, seq: Seq) -> None:
         self.last_executed = seq
         wall = self._application.get_system(_WALL_KEY) or b""
-        clock = self._application.get_system(_CLOCK_KEY) or wall  # a state of before there were two has one
+        clock = self._application.get_system(_CLOCK_KEY) or b""
         self.time_ns, self.wall_ns = int.from_bytes(clock, "big"), int.from_bytes(wall, "big")
         self.sessions.load(self._application)
         self.convictions.load(self._application)

@@ -56,16 +56,12 @@ class RequestKind(IntEnum):
     # by convention the client's clock in ns: when the table is full only a recent one evicts
     REVOKE = 2  # in a session: operations = (the CA's list of revoked certificates in DER,); only the first is executed
     RIGHTS = 4  # in a session: operations = (a change of who may do what,), likewise; see bft/statemachine/rights.py
-    UPGRADE = 5  # in a session: operations = (the next versions of execution, as "2.2",), likewise
+    UPGRADE = 5  # in a session: operations = (the next versions of execution, as "1.2",), likewise
     CHANGE_REPLICA = 6  # in a session: operations = (the CA's order,), likewise; see bft/core/succession.py
     ADMISSION = 7  # in a session: operations = (the CA's order that several administrators decide in its place,); later
     # orders about who is admitted and who decides are in a PROPOSAL; see bft/core/administrators.py
     PROPOSAL = 8  # in a session: operations = (what an administrator proposes, approves or asks,); bft/core/orders.py
     AUDIT = 9  # in a session: operations = (number of a line of the audit trail, 8 bytes,): asks for those after it
-
-
-# The version of execution since which replicas know each kind after RIGHTS.
-SINCE_VERSION = {kind: 2 for kind in RequestKind if kind > RequestKind.RIGHTS}
 
 
 @final

@@ -185,7 +185,7 @@ class Orders:
     def carry_out(self, kind: RequestKind, order: bytes, by: Author, *, seq: Seq, time_ns: int) -> Done:
         """Carry out one order in batch ``seq``.  ``time_ns``: the wall clock of its primary."""
         done = self._execute(kind, order, by, seq, time_ns)
-        if done.change and (self._application.versions.bft >= 2 or kind is RequestKind.UPGRADE):
+        if done.change:
             self.trail.add(
                 kind,
                 done.change,

@@ -45,7 +45,7 @@ class Session:
     id: SessionId
     client: ClientKey
     name: str
-    serial: int  # of the certificate that opened it; 0: it was opened before these were kept
+    serial: int  # of the certificate that opened it
     is_administrator: bool  # as that certificate says
     nonce: int  # number of the REGISTER that did
     contiguous: int = 0
@@ -114,7 +114,6 @@ class Sessions:
         self._dirty: dict[SessionId, None] = {}  # changed or evicted since the last flush
         self._dirty_clients: dict[ClientKey, None] = {}  # likewise, of `_gave_way`
         self.outcome_bytes = 0  # cached results of all sessions
-        self.counts_names = True  # False: in a full table each key counts for itself, as in version 1 of execution
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -211,18 +210,16 @@ class Sessions:
             own = [self._by_id[session_id] for session_id in self._of_client[session.client]]
             self._forget_outcomes(sorted(own, key=lambda s: s.last_used), most=limits.client_reply_bytes_max)
         excess = self.outcome_bytes - limits.reply_bytes_max
-        if excess > 0 and self.counts_names:
+        if excess > 0:
             held = Counter[str]()
             for each in self._by_id.values():
                 held[each.name] += each.outcome_bytes
             greediest, most = held.most_common(1)[0]
             self._forget_outcomes([s for s in self._by_id.values() if s.name == greediest], most=most - excess)
-        elif excess > 0:
-            self._forget_outcomes(self._by_id.values(), most=limits.reply_bytes_max)
 
     def close(self, revoked: frozenset[int]) -> None:
-        """End every session that was opened with one of these certificates, or with an unknown one."""
-        for session in [s for s in self._by_id.values() if s.serial in revoked or not s.serial]:
+        """End every session that was opened with one of these certificates."""
+        for session in [s for s in self._by_id.values() if s.serial in revoked]:
             self._evict(session)
 
     def has_administrator(self, name: str, key: ClientKey) -> bool:
@@ -281,7 +278,7 @@ class Sessions:
 
     def _least_deserving(self) -> Session:
         """The least recently used session of the names that hold most, and of their keys that hold most."""
-        of_name = Counter([session.name for session in self._by_id.values()] if self.counts_names else [])
+        of_name = Counter([session.name for session in self._by_id.values()])
         return max(self._by_id.values(), key=lambda s: (of_name[s.name], len(self._of_client[s.client])))
 
     def _evict(self, session: Session) -> None:
@@ -320,13 +317,15 @@ def bytes_of(number: int) -> bytes:
 
 
 def _decode(value: bytes) -> Session:
-    session_id, client, name, nonce, contiguous, window, last_used, outcomes, *later = msgpack.unpackb(value)
+    session_id, client, name, nonce, contiguous, window, last_used, outcomes, serial, is_administrator = (
+        msgpack.unpackb(value)
+    )
     session = Session(
         session_id,
         client,
         name,
-        int.from_bytes(later[0] if later else b"", "big"),  # there is none in a record of before it was kept
-        later[1] if len(later) > 1 else False,  # likewise
+        int.from_bytes(serial, "big"),
+        is_administrator,
         nonce,
         contiguous,
         int.from_bytes(window, "big"),

@@ -29,10 +29,7 @@ _NO_SPACE: Final = encode_error(
 )
 _LIMIT_KEY: Final = b"statemachine/store_bytes_max"  # system record; not there: the default
 _POSITION_KEY: Final = b"statemachine/position"  # system record; the core uses other names
-_POSITION: Final = struct.Struct(">QQQ")  # operations executed; seq and agreed time of the last of them
-# The versions follow, unless they are the first ones, by which code executes that knows of no versions.  Such code
-# refuses a longer record, so it cannot go on from a state whose rules it does not know.
-_VERSIONS: Final = struct.Struct(">LL")
+_POSITION: Final = struct.Struct(">QQQLL")  # `_Position`, then the `Versions` in force
 _POSITION_RECORD: Final = system_key(_POSITION_KEY)
 _RIGHTS_KEY: Final = b"rights"  # system record; see `Rights`
 _RESTORED_KEY: Final = b"statemachine/restored"  # system record of a cluster that began with a backup
@@ -84,18 +81,17 @@ class _Position(NamedTuple):
 
 
 def _position_record(position: _Position, versions: Versions) -> bytes:
-    return _POSITION.pack(*position) + (b"" if versions == FIRST else _VERSIONS.pack(*versions))
+    return _POSITION.pack(*position, *versions)
 
 
 def _read_position(record: bytes | None) -> tuple[_Position, Versions]:
     """Return what the record says; a state without one is at the beginning.  Raises ValueError."""
     if not record:
         return _Position(0, 0, 0), FIRST
-    if len(record) not in (_POSITION.size, _POSITION.size + _VERSIONS.size):
+    if len(record) != _POSITION.size:
         raise ValueError("the state's position record is malformed")
-    position = _Position(*_POSITION.unpack_from(record))
-    versions = Versions(*_VERSIONS.unpack_from(record, _POSITION.size)) if len(record) > _POSITION.size else FIRST
-    return position, versions
+    operations, seq, time_ns, bft, service = _POSITION.unpack(record)
+    return _Position(operations, seq, time_ns), Versions(bft, service)
 
 
 class Fetched(Protocol):
@@ -381,7 +377,7 @@ class ReplicatedState:
         try:
             wanted = Versions.parse(order.decode("ascii"))
         except ValueError:
-            return encode_error("bad_version", 'an upgrade names two versions, such as "2.1"')
+            return encode_error("bad_version", 'an upgrade names two versions, such as "1.2"')
         if wanted != self.versions:
             if not wanted.is_next_after(self.versions):
                 return encode_error("wrong_version", f"from {self.versions} there is no step to {wanted}")
@@ -483,11 +479,10 @@ class ReplicatedState:
 
     def root(self) -> bytes:
         """Return the root of the state now.  It depends on the content alone, not on earlier calls."""
-        if self._operations or self.versions != FIRST:
-            position = _Position(self._operations, self._last_seq, self._last_time_ns)
-            self._store.system.set(_POSITION_KEY, _position_record(position, self.versions))
-            if self.store_bytes_max != STORE_BYTES_MAX:
-                self._store.system.set(_LIMIT_KEY, self.store_bytes_max.to_bytes(8))
+        position = _Position(self._operations, self._last_seq, self._last_time_ns)
+        self._store.system.set(_POSITION_KEY, _position_record(position, self.versions))
+        if self.store_bytes_max != STORE_BYTES_MAX:
+            self._store.system.set(_LIMIT_KEY, self.store_bytes_max.to_bytes(8))
         return self._store.checkpoint()
 
     def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:

@@ -4,14 +4,14 @@ All replicas have to execute by the same rules, but new code reaches them one af
 are a part of the replicated state.  New code executes as the old code did until an administrator's order switches all
 replicas at one place of the total order.
 
-There are two numbers, written as in "2.1".  The first counts the changes of bft itself, the second those of the
+There are two numbers, written as in "1.2".  The first counts the changes of bft itself, the second those of the
 service, whose author gives it by `StateMachine.version`.
 """
 
 import re
 from typing import Final, NamedTuple, Self
 
-NEWEST: Final = 2  # the newest of bft that this code knows; docs/consensus.md says what each one changed
+NEWEST: Final = 1  # the newest version of bft's rules that this code knows
 _TEXT: Final = re.compile(r"([1-9][0-9]{0,8})\.([1-9][0-9]{0,8})", re.ASCII)
 
 
@@ -29,7 +29,7 @@ class Versions(NamedTuple):
         """Read what `str` gives.  Raises ValueError."""
         match = _TEXT.fullmatch(text)
         if match is None:
-            raise ValueError(f'{text!r} is not two versions, such as "2.1"')
+            raise ValueError(f'{text!r} is not two versions, such as "1.2"')
         return cls(*map(int, match.groups()))
 
     def includes(self, others: "Versions") -> bool:
@@ -41,7 +41,7 @@ class Versions(NamedTuple):
         return self != others and self.bft - others.bft in (0, 1) and self.service - others.service in (0, 1)
 
 
-FIRST: Final = Versions(1, 1)  # of every state that does not say otherwise
+FIRST: Final = Versions(1, 1)
 
 
 class UnknownVersion(Exception):

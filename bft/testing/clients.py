@@ -28,6 +28,7 @@ from bft.testing.administrators import Decider
 from bft.testing.byzantine_clients import ClientBehaviour, ClientContext
 from bft.testing.conspiracy import Conspiracy
 from bft.testing.history import Action, Cas, Operation, Put, Range, Witness
+from bft.testing.observed_state import UPGRADED
 from bft.testing.options import Options
 from bft.testing.recorder import decoded, encoded
 from bft.testing.scheduler import MS, SECOND, WALL_EPOCH_NS, Scheduler
@@ -198,7 +199,7 @@ class SimulatedClient:
     def upgrade(self) -> None:
         """Order the version after the first, if a session is open."""
         if self._window is not None and self._window.is_open:
-            self._submit_in_session(self._window, RequestKind.UPGRADE, (b"2.2",))
+            self._submit_in_session(self._window, RequestKind.UPGRADE, (str(UPGRADED).encode(),))
 
     def _submit_in_session(
         self, window: SessionWindow, kind: RequestKind, operations: tuple[bytes, ...], actions: tuple[Action, ...] = ()

@@ -42,7 +42,7 @@ from bft.core.messages import (
 from bft.core.parameters import Parameters
 from bft.core.replica import Replica
 from bft.statemachine.trie import MerkleTrie
-from bft.statemachine.versions import UnknownVersion, Versions
+from bft.statemachine.versions import UnknownVersion
 from bft.testing.behaviours.base import Behaviour
 from bft.testing.behaviours.replica import ByzantineReplica
 from bft.testing.clock import Clock
@@ -50,7 +50,6 @@ from bft.testing.conspiracy import Conspiracy
 from bft.testing.disk import Disk
 from bft.testing.network import Address
 from bft.testing.observed_state import ObservedState
-from bft.testing.old_code import is_readable
 from bft.testing.scheduler import Scheduler
 from bft.testing.symbolic import Registry, SymbolicAdmission, SymbolicSigner
 
@@ -127,7 +126,6 @@ class Host:
         address: Address | None = None,
         conspiracy: Conspiracy | None = None,
         fail_stop: bool = False,
-        versions: Versions | None = None,
         old_code: bool = False,
         administrators: bytes = b"",
     ) -> None:
@@ -141,7 +139,6 @@ class Host:
         self.paused = False
         self.stopped = False  # for good
         self.old_code = old_code  # knows version 1 alone; changes with the next start
-        self._versions = versions  # that the cluster begins with; None: the newest
         self._parameters = parameters
         self._administrators = administrators  # the record that the state begins with, where several decide
         self._scheduler = scheduler
@@ -173,8 +170,6 @@ class Host:
     def _boot(self) -> Replica:
         self.clock = self._new_clock()
         self.state = ObservedState(self._store_bytes_max, old_code=self.old_code)
-        if self._versions is not None:
-            self.state.versions = self._versions
         if self._administrators:
             self.state.put_system(ADMINISTRATORS_KEY, self._administrators)
         self._releases: deque[_Release] = deque()
@@ -297,7 +292,7 @@ class Host:
         message = self._registry.open(self.id, sender, sealed)
         if message is None:
             self._observer.on_not_authentic(self)
-        elif not self.old_code or is_readable(message):
+        else:
             now = self.clock.read(self._scheduler.now_ns)
             self._handle(Received(sender, message, arrived_ns=now.monotonic_ns))
 
@@ -305,7 +300,7 @@ class Host:
         """Take a message from the link of a client."""
         if self.core is not None:
             request = self._registry.open_request(self.id, client, sealed)
-            if request is not None and (not self.old_code or is_readable(request)):
+            if request is not None:
                 self._handle(ClientRequest(request))
 
     def _handle(self, event: Event) -> None:

@@ -8,17 +8,24 @@ from collections.abc import Sequence
 from bft.core.messages import Seq
 from bft.statemachine.kv import KeyValue
 from bft.statemachine.replicated import ReplicatedState
-from bft.statemachine.versions import FIRST
+from bft.statemachine.versions import FIRST, Versions
+
+UPGRADED = Versions(1, 2)  # what a simulated upgrade leads to
+
+
+class _NextKeyValue(KeyValue):
+    """A version 2 of the service that exists only in the simulator.  The version in force is part of every root."""
+
+    version = UPGRADED.service
 
 
 class ObservedState(ReplicatedState):
     """The replicated state; remembers what was executed until the checker took it."""
 
     def __init__(self, store_bytes_max: int, *, old_code: bool = False) -> None:
-        super().__init__(KeyValue())
+        super().__init__(KeyValue() if old_code else _NextKeyValue())
         self.store_bytes_max = store_bytes_max
-        if old_code:
-            self.known_versions = FIRST
+        self.begin_by(FIRST)
         self.applied: list[tuple[Seq, int, bytes, bytes]] = []  # (seq, time, client, operation)
         self.damaged = False  # in this life of the replica
 

@@ -90,7 +90,7 @@ class Options:
     store_bytes_max: int = STORE_BYTES_MAX
     changes: int = 0  # of a replica, one after the other while the clients' requests go on; each begins an epoch
     rights: bool = False  # clients change who may do what, and refuse each other
-    old_code: tuple[int, ...] = ()  # replicas that know version 1 alone until some time; the cluster begins with it
+    old_code: tuple[int, ...] = ()  # replicas that know version 1 alone until some time; then the cluster upgrades
     administrators: int = 0  # so many clients have to approve each order; 0: none has to
 
     fault_phase_ns: int = 6 * SECOND

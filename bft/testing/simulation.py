@@ -23,7 +23,6 @@ from bft.core.messages import (
 from bft.core.parameters import Beginning
 from bft.core.quorum import Quorums
 from bft.statemachine.trie import MerkleTrie
-from bft.statemachine.versions import FIRST, Versions
 from bft.testing.administrators import first_administrators
 from bft.testing.behaviours.base import Behaviour
 from bft.testing.bystander import Bystander
@@ -39,6 +38,7 @@ from bft.testing.hosts import Carrier, Host
 from bft.testing.keyed import KeyedRegistry
 from bft.testing.linearizability import check, check_by_witness
 from bft.testing.network import Address, Network
+from bft.testing.observed_state import UPGRADED
 from bft.testing.options import Options
 from bft.testing.scheduler import MS, SECOND, Scheduler
 from bft.testing.succession import draw_changed, following, inherited
@@ -47,7 +47,6 @@ from bft.testing.trace import Trace
 from bft.testing.violation import Violation
 
 _SETTLED_EVERY_NS = 100 * MS
-_NEXT = Versions(2, 2)  # after the first
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +112,6 @@ class Simulation(Carrier):
                 behaviour=self._behaviour(replica),
                 conspiracy=self.conspiracy,
                 fail_stop=not options.promised,
-                versions=FIRST if options.old_code else None,
                 old_code=replica in options.old_code,
                 administrators=first_administrators(options.administrators, keys) if options.administrators else b"",
             )
@@ -229,7 +227,7 @@ class Simulation(Carrier):
         self.clients[0].upgrade()
         self._settle()
         versions = {host.core.versions for host in self.correct if host.core is not None}
-        if versions != {_NEXT}:
+        if versions != {UPGRADED}:
             what = f"after the upgrade replicas execute by {', '.join(map(str, versions))}"
             raise Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
 

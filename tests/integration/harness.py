@@ -20,8 +20,6 @@ from bft.core.parameters import Parameters
 from bft.core.replica import Replica
 from bft.node import Node
 from bft.ops.ports import free_base_port
-from bft.statemachine.kv import KeyValue
-from bft.statemachine.versions import NEWEST, Versions
 from bft.storage.directory import begin
 from crypto import tls
 from crypto.ca import CertificateAuthority
@@ -49,8 +47,7 @@ def make_cluster(
     entries = tuple(ReplicaEntry(i, key.public.raw, *addresses[3 * i : 3 * i + 3]) for i, key in enumerate(keys))
     ca = directory / "ca" / "ca.crt"
     limits = Parameters(n=n, **parameters)
-    newest = Versions(NEWEST, KeyValue.version if service == KEY_VALUE else 1)
-    cluster = ClusterConfig(name, 0, service, ca, entries, limits, service_options or {}, newest)
+    cluster = ClusterConfig(name, 0, service, ca, entries, limits, service_options or {})
     (directory / "cluster.toml").write_text(cluster.dump(ca="ca/ca.crt"))
     for i, key in enumerate(keys):
         home = directory / f"replica-{i}"

@@ -201,7 +201,7 @@ def break_cluster(home: Path) -> None:
 
 
 def upgrade_cluster(home: Path) -> None:
-    edit(home / "cluster.toml", 'execution = "2.2"', 'execution = "3.2"')
+    edit(home / "cluster.toml", "epoch = 0", 'epoch = 0\nexecution = "2.1"')
 
 
 def damage_data(home: Path) -> None:
@@ -217,7 +217,7 @@ def damage_data(home: Path) -> None:
         (break_key_mode, ExitCode.CONFIGURATION, "run chmod 600"),
         (break_cluster, ExitCode.CONFIGURATION, "is the certificate of replica 0, not of replica 1"),
         (break_certificate, ExitCode.ENVIRONMENT, "replica.crt: No such file or directory"),
-        (upgrade_cluster, ExitCode.OUTDATED, "executes by version 3.2, this replica knows 2.2: install a newer bft"),
+        (upgrade_cluster, ExitCode.OUTDATED, "executes by version 2.1, this replica knows 1.1: install a newer bft"),
         (damage_data, ExitCode.DATA_DIRECTORY, "damaged at byte 0: not a log, or its header"),
     ],
     ids=lambda value: value.__name__ if callable(value) else None,

@@ -768,7 +768,7 @@ MUTANTS = (
     Mutant(
         "a restart forgets whose certificate opened a session",
         _SESSIONS,
-        '        int.from_bytes(later[0] if later else b"", "big"),',
+        '        int.from_bytes(serial, "big"),',
         "        1,",
     ),
     Mutant(
@@ -810,8 +810,8 @@ MUTANTS = (
     Mutant(
         "revocation closes sessions in memory alone",
         _SESSIONS,
-        "revoked or not s.serial]:\n            self._evict(session)",
-        "revoked or not s.serial]:\n            self._evict(session)\n            del self._dirty[session.id]",
+        "revoked]:\n            self._evict(session)",
+        "revoked]:\n            self._evict(session)\n            del self._dirty[session.id]",
     ),
     Mutant(
         "rights: a transaction's branches are not checked",
@@ -884,14 +884,14 @@ MUTANTS = (
     Mutant(
         "names: a name with many keys closes the sessions of others",
         _SESSIONS,
-        "if self.counts_names else [])",
-        "if not self.counts_names else [])",
+        "key=lambda s: (of_name[s.name], len(",
+        "key=lambda s: (0, len(",
     ),
     Mutant(
         "names: a lease that is over stays counted",
         "bft/statemachine/kv/table.py",
-        "self._count_leases(holder, held - 1)",
-        "self._count_leases(holder, held)",
+        "_leases_of(self._writable, holder) - 1",
+        "_leases_of(self._writable, holder)",
     ),
     Mutant(
         "audit: a line does not vouch for the one before",
@@ -991,7 +991,7 @@ MUTANTS = (
         "",
     ),
     Mutant(
-        "a backup votes for what old code cannot read",
+        "a backup votes for an upgrade that it refuses",
         _REPLICA,
         " or self._execution.is_early(batch):",
         ":",

@@ -50,7 +50,6 @@ _EXPIRED_SEEN_MAX: Final = 1000  # entries that have expired and that a range pa
 _FLAT_ARRAY_MAX: Final = 5
 _ARRAYS_COUNTED_FROM: Final = 256  # bytes: a shorter operation has few anyway
 _TXN_ARRAYS_MAX: Final = 4 + TXN_COMPARES_MAX + 2 * TXN_OPERATIONS_MAX
-_COUNTS_REPLACED: Final = 2  # the version from which on it is work to copy replaced values into the history
 _PART_WORK: Final = 256  # for a compare or operation of a transaction, or an event of an answer
 _TXN_HEAD: Final = bytes((0x90 | 4, Opcode.TXN))
 _PUT: Final = int(Opcode.PUT)
@@ -70,7 +69,6 @@ class KeyValue(StateMachine):
     work.
     """
 
-    version = 2
     uncounted = (*history.KEYS, CLOCK)
     quota_prefix = TABLE
 
@@ -103,8 +101,7 @@ class KeyValue(StateMachine):
         edit.close()
         if edit.events:
             self._history.append(ctx.store, edit.events)
-            if ctx.version >= _COUNTS_REPLACED:
-                work += sum([len(previous) >> 1 for *_, previous in edit.events if previous is not None])
+            work += sum([len(previous) >> 1 for *_, previous in edit.events if previous is not None])
         ctx.store.work = work  # the write that made an event paid for the rest of its record, and for its removal
 
     def due_ns(self, store: ReadStore) -> int | None:

@@ -44,7 +44,6 @@ _LEASES_END: Final = b"m"
 _LEASE_QUEUE: Final = b"y"
 _HELD: Final = b"n"
 _HELD_END: Final = b"o"
-COUNTS_LEASES: Final = 2  # the version of the service from which on the leases of each name are counted
 CLOCK: Final = b"c"
 _CLOCK_RECORD: Final = struct.Struct(">QQ")
 _LEASE_RECORD: Final = struct.Struct(">QQ")
@@ -106,11 +105,8 @@ def next_expiry_ns(store: ReadStore) -> int | None:
 
 
 def _read_clock(record: bytes | None) -> tuple[int, int]:
-    """Return the time of the next expiry, and how many keys with a ttl and leases there are.
-
-    Records of earlier versions have two more fields in front.
-    """
-    return (0, 0) if record is None else _CLOCK_RECORD.unpack(record[-_CLOCK_RECORD.size :])
+    """Return the time of the next expiry, and how many keys with a ttl and leases there are."""
+    return (0, 0) if record is None else _CLOCK_RECORD.unpack(record)
 
 
 def put_lasting(store: ReadWriteStore, revision: int, key: bytes, value: bytes) -> Change | None:
@@ -350,12 +346,11 @@ class Edit(View):
             raise ApplicationError("lease_exists", f"there is a lease {end - OF_LEASE}, or a few of its keys are left")
         name = self._ctx.client_name
         holder = name.encode()
-        if self._ctx.version >= COUNTS_LEASES:
-            held = _leases_of(self._writable, holder)
-            if held >= self._leases_max:
-                text = f"{name} has {held} leases, and may have {self._leases_max}: revoke some"
-                raise ApplicationError("too_many_leases", text)
-            self._count_leases(holder, held + 1)
+        held = _leases_of(self._writable, holder)
+        if held >= self._leases_max:
+            text = f"{name} has {held} leases, and may have {self._leases_max}: revoke some"
+            raise ApplicationError("too_many_leases", text)
+        self._count_leases(holder, held + 1)
         self._begin_lease(end, self.after(ttl_ns), ttl_ns, holder)
 
     def keep_alive(self, end: int) -> int:
@@ -396,11 +391,10 @@ class Edit(View):
 
     def _give_up_lease(self, end: int, expires_ns: int) -> None:
         """End a lease for good: its holder may begin another one."""
-        holder = self.holder(end) or b"" if self._ctx.version >= COUNTS_LEASES else b""
+        holder = self.holder(end)
         self._end_lease(end, expires_ns)
-        # Leases from before they were counted make the count too low, until all leases of the name are over.
-        if holder and (held := _leases_of(self._writable, holder)):
-            self._count_leases(holder, held - 1)
+        if holder:
+            self._count_leases(holder, _leases_of(self._writable, holder) - 1)
 
     def _count_leases(self, holder: bytes, held: int) -> None:
         if held:

@@ -13,11 +13,13 @@ from bft.statemachine.versions import Versions
 
 FOUR = Quorums.of(4)
 ADDRESS = Address("127.0.0.1", 1)
-OLD: dict[str, Any] = {}  # the first code that had versions does not tell any
 
 
 def new(in_force: str = "1.1", known: str = "2.2") -> dict[str, Any]:
     return {"execution": {"in_force": Versions.parse(in_force), "known": Versions.parse(known)}}
+
+
+OLD = new(known="1.1")
 
 
 def observed(*statuses: dict[str, Any] | None, guilty: tuple[int, ...] = ()) -> list[Observation]:
@@ -33,6 +35,7 @@ def observed(*statuses: dict[str, Any] | None, guilty: tuple[int, ...] = ()) -> 
         ((new(known="3.1"),) * 4, "2.1"),  # one step at a time
         ((new("2.2"),) * 4, None),
         ((OLD,) * 4, None),
+        (({},) * 4, None),  # they name no versions
         ((new("2.2"), new("2.2"), new("2.2"), new("9.9", "9.9")), None),  # one lies
         ((OLD, OLD, OLD, new()), None),
     ],

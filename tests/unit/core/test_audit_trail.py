@@ -11,7 +11,7 @@ from bft.ops.descriptions import in_words
 from bft.statemachine.kv import KeyValue
 from bft.statemachine.replicated import ReplicatedState, restored_content
 from bft.statemachine.results import Ok
-from bft.statemachine.versions import FIRST
+from bft.statemachine.versions import Versions
 from crypto.ca import CertificateAuthority
 from crypto.certificates import Certificate
 from tests.unit.core.test_rights import CHECKPOINT, Cluster, code
@@ -55,14 +55,13 @@ def test_what_changed_is_told_with_its_author_and_what_changed_nothing_is_not(cl
 def test_revocations_and_upgrades_are_told_too(tmp_path):
     authority = CertificateAuthority.create(tmp_path, "test-0badcafe")
     cluster = Cluster(authority, KeyValue())
-    cluster.state.versions = FIRST
-    cluster.change("admin", "add-role", "untold")  # version 1 has no trail
-    cluster.call("admin", b"2.2", kind=RequestKind.UPGRADE)
+    cluster.state.known_versions = Versions(1, 2)
+    cluster.call("admin", b"1.2", kind=RequestKind.UPGRADE)
     serials = [Certificate.from_der(cluster.certificates[name]).serial for name in ("reader", "writer")]
     for revoked in serials:
         cluster.call("owner", authority.revoke([revoked]).der, kind=RequestKind.REVOKE)
     assert words(cluster) == [
-        ("admin", "execute by version 2.2 from now on"),
+        ("admin", "execute by version 1.2 from now on"),
         *[("owner", f"revoke the certificates {serial:x}") for serial in serials],
     ]
 

@@ -18,7 +18,7 @@ from bft.statemachine.kv import KeyValue, encode_get, encode_put, stored_key
 from bft.statemachine.replicated import ReplicatedState, restored_content
 from bft.statemachine.results import Error, Ok, decode_result
 from bft.statemachine.rights import Rights, encode_order
-from bft.statemachine.versions import FIRST
+from bft.statemachine.versions import FIRST, Versions
 from bft.testing.symbolic import (
     ClientSigner,
     Registry,
@@ -518,13 +518,14 @@ def test_with_a_threshold_of_one_a_proposal_is_carried_out_at_once() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "versions", "is_ordered"), [("north", b"2.2", True), ("north", b"99.1", False), ("shop", b"2.2", False)]
+    ("name", "versions", "is_ordered"), [("north", b"1.2", True), ("north", b"99.1", False), ("shop", b"1.2", False)]
 )
 def test_a_replica_helps_only_administrators_to_propose_an_upgrade_and_only_one_that_it_knows(
     cluster: Cluster, name: str, versions: bytes, *, is_ordered: bool
 ) -> None:
     cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "shop", key_of("shop"), True))
     assert cluster.register(name)
+    cluster.state.known_versions = Versions(1, 2)
     proposal = msgpack.packb(["propose", int(RequestKind.UPGRADE), versions, DAY_NS])
     for kind, order in ((RequestKind.PROPOSAL, proposal), (RequestKind.UPGRADE, versions)):
         request = Request(key_of(name), cluster.sessions[name], 1, 0, kind, (order,))
@@ -533,7 +534,8 @@ def test_a_replica_helps_only_administrators_to_propose_an_upgrade_and_only_one_
 
 def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(cluster: Cluster) -> None:
     """Replicas had gone back to the old code, and the approval stopped all of them at once."""
-    proposal = cluster.propose("north", RequestKind.UPGRADE, b"2.2")
+    cluster.state.known_versions = Versions(1, 2)
+    proposal = cluster.propose("north", RequestKind.UPGRADE, b"1.2")
     assert cluster.register("south")
     approval = encode_decision("approve", proposal.digest)
     request = Request(key_of("south"), cluster.sessions["south"], 1, 0, RequestKind.PROPOSAL, (approval,))

@@ -2,7 +2,6 @@
 
 from bft.statemachine import kv
 from bft.statemachine.results import Error, Ok
-from bft.statemachine.versions import FIRST
 from tests.unit.statemachine.kv_client import Client
 
 
@@ -39,17 +38,3 @@ def test_operators_see_whose_leases_are_half_used_up():
     assert client.state.nearly_full == []
     client.grant(2, 100)
     assert client.state.nearly_full == [("ada", "leases", 2, 3)]
-
-
-def test_leases_of_before_they_were_counted_can_end_and_take_no_place_for_ever():
-    client = Client(leases_per_name=2)
-    client.state.versions = FIRST
-    for lease in (1, 2, 3):
-        client.grant(lease, 100)
-    client.state.versions = client.state.known_versions
-    client.grant(4, 100)
-    for lease in (1, 2, 3, 4):
-        client.revoke(lease)
-    client.grant(5, 100)
-    client.grant(6, 100)
-    assert client.code(kv.encode_lease_grant(7, 100)) == "too_many_leases"

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgpack
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -141,15 +139,12 @@ def test_a_client_with_many_sessions_loses_one_before_a_client_with_one() -> Non
     assert sessions.judge(request(first, 1)) is Disposition.UNKNOWN_SESSION
 
 
-@pytest.mark.parametrize("counts_names", [True, False])
-def test_a_name_with_many_keys_loses_a_session_before_another_name_does(counts_names: bool) -> None:
-    """In version 1 of execution each key counts for itself."""
+def test_a_name_with_many_keys_loses_a_session_before_another_name_does() -> None:
     sessions = table(sessions_max=3)
-    sessions.counts_names = counts_names
     only = opened(sessions, client=b"a" * 32, position=1 << 16)
     for position, key in enumerate((b"b", b"c", b"d"), start=2):
         opened(sessions, client=key * 32, name="north", position=position << 16)
-    assert (sessions.judge(request(only, 1)) is Disposition.FRESH) == counts_names
+    assert sessions.judge(request(only, 1)) is Disposition.FRESH
 
 
 def test_an_old_registration_evicts_none_of_the_clients_newer_sessions() -> None:
@@ -205,7 +200,6 @@ def test_in_a_full_table_replayed_registrations_do_not_evict_a_session_in_use() 
 
 
 def test_an_old_registration_that_is_not_remembered_evicts_no_newer_session_of_its_client() -> None:
-    """States of older versions do not say which sessions were closed."""
     sessions = table(sessions_per_client_max=2, registration_age_max_ns=1_000)
     for nonce in (901, 902):
         opened(sessions, nonce=nonce, position=nonce << 16)
@@ -227,16 +221,14 @@ def test_cached_results_of_all_sessions_together_are_bounded() -> None:
     assert sessions.outcome_bytes <= 3_000
 
 
-@pytest.mark.parametrize("counts_names", [True, False])
-def test_when_cached_results_are_too_many_the_name_with_most_loses_some(counts_names: bool) -> None:
+def test_when_cached_results_are_too_many_the_name_with_most_loses_some() -> None:
     sessions = table(reply_bytes_max=3_900)
-    sessions.counts_names = counts_names
     other = opened(sessions, client=b"o" * 32, position=1)
     execute(sessions, other, request(other, 1), position=2, result=bytes(1000))
     own = [opened(sessions, client=key * 32, name="north", position=key[0] << 16) for key in (b"1", b"2", b"3")]
     for number, session in enumerate(own):
         execute(sessions, session, request(session, 1), position=(100 + number) << 16, result=bytes(1000))
-    assert bool(other.outcomes) == counts_names
+    assert other.outcomes
     assert sessions.outcome_bytes <= 3_900
 
 
@@ -317,19 +309,6 @@ def test_the_record_of_a_session_fits_into_an_answer_of_state_transfer() -> None
     sessions.flush(state)
     ((_, record),) = state.range_system(b"session/")
     assert len(record) < Limits.of(parameters).peer[MessageType.STATE_CHUNK]
-
-
-def test_a_session_without_a_serial_number_is_read_and_ends_with_the_first_revocation() -> None:
-    """Sessions of older versions have none, and a cluster starts a new version with the state that it has."""
-    sessions, state = table(), ReplicatedState(KeyValue())
-    old = opened(sessions)
-    sessions.flush(state)
-    ((key, record),) = state.range_system(b"session/")
-    state.put_system(key, msgpack.packb(msgpack.unpackb(record)[:-2]))
-    sessions.load(state)
-    assert sessions.judge(request(old, 1)) is Disposition.FRESH
-    sessions.close(frozenset({1}))
-    assert sessions.judge(request(old, 1)) is Disposition.UNKNOWN_SESSION
 
 
 def test_closed_sessions_are_part_of_the_state() -> None:

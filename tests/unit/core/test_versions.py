@@ -1,13 +1,10 @@
 """All replicas change the rules of execution at one place of the total order, and none goes on by rules it lacks."""
 
-from typing import cast
-
 import pytest
 
 from bft.core.effects import Executed, Rejection, Send
 from bft.core.events import ClientRequest
 from bft.core.messages import (
-    SINCE_VERSION,
     Authenticated,
     Batch,
     Batches,
@@ -28,9 +25,8 @@ from bft.statemachine.versions import FIRST, NEWEST, UnknownVersion, Versions
 from tests.paper.stage import Stage, rejections, sent
 from tests.unit.core.requests import SESSION, operation, outcomes, register
 
-NEXT = Versions(2, 2)
+NEXT = Versions(NEWEST, 2)  # `Teller` has a version 2
 BEYOND = Versions(NEWEST + 1, 2)
-LATER = cast("RequestKind", 99)  # a kind of request that replicas know since version 2
 
 
 class Teller(StateMachine):
@@ -73,7 +69,7 @@ def results(found: list[Outcome]) -> list[Ok | Error]:
 def test_an_order_counts_from_the_next_batch_on(old: Stage) -> None:
     assert results(outcomes(old.order(2, operation(1), upgrade(2, NEXT), operation(3)))) == [
         Ok(b"1"),
-        Ok(b"2.2"),
+        Ok(b"1.2"),
         Ok(b"1"),
     ]
     assert results(outcomes(old.order(3, operation(4)))) == [Ok(b"2")]
@@ -81,13 +77,13 @@ def test_an_order_counts_from_the_next_batch_on(old: Stage) -> None:
 
 
 def test_a_repeated_order_changes_nothing(old: Stage) -> None:
-    assert results(outcomes(old.order(2, upgrade(1, NEXT), upgrade(2, NEXT)))) == [Ok(b"2.2")] * 2
-    assert results(outcomes(old.order(3, upgrade(3, NEXT)))) == [Ok(b"2.2")]
+    assert results(outcomes(old.order(2, upgrade(1, NEXT), upgrade(2, NEXT)))) == [Ok(b"1.2")] * 2
+    assert results(outcomes(old.order(3, upgrade(3, NEXT)))) == [Ok(b"1.2")]
     assert old.replica.versions == NEXT
 
 
 @pytest.mark.parametrize(
-    "wanted", [FIRST, Versions(4, 2), Versions(2, 4), b"", b"2", b"2.2 ", b"02.2", b"\xff", b"2.-2"], ids=str
+    "wanted", [FIRST, Versions(3, 2), Versions(1, 4), b"", b"1", b"1.2 ", b"01.2", b"\xff", b"1.-2"], ids=str
 )
 def test_no_order_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> None:
     stage = stage_at(NEXT)
@@ -100,7 +96,7 @@ def test_no_order_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> N
 def test_only_an_administrator_orders_it() -> None:
     state = ReplicatedState(Teller())
     state.versions = FIRST
-    assert isinstance(decode_result(state.upgrade(b"2.2", client_name="ada", is_administrator=False)), Error)
+    assert isinstance(decode_result(state.upgrade(b"1.2", client_name="ada", is_administrator=False)), Error)
     state.finish_batch()
     assert state.versions == FIRST
 
@@ -108,7 +104,7 @@ def test_only_an_administrator_orders_it() -> None:
 @pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
 def test_a_replica_that_does_not_know_the_new_rules_stops_and_newer_code_goes_on(beyond: Versions) -> None:
     """It did not vote for that, but a quorum did, and shows it the batch."""
-    stage = stage_at(Versions(NEWEST, 2))
+    stage = stage_at(NEXT)
     batch = Batch(stage.now.wall_ns, (upgrade(1, beyond),))
     certified = CertifiedBatch(batch, tuple(stage.commit(other, seq=2, digest=batch.digest) for other in (0, 2, 3)))
     for peer in (2, 3):
@@ -117,17 +113,17 @@ def test_a_replica_that_does_not_know_the_new_rules_stops_and_newer_code_goes_on
     asked = [effect.to for effect in stage.effects if isinstance(effect, Send)][-1]
     with pytest.raises(UnknownVersion) as stopped:
         stage.receive(asked, Batches((certified,)))
-    assert (stopped.value.agreed, stopped.value.known) == (beyond, Versions(NEWEST, 2))
+    assert (stopped.value.agreed, stopped.value.known) == (beyond, NEXT)
 
 
 @pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
 def test_no_replica_helps_to_a_version_that_it_does_not_know(beyond: Versions) -> None:
-    stage = stage_at(Versions(NEWEST, 2))
+    stage = stage_at(NEXT)
     assert rejections(stage.step(ClientRequest(upgrade(1, beyond)))) == [Rejection.TOO_NEW]
     assert sent(stage.order(2, upgrade(1, beyond)), Prepare) == []
 
 
-def test_an_order_that_no_quorum_can_read_costs_one_change_of_the_view(old: Stage) -> None:
+def test_an_order_that_no_quorum_votes_for_costs_one_change_of_the_view(old: Stage) -> None:
     old.step(ClientRequest(upgrade(1, NEXT)))
     old.wait(2 * old.parameters.request_timeout_ns)
     assert [change.view for change in sent(old.effects, ViewChange)][:1] == [1]
@@ -163,37 +159,22 @@ def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() 
         ReplicatedState(Teller()).restore(8, ahead.snapshot_items(8))
 
 
-# --- what old code cannot read ----------------------------------------------------------------------------------------
+def test_a_backup_that_is_behind_votes_for_an_upgrade_once_it_knows_the_administrators_session() -> None:
+    stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8)
+    state_of(stage).versions = FIRST
+    proposal = stage.proposal(seq=2, batch=Batch(stage.now.wall_ns, (upgrade(1, NEXT),)))
+    assert sent(stage.receive(0, proposal), Prepare) == []
+    assert sent(stage.order(1, register()), Commit) != []
+    assert {vote.seq for vote in sent(stage.wait(SECOND), Prepare)} == {2}
 
 
-@pytest.fixture
-def later_kind(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(SINCE_VERSION, LATER, 2)
-
-
-@pytest.mark.usefixtures("later_kind")
-def test_a_request_that_old_replicas_cannot_read_is_refused_until_the_version_knows_it(old: Stage) -> None:
-    assert rejections(old.step(ClientRequest(operation(1, kind=LATER)))) == [Rejection.TOO_NEW]
-    old.order(2, upgrade(1, NEXT))
-    assert rejections(old.step(ClientRequest(operation(2, kind=LATER)))) == []
-
-
-@pytest.mark.usefixtures("later_kind")
-def test_a_backup_votes_for_such_a_request_once_it_has_executed_the_upgrade(old: Stage) -> None:
-    """A faulty primary could shut out the replicas with old code, and a correct one may be ahead of this backup."""
-    batch = old.proposal(seq=3, batch=Batch(old.now.wall_ns, (operation(2, kind=LATER),)))
-    assert sent(old.receive(0, batch), Prepare) == []
-    assert sent(old.order(2, upgrade(1, NEXT)), Commit) != []
-    assert {vote.seq for vote in sent(old.wait(10**9), Prepare)} == {3}
-
-
-@pytest.mark.parametrize(("versions", "following"), [(FIRST, NEXT), (NEXT, Versions(2, 3))], ids=str)
+@pytest.mark.parametrize(("versions", "following"), [(FIRST, NEXT), (NEXT, Versions(NEWEST, 3))], ids=str)
 def test_only_an_administrators_order_reaches_replicas_that_do_not_know_the_next_version(
     versions: Versions, following: Versions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In the middle of an upgrade any client could have the view changed, again and again."""
     stage = stage_at(versions)
-    state_of(stage).known_versions = Versions(2, 3)
+    state_of(stage).known_versions = Versions(NEWEST, 3)
     stranger = operation(1, str(following).encode(), kind=RequestKind.UPGRADE, session=SESSION + 1)
     assert rejections(stage.step(ClientRequest(stranger))) == [Rejection.TOO_NEW]
     with monkeypatch.context() as patched:

@@ -1,11 +1,10 @@
-"""New code executes version 1 exactly as the commit did that defines it.
+"""Execution gives the recorded results and state roots, so that no rule changes unnoticed.
 
-``version_1.txt`` has a line for each batch of the script below: its subject, the root of the state after it, and a hash
-of the outcomes that its clients get.  Code of commit 1b0bee9 computed them.  A line that differs means that replicas
-with old and new code would part in the middle of an upgrade: put the new behaviour behind the version
-(docs/consensus.md), and leave the file as it is.
+``recorded_execution.txt`` has a line for each batch of the script below: its subject, the root of the state after it,
+and a hash of the outcomes that its clients get.  A line that differs means that replicas with old and new code would
+diverge: docs/consensus.md, "Versions of execution", says what to do.
 
-To record it again, in a checkout of that commit: ``PYTHONPATH=. python tests/unit/core/test_version_1.py``.
+To record the file again: ``python -m tests.unit.core.test_recorded_execution``.
 """
 
 import random
@@ -34,7 +33,7 @@ from crypto.digests import sha256
 from crypto.keys import PrivateKey
 from crypto.signatures import Domain
 
-RECORDED = Path(__file__).with_name("version_1.txt")
+RECORDED = Path(__file__).with_name("recorded_execution.txt")
 DOMAIN = Domain("recorded", 0)
 START_NS = 1_800_000_000 * SECOND
 NAMES = ("admin", "ada", "bob", "eve")
@@ -68,9 +67,8 @@ class Authority:
 class Script:
     """Executes one batch after the other."""
 
-    def __init__(self, prepare: Callable[[ReplicatedState], None]) -> None:
+    def __init__(self) -> None:
         self.state = ReplicatedState(kv.KeyValue(history_revisions=300))
-        prepare(self.state)
         limits = Parameters(
             n=4,
             checkpoint_interval=8,
@@ -122,9 +120,9 @@ class Script:
         return f"{seq} {subject}: {self.execution.root().hex()[:16]} {told}"
 
 
-def lines(prepare: Callable[[ReplicatedState], None]) -> Iterator[str]:
+def lines() -> Iterator[str]:
     """The whole script."""
-    script = Script(prepare)
+    script = Script()
     batch, call, register = script.batch, script.call, script.register
     yield batch("an idle batch before everything")
     yield batch("sessions open", *map(register, NAMES))
@@ -311,19 +309,10 @@ def _sessions(script: Script) -> Iterator[str]:
     yield batch("and one from the future", Request(twice.client, 0, script.now_ns * 2, 0, twice.kind, twice.operations))
 
 
-def _as_it_is(state: ReplicatedState) -> None:
-    pass
+def test_execution_gives_the_recorded_results_and_roots() -> None:
+    for line, expected in zip(lines(), RECORDED.read_text().splitlines(), strict=True):
+        assert line == expected
 
 
 if __name__ == "__main__":
-    RECORDED.write_text("\n".join(lines(_as_it_is)) + "\n")
-else:
-    from bft.statemachine.versions import FIRST
-
-    def test_new_code_executes_version_1_as_the_old_code_did() -> None:
-        def begin(state: ReplicatedState) -> None:
-            state.versions = FIRST
-
-        recorded = RECORDED.read_text().splitlines()
-        for line, expected in zip(lines(begin), recorded, strict=True):
-            assert line == expected
+    RECORDED.write_text("\n".join(lines()) + "\n")

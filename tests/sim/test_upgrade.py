@@ -1,0 +1,14 @@
+"""Replicas get new code in the midst of requests and faults, and all end with the same version of execution."""
+
+from bft.testing.options import Options
+from bft.testing.simulation import scenario, simulate
+
+
+def test_replicas_that_crash_while_they_get_new_code_all_end_with_the_next_version():
+    assert scenario(1, old_code=(0, 1, 2, 3), crashes=6).accepted >= 36
+
+
+def test_some_seeds_have_an_upgrade():
+    drawn = [seed for seed in range(100) if Options.draw(seed, 4).old_code]
+    assert 10 <= len(drawn) <= 40
+    simulate(Options.draw(drawn[0], 4))

@@ -102,9 +102,6 @@ class SyncClient:
     def call(self, operation: bytes, *, timeout: float | None = None) -> Result:
         return self._run(self._client.call(operation, timeout=timeout))
 
-    def revoke(self, revocations: bytes, *, timeout: float | None = None) -> bytes:
-        return self._run(self._client.revoke(revocations, timeout=timeout))
-
     def status(self) -> ClientStatus:
         return self._run(self._status())
 

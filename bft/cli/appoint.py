@@ -98,7 +98,8 @@ def _show(threshold: int, deciding: dict[str, Any], staying: dict[str, Any], val
 
 async def _appoint(directory: Path, identity: str, authority: "CertificateAuthority", order: bytes) -> None:
     from bft.client import connect
+    from bft.client.admin import Admin
 
     async with connect(directory, identity=identity) as client:
         until_ns = time.time_ns() + ORDER_VALID_NS
-        await client.appoint(authority.appoint(client.cluster.epoch, order, until_ns=until_ns))
+        await Admin(client).appoint(authority.appoint(client.cluster.epoch, order, until_ns=until_ns))

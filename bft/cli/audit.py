@@ -59,6 +59,7 @@ def _asked(where: dict[str, Any], directory: Path | None) -> "tuple[list[Line | 
     from bft.audit import Answer, Gap, last_line
     from bft.cli.recording import save_receipt
     from bft.client import connect
+    from bft.client.admin import Admin
     from bft.receipt import Receipt
 
     saved = None
@@ -72,7 +73,7 @@ def _asked(where: dict[str, Any], directory: Path | None) -> "tuple[list[Line | 
         after = 0 if saved is None else saved.number
         async with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
             while True:
-                result = await client.audit(after)
+                result = await Admin(client).audit(after)
                 answer = Answer.decode(result.value)
                 first = next(iter(answer.lines), None)
                 if saved is not None and not found and (answer.last < after or _differs(first, saved)):

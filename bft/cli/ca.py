@@ -210,10 +210,11 @@ def _tell(
     import asyncio
 
     from bft.client import connect
+    from bft.client.admin import Admin
 
     async def tell(latest: "RevocationList") -> "RevocationList":
         async with connect(directory, identity=identity, timeout=timeout) as client:
-            while (held := await client.revoke(latest.der)) != latest.der:
+            while (held := await Admin(client).revoke(latest.der)) != latest.der:
                 # The CA's directory is an old copy, or two administrators revoke at the same time.
                 latest = register.revoke((), besides=held)
             return latest

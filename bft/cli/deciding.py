@@ -14,6 +14,7 @@ from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
     from bft.client import Client
+    from bft.client.admin import Admin
     from bft.core.administrators import Administrators
     from bft.core.messages import RequestKind
     from bft.core.proposals import Proposal
@@ -31,7 +32,7 @@ def propose_orders(context: click.Context, *, valid_ns: int) -> None:
 
 
 def give(
-    where: dict[str, Any], kind: "RequestKind", order: bytes, directly: "Callable[[Client], Awaitable[bytes]]"
+    where: dict[str, Any], kind: "RequestKind", order: bytes, directly: "Callable[[Admin], Awaitable[bytes]]"
 ) -> bytes:
     """Have the cluster carry out an order, which `directly` sends, and return its answer.
 
@@ -81,32 +82,35 @@ async def when_approved(client: "Client", kind: "RequestKind", order: bytes, *, 
 
     Raises BftError if the proposal comes to nothing.
     """
+    from bft.client.admin import Admin
     from bft.core.proposals import VALID_NS_MAX, decode_proposals, encode_decision
     from bft.statemachine.results import Error, decode_result
 
-    time_ns, deciding, found = decode_proposals(await client.decide(encode_decision("show")))
+    admin = Admin(client)
+    time_ns, deciding, found = decode_proposals(await admin.decide(encode_decision("show")))
     waiting = [each for each in found if each.is_open(time_ns) and each.kind is kind]
     proposal = next((each for each in waiting if each.order[:same] == order[:same]), None)
     if proposal is None:
         decision = encode_decision("propose", int(kind), order, VALID_NS_MAX)
-        _, _, (proposal,) = decode_proposals(await client.decide(decision))
+        _, _, (proposal,) = decode_proposals(await admin.decide(decision))
     show(proposal, time_ns, deciding)
     click.echo(f"waiting until others approve it: bft approve {identifier(proposal)}", err=True)
     while proposal.is_open(time_ns):
         await asyncio.sleep(_POLL_S)
-        time_ns, deciding, found = decode_proposals(await client.decide(encode_decision("show")))
+        time_ns, deciding, found = decode_proposals(await admin.decide(encode_decision("show")))
         proposal = next((each for each in found if each.digest == proposal.digest), proposal)
     if not proposal.outcome or isinstance(decode_result(proposal.outcome), Error):
         raise BftError(f"proposal {identifier(proposal)} came to nothing: {state(proposal, time_ns, deciding)}")
 
 
-def ask(where: dict[str, Any], question: "Callable[[Client], Awaitable[bytes]]") -> bytes:
+def ask(where: dict[str, Any], question: "Callable[[Admin], Awaitable[bytes]]") -> bytes:
     """Connect as an administrator, ask, and close."""
     from bft.client import connect
+    from bft.client.admin import Admin
 
     async def asked() -> bytes:
         async with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
-            return await question(client)
+            return await question(Admin(client))
 
     return asyncio.run(asked())
 
@@ -119,7 +123,7 @@ def decided(where: dict[str, Any], decision: bytes) -> ExitCode:
     from bft.core.proposals import decode_proposals
     from bft.statemachine.results import Error, decode_result
 
-    time_ns, deciding, (proposal,) = decode_proposals(ask(where, lambda client: client.decide(decision)))
+    time_ns, deciding, (proposal,) = decode_proposals(ask(where, lambda admin: admin.decide(decision)))
     show(proposal, time_ns, deciding)
     is_refused = len(proposal.approvals) >= deciding.threshold and isinstance(decode_result(proposal.outcome), Error)
     return ExitCode.FAILED if is_refused else ExitCode.OK

@@ -16,6 +16,7 @@ import click
 
 from bft.cli.deciding import carry_out
 from bft.cli.provision import PORTS_APART, make_whole
+from bft.client.admin import Admin
 from bft.config import Address, ReplicaEntry, dump_replica, read_file
 from bft.core.messages import RequestKind
 from bft.core.quorum import Quorums
@@ -146,10 +147,10 @@ class _Members:
         def sign(until_ns: int) -> bytes:
             return authority.change_replica(cluster.epoch, change.digest, until_ns=until_ns) + change.encode()
 
-        await carry_out(client, RequestKind.CHANGE_REPLICA, sign, client.change_replica, same=len(change.digest))
+        await carry_out(client, RequestKind.CHANGE_REPLICA, sign, Admin(client).change_replica, same=len(change.digest))
         while self._client.cluster.epoch == cluster.epoch:
             with suppress(ApplicationError):  # an order without effect, so that a faulty primary cannot delay the end
-                await self._client.change_replica(b"")
+                await Admin(self._client).change_replica(b"")
 
     async def _others_at_work(self, changing: int) -> None:
         """Wait until the other replicas can do without one more: a change while one is away would stop the cluster."""

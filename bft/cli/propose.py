@@ -166,7 +166,7 @@ def _order(where: dict[str, Any], *words: Any) -> NoReturn:
 def _asked(where: dict[str, Any]) -> "tuple[int, Administrators, list[Proposal]]":
     from bft.core.proposals import decode_proposals, encode_decision
 
-    return decode_proposals(ask(where, lambda client: client.decide(encode_decision("show"))))
+    return decode_proposals(ask(where, lambda admin: admin.decide(encode_decision("show"))))
 
 
 def _find(text: str, found: "list[Proposal]", time_ns: int) -> "Proposal":

@@ -149,7 +149,7 @@ def show(*, as_json: bool, **where: Any) -> None:
     from bft.cli.deciding import ask
     from bft.statemachine.rights import Rights, encode_order
 
-    found = Rights(ask(where, lambda client: client.rights(encode_order("show"))))
+    found = Rights(ask(where, lambda admin: admin.rights(encode_order("show"))))
     if as_json:
         print_json(_document(found))
         return
@@ -222,4 +222,4 @@ def _change(where: dict[str, Any], *words: str | bytes | int | None) -> None:
     from bft.statemachine.rights import encode_order
 
     order = encode_order(*words)
-    give(where, RequestKind.RIGHTS, order, lambda client: client.rights(order))
+    give(where, RequestKind.RIGHTS, order, lambda admin: admin.rights(order))

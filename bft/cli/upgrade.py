@@ -121,13 +121,14 @@ def _order(home: "Home", identity: str, wanted: "Versions", *, timeout_s: float)
 
     from bft.cli.deciding import carry_out
     from bft.client import connect
+    from bft.client.admin import Admin
     from bft.core.messages import RequestKind
 
     async def order() -> None:
         async with connect(home.directory, identity=identity, timeout=timeout_s) as client:
             versions = str(wanted)
             await carry_out(
-                client, RequestKind.UPGRADE, lambda _: versions.encode(), lambda _: client.upgrade(versions)
+                client, RequestKind.UPGRADE, lambda _: versions.encode(), lambda _: Admin(client).upgrade(versions)
             )
 
     asyncio.run(order())

@@ -163,122 +163,15 @@ class Client(KeyValueClient):
         self._connection.check_open()
         return loop
 
-    async def revoke(self, revocations: bytes, *, timeout: float | None = None) -> bytes:
-        """Send the replicas the CA's list of revoked certificates, as `bft ca revoke` does.
-
-        Any client may send it, because the CA's signature counts.  Returns the list that is valid now, which may be a
-        newer one.
-
-        >>> try:
-        ...     await client.revoke(b"not signed by the CA")
-        ... except bft.ApplicationError as error:
-        ...     print(error.code)
-        no_revocations
-
-        Raises what `call` raises.
-        """
-        loop, deadline = self._checked(revocations, timeout)
-        return (await self._call(loop, revocations, deadline, RequestKind.REVOKE)).value
-
-    async def change_replica(self, order: bytes, *, timeout: float | None = None) -> Result:
-        """Send the replicas the CA's order to change one of them, as `bft cluster reconfigure` does.
-
-        The others go on at once, and this client with them; `cluster` then has the next epoch.
-
-        >>> try:
-        ...     await client.change_replica(b"not signed by the CA")
-        ... except bft.ApplicationError as error:
-        ...     print(error.code)
-        no_change
-
-        Raises what `call` raises.
-        """
-        loop, deadline = self._checked(order, timeout)
-        return await self._call(loop, order, deadline, RequestKind.CHANGE_REPLICA)
-
-    async def appoint(self, order: bytes, *, timeout: float | None = None) -> None:
-        """Send the replicas the CA's order that several administrators decide, as `bft cluster administrators` does.
-
-        >>> try:
-        ...     await client.appoint(b"not signed by the CA")
-        ... except bft.ApplicationError as error:
-        ...     print(error.code)
-        not_appointed
-
-        Raises what `call` raises.
-        """
-        loop, deadline = self._checked(order, timeout)
-        await self._call(loop, order, deadline, RequestKind.ADMISSION)
+    async def _administer(self, kind: RequestKind, operation: bytes, timeout: float | None) -> Result:
+        """As `call`, for the requests of `bft.client.admin`."""
+        loop, deadline = self._checked(operation, timeout)
+        return await self._call(loop, operation, deadline, kind)
 
     @property
     def cluster(self) -> ClusterConfig:
         """The cluster as it is now, as far as this client knows: its epoch and replicas may change."""
         return self._connection.cluster
-
-    async def rights(self, order: bytes, *, timeout: float | None = None) -> bytes:
-        """Ask or change who may do what, as `bft rights` does; see docs/rights.md.
-
-        >>> from bft.statemachine.rights import Rights, encode_order
-        >>> Rights(await client.rights(encode_order("show"))).enabled
-        False
-        >>> try:
-        ...     await client.rights(encode_order("enable"))
-        ... except bft.ApplicationError as error:
-        ...     print(error.code)
-        permission_denied
-
-        Raises what `call` raises.
-        """
-        loop, deadline = self._checked(order, timeout)
-        return (await self._call(loop, order, deadline, RequestKind.RIGHTS)).value
-
-    async def upgrade(self, versions: str, *, timeout: float | None = None) -> None:
-        """Order the replicas to execute by the next versions, as `bft cluster upgrade` does; see docs/operate.md.
-
-        >>> try:
-        ...     await client.upgrade("9.9")
-        ... except bft.UpgradeNeeded as error:
-        ...     print(error)
-        the replicas do not know that version of execution, or this client may not upgrade
-
-        Raises what `call` raises.
-        """
-        loop, deadline = self._checked(versions.encode(), timeout)
-        await self._call(loop, versions.encode(), deadline, RequestKind.UPGRADE)
-
-    async def audit(self, after: int = 0, *, timeout: float | None = None) -> Result:
-        """Ask who changed which right, quota or member, as `bft audit` does: the lines after this one.
-
-        `bft.audit` reads the answer; its receipt is a proof for others.
-
-        >>> from bft.audit import Answer
-        >>> try:
-        ...     Answer.decode((await client.audit()).value)
-        ... except bft.ApplicationError as error:
-        ...     print(error.code)
-        permission_denied
-
-        Raises what `call` raises.
-        """
-        loop, deadline = self._checked(after.to_bytes(8), timeout)
-        return await self._call(loop, after.to_bytes(8), deadline, RequestKind.AUDIT)
-
-    async def decide(self, decision: bytes, *, timeout: float | None = None) -> bytes:
-        """Propose, approve or list orders where several administrators decide, as `bft propose` does.
-
-        See docs/rights.md, and `bft.core.proposals` for the encoding.
-
-        >>> from bft.core.proposals import encode_decision
-        >>> try:
-        ...     await client.decide(encode_decision("approve", bytes(32)))
-        ... except bft.ApplicationError as error:
-        ...     print(error.code)
-        one_administrator
-
-        Raises what `call` raises.
-        """
-        loop, deadline = self._checked(decision, timeout)
-        return (await self._call(loop, decision, deadline, RequestKind.PROPOSAL)).value
 
     async def query(
         self, operation: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
@@ -443,7 +336,9 @@ class Client(KeyValueClient):
 
         Raises LockHeld if the lock was not free within ``wait`` seconds, and what `call` and `watch` raise.
         """
-        return held_lock(self, name, value=value, ttl=ttl, wait=wait)
+        return held_lock(
+            self, lambda key, since: self.watch(key=key, since=since), name, value=value, ttl=ttl, wait=wait
+        )
 
     async def holder(self, name: bytes) -> Entry | None:
         """What the holder of the lock ``name`` wrote, or None.  ``create_revision`` is its token.

@@ -6,18 +6,18 @@ through `bft etcd` they can wait for the same locks.
 """
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from bft.client.errors import LeaseLost, LockHeld
+from bft.client.event_merger import Change
+from bft.client.kv import KeyValueClient
 from bft.client.lease import Lease, held_lease
 from bft.errors import Compacted
 from bft.statemachine.kv import Compare, Entry
 
-if TYPE_CHECKING:
-    from bft.client.client import Client
+WatchKey = Callable[[bytes, int], AsyncGenerator[Change, None]]  # the changes of one key, since a revision
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,19 +45,19 @@ class Lock:
 
 @asynccontextmanager
 async def held_lock(
-    client: "Client", name: bytes, *, value: bytes, ttl: float, wait: float | None
+    client: KeyValueClient, watch: WatchKey, name: bytes, *, value: bytes, ttl: float, wait: float | None
 ) -> AsyncIterator[Lock]:
     """The lock for a block, which is cancelled and ends with LeaseLost when the lock is lost."""
     async with held_lease(client, ttl) as lease:
         try:
             async with asyncio.timeout(wait):
-                lock = await _acquire(client, lease, name, value)
+                lock = await _acquire(client, watch, lease, name, value)
         except TimeoutError:
             raise LockHeld(f"somebody else held the lock for {wait} s") from None
         yield lock
 
 
-async def _acquire(client: "Client", lease: Lease, name: bytes, value: bytes) -> Lock:
+async def _acquire(client: KeyValueClient, watch: WatchKey, lease: Lease, name: bytes, value: bytes) -> Lock:
     key = b"%s/%x" % (name, lease.id)
     token = await client.put(key, value, lease=lease.id)
     while True:
@@ -67,16 +67,16 @@ async def _acquire(client: "Client", lease: Lease, name: bytes, value: bytes) ->
         before = [(entry.create_revision, other) for other, entry in waiting.items() if entry.create_revision < token]
         if not before:
             return Lock(key, token, lease)
-        await _until_gone(client, max(before)[1], revision)
+        await _until_gone(watch, max(before)[1], revision)
 
 
-async def holder(client: "Client", name: bytes) -> Entry | None:
+async def holder(client: KeyValueClient, name: bytes) -> Entry | None:
     """The entry of the one that holds the lock."""
     waiting, _ = await _waiting(client, name)
     return min(waiting.values(), key=lambda entry: entry.create_revision, default=None)
 
 
-async def _waiting(client: "Client", name: bytes) -> tuple[dict[bytes, Entry], int]:
+async def _waiting(client: KeyValueClient, name: bytes) -> tuple[dict[bytes, Entry], int]:
     """Everybody who holds the lock or waits for it, and a revision after which changes may be missing."""
     page = await client.range(prefix=name + b"/")
     found, revision = dict(page.items), page.revision
@@ -86,8 +86,8 @@ async def _waiting(client: "Client", name: bytes) -> tuple[dict[bytes, Entry], i
     return found, revision
 
 
-async def _until_gone(client: "Client", key: bytes, revision: int) -> None:
-    async with aclosing(client.watch(key=key, since=revision + 1)) as changes:
+async def _until_gone(watch: WatchKey, key: bytes, revision: int) -> None:
+    async with aclosing(watch(key, revision + 1)) as changes:
         try:
             async for change in changes:
                 if any(event.entry is None for event in change.events):

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import bft
+from bft.client.admin import Admin
 from bft.core.effects import Rejection
 from bft.errors import ExitCode
 from bft.ops.ports import free_base_port
@@ -109,7 +110,7 @@ def test_a_stolen_ca_key_admits_nobody_and_no_administrator_rules_alone(cluster:
 
     async def give_orders() -> None:
         async with bft.connect(east.directory, identity="east") as client:
-            for order in (client.revoke(revoked), client.change_replica(change)):
+            for order in (Admin(client).revoke(revoked), Admin(client).change_replica(change)):
                 with pytest.raises(bft.ApplicationError, match="several administrators decide"):
                     await order
 

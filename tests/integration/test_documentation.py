@@ -17,6 +17,7 @@ import pytest
 
 import bft
 from bft.client import Client
+from bft.client.admin import Admin
 from tests.integration.harness import add_client, make_cluster
 from tests.integration.test_sdk_nodes import cluster_on_a_thread
 
@@ -75,19 +76,18 @@ def test_a_kv_command_of_the_readme_is_one_that_there_is(home, line):
     assert ran.returncode in (0, 1), ran.stderr
 
 
-def documented() -> list[str]:
-    methods = inspect.getmembers(Client, inspect.isfunction)
-    return [name for name, method in methods if not name.startswith("_") and ">>>" in (method.__doc__ or "")]
+METHODS = {
+    name: method
+    for owner in (Client, Admin)
+    for name, method in inspect.getmembers(owner, inspect.isfunction)
+    if not name.startswith("_") and name != "close"
+}
 
 
-def test_every_public_method_of_a_client_has_an_example():
-    methods = inspect.getmembers(Client, inspect.isfunction)
-    assert set(documented()) >= {name for name, _ in methods if not name.startswith("_")} - {"close"}
-
-
-@pytest.mark.parametrize("name", documented())
-def test_the_example_of_a_method_does_what_it_says(home, name):
-    text = inspect.cleandoc(getattr(Client, name).__doc__)
+@pytest.mark.parametrize("name", METHODS)
+def test_every_public_method_has_an_example_that_does_what_it_says(home, name):
+    text = inspect.cleandoc(METHODS[name].__doc__ or "")
+    assert ">>>" in text
     examples = doctest.DocTestParser().get_examples(text)
 
     async def run_all() -> None:
@@ -104,6 +104,7 @@ async def run_examples(client: Client, examples: list[doctest.Example]) -> None:
     told: list[str] = []
     names: dict[str, object] = {
         "client": client,
+        "admin": Admin(client),
         "bft": bft,
         "print": lambda *words: told.append(" ".join(map(str, words))),
     }

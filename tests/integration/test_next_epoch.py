@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 
 from bft.client import connect
+from bft.client.admin import Admin
 from bft.codec.wire import pack
 from bft.config import ReplicaConfig
 from bft.core import effects as fx
@@ -121,7 +122,7 @@ async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_
             await client.put(b"before", b"1")
         change = Change(3, None, 0)
         order = CertificateAuthority.load(tmp_path / "ca").change_replica(0, change.digest, until_ns=1 << 62)
-        await client.change_replica(order + change.encode())
+        await Admin(client).change_replica(order + change.encode())
         found = await asyncio.gather(*endings)
         await until(lambda: client.cluster.epoch == 1)
 

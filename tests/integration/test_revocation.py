@@ -8,6 +8,7 @@ import pytest
 
 import bft
 from bft.cli import main
+from bft.client.admin import Admin
 from bft.client.identity import load_identity
 from bft.client.state_reader import StateReader
 from bft.codec import Query, Watch, encode_body, encode_frame
@@ -46,7 +47,7 @@ async def test_a_revoked_client_loses_everything_and_the_others_nothing(tmp_path
             watch = alice.watch(b"a", since=revision)
             assert (await anext(watch)).revision == revision
             revocations = sign(tmp_path, "alice")
-            assert await bob.revoke(revocations) == revocations
+            assert await Admin(bob).revoke(revocations) == revocations
             for refused in (
                 anext(watch),
                 alice.put(b"a", b"2"),
@@ -97,7 +98,7 @@ async def test_an_old_copy_of_the_ca_whose_list_has_the_higher_number_lets_nobod
         add_client(tmp_path, name)
     latest = tmp_path / "ca" / "revoked.crl"
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="bob", timeout=60) as bob:
-        await bob.revoke(sign(tmp_path, "alice"))
+        await Admin(bob).revoke(sign(tmp_path, "alice"))
         latest.unlink()
         sign(tmp_path, "eve")
         command = ["ca", "revoke", str(tmp_path), "mallory", "--as", "bob"]
@@ -121,7 +122,7 @@ async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_
         assert "revoke" not in await findings()
         revocations = sign(tmp_path, "alice")
         assert f"`bft ca revoke {tmp_path}` tells it" in await findings()
-        await client.revoke(revocations)
+        await Admin(client).revoke(revocations)
         await until(lambda: all(node.core.revoked for node in nodes))
         assert "revoke" not in await findings()
         (tmp_path / "ca" / "revoked.crl").unlink()
@@ -133,7 +134,7 @@ async def test_who_revokes_itself_learns_that_it_is_shut_out(tmp_path):
     add_client(tmp_path, "alice")
     async with running_cluster(tmp_path), bft.connect(tmp_path, identity="alice", timeout=60) as alice:
         with suppress(bft.NotAuthorised):  # the links may close before the answers are sent
-            await alice.revoke(sign(tmp_path, "alice"))
+            await Admin(alice).revoke(sign(tmp_path, "alice"))
         with pytest.raises(bft.NotAuthorised):
             await alice.put(b"a", b"1")
 
@@ -155,7 +156,7 @@ async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_
         laggard = nodes[3]
         await until(lambda: laggard.core.readable)
         laggard._outgoing._waiting_bytes += 1 << 40  # it takes no round, as behind a slow disk
-        await client.revoke(sign(tmp_path, "alice"))
+        await Admin(client).revoke(sign(tmp_path, "alice"))
         await client.put(b"a", b"secret")
         alice.writers[3].write(encode_frame(question))
         await until(lambda: any(f.type == encode_body(question)[0] for s in laggard._inbox._clients for f in s.frames))
@@ -169,7 +170,7 @@ async def test_a_revoked_administrator_reads_no_state(tmp_path):
     cluster = make_cluster(tmp_path)
     home = administrator(tmp_path)
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as client:
-        await client.revoke(sign(tmp_path, "root"))
+        await Admin(client).revoke(sign(tmp_path, "root"))
         await until_all_executed(nodes)
         reader = StateReader(cluster, load_identity(home, cluster), open_certificate, lambda *_: None)
         with pytest.raises(NoQuorum, match="certificate revoked"):
@@ -183,7 +184,7 @@ async def test_a_replica_that_was_away_shuts_out_whom_the_state_that_it_fetches_
         for replica in range(3):
             await stack.enter_async_context(running(replica_config(tmp_path, replica)))
         client = await stack.enter_async_context(bft.connect(tmp_path, identity="test", timeout=60))
-        await client.revoke(sign(tmp_path, "alice"))
+        await Admin(client).revoke(sign(tmp_path, "alice"))
         for number in range(40):
             await client.put(b"k%d" % number, b"v")
         late = await stack.enter_async_context(running(replica_config(tmp_path, 3)))

@@ -6,6 +6,7 @@ import pytest
 
 import bft
 from bft.cli import main
+from bft.client.admin import Admin
 from bft.client.identity import load_identity
 from bft.client.state_reader import StateReader
 from bft.errors import ExitCode, NoQuorum
@@ -97,9 +98,9 @@ async def test_an_administrator_without_the_role_root_reads_no_backup(tmp_path):
     add_client(tmp_path, "boss")
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity=tmp_path / "clients/root") as client:
         for words in (("grant-role", "root", "root"), ("enable",), ("grant-role", "boss", "root")):
-            await client.rights(encode_order(*words))
+            await Admin(client).rights(encode_order(*words))
         async with bft.connect(tmp_path, identity="boss") as boss:
-            await boss.rights(encode_order("revoke-role", "root", "root"))
+            await Admin(boss).rights(encode_order("revoke-role", "root", "root"))
         await until_all_executed(nodes)
         with pytest.raises(NoQuorum, match="a backup takes the role root"):
             await StateReader(cluster, who, open_certificate, lambda *_: None).read()

@@ -3,7 +3,8 @@
     async with bft.connect("demo") as client:
         await client.put(b"greeting", b"hello")
 
-Importing `bft` is light: what is used is imported when it is first asked for.  `__init__.pyi` has the types.
+`bft.client.__all__` is the one list of the names that `bft` offers.  Importing `bft` is light: the client is imported
+when one of these names is first used.  `__init__.pyi` has the types.
 """
 
 from importlib import import_module
@@ -11,26 +12,17 @@ from typing import Final
 
 __version__: Final = "0.1.0"
 
-_HOMES: Final = {
-    name: module
-    for module, names in {
-        "bft.client": "Change Client ClientClosed ClientSettings Compare Delete DeleteRange Event EventKind "
-        "Get LeaseLost LockHeld NoProof NoReceipt NotAuthorised Put Range Result ResultLost UpgradeNeeded connect",
-        "bft.errors": "ApplicationError BftError Compacted NoQuorum Overloaded SessionLost Timeout VerificationFailed",
-        "bft.receipt": "Receipt",
-        "bft.state_proof": "StateProof",
-    }.items()
-    for name in names.split()
-}
-
 
 def __getattr__(name: str) -> object:
     if name == "sync":
         return import_module("bft.sync")
-    if name not in _HOMES:
-        raise AttributeError(f"module 'bft' has no attribute {name!r}")
-    return getattr(import_module(_HOMES[name]), name)
+    # `from bft import telemetry` asks here first too, and must not load the client into a replica.
+    if name[:1].isupper() or name in ("connect", "__all__"):
+        client = import_module("bft.client")
+        if name == "__all__" or name in client.__all__:
+            return getattr(client, name)
+    raise AttributeError(f"module 'bft' has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_HOMES, "sync"})
+    return sorted({*import_module("bft.client").__all__, "__version__", "sync"})

@@ -1,4 +1,8 @@
-"""The SDK: `connect` gives a `Client`; `bft.sync` has its blocking twin."""
+"""The SDK: `connect` gives a `Client`; `bft.sync` has its blocking twin, `bft.client.admin` the administrators' calls.
+
+`__all__` is the public API, which applications reach as `bft.NAME`: everything that an application meets in a signature
+or must catch.  A module whose name begins with an underscore is private to this package.
+"""
 
 from bft.client.client import Client, connect
 from bft.client.errors import (
@@ -20,6 +24,21 @@ from bft.client.retry import RetryPolicy
 from bft.client.settings import ClientSettings
 from bft.client.stale_reads import Stored
 from bft.client.status import ClientStatus, ReplicaStatus
+from bft.config import ClusterConfig
+from bft.errors import (
+    ApplicationError,
+    BftError,
+    Compacted,
+    ConfigurationError,
+    EnvironmentFailure,
+    NoQuorum,
+    Overloaded,
+    SessionLost,
+    Timeout,
+    VerificationFailed,
+)
+from bft.receipt import Receipt, Verified
+from bft.state_proof import Proven, StateProof
 from bft.statemachine.kv import (
     CasResult,
     Compare,
@@ -38,21 +57,29 @@ from bft.statemachine.kv import (
     TxnOperation,
     TxnResult,
 )
+from bft.statemachine.results import Error, Ok
 
 __all__ = [
+    "ApplicationError",
+    "BftError",
     "CasResult",
     "Change",
     "Client",
     "ClientClosed",
     "ClientSettings",
     "ClientStatus",
+    "ClusterConfig",
+    "Compacted",
     "Compare",
+    "ConfigurationError",
     "Consistency",
     "Delete",
     "DeleteRange",
     "DeleteRangeResult",
     "DeleteResult",
     "Entry",
+    "EnvironmentFailure",
+    "Error",
     "Event",
     "EventKind",
     "Get",
@@ -62,21 +89,31 @@ __all__ = [
     "Lock",
     "LockHeld",
     "NoProof",
+    "NoQuorum",
     "NoReceipt",
     "NotAuthorised",
+    "Ok",
+    "Overloaded",
+    "Proven",
     "ProvenEntry",
     "Put",
     "Range",
     "RangeResult",
     "Read",
+    "Receipt",
     "ReplicaStatus",
     "Result",
     "ResultLost",
     "RetryPolicy",
+    "SessionLost",
+    "StateProof",
     "StoreStatus",
     "Stored",
+    "Timeout",
     "TxnOperation",
     "TxnResult",
     "UpgradeNeeded",
+    "VerificationFailed",
+    "Verified",
     "connect",
 ]

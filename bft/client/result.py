@@ -1,12 +1,10 @@
 """The results of calls and reads."""
 
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from bft.client.errors import NoReceipt
-
-if TYPE_CHECKING:  # a result only carries them
-    from bft.client.vouchers import Vouchers
-    from bft.receipt import Receipt
+from bft.client.vouchers import Vouchers
+from bft.receipt import Receipt
 
 Consistency: TypeAlias = Literal["linearizable", "ordered", "stale"]
 
@@ -16,11 +14,11 @@ class Result(NamedTuple):
 
     value: bytes  # returned by the service
     seq: int  # the sequence number at which the operation executed, the same at every replica
-    vouchers: "Vouchers | None" = None  # the replies to the operation's request
+    vouchers: Vouchers | None = None  # the replies to the operation's request
     position: int = 0  # of the operation in its request
 
     @property
-    def receipt(self) -> "Receipt":
+    def receipt(self) -> Receipt:
         """A proof of this result for third parties.  Each access makes it anew and verifies the signatures.
 
         Raises NoReceipt when too few replies are well signed, because a faulty replica may sign badly.  Late replies

@@ -5,8 +5,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Final, Protocol
 
-from bft.client import Change, Read, Result
-from bft.client.result import Consistency
+from bft.client import Change, Consistency, Read, Result
 from bft.errors import ApplicationError, Compacted, EnvironmentFailure, NoQuorum, Overloaded, SessionLost, Timeout
 from bft.etcd.mirror import INCOMPLETE, Mirror, Pair
 from bft.statemachine import kv

@@ -208,7 +208,7 @@ async def test_a_stale_read_is_proven_by_one_replica_and_verifies_offline(tmp_pa
         while min(node.core.stable.seq for node in nodes) < 4:
             await client.put(b"b", b"2")
         found = await client.prove(b"a", max_age=60)
-        assert found.entry == bft.client.Entry(b"1", revision, revision, 1)
+        assert found.entry == bft.Entry(b"1", revision, revision, 1)
         assert found.seq % 4 == 0
         assert await client.get(b"a", consistency="stale") == found.entry
         absent = await client.prove(b"c")

@@ -1,17 +1,86 @@
 """The public face: `import bft`."""
 
+import inspect
+import re
 import subprocess
 import sys
+import typing
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 import bft
+from bft import client
+from bft.client.admin import Admin
 from bft.client.kv import within_prefix
+
+ROOT = Path(__file__).parents[3]
+PUBLIC = {name: getattr(bft, name) for name in client.__all__}
 
 
 def test_importing_bft_imports_nothing_of_the_client_before_it_is_asked_for():
     script = "import bft, sys; assert not any(m.startswith('bft.') for m in sys.modules); bft.connect, bft.sync"
     subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_importing_another_part_of_bft_does_not_import_the_client():
+    script = "import sys; from bft import errors; assert 'bft.client' not in sys.modules"
+    subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_the_documentation_lists_exactly_the_public_names():
+    table = (ROOT / "docs" / "client.md").read_text().partition("gives these names:")[2].split("\n## ")[0]
+    assert sorted(re.findall(r"`(\w+)`", table)) == sorted(PUBLIC)
+
+
+def test_no_page_uses_a_name_that_is_not_public():
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *(ROOT / "docs").rglob("*.py")]
+    texts = [page.read_text() for page in pages if page.name != "CHANGELOG.md"]
+    assert {name for text in texts for name in re.findall(r"\bbft\.([A-Z]\w+)", text)} <= PUBLIC.keys()
+
+
+def _functions() -> Iterator[object]:
+    """The functions that an application calls: those that connect, and the public methods and properties."""
+    yield from (bft.connect, bft.sync.connect)
+    for owner in (bft.Client, bft.sync.SyncClient, bft.Lease, bft.Lock, bft.Result):
+        for name, member in inspect.getmembers(owner, lambda m: inspect.isfunction(m) or isinstance(m, property)):
+            if not name.startswith("_"):
+                yield member.fget if isinstance(member, property) else member
+
+
+def _our_classes(annotation: object) -> set[type]:
+    inner = {found for argument in typing.get_args(annotation) for found in _our_classes(argument)}
+    return inner | {annotation} if isinstance(annotation, type) and annotation.__module__.startswith("bft") else inner
+
+
+def test_every_class_in_a_signature_or_in_a_field_of_a_result_is_public():
+    hints = [hint for function in _functions() for hint in typing.get_type_hints(function).values()]
+    hints += [typing.get_type_hints(proof.verify)["return"] for proof in (bft.Receipt, bft.StateProof)]
+    for value in PUBLIC.values():
+        if isinstance(value, type) and value not in (bft.ClusterConfig, bft.Compare, bft.Receipt):  # opaque
+            hints += [
+                hint for name, hint in typing.get_type_hints(value).items() if name not in ("vouchers", "exit_code")
+            ]
+    met = {found for hint in hints for found in _our_classes(hint)}
+    assert bft.Entry in met
+    assert met - {*PUBLIC.values()} == {bft.sync.SyncClient}
+
+
+def test_every_error_that_a_docstring_names_is_public():
+    errors, names = [bft.BftError], set()
+    for error in errors:
+        errors += error.__subclasses__()
+        names.add(error.__name__)
+    words = {word for f in (*_functions(), bft.Client.__aenter__) for word in re.findall(r"\w+", f.__doc__ or "")}
+    assert "Timeout" in words & names
+    assert words & names <= PUBLIC.keys()
+
+
+def test_no_call_of_an_administrator_is_a_method_of_a_client():
+    calls = {name for name in vars(Admin) if not name.startswith("_")}
+    assert "revoke" in calls
+    assert not calls & {*dir(bft.Client), *dir(bft.sync.SyncClient)}
 
 
 def test_every_public_name_can_be_had_and_others_cannot():

@@ -15,7 +15,6 @@ from bft.codec import (
     MessageType,
     Replies,
     decode_body,
-    decode_request,
     encode_payload,
     message_type,
 )
@@ -53,7 +52,6 @@ S = TypeVar("S", bound=SignedMessage)
 _Unknown: TypeAlias = dict[bytes, tuple[int, Authenticated[Any]]]  # claims that are not verified yet, by their keys
 
 VERIFIED_MAX: Final = 65_536  # statements; half as many are enough for a full table of pending requests, and votes
-_REQUEST: Final = MessageType.REQUEST  # Python 3.11 is slow to find the member of an enum
 _KINDS: Final = tuple(bytes((kind,)) for kind in range(max(MessageType) + 1))
 _SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
 _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a link and is no message of it
@@ -91,7 +89,7 @@ class VerifiedStatements:
     @staticmethod
     def key(kind: int, statement: Authenticated[Any]) -> bytes:
         """Covers kind, payload (which names the signer) and signature.  Only the key of a request has 32 bytes."""
-        if kind == _REQUEST:
+        if kind == MessageType.REQUEST:
             return statement.digest  # the request holds these bytes anyway
         return _KINDS[kind] + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
 
@@ -126,7 +124,7 @@ class KeySigner:
         payload = encode_payload(message)
         self.made += 1
         statement = Authenticated(message, payload, self._key.sign(self._prefixes[kind] + payload))
-        if self._verified is not None and type(message) is not BatchResult:  # nobody sends us that
+        if self._verified is not None and not isinstance(message, BatchResult):  # nobody sends us that
             self._verified.add(VerifiedStatements.key(kind, statement))
         return statement
 
@@ -186,11 +184,11 @@ class Authenticator:
 
     def open_request(self, client_key: ClientKey, body: bytes) -> Authenticated[Request]:
         """The request in a REQUEST frame that came on the link of the client that TLS knows by `client_key`."""
-        request = decode_request(body, self.limits)
-        if request.message.client != client_key:
+        decoded: Decoded[Authenticated[Request]] = decode_body(MessageType.REQUEST, body, self.limits)
+        if decoded.unverified.message.client != client_key:
             raise InvalidMessage("a request of another client than the link's")
-        self._verify_one(_REQUEST, request)
-        return request
+        self._verify(self._unknown(decoded.claims))
+        return decoded.unverified
 
     # --- the SDK
 
@@ -228,8 +226,8 @@ class Authenticator:
 
     def _unknown(self, claims: Sequence[Claim]) -> _Unknown:
         """The claims that are not verified yet, each once and in their order."""
-        key_of, knows = VerifiedStatements.key, self._verified.knows
-        return {key: claim for claim in claims if not knows(key := key_of(*claim))}
+        by_key = {VerifiedStatements.key(*claim): claim for claim in claims}
+        return {key: claim for key, claim in by_key.items() if not self._verified.knows(key)}
 
     def _verify(self, unknown: _Unknown) -> None:
         """Verify up to the first that fails."""
@@ -239,15 +237,10 @@ class Authenticator:
                 raise _forged(statement.message)
             self._verified.add(key)
 
-    def _verify_one(self, kind: int, statement: Authenticated[Any]) -> None:
-        key = VerifiedStatements.key(kind, statement)
-        if not self._verified.knows(key):
-            self._verify({key: (kind, statement)})
-
     def _is_signed(self, kind: int, statement: Authenticated[Any]) -> bool:
         """Whether the signer that the statement names signed it.  The codec checked that a named replica exists."""
         message = statement.message
-        signer = message.client if type(message) is Request else self._keys[message.replica]
+        signer = message.client if isinstance(message, Request) else self._keys[message.replica]
         return verify(signer, self._prefixes[kind] + statement.payload, statement.signature)
 
     # --- shape

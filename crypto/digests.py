@@ -4,7 +4,7 @@ import hashlib
 import struct
 
 DIGEST_SIZE = 32
-_length = struct.Struct(">Q").pack
+_LENGTH = struct.Struct(">Q")
 
 
 def sha256(first: bytes, *others: bytes) -> bytes:
@@ -23,7 +23,7 @@ def tagged(tag: bytes, *parts: bytes) -> bytes:
     """
     if 0 in tag:
         raise ValueError("a digest's tag has no zero byte")
-    pieces = [tag + b"\0"] * (1 + 2 * len(parts))
-    pieces[1::2] = map(_length, map(len, parts))
-    pieces[2::2] = parts
-    return hashlib.sha256(b"".join(pieces)).digest()  # one call: for the usual short parts calls cost more than bytes
+    pieces = [tag, b"\0"]
+    for part in parts:
+        pieces += [_LENGTH.pack(len(part)), part]
+    return sha256(b"".join(pieces))

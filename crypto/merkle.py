@@ -6,8 +6,6 @@ largest power of two).  Leaves and inner nodes are hashed under different prefix
 
 from collections.abc import Sequence
 from hashlib import sha256
-from itertools import chain
-from operator import add
 
 _LEAF = b"\x00"
 _NODE = b"\x01"
@@ -28,17 +26,13 @@ def all_proofs(leaves: Sequence[bytes]) -> tuple[bytes, list[bytes]]:
     """The root and every leaf's inclusion proof: the siblings' hashes on the way up, 32 bytes each, joined."""
     if not leaves:
         return root(leaves), []
-    if len(leaves) == 1:
-        return sha256(_LEAF + leaves[0]).digest(), [b""]
     levels = [_leaf_hashes(leaves)]
     while len(levels[-1]) > 1:
         levels.append(_parents(levels[-1]))
     proofs = [b""]  # of the nodes of the level above
     for level in levels[-2::-1]:
-        paired = len(level) & ~1
-        siblings = [b""] * len(level)
-        siblings[0:paired:2], siblings[1:paired:2] = level[1:paired:2], level[0:paired:2]
-        proofs = list(map(add, siblings, chain.from_iterable(zip(proofs, proofs, strict=True))))
+        siblings = [level[index ^ 1] if index ^ 1 < len(level) else b"" for index in range(len(level))]
+        proofs = [sibling + proofs[index // 2] for index, sibling in enumerate(siblings)]
     return levels[-1][0], proofs
 
 

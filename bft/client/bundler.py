@@ -56,8 +56,7 @@ class Bundler:
             self._queue = deque([waiting for waiting in self._queue if not waiting.waiter.done()])
             self._crowded_at = max(_CROWD, 2 * len(self._queue))  # doubles, so that the search costs little a call
         self._queue.append(call)
-        if call.deadline < self.earliest_deadline:  # noqa: PLR1730 (saves a call)
-            self.earliest_deadline = call.deadline
+        self.earliest_deadline = min(self.earliest_deadline, call.deadline)
 
     def put_back(self, calls: Sequence[PendingCall], *, executed: int) -> None:
         """Return the calls of a bundle that did not execute to the front, in their order; `executed` others did.

@@ -30,7 +30,6 @@ from bft.statemachine.api import NO_QUERIES
 from bft.statemachine.kv import Entry, StoreStatus, prefix_end
 from bft.statemachine.results import Ok, decode_result
 
-_APPLICATION: Final = RequestKind.APPLICATION
 _LEAST_S: Final = 0.001
 _REVISION_MAX: Final = (1 << 64) - 1
 
@@ -132,17 +131,10 @@ class Client(KeyValueClient):
         result is not known (see their `ambiguous`); Overloaded when it was not sent; ResultLost or NotAuthorised.
         """
         loop, deadline = self._checked(operation, timeout)
-        spans = self._tracer
-        if spans is not None and self._has_spans:
-            call = partial(self._call, loop, operation, deadline, _APPLICATION)
-            return await traced(spans, call, cluster=self._cluster.cluster, operation=operation)
-        # As `_call`, without its coroutines: thousands of calls may be under way.
-        if not self._room.try_enter():
-            await self._room.enter(deadline)
-        try:
-            return await self._submit(loop, operation, deadline, _APPLICATION)
-        finally:
-            self._room.leave()
+        call = partial(self._call, loop, operation, deadline, RequestKind.APPLICATION)
+        if self._tracer is not None and self._has_spans:
+            return await traced(self._tracer, call, cluster=self._cluster.cluster, operation=operation)
+        return await call()
 
     def _checked(self, operation: bytes, timeout: float | None) -> tuple[asyncio.AbstractEventLoop, float]:
         """The event loop and the call's deadline.  Raises for arguments that cannot be sent."""

@@ -6,10 +6,8 @@ when to call ``on_deadline``.
 
 import math
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
-from functools import partial
 from typing import Final
-from weakref import ref
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -40,9 +38,8 @@ from bft.core.messages import (
 from bft.core.ports import Signer
 from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, BftError, Overloaded, SessionLost, Timeout
-from bft.statemachine.results import Error, decode_result, value_of
+from bft.statemachine.results import Ok, decode_result
 
-_EXECUTED: Final = ReplyStatus.EXECUTED  # Python 3.11 is slow to find the member of an enum
 _SESSION_ID_BYTES: Final = 8
 _TO_ALL: Final = 2  # the second sending goes to every replica
 IDLE_S: Final = 60.0  # after this time without an outcome, ask whether the session is still there
@@ -94,8 +91,7 @@ class Dispatcher:
         self._exchanges: dict[int, Exchange] = {}  # of the current session, by number: at most `bundles_max`
         self._due = math.inf  # no exchange needs anything before; answers do not move it, so it may be early
         # By session and number, of answered requests whose result somebody still holds: late replies are added.
-        # A `WeakValueDictionary` would do the same with five calls of Python functions for each request.
-        self._vouchers: dict[tuple[int, int], ref[Vouchers]] = {}
+        self._vouchers: WeakValueDictionary[tuple[int, int], Vouchers] = WeakValueDictionary()
         # Makes the error that every call gets from now on: a new one each time, because an error keeps its traceback.
         self._failure: Callable[[bool], BftError] | None = None
         self._on_registered: list[Waiter] = []
@@ -233,7 +229,7 @@ class Dispatcher:
             outcome = reply.outcome
             if (exchange := self._find(outcome.session, outcome.number)) is not None:
                 is_news |= self._on_reply(sender, reply, exchange, now)
-            elif (held := self._vouchers.get((outcome.session, outcome.number))) and (vouchers := held()):
+            elif (vouchers := self._vouchers.get((outcome.session, outcome.number))) is not None:
                 vouchers.add(sender, reply)
         if self._views.report(sender, replies[0].result.message.view):
             for exchange in self._under_way():
@@ -330,10 +326,9 @@ class Dispatcher:
         exchange.sent_at = now
         exchange.resend_at = now + exchange.backoff.next()
         self._due = min(self._due, exchange.earliest_deadline, exchange.resend_at)
-        primary = self._views.primary
-        exchange.to_all = not self._links.is_up(primary) or self._probe.chooses(under_way=len(self._exchanges))
+        exchange.to_all = not self._links.is_up(self.primary) or self._probe.chooses(under_way=len(self._exchanges))
         if not exchange.to_all:
-            self._links.send(primary, exchange.frame)
+            self._links.send(self.primary, exchange.frame)
         else:
             self._send_to_all(exchange)
 
@@ -366,17 +361,16 @@ class Dispatcher:
 
     def _on_outcome(self, exchange: Exchange, accepted: Accepted, now: float) -> None:
         outcome = accepted.outcome
-        if outcome.status is _EXECUTED and exchange.in_place_of is None:
+        if outcome.status is ReplyStatus.EXECUTED and exchange.in_place_of is None:
             self._finish(exchange, now)
             request = exchange.collector.signed[outcome.request_digest]
             vouchers = Vouchers(self._cluster, request, accepted)
-            key = outcome.session, outcome.number
-            self._vouchers[key] = ref(vouchers, partial(self._vouchers.pop, key))
+            self._vouchers[outcome.session, outcome.number] = vouchers
             _answer(exchange.calls, outcome, vouchers)
             executed = len(outcome.results)
-            if executed < len(exchange.calls):  # the rest was too much work for one request, and goes out again
-                self._bundler.put_back(exchange.calls[executed:], executed=executed)
-        elif outcome.status is _EXECUTED:
+            # The rest was too much work for one request, and goes out again.
+            self._bundler.put_back(exchange.calls[executed:], executed=executed)
+        elif outcome.status is ReplyStatus.EXECUTED:
             self._finish(exchange, now)
             for call in exchange.calls:
                 _fail(call.waiter, UpgradeNeeded())
@@ -488,20 +482,15 @@ def _fail(waiter: Waiter, error: BftError) -> None:
 
 
 def _answer(calls: list[PendingCall], outcome: Outcome, vouchers: Vouchers) -> None:
-    seq = outcome.seq
     for position, (call, encoded) in enumerate(zip(calls, outcome.results, strict=False)):
-        waiter = call.waiter
-        if waiter.done():
+        if call.waiter.done():
             continue
-        value = value_of(encoded)
-        if value is None:
-            waiter.set_exception(_error_in(encoded))
+        try:
+            decoded = decode_result(encoded)
+        except ValueError:
+            call.waiter.set_exception(ApplicationError("bad_result", "the service's answer is not an encoded result"))
+            continue
+        if isinstance(decoded, Ok):
+            call.waiter.set_result(Result(decoded.value, outcome.seq, vouchers, position))
         else:
-            waiter.set_result(Result(value, seq, vouchers, position))
-
-
-def _error_in(encoded: bytes) -> ApplicationError:
-    with suppress(ValueError):
-        if isinstance(error := decode_result(encoded), Error):
-            return ApplicationError(error.code, error.message or error.code)
-    return ApplicationError("bad_result", "the service's answer is not an encoded result")
+            call.waiter.set_exception(ApplicationError(decoded.code, decoded.message or decoded.code))

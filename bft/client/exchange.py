@@ -53,7 +53,7 @@ class Exchange:
         self.resend_at = math.inf
         self.refused_by: dict[ReplicaId, str] = {}  # replicas that had no room for the latest sending, and why
         self.refusal = ""  # why f+1 replicas had no room, and so at least one correct replica
-        self.earliest_deadline = min([call.deadline for call in calls]) if calls else math.inf
+        self.earliest_deadline = min((call.deadline for call in calls), default=math.inf)
 
     def sign_again(self, request: Authenticated[Request], frame: bytes, collector: ReplyCollector) -> None:
         """The same request for the replicas of another epoch; each gets it as soon as its link is there."""

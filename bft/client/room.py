@@ -9,7 +9,7 @@ from bft.errors import Timeout
 class Room:
     """Places for calls, given out in the order of asking.
 
-    `asyncio.Semaphore` can only be awaited, which costs every call a coroutine although nearly none has to wait.
+    `asyncio.Semaphore` searches its whole queue for each waiter that is cancelled, and thousands of calls may wait.
     """
 
     __slots__ = ("_free", "_places", "_waiting")

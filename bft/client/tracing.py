@@ -1,6 +1,5 @@
 """OpenTelemetry spans of a client's calls.  They cost nothing if its API (the extra `tracing`) is not installed."""
 
-import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
@@ -25,7 +24,8 @@ def somebody_records() -> bool:
 
     Call it only if `tracer` found OpenTelemetry.
     """
-    trace = sys.modules["opentelemetry.trace"]  # saves an `import` for each request
+    from opentelemetry import trace  # noqa: PLC0415 (as above)
+
     return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
 
 

@@ -1,6 +1,6 @@
 """Messages to bytes and back; docs/protocol.md describes the format.  Everything that fails is an InvalidMessage."""
 
-from bft.codec.bodies import decode_body, decode_request
+from bft.codec.bodies import decode_body
 from bft.codec.frames import PROTOCOL_VERSION, FrameMessage, encode_body, encode_frame
 from bft.codec.limits import Limits
 from bft.codec.outside import EpochLinks, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
@@ -28,7 +28,6 @@ __all__ = [
     "Watch",
     "decode_body",
     "decode_payload",
-    "decode_request",
     "encode_body",
     "encode_frame",
     "encode_payload",

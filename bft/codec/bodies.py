@@ -17,7 +17,7 @@ from bft.codec.limits import (
 )
 from bft.codec.outside import EpochLinks, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
 from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
-from bft.codec.statements import SIGNED, SIGNED_FIELDS, Decoded, Decoder, read_request
+from bft.codec.statements import SIGNED_FIELDS, Decoded, Decoder
 from bft.codec.wire import (
     ARRAYS_MIN,
     MessageType,
@@ -48,7 +48,6 @@ from bft.core.messages import (
     Reply,
     ReplyStable,
     ReplyStatus,
-    Request,
     StableCheckpoint,
     StateChunk,
     Statement,
@@ -83,12 +82,6 @@ def decode_body(frame_type: int, body: bytes, limits: Limits) -> Decoded[Any]:
     else:
         raise InvalidMessage(f"{frame_type} is not a type of frame")
     return Decoded(message, decoder.claims())
-
-
-def decode_request(body: bytes, limits: Limits) -> Authenticated[Request]:
-    """As `decode_body` for a REQUEST, the most frequent frame.  The caller has to verify its one signature."""
-    payload, signature = SIGNED.read(body)
-    return Authenticated(read_request(payload, limits), payload, signature)
 
 
 def _batch(d: Decoder, raw: Any, *, proven: bool = False) -> Batch:
@@ -157,8 +150,7 @@ def _fetch_batches(_: Decoder, body: bytes) -> FetchBatches:
 def _certified(d: Decoder, raw: Any) -> CertifiedBatch:
     batch, commits = fields_of(raw, "certified batch", 2)
     array(commits, "commits", at_least=1, at_most=d.limits.n)
-    signed, read = d.signed, d.commit
-    return CertifiedBatch(_batch(d, batch, proven=True), tuple([signed(MessageType.COMMIT, read, c) for c in commits]))
+    return CertifiedBatch(_batch(d, batch, proven=True), tuple([d.signed_commit(c) for c in commits]))
 
 
 def _batches(d: Decoder, body: bytes) -> Batches:

@@ -1,7 +1,7 @@
 """Splits a stream of bytes into frames, in linear time however small the pieces are."""
 
 from collections.abc import Mapping
-from typing import Final, NoReturn
+from typing import Final
 
 from bft.codec.frames import FRAME_HEAD, PROTOCOL_VERSION
 from bft.errors import InvalidMessage
@@ -17,35 +17,31 @@ class FrameSplitter:
     After InvalidMessage close the link.  Holds at most one incomplete frame.
     """
 
-    __slots__ = ("_bounds", "_buffer", "_longest", "_wanted", "buffered")
+    __slots__ = ("_bounds", "_buffer", "_longest", "_wanted")
 
     def __init__(self, bounds: Mapping[int, int]) -> None:
         self._bounds = bounds
         self._longest = max(bounds.values())
         self._buffer = bytearray()  # the beginning of a frame, shorter than `_wanted`
         self._wanted = _LENGTH_BYTES  # bytes without which nothing can be done
-        self.buffered = 0  # bytes held of a frame that is not complete
+
+    @property
+    def buffered(self) -> int:
+        """Bytes held of a frame that is not complete."""
+        return len(self._buffer)
 
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
         """The (type, body) of every frame that `data` completes, in order.  Raises InvalidMessage."""
-        buffer = self._buffer
-        if not buffer:
-            if len(data) > _HEAD_BYTES:  # mostly the data is exactly one frame
-                length, version, frame_type = FRAME_HEAD.unpack_from(data)
-                if version == PROTOCOL_VERSION and len(data) - _LENGTH_BYTES == length <= self._bounds.get(
-                    frame_type, 0
-                ):
-                    return [(frame_type, data[_HEAD_BYTES:])]
+        if not self._buffer:  # whole frames, which may have megabytes, are not copied into the buffer
             frames, used = self._split(data)
-            buffer += data[used:]
-        else:
-            buffer += data
-            frames = []
-            if len(buffer) >= self._wanted:
-                with memoryview(buffer) as stream:
-                    frames, used = self._split(stream)
-                del buffer[:used]
-        self.buffered = len(buffer)
+            self._buffer += data[used:]
+            return frames
+        self._buffer += data
+        if len(self._buffer) < self._wanted:
+            return []
+        with memoryview(self._buffer) as stream:
+            frames, used = self._split(stream)
+        del self._buffer[:used]
         return frames
 
     def _split(self, stream: bytes | memoryview) -> tuple[list[tuple[int, bytes]], int]:
@@ -54,10 +50,7 @@ class FrameSplitter:
         position, size = 0, len(stream)
         while size >= position + _HEAD_BYTES:
             length, version, frame_type = FRAME_HEAD.unpack_from(stream, position)
-            if version != PROTOCOL_VERSION or not _HEAD_BYTES - _LENGTH_BYTES < length <= self._bounds.get(
-                frame_type, 0
-            ):
-                self._refuse(length, version, frame_type)
+            self._check_head(length, version, frame_type)
             end = position + _LENGTH_BYTES + length
             if size < end:
                 self._wanted = end - position
@@ -74,11 +67,12 @@ class FrameSplitter:
         if not _HEAD_BYTES - _LENGTH_BYTES < length <= self._longest:
             raise InvalidMessage(f"a frame of {length} bytes, where {self._longest} are the most")
 
-    def _refuse(self, length: int, version: int, frame_type: int) -> NoReturn:
+    def _check_head(self, length: int, version: int, frame_type: int) -> None:
         self._check_length(length)
         if version != PROTOCOL_VERSION:
             raise InvalidMessage(f"the other side speaks protocol version {version}, this one {PROTOCOL_VERSION}")
         bound = self._bounds.get(frame_type)
         if bound is None:
             raise InvalidMessage(f"a frame of type {frame_type}, which this link does not take")
-        raise InvalidMessage(f"a frame of type {frame_type} and {length} bytes, where {bound} are the most")
+        if length > bound:
+            raise InvalidMessage(f"a frame of type {frame_type} and {length} bytes, where {bound} are the most")

@@ -7,7 +7,6 @@ verifies before anybody else sees the message.
 
 from collections.abc import Callable
 from functools import cache
-from itertools import repeat
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 from msgspec import Struct
@@ -36,8 +35,6 @@ T = TypeVar("T")
 S = TypeVar("S", bound=SignedMessage)
 
 SIGNED_FIELDS: Final = 2  # payload, signature
-SIGNED: Final = Shape("signed statement", payload=bytes, signature=sized(bytes, 64, 64))
-_REQUEST: Final = MessageType.REQUEST  # Python 3.11 is slow to find the member of an enum
 _PLACE: Final = {"view": NATURAL, "seq": NATURAL}
 _PRE_PREPARE: Final = Shape("pre-prepare", **_PLACE, digest=DIGEST, replica=NATURAL)
 _COMMIT: Final = Shape("commit", **_PLACE, digest=DIGEST, replica=NATURAL)
@@ -89,12 +86,6 @@ def decode_payload(kind: int, payload: bytes, limits: Limits) -> Decoded[SignedM
     return Decoded(decoder.reader(kind)(payload), decoder.claims())
 
 
-def read_request(payload: bytes, limits: Limits) -> Request:
-    """The request with this payload.  Raises InvalidMessage."""
-    blob(payload, "request", limits.request_bytes)
-    return Request(*_request_shape(limits.operations_max).read(payload))
-
-
 def signed_fields(statement: Authenticated[SignedMessage]) -> tuple[bytes, bytes]:
     """How a signed statement stands on the wire, alone or inside another."""
     return (statement.payload, statement.signature)
@@ -107,7 +98,7 @@ def stable_fields(certificate: CheckpointCertificate) -> tuple[Any, ...]:
 
 def prepared_fields(certificate: PreparedCertificate) -> tuple[Any, ...]:
     """How a prepared certificate stands on the wire."""
-    return (signed_fields(certificate.header), tuple([(p.payload, p.signature) for p in certificate.prepares]))
+    return (signed_fields(certificate.header), tuple(signed_fields(p) for p in certificate.prepares))
 
 
 def _request(m: Request) -> bytes:
@@ -180,11 +171,7 @@ class Decoder:
 
     def signed(self, kind: MessageType, read: Callable[[bytes], S], raw: Any) -> Authenticated[S]:
         """A `[payload, signature]` whose payload `read` reads as a message of `kind`."""
-        if type(raw) is not tuple or len(raw) != SIGNED_FIELDS:
-            raise InvalidMessage("a signed statement is not [payload, signature]")
-        payload, signature = raw
-        if type(payload) is not bytes or type(signature) is not bytes or len(signature) != 64:
-            raise InvalidMessage("a signed statement is not bytes and a signature of 64 bytes")
+        payload, signature = _payload_and_signature(raw)
         key = (kind, payload, signature)
         known = self._seen.get(key)
         if known is not None:
@@ -199,22 +186,13 @@ class Decoder:
     def requests(self, raw: Any, *, claimed: bool) -> tuple[Authenticated[Request], ...]:
         """The signed requests of a batch.  Not `claimed`: a quorum vouches for the batch."""
         limits = self.limits
-        size = 0
-        for signed in array(raw, "requests", at_most=limits.batch_requests_max):
-            if type(signed) is not tuple or len(signed) != SIGNED_FIELDS:
-                raise InvalidMessage("a signed statement is not [payload, signature]")
-            payload, signature = signed
-            if type(payload) is not bytes or type(signature) is not bytes or len(signature) != 64:
-                raise InvalidMessage("a signed statement is not bytes and a signature of 64 bytes")
-            if len(payload) > limits.request_bytes:
-                raise InvalidMessage(f"request has {len(payload)} bytes, more than {limits.request_bytes}")
-            size += len(payload)
+        signed = [_payload_and_signature(each) for each in array(raw, "requests", at_most=limits.batch_requests_max)]
+        size = sum(len(payload) for payload, _ in signed)
         if size > limits.batch_bytes:
             raise InvalidMessage(f"a batch has {size} bytes, more than {limits.batch_bytes}")
-        read = _request_shape(limits.operations_max).read
-        requests = tuple([Authenticated(Request(*read(payload)), payload, signature) for payload, signature in raw])
+        requests = tuple(Authenticated(self.request(payload), payload, signature) for payload, signature in signed)
         if claimed:
-            self._claims += zip(repeat(_REQUEST), requests)
+            self._claims += [(MessageType.REQUEST, request) for request in requests]
         return requests
 
     # --- statements nested in others and in frames
@@ -227,16 +205,15 @@ class Decoder:
 
     def stable(self, raw: Any) -> CheckpointCertificate:
         checkpoints = array(raw, "checkpoint certificate", at_most=self.limits.n)
-        signed, read = self.signed, self.checkpoint
-        votes = tuple([signed(MessageType.CHECKPOINT, read, c) for c in checkpoints])
+        votes = tuple([self.signed(MessageType.CHECKPOINT, self.checkpoint, c) for c in checkpoints])
         return CheckpointCertificate(votes) if votes else CheckpointCertificate((), self.limits.parameters.begins)
 
     def prepared(self, raw: Any) -> PreparedCertificate:
         header, prepares = fields_of(raw, "prepared certificate", 2)
         array(prepares, "prepared certificate", at_most=self.limits.n)
-        signed, read = self.signed, self.prepare
         return PreparedCertificate(
-            self.signed_pre_prepare(header), tuple([signed(MessageType.PREPARE, read, p) for p in prepares])
+            self.signed_pre_prepare(header),
+            tuple([self.signed(MessageType.PREPARE, self.prepare, p) for p in prepares]),
         )
 
     # --- payloads
@@ -254,7 +231,8 @@ class Decoder:
         return replica
 
     def request(self, payload: bytes) -> Request:
-        return read_request(payload, self.limits)
+        blob(payload, "request", self.limits.request_bytes)
+        return Request(*_request_shape(self.limits.operations_max).read(payload))
 
     def pre_prepare(self, payload: bytes) -> PrePrepare:
         blob(payload, "pre-prepare", PRE_PREPARE)
@@ -297,10 +275,9 @@ class Decoder:
         signer = self._primary(replica, view)
         array(changes, "view-changes", at_most=limits.n)
         array(headers, "pre-prepares", at_most=limits.window)
-        signed, read = self.signed, self.view_change
         return NewView(
             view,
-            tuple([signed(MessageType.VIEW_CHANGE, read, change) for change in changes]),
+            tuple([self.signed(MessageType.VIEW_CHANGE, self.view_change, change) for change in changes]),
             tuple([self.signed_pre_prepare(header) for header in headers]),
             signer,
         )
@@ -309,6 +286,15 @@ class Decoder:
         blob(payload, "batch result", PRE_PREPARE)
         view, seq, root, replica = _BATCH_RESULT.read(payload)
         return BatchResult(view, seq, root, self._replica(replica))
+
+
+def _payload_and_signature(raw: Any) -> tuple[bytes, bytes]:
+    if type(raw) is not tuple or len(raw) != SIGNED_FIELDS:
+        raise InvalidMessage("a signed statement is not [payload, signature]")
+    payload, signature = raw
+    if type(payload) is not bytes or type(signature) is not bytes or len(signature) != 64:
+        raise InvalidMessage("a signed statement is not bytes and a signature of 64 bytes")
+    return payload, signature
 
 
 _READERS: Final[dict[int, Callable[[Decoder, bytes], SignedMessage]]] = {

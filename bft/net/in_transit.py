@@ -17,7 +17,7 @@ LARGE_BYTES: Final = 16 << 10  # smaller frames cost less to repeat than to reme
 PAUSE: Final = 4
 _REMEMBERED_MAX: Final = 256
 _RECORD_BYTES: Final = 16 << 10  # of TLS, at most
-RECORD_OVERHEAD_BYTES: Final = 22  # header, type and tag
+_RECORD_OVERHEAD_BYTES: Final = 22  # header, type and tag
 _BYTES_ACKED: Final = struct.Struct("Q")
 _BYTES_ACKED_AT: Final = 120  # in Linux's `struct tcp_info`
 
@@ -30,7 +30,7 @@ class InTransit:
         self._queued_ns: dict[int, int] = {}  # when; the frames that are on their way
         self._rests_until_ns: OrderedDict[int, int] = OrderedDict()  # frames that arrived
         self.frames: deque[tuple[int, int]] = deque()  # with the transport or the network: (where it ends, frame)
-        self.given_bytes = 0  # to the transport, as TLS sends them
+        self._given_bytes = 0  # to the transport, as TLS sends them
 
     def takes(self, frame: bytes) -> bool:
         """Whether the frame is to be queued now; if so, it is on its way from now on."""
@@ -48,13 +48,13 @@ class InTransit:
         self._queued_ns.pop(hash(frame), None)
 
     def given(self, frames: Iterable[bytes]) -> None:
-        """The transport got these frames in one piece.  For a piece without a large frame, count its bytes alone."""
-        begin, size = self.given_bytes, 0
+        """The transport got these frames in one piece."""
+        begin, size = self._given_bytes, 0
         for frame in frames:
             size += len(frame)
-            self.given_bytes = begin + size + RECORD_OVERHEAD_BYTES * (1 + size // _RECORD_BYTES)
+            self._given_bytes = begin + size + _RECORD_OVERHEAD_BYTES * (1 + size // _RECORD_BYTES)
             if len(frame) >= LARGE_BYTES:
-                self.frames.append((self.given_bytes, hash(frame)))
+                self.frames.append((self._given_bytes, hash(frame)))
 
     def arrived(self, count: int) -> None:
         """The other end acknowledged so many bytes of the connection."""

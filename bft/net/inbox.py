@@ -164,7 +164,7 @@ class Inbox:
             return of_replicas
         times = 1 if len(self._clients) > 1 or self._shares.is_contended else longer_alone
         of_clients = self._serve(self._clients, times * from_clients, turns_ns=times * CLIENT_TURNS_NS)
-        return chain(of_replicas, of_clients) if self._replicas else of_clients
+        return chain(of_replicas, of_clients)
 
     def _serve(self, circle: deque[Source], limit: int, *, turns_ns: int) -> Iterator[Frame]:
         if not circle:
@@ -182,8 +182,7 @@ class Inbox:
                 source.waiting_bytes -= len(frame.body)
                 if source.frames:
                     circle.append(source)
-                if source.paused:
-                    _resume(source)
+                _resume(source)
                 try:
                     yield frame
                 finally:  # also when the caller wants no more

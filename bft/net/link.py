@@ -9,7 +9,7 @@ from typing import Final, Protocol, cast
 
 from bft.codec import EpochLinks, FrameSplitter, Hello, Limits, MessageType, decode_body, encode_frame
 from bft.errors import InvalidMessage
-from bft.net.in_transit import LARGE_BYTES, RECORD_OVERHEAD_BYTES, InTransit, bytes_acknowledged
+from bft.net.in_transit import InTransit, bytes_acknowledged
 from crypto.certificates import Certificate, InvalidCertificate, Subject
 from crypto.signatures import Domain
 from crypto.tls import peer_certificate
@@ -153,16 +153,12 @@ class Link(asyncio.Protocol):
 
         A large frame is not queued while an equal one is still on its way (see `in_transit`).
         """
-        size = len(frame)
-        if size >= LARGE_BYTES and not self._in_transit.takes(frame):
+        if not self._in_transit.takes(frame):
             return
         self._waiting.append(frame)
-        self._waiting_bytes += size
+        self._waiting_bytes += len(frame)
         if self._waiting_bytes > self._settings.waiting_bytes_max:
-            self._make_room()
-
-    def _make_room(self) -> None:
-        self.flush()
+            self.flush()
         while self._waiting_bytes > self._settings.waiting_bytes_max and len(self._waiting) > 1:
             given_up = self._waiting.popleft()
             self._waiting_bytes -= len(given_up)
@@ -183,11 +179,8 @@ class Link(asyncio.Protocol):
                 size += len(piece[-1])
             self._waiting_bytes -= size
             self._settings.traffic.sent += size
-            if size < LARGE_BYTES:
-                self._in_transit.given_bytes += size + RECORD_OVERHEAD_BYTES
-            else:
-                self._in_transit.given(piece)
-            self._transport.write(piece[0] if len(piece) == 1 else b"".join(piece))
+            self._in_transit.given(piece)
+            self._transport.write(b"".join(piece))
         if self._in_transit.frames:
             self._note_arrivals()
 
@@ -256,7 +249,7 @@ class Link(asyncio.Protocol):
         self._settings.traffic.received += len(data)
         try:
             frames = self._splitter.feed(data)
-            if not self._splitter.buffered:
+            if not self.is_receiving:
                 self._frame_began_ns = 0
             elif frames or not self._frame_began_ns:
                 self._frame_began_ns = time.monotonic_ns()

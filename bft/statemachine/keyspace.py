@@ -62,16 +62,12 @@ class KeySpace:
 
     def get(self, key: bytes) -> bytes | None:
         value = self._data.get(self._prefix + key)
-        self.work += _READ_WORK if value is None else _READ_WORK + (len(value) >> _BYTES_OF_WORK_SHIFT)
-        if self.work > self._work_max:
-            raise _too_much_work()
+        self.charge(_READ_WORK if value is None else _READ_WORK + (len(value) >> _BYTES_OF_WORK_SHIFT))
         return value
 
     def peek(self, key: bytes) -> bytes | None:
         """See `ReadStore.peek`."""
-        self.work += _READ_WORK
-        if self.work > self._work_max:
-            raise _too_much_work()
+        self.charge(_READ_WORK)
         return self._data.get(self._prefix + key)
 
     def range(
@@ -110,7 +106,7 @@ class KeySpace:
         """See `ReadStore.charge`."""
         self.work += work
         if self.work > self._work_max:
-            raise _too_much_work()
+            raise ApplicationError("too_much_work", "one operation reads or writes too much: divide it")
 
     # --- writes of an operation -------------------------------------------------------------------------------------
 
@@ -124,9 +120,7 @@ class KeySpace:
             raise RuntimeError("the store is written during `apply` only")
         if size >= _HASHED_LIKE_A_KEY_BYTES:
             self._has_large = True
-        self.work += _WRITE_WORK + (size >> _BYTES_OF_WORK_SHIFT)
-        if self.work > self._work_max:
-            raise _too_much_work()
+        self.charge(_WRITE_WORK + (size >> _BYTES_OF_WORK_SHIFT))
         key = self._prefix + key
         data = self._data
         old = data.get(key)
@@ -149,9 +143,7 @@ class KeySpace:
         undo = self._undo
         if undo is None:
             raise RuntimeError("the store is written during `apply` only")
-        self.work += _WRITE_WORK
-        if self.work > self._work_max:
-            raise _too_much_work()
+        self.charge(_WRITE_WORK)
         key = self._prefix + key
         old = self._data.pop(key, None)
         if old is None:
@@ -303,10 +295,6 @@ class KeySpace:
 
 def _size_of(key: bytes, value: bytes) -> int:
     return len(key) + len(value) + _KEY_OVERHEAD
-
-
-def _too_much_work() -> ApplicationError:
-    return ApplicationError("too_much_work", "one operation reads or writes too much: divide it")
 
 
 class ReadView:

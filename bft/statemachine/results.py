@@ -42,11 +42,6 @@ def encode_error(code: str, message: str) -> bytes:
     return _ERROR + bytes(msgpack.packb([code, message]))
 
 
-def value_of(encoded: bytes) -> bytes | None:
-    """Return what the service returned if the operation took effect; otherwise `decode_result` tells more."""
-    return encoded[1:] if encoded[:1] == _OK else None
-
-
 def decode_result(encoded: bytes) -> Ok | Error:
     """Return the result that `encoded` holds; ValueError if it holds none."""
     kind = encoded[:1]

@@ -138,7 +138,7 @@ class RecordEncoder:
 
     def encode(self, record: Record) -> Entry:
         """The record's next entry in the log."""
-        if type(record) is Accepted:
+        if isinstance(record, Accepted):
             header = record.proposal.header.message
             batches = self._batches.setdefault(header.seq, set())
             if header.digest in batches:

@@ -5,7 +5,7 @@ from typing import Any, Final, TypeGuard
 
 import msgpack
 from msgspec import DecodeError
-from msgspec.msgpack import Decoder, encode
+from msgspec.msgpack import Decoder
 
 from bft.statemachine.kv.history import ANSWER_BYTES_MAX, EVENT_OVERHEAD_BYTES, REVISION_EVENTS_MAX
 from bft.statemachine.kv.types import (
@@ -41,7 +41,6 @@ from bft.statemachine.kv.types import (
 
 _EVENTS_MAX: Final = ANSWER_BYTES_MAX // EVENT_OVERHEAD_BYTES + REVISION_EVENTS_MAX  # in one answer
 
-_PUT: Final = int(Opcode.PUT)
 _unpack_revision: Final = Decoder(int).decode
 
 # --- operations -------------------------------------------------------------------------------------------------------
@@ -49,8 +48,6 @@ _unpack_revision: Final = Decoder(int).decode
 
 def encode_put(key: bytes, value: bytes, ttl: float | None = None, lease: int = 0) -> bytes:
     """Ask to write `value`, to be removed after `ttl` seconds, or when `lease` is over, if that is given."""
-    if ttl is None and not lease and type(key) is type(value) is bytes:
-        return encode((_PUT, key, value))
     return _packed([Opcode.PUT, key, value, *_end(ttl, lease)])
 
 

@@ -94,7 +94,6 @@ class History:
         header = record[:_HEADER_BYTES]
         latest, count = _TRAILER.unpack_from(record, size - _TRAILER_BYTES)
         parts = [record[_HEADER_BYTES:-_TRAILER_BYTES]]
-        encode = _EVENT.pack
         for revision, key, entry, previous in changes:
             if revision != latest:
                 if size >= SEGMENT_BYTES:
@@ -102,11 +101,11 @@ class History:
                     size, count, parts = _HEADER_BYTES, 0, []
                 latest = revision
                 count += 1
-            head = encode(revision, len(key), len(entry))
+            head = _EVENT.pack(revision, len(key), len(entry))
             if previous is None:
                 event = head + key + entry
             else:
-                event = b"".join((encode(revision, 0, len(previous)), previous, head, key, entry))
+                event = b"".join((_EVENT.pack(revision, 0, len(previous)), previous, head, key, entry))
             parts.append(event)
             size += len(event)
         if size >= SEGMENT_BYTES:

@@ -52,8 +52,7 @@ _ARRAYS_COUNTED_FROM: Final = 256  # bytes: a shorter operation has few anyway
 _TXN_ARRAYS_MAX: Final = 4 + TXN_COMPARES_MAX + 2 * TXN_OPERATIONS_MAX
 _PART_WORK: Final = 256  # for a compare or operation of a transaction, or an event of an answer
 _TXN_HEAD: Final = bytes((0x90 | 4, Opcode.TXN))
-_PUT: Final = int(Opcode.PUT)
-_PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, _PUT))  # without a ttl
+_PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, Opcode.PUT))  # without a ttl
 _MALFORMED: Final = (ValueError, TypeError, msgpack.UnpackException)
 _pack_revision: Final = Encoder().encode
 _pack: Final[Callable[[Any], bytes]] = (
@@ -207,7 +206,7 @@ def _plain_put(operation: bytes) -> tuple[int, bytes, bytes] | None:
         put = _unpack_put(operation)
     except DecodeError:
         return None
-    return put if operation[1] == _PUT else None  # of three fields, only `_PLAIN_PUT_HEAD` has the opcode there
+    return put if operation[1] == Opcode.PUT else None  # of three fields, only `_PLAIN_PUT_HEAD` has the opcode there
 
 
 def _unpack_flat(operation: bytes) -> Any:

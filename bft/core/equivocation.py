@@ -97,12 +97,8 @@ class EquivocationDetector:
 
     def observe(self, message: PeerMessage | Record, sender: ReplicaId | None = None) -> list[Evidence]:
         """Remember every statement in a message of ``sender`` or in a record; returns the proofs that they complete."""
-        me = self._context.id
-        proofs = []
-        for statement in statements_in(message):
-            if statement.message.replica != me and (proof := self._compare(statement, sender)) is not None:
-                proofs.append(proof)  # noqa: PERF401 (for one statement a comprehension takes longer)
-        return proofs
+        of_others = [statement for statement in statements_in(message) if statement.message.replica != self._context.id]
+        return [proof for statement in of_others if (proof := self._compare(statement, sender)) is not None]
 
     def contradicts(self, vote: Prepare | Commit) -> bool:
         """Whether this vote, not verified yet, would convict its sender."""

@@ -125,8 +125,6 @@ class EvidenceBook:
 
 def evidence_of(first: Authenticated[Any], second: Authenticated[Any]) -> Evidence | None:
     """Proof if the two verified statements conflict."""
-    if first is second:  # the common case: the header that each PREPARE carries
-        return None
     return Evidence(first, second) if conflict(first.message, second.message) else None
 
 

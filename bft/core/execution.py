@@ -35,9 +35,6 @@ from bft.core.ports import Admission, Application
 from bft.core.sessions import Disposition, Session, Sessions, seq_position
 from crypto import merkle
 
-# Needed for every request, and Python 3.11 is slow to find the member of an enum.
-_APPLICATION, _REGISTER = RequestKind.APPLICATION, RequestKind.REGISTER
-_FRESH, _EXECUTED = Disposition.FRESH, ReplyStatus.EXECUTED
 _WALL_KEY = b"clock"  # proofs of the state show it
 _CLOCK_KEY = b"agreed-clock"
 _NOT_ADMITTED = Rejection.NOT_ADMITTED.encode()
@@ -95,10 +92,11 @@ class Execution:
             operations += fresh
             costs.append(max(outcome.result_bytes, self._work))
             room -= costs[-1]
-        convicted: tuple[ReplicaId, ...] = ()
-        for evidence in batch.evidence:
-            if self.convictions.record(evidence, seq=seq, application=self._application):
-                convicted += (evidence.accused,)
+        convicted = tuple(
+            evidence.accused
+            for evidence in batch.evidence
+            if self.convictions.record(evidence, seq=seq, application=self._application)
+        )
         self._application.finish_batch()
         return ExecutedBatch(tuple(outcomes), tuple(costs), operations, convicted)
 
@@ -248,13 +246,13 @@ class Execution:
         """The request's outcome and how many operations it executed for the first time."""
         message = request.message
         self._work = 0
-        if message.kind == _REGISTER:
+        if message.kind == RequestKind.REGISTER:
             return self._register(request, position=position)
         disposition = self.sessions.judge(message)
         session = self.sessions.find(message)
-        if disposition is not _FRESH or session is None:
+        if disposition is not Disposition.FRESH or session is None:
             return self._answer_again(request, disposition), 0
-        if message.kind != _APPLICATION:
+        if message.kind != RequestKind.APPLICATION:
             return self._carry_out(request, session, position=position), 1
         results, self._work = self._application.apply_all(
             message.operations,
@@ -264,7 +262,7 @@ class Execution:
             time_ns=self.time_ns,
             room=self._context.parameters.result_bytes_max,
         )
-        outcome = self._outcome(request, _EXECUTED, tuple(results))
+        outcome = self._outcome(request, ReplyStatus.EXECUTED, tuple(results))
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
         return outcome, len(results)
 
@@ -347,7 +345,7 @@ class Execution:
 
         For an unknown session that says little: we may merely be behind, so the verdict has to be ordered.
         """
-        if request.kind != _REGISTER:
+        if request.kind != RequestKind.REGISTER:
             return self.sessions.judge(request)
         is_known = self.sessions.registered(request) is not None or self.sessions.gave_way(request)
         return Disposition.EXECUTED if is_known else Disposition.FRESH

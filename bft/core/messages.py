@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import struct
 from enum import IntEnum
+from functools import cached_property
 from hashlib import sha256
 from typing import Generic, TypeAlias, TypeVar, final
 
 from msgspec import Struct
 
-from bft.core.lazy import lazy
 from bft.core.parameters import ORIGIN, Beginning
 from crypto.digests import tagged
 
@@ -42,7 +42,7 @@ class Authenticated(Struct, Generic[M_co], frozen=True, dict=True, weakref=True)
     payload: bytes  # the exact signed bytes; encoding is canonical, so re-encoding gives them again
     signature: bytes  # Ed25519, 64 bytes
 
-    @lazy
+    @cached_property
     def digest(self) -> Digest:
         """Names these exact signed bytes; two signatures of one payload differ."""
         return sha256(self.payload + self.signature).digest()
@@ -100,7 +100,7 @@ class Batch(Struct, frozen=True, dict=True):
         """The reading of the agreed clock."""
         return self.reading_ns or self.time_ns
 
-    @lazy
+    @cached_property
     def digest(self) -> Digest:
         """Binds both times and the exact bytes of every signed request, in order, and of every proof.
 
@@ -113,7 +113,7 @@ class Batch(Struct, frozen=True, dict=True):
             parts.append(b"clock" + self.reading_ns.to_bytes(8, "big"))
         return tagged(b"bft-batch-v1", self.time_ns.to_bytes(8, "big"), *parts)
 
-    @lazy
+    @cached_property
     def size(self) -> int:
         """Bytes of the payloads of the requests, and of the statements that the evidence is about."""
         size = sum([len(request.payload) for request in self.requests])
@@ -396,11 +396,11 @@ class Outcome(Struct, frozen=True, dict=True):
     status: ReplyStatus
     results: tuple[bytes, ...]  # one an operation; fewer: result_bytes_max was reached, the rest was not executed
 
-    @lazy
+    @cached_property
     def result_bytes(self) -> int:
         return sum(map(len, self.results))
 
-    @lazy
+    @cached_property
     def leaf(self) -> bytes:
         """Merkle leaf that binds request, position and results; kept, because a client may ask again and again.
 

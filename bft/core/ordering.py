@@ -109,11 +109,11 @@ class Ordering:
 
     def on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
         """A backup's PREPARE."""
-        prepare, header = vote.message, vote.message.header
-        slot = self.log.slot(header.message.seq)
-        if prepare.replica == self._context.quorums.primary(header.message.view):
+        prepare = vote.message
+        slot = self.log.slot(prepare.seq)
+        if prepare.replica == self._context.quorums.primary(prepare.view):
             self._context.reject(sender, vote, Rejection.PRIMARY_PREPARE)
-        elif header is not slot.header and slot.seen_header and (proof := evidence_of(slot.seen_header, header)):
+        elif slot.seen_header is not None and (proof := evidence_of(slot.seen_header, prepare.header)):
             self._context.accuse(sender, vote, proof)  # two headers by one primary: the vote itself may be honest
         elif (seen := slot.prepares.get(prepare.replica)) is not None:
             self._reject_second(sender, seen, vote)
@@ -311,8 +311,6 @@ class Ordering:
         These are proofs that are neither in our state nor in a batch between our state and the next sequence number.
         If we lack one of these batches, there are none: it may hold the proof, and backups refuse to record it twice.
         """
-        if not self._context.guilty.replicas:
-            return ()
         wanted = [proof for proof in self._context.guilty if proof.accused not in convictions]
         if not wanted or last_executed < self.log.low:
             return ()

@@ -235,17 +235,12 @@ class PendingRequests:
     @property
     def ready_count(self) -> int:
         """How many requests may be proposed now."""
-        count = len(self._unproposed)
-        for party in self._held_back():
-            count -= self._account_of(party).unproposed
-        return count
+        return len(self._unproposed) - sum(self._account_of(party).unproposed for party in self._held_back())
 
     @property
     def ready_ns(self) -> int | None:
         """When the first client that rests may be served again; None if no request waits for that."""
         resting = self.shares.resting(self._context.now_ns)
-        if not resting:
-            return None
         waiting = [until_ns for party, until_ns in resting.items() if self._account_of(party).unproposed]
         return min(waiting, default=None)
 
@@ -416,7 +411,7 @@ class PendingRequests:
     @property
     def oldest_may_wait(self) -> bool:
         """The primary may have others served before the oldest request."""
-        if not self.shares.is_contended or self.oldest is None:  # asked in every round
+        if not self.shares.is_contended or self.oldest is None:
             return False
         return self._may_be_held_back(self._by_id[self.oldest].account)
 

@@ -201,7 +201,7 @@ class Replica:
             while out and self._execute_next():  # without an effect, nothing committed
                 self._is_settled = False
             # A vote makes nothing possible unless it lets a batch execute or proves that a replica is faulty.
-            if self._is_settled and (self._context.guilty.replicas or not _is_vote(event)):
+            if self._context.guilty.replicas or not _is_vote(event):
                 self._is_settled = False
         return out
 
@@ -214,20 +214,13 @@ class Replica:
         return out
 
     def _consume(self, event: Event) -> None:
-        due_ns = self._deadlines.earliest_ns
-        if due_ns is not None and due_ns < self._context.now_ns:
-            self._forgive_pause(self._context.now_ns - due_ns)
-        if type(event) is Received:
-            primary = self._context.quorums.primary(self._current.view)
-            self._suspicion.on_message(event.arrived_ns, from_primary=event.sender == primary)
-            self._on_message(event.sender, event.message)
-        elif isinstance(event, ClientRequest):
-            self._on_request(event.request.message.client, event.request)
-        else:
-            self._on_local_event(event)
-
-    def _on_local_event(self, event: Event) -> None:
+        self._forgive_pause()
         match event:
+            case Received(sender, message, arrived_ns):
+                self._suspicion.on_message(arrived_ns, from_primary=sender == self.primary)
+                self._on_message(sender, message)
+            case ClientRequest(request):
+                self._on_request(request.message.client, request)
             case Tick(primary_is_sending):
                 self._on_tick(primary_is_sending=primary_is_sending)
             case SnapshotSaved(seq):
@@ -259,7 +252,7 @@ class Replica:
     def _on_message(self, sender: ReplicaId, message: PeerMessage) -> None:
         inner = message.message if isinstance(message, Authenticated) else message
         handler = self._handlers.get(type(inner))
-        if sender == self._context.id:
+        if sender == self.id:
             self._context.reject(sender, message, Rejection.NOT_OURS)
         elif handler is None:
             self._context.reject(sender, message, Rejection.NOT_WANTED)
@@ -299,7 +292,7 @@ class Replica:
         Proofs of guilt go on record with a batch.  A batch may also be empty (``_owes_empty_batch``).
         """
         can_propose = (
-            self._current.active
+            self.active
             and self._ordering.is_primary
             and not self._context.mute
             and not self._resignation.has_closed
@@ -382,18 +375,18 @@ class Replica:
         self._pending.add_proposed(owed)
 
     def _on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
-        prepare, header = vote.message, vote.message.header.message
-        if prepare.replica != sender:
-            self._context.reject(sender, vote, Rejection.WRONG_SIGNER)
-        elif self._is_current(sender, vote, view=header.view, seq=header.seq):
+        if self._is_current_vote(sender, vote):
             self._ordering.on_prepare(sender, vote)
 
     def _on_commit(self, sender: ReplicaId, vote: Authenticated[Commit]) -> None:
-        commit = vote.message
-        if commit.replica != sender:
-            self._context.reject(sender, vote, Rejection.WRONG_SIGNER)
-        elif self._is_current(sender, vote, view=commit.view, seq=commit.seq):
+        if self._is_current_vote(sender, vote):
             self._ordering.on_commit(sender, vote)
+
+    def _is_current_vote(self, sender: ReplicaId, vote: Authenticated[Prepare] | Authenticated[Commit]) -> bool:
+        if vote.message.replica != sender:
+            self._context.reject(sender, vote, Rejection.WRONG_SIGNER)
+            return False
+        return self._is_current(sender, vote, view=vote.message.view, seq=vote.message.seq)
 
     def _is_current(self, sender: ReplicaId, message: PeerMessage, *, view: View, seq: Seq) -> bool:
         """For this view and between the watermarks; an early message is kept for later, a late one rejected."""
@@ -415,8 +408,7 @@ class Replica:
         """The requests of an accepted batch that are still to be executed."""
         if seq <= self.last_executed:
             return []
-        judge, executed = self._execution.judge, Disposition.EXECUTED
-        return [request for request in batch.requests if judge(request.message) is not executed]
+        return [request for request in batch.requests if not self._execution.already_executed(request.message)]
 
     # --- execution and checkpoints (OSDI'99 §4.2, §4.3)
 
@@ -513,9 +505,9 @@ class Replica:
 
     def _leave_view_if_due(self) -> None:
         """Every reason to leave a view stands here; the first that holds counts."""
-        view, guilty = self._current.view, self._context.guilty.replicas
+        view = self.view
         favour, self._favour = self._favour, None
-        if guilty and self.primary in guilty and not self._context.mute:
+        if self.primary in self._context.guilty and not self._context.mute:
             self._leave_view(ViewChangeCause.EQUIVOCATION, after=view)
         elif self._slow_primary.is_slow:
             self._leave_view(ViewChangeCause.SLOW_PRIMARY, after=view)
@@ -527,8 +519,6 @@ class Replica:
             self._leave_view(favour.cause, after=favour.after)
         elif self._resignation.is_due:
             self._leave_view(ViewChangeCause.RESIGNED, after=self._resignation.hand_over())
-        elif not self._view_changes.votes:  # nobody sent a VIEW-CHANGE
-            return
         elif (higher := self._view_changes.view_to_join()) is not None:  # f + 1 replicas are in higher views
             self._leave_view(ViewChangeCause.JOINED, after=higher - 1)
         elif (resignation := self._view_changes.primary_left()) is not None:
@@ -557,7 +547,7 @@ class Replica:
         if self._context.mute and self._amnesia.may_speak(view=self.view, active=self.active):
             self._speak()
         self._leave_view_if_due()
-        if self._current.active:
+        if self.active:
             return
         if self._view_changes.has_quorum:
             self._suspicion.expect_new_view()
@@ -801,14 +791,16 @@ class Replica:
 
     # --- timers
 
-    def _forgive_pause(self, overdue_ns: int) -> None:
+    def _forgive_pause(self) -> None:
         """If a timer is long overdue, this process did not run for a while, and that is nobody else's fault."""
+        due_ns = self._deadlines.earliest_ns
+        overdue_ns = 0 if due_ns is None else self._context.now_ns - due_ns
         is_pause = overdue_ns > 2 * self._context.parameters.status_interval_ns
         if is_pause and self._suspicion.forgive_pause(overdue_ns, last_executed=self.last_executed):
             self._arm_timers()
 
     def _arm_timers(self) -> None:
-        if self._pending or not self._current.active or self._catch_up.transferring or self._context.mute:
+        if self._pending or not self.active or self._catch_up.transferring or self._context.mute:
             soon_ns = self._context.now_ns + self._context.parameters.status_interval_ns
             self._status_due_ns = min(self._status_due_ns, soon_ns)
         self._deadlines.arm(
@@ -816,7 +808,7 @@ class Replica:
             new_view_ns=self._suspicion.new_view_due_ns,
             status_ns=self._status_due_ns,
             transfer_ns=self._catch_up.deadline_ns,
-            propose_ns=self._pending.ready_ns if self._current.active and self._ordering.is_primary else None,
+            propose_ns=self._pending.ready_ns if self.active and self._ordering.is_primary else None,
         )
 
     def _on_tick(self, *, primary_is_sending: bool) -> None:
@@ -1020,8 +1012,8 @@ class Replica:
         if slot is None or slot.header is None:
             return False
         # A batch that committed in an earlier view is prepared again: others may need our COMMIT in this one.
-        useless = self._context.id in slot.commits if type(vote) is Prepare else slot.certified is not None
-        if not useless or vote.view != self._current.view or slot.header.message.digest != vote.digest:
+        useless = self.id in slot.commits if isinstance(vote, Prepare) else slot.certified is not None
+        if not useless or vote.view != self.view or slot.header.message.digest != vote.digest:
             return False
         return not self._equivocation.contradicts(vote)
 
@@ -1071,4 +1063,4 @@ class Replica:
 def _is_vote(event: Event) -> bool:
     if not isinstance(event, Received) or not isinstance(event.message, Authenticated):
         return False
-    return type(event.message.message) in (Prepare, Commit)
+    return isinstance(event.message.message, (Prepare, Commit))

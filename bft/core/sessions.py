@@ -35,9 +35,6 @@ class Disposition(Enum):
     UNKNOWN_SESSION = auto()
 
 
-_FRESH = Disposition.FRESH  # for every request, and Python 3.11 is slow to find the member of an enum
-
-
 @dataclass(slots=True)
 class Session:
     """One client's session.  Executed: every number <= contiguous, and contiguous + 1 + i for each bit i of window."""
@@ -78,7 +75,7 @@ class Session:
         self.outcomes[number] = outcome
         if number <= self.none_up_to:
             self.none_up_to = number - 1
-        self.outcome_bytes += _OUTCOME_BYTES + outcome.result_bytes
+        self.outcome_bytes += _size(outcome)
         while len(self.outcomes) > most or self.outcome_bytes > bytes_max:
             self._forget(min(self.outcomes))
 
@@ -96,7 +93,7 @@ class Session:
         self.none_up_to = acked
 
     def _forget(self, number: int) -> None:
-        self.outcome_bytes -= _OUTCOME_BYTES + self.outcomes.pop(number).result_bytes
+        self.outcome_bytes -= _size(self.outcomes.pop(number))
 
 
 class Sessions:
@@ -141,16 +138,15 @@ class Sessions:
 
     def judge(self, request: Request) -> Disposition:
         """The outcome that executing the request (not a REGISTER) would have now; changes nothing."""
-        session = self._by_id.get(request.session)
-        if session is None or session.client != request.client:
+        session = self.find(request)
+        if session is None:
             return Disposition.UNKNOWN_SESSION
         number, contiguous = request.number, session.contiguous
         if number <= contiguous or session.window >> (number - contiguous - 1) & 1:
             return Disposition.EXECUTED
-        window = self._parameters.session_window
-        if number > contiguous + window and number > session.prefix_given(request) + window:
+        if number > session.prefix_given(request) + self._parameters.session_window:
             return Disposition.OUTSIDE_WINDOW
-        return _FRESH
+        return Disposition.FRESH
 
     def open(
         self,
@@ -297,6 +293,10 @@ class Sessions:
         self._dirty_clients[client] = None
 
 
+def _size(outcome: Outcome) -> int:
+    return _OUTCOME_BYTES + outcome.result_bytes
+
+
 def _key(session_id: SessionId) -> bytes:
     return _PREFIX + session_id.to_bytes(8, "big")
 
@@ -334,7 +334,7 @@ def _decode(value: bytes) -> Session:
     for key, in_session, number, digest, seq, status, results in outcomes:
         outcome = Outcome(client, in_session, number, digest, seq, ReplyStatus(status), tuple(results))
         session.outcomes[key] = outcome
-        session.outcome_bytes += _OUTCOME_BYTES + outcome.result_bytes
+        session.outcome_bytes += _size(outcome)
     return session
 
 

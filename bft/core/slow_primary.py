@@ -63,7 +63,6 @@ class SlowPrimaryDetector:
         self._accepted_ns: dict[Seq, int | None] = {}  # of batches in flight; None: an earlier one was missing
         self._executed: Seq = 0
         self._long = 0
-        self.is_slow = False  # the primary was slow again and again: leave the view
         self._short = 0
         self._relaxed = 0
 
@@ -75,6 +74,11 @@ class SlowPrimaryDetector:
         upper_quartile = sorted(self._commits)[3 * len(self._commits) // 4]
         return max(self._least_ns, _TIMES_A_COMMIT * upper_quartile) << self._relaxed
 
+    @property
+    def is_slow(self) -> bool:
+        """Whether the primary was slow again and again, so that this replica leaves the view."""
+        return self._long >= _LATE_TO_CONVINCE
+
     def on_proposal(
         self, seq: Seq, owed: Sequence[Authenticated[Request]], *, arrived_ns: int, patient_from_ns: int
     ) -> None:
@@ -85,7 +89,7 @@ class SlowPrimaryDetector:
         """
         if seq <= self._executed:
             return  # it came late and was caught up before: it says nothing
-        in_turn = all(map(self._accepted_ns.__contains__, range(self._executed + 1, seq)))
+        in_turn = all(earlier in self._accepted_ns for earlier in range(self._executed + 1, seq))
         tolerated_ns = self.tolerated_ns if self._pending.has_unproposed else None  # otherwise we relayed nothing
         if tolerated_ns is not None and arrived_ns - patient_from_ns > tolerated_ns:
             late = self._pending.judge(owed, in_turn=in_turn, shown_by_ns=arrived_ns - tolerated_ns)
@@ -96,18 +100,17 @@ class SlowPrimaryDetector:
 
     def on_executed(self, seq: Seq) -> None:
         """A batch of this view was executed, or one that was caught up."""
-        accepted_ns = self._accepted_ns.pop(seq, None)
+        accepted_ns = self._accepted_ns.get(seq)
         if accepted_ns is not None:
             self._commits.append(self._context.now_ns - accepted_ns)
         self._executed = seq
-        if self._accepted_ns:  # state transfer passes over some
-            self._accepted_ns = {later: at_ns for later, at_ns in self._accepted_ns.items() if later > seq}
+        # Earlier entries go too, because state transfer passes over some batches.
+        self._accepted_ns = {later: at_ns for later, at_ns in self._accepted_ns.items() if later > seq}
 
     def leave_view(self, *, as_slow: bool) -> None:
         """Judge the next primary anew; more tolerantly if this one was left as slow."""
         self._accepted_ns.clear()
         self._long = self._short = 0
-        self.is_slow = False
         if as_slow:
             self._relaxed = min(self._relaxed + 1, _RELAXED_MAX)
 
@@ -117,7 +120,6 @@ class SlowPrimaryDetector:
         else:
             self._long = max(0, self._long - 2)
             self._short += 1
-        self.is_slow = self._long >= _LATE_TO_CONVINCE
         if self._short >= _SHORT_TO_FORGIVE:
             self._short = 0
             self._relaxed = max(0, self._relaxed - 1)

@@ -31,11 +31,11 @@ _Statements = Sequence[Authenticated[Any]]
 
 def statements_in(what: PeerMessage | Record) -> _Statements:
     """The PRE-PREPAREs, PREPAREs, COMMITs, CHECKPOINTs and VIEW-CHANGEs in it, whoever signed them."""
-    if type(what) is Authenticated:  # most are votes, and `match` is slower
-        return _with_nested(what)
     match what:
-        case Proposal():
-            return [what.header, *_in_evidence(what.batch.evidence)] if what.batch.evidence else [what.header]
+        case Authenticated():
+            return _with_nested(what)
+        case Proposal(header, batch):
+            return [header, *_in_evidence(batch.evidence)]
         case Batches(batches):
             return [statement for certified in batches for statement in _in_certified(certified)]
         case Bodies(batches):
@@ -67,16 +67,16 @@ def _in_record(record: object) -> _Statements:
 
 
 def _with_nested(statement: Authenticated[Any]) -> _Statements:
-    message = statement.message
-    if type(message) is Prepare:
-        return [message.header, statement]
-    if isinstance(message, (Commit, Checkpoint, PrePrepare)):
-        return [statement]
-    if isinstance(message, ViewChange):
-        prepared = [found for certificate in message.prepared for found in _in_prepared(certificate)]
-        return [*message.stable.checkpoints, *prepared, statement]
-    if isinstance(message, NewView):  # two of these for one view are no proof, but their headers may be
-        return [*message.pre_prepares, *_all_nested(message.view_changes)]
+    match statement.message:
+        case Prepare(header):
+            return [header, statement]
+        case Commit() | Checkpoint() | PrePrepare():
+            return [statement]
+        case ViewChange(stable=stable, prepared=certificates):
+            prepared = [found for certificate in certificates for found in _in_prepared(certificate)]
+            return [*stable.checkpoints, *prepared, statement]
+        case NewView() as new_view:  # two NEW-VIEWs for one view are no proof, but their headers may be
+            return [*new_view.pre_prepares, *_all_nested(new_view.view_changes)]
     return ()
 
 

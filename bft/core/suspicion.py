@@ -86,7 +86,7 @@ class Suspicion:
     def on_message(self, arrived_ns: int | None, *, from_primary: bool) -> None:
         """A message is taken up that was read from its link at ``arrived_ns`` (None: just now)."""
         now_ns = self._context.now_ns
-        self.arrived_ns = now_ns if arrived_ns is None or arrived_ns > now_ns else arrived_ns
+        self.arrived_ns = now_ns if arrived_ns is None else min(arrived_ns, now_ns)
         if from_primary:
             self._delay_ns = now_ns - self.arrived_ns
             self._delay_seen_ns = now_ns
@@ -126,9 +126,8 @@ class Suspicion:
 
     def _while_arriving(self, due_ns: int) -> int:
         """Extend a time-out while a message of the primary comes in, up to a bound: a liar could send slowly."""
-        if self._arriving_until_ns <= due_ns:
-            return due_ns
-        return min(self._arriving_until_ns, due_ns + _ARRIVAL_TIMEOUTS * self.request_timeout_ns)
+        latest_ns = due_ns + _ARRIVAL_TIMEOUTS * self.request_timeout_ns
+        return max(due_ns, min(self._arriving_until_ns, latest_ns))
 
     @property
     def request_due_ns(self) -> int | None:

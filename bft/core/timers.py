@@ -31,14 +31,9 @@ class Deadlines:
         transfer_ns: int | None,
         propose_ns: int | None,
     ) -> None:
-        """Arm or re-arm each; None disarms.  Called after every event, which seldom changes any."""
-        at = (request_ns, new_view_ns, status_ns, transfer_ns, propose_ns)
-        if at != self._at:
-            self._at = at
-            self.earliest_ns = None
-            for at_ns in at:
-                if at_ns is not None and (self.earliest_ns is None or at_ns < self.earliest_ns):
-                    self.earliest_ns = at_ns
+        """Arm or re-arm each; None disarms."""
+        self._at = (request_ns, new_view_ns, status_ns, transfer_ns, propose_ns)
+        self.earliest_ns = min((at_ns for at_ns in self._at if at_ns is not None), default=None)
 
     def due(self, timer: Timer, now_ns: int) -> bool:
         at_ns = self._at[timer]

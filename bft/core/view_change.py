@@ -28,7 +28,7 @@ class ViewChanges:
     def __init__(self, context: Context, current: CurrentView) -> None:
         self._context = context
         self._current = current
-        self.votes: dict[ReplicaId, Authenticated[ViewChange]] = {}  # of each sender that for the highest view
+        self._votes: dict[ReplicaId, Authenticated[ViewChange]] = {}  # of each sender that for the highest view
         self.own: Authenticated[ViewChange] | None = None  # resent verbatim while we wait
         self.entered: Authenticated[NewView] | None = None  # by which we entered the current view, if not view 0
         self.missing: tuple[Digest, ...] = ()  # bodies that we need, as primary, before we can begin the view
@@ -56,7 +56,7 @@ class ViewChanges:
         self.entered = None
         self._forget_bodies()
         self.own = self._context.sign(ViewChange(view, stable, prepared, self._context.id))
-        self.votes[self._context.id] = self.own
+        self._votes[self._context.id] = self.own
         self._context.persist(effects.LeftView(self.own))
         self._context.broadcast(self.own)
         self._context.note(effects.ViewChangeStarted(view, cause))
@@ -64,13 +64,13 @@ class ViewChanges:
     def on_view_change(self, sender: ReplicaId, vote: Authenticated[ViewChange]) -> None:
         """A replica's VIEW-CHANGE, from that replica or relayed by another."""
         message = vote.message
-        known = self.votes.get(message.replica)
+        known = self._votes.get(message.replica)
         if known is not None and message.view == known.message.view and (proof := evidence_of(known, vote)):
             self._context.accuse(sender, vote, proof)
         elif reason := self._reject_reason(message, known):
             self._context.reject(sender, vote, reason)
         else:
-            self.votes[message.replica] = vote
+            self._votes[message.replica] = vote
             self._undecided = True
 
     def _reject_reason(self, message: ViewChange, known: Authenticated[ViewChange] | None) -> Rejection | None:
@@ -91,27 +91,25 @@ class ViewChanges:
 
     def view_to_join(self) -> View | None:
         """The smallest view above ours once f + 1 replicas are above ours, because one of them is correct."""
-        if len(self.votes) < self._context.quorums.weak:
-            return None
-        higher = [v.message.view for v in self.votes.values() if v.message.view > self._current.view]
+        higher = [v.message.view for v in self._votes.values() if v.message.view > self._current.view]
         return min(higher) if len(higher) >= self._context.quorums.weak else None
 
     def vote_of(self, replica: ReplicaId) -> Authenticated[ViewChange] | None:
         """The replica's valid VIEW-CHANGE for its highest view, if that is above the view that we entered last."""
-        return self.votes.get(replica)
+        return self._votes.get(replica)
 
     def highest_besides(self, replica: ReplicaId) -> View:
         """The highest view above ours for which a peer other than this one sent its VIEW-CHANGE; 0: none did."""
-        return max((v.message.view for sender, v in self.votes.items() if sender != replica), default=0)
+        return max((v.message.view for sender, v in self._votes.items() if sender != replica), default=0)
 
     def primary_left(self) -> Authenticated[ViewChange] | None:
         """The VIEW-CHANGE with which the primary left the view that we are in: there is nothing to wait for.
 
         A faulty primary can end its own view with it, as it can by silence.  Passed on, it ends the view for all.
         """
-        if not self.votes or not self._current.active or self._context.mute:
+        if not self._current.active or self._context.mute:
             return None
-        vote = self.votes.get(self._context.quorums.primary(self._current.view))
+        vote = self._votes.get(self._context.quorums.primary(self._current.view))
         return vote if vote is not None and vote.message.view > self._current.view else None
 
     def skipped_by(self, resignation: ViewChange) -> View:
@@ -126,7 +124,7 @@ class ViewChanges:
     @property
     def has_quorum(self) -> bool:
         """A quorum left for this view, or for a higher one."""
-        supporters = sum(v.message.view >= self._current.view for v in self.votes.values())
+        supporters = sum(v.message.view >= self._current.view for v in self._votes.values())
         return supporters >= self._context.quorums.quorum
 
     # --- entering
@@ -139,7 +137,7 @@ class ViewChanges:
         view, quorums = self._current.view, self._context.quorums
         if self._current.active or self._context.mute or quorums.primary(view) != self._context.id:
             return None
-        votes = [v for v in self.votes.values() if v.message.view == view]
+        votes = [v for v in self._votes.values() if v.message.view == view]
         if len(votes) < quorums.quorum or not self._undecided:
             return None
         choice = new_view.choose(
@@ -151,9 +149,10 @@ class ViewChanges:
         chosen = choice.chosen
         if not chosen:
             return None
-        sign = self._context.sign
-        pre_prepares = tuple(sign(h) for h in new_view.headers(view, [v.message for v in chosen], quorums))
-        return sign(NewView(view, chosen, pre_prepares, self._context.id))
+        pre_prepares = tuple(
+            self._context.sign(h) for h in new_view.headers(view, [v.message for v in chosen], quorums)
+        )
+        return self._context.sign(NewView(view, chosen, pre_prepares, self._context.id))
 
     def on_body(self, batch: Batch) -> bool:
         """A fetched body; False if no re-proposal of ours waits for it."""
@@ -193,8 +192,8 @@ class ViewChanges:
         self._current.view, self._current.active = view, True
         self.own = None
         self.entered = entered
-        for sender in [s for s, v in self.votes.items() if v.message.view <= view]:
-            del self.votes[sender]
+        for sender in [s for s, v in self._votes.items() if v.message.view <= view]:
+            del self._votes[sender]
         self._context.persist(effects.EnteredView(entered))
         self._context.note(effects.ViewEntered(view, self._context.quorums.primary(view)))
 
@@ -204,8 +203,8 @@ class ViewChanges:
             vote = record.view_change
             self._current.view, self._current.active = vote.message.view, False
             self.own, self.entered = vote, None
-            self.votes[self._context.id] = vote
+            self._votes[self._context.id] = vote
         else:
             self._current.view, self._current.active = record.new_view.message.view, True
             self.own, self.entered = None, record.new_view
-            self.votes.pop(self._context.id, None)
+            self._votes.pop(self._context.id, None)

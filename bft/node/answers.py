@@ -104,8 +104,6 @@ class Answers:
     @property
     def early_due_ns(self) -> int | None:
         """When the next query that waited for a batch may be answered, monotonic; None if none may be."""
-        if not self._early:
-            return None
         executed = self._core.last_executed
         due = [self._rests_until_ns(link) for link, waiting in self._early.items() if waiting[0][0] <= executed]
         return min(due, default=None)

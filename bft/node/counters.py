@@ -1,4 +1,4 @@
-"""Plain counters: the hot path only adds."""
+"""The counters that a replica shows in its status."""
 
 from collections import Counter
 from dataclasses import dataclass, field

@@ -31,7 +31,6 @@ from bft.net.inbox import Frame
 from bft.net.link import Link
 from crypto.certificates import Role
 
-_REQUEST, _REGISTER = MessageType.REQUEST, RequestKind.REGISTER  # Python 3.11 is slow to find the member of an enum
 _VOTES: Final = frozenset({MessageType.PREPARE, MessageType.COMMIT})
 _ANSWERS: Final[dict[int, type]] = {  # large, and useful only as an answer to our question
     MessageType.BATCHES: Batches,
@@ -80,13 +79,13 @@ class Gate:
         # Those that somebody still holds, by client and hash of the frame.
         self._large: WeakValueDictionary[tuple[ClientKey, int], Authenticated[Request]] = WeakValueDictionary()
         self.invalid: Counter[str] = Counter()  # frames that were refused, by type
-        self.received: dict[str, int] = {}  # frames that came, by type
+        self.received: Counter[str] = Counter()  # frames that came, by type
         self.redundant = 0  # votes after the quorum was complete, and answers to no question
 
     def open(self, frame: Frame) -> Opened:
         """The content of the frame; None if the frame is refused or redundant."""
         name = _NAMES[frame.type]
-        self.received[name] = self.received.get(name, 0) + 1
+        self.received[name] += 1
         sender = frame.source.replica
         try:
             return self._open_client(frame) if sender is None else self._open_peer(frame, sender)
@@ -115,7 +114,7 @@ class Gate:
         return True
 
     def _open_client(self, frame: Frame) -> Event | ClientQuery | StateQuestion:
-        if frame.type == _REQUEST:
+        if frame.type == MessageType.REQUEST:
             request = self._open_request(frame.source.key, frame.body)
             self._clients.remember(frame.source.key, answer_key(request), frame.link)
             return ClientRequest(request)
@@ -147,4 +146,4 @@ class Gate:
 def answer_key(request: Authenticated[Request]) -> int:
     """The number by which an answer finds its link: the session, or a registration's nonce."""
     message = request.message
-    return message.number if message.kind is _REGISTER else message.session
+    return message.number if message.kind is RequestKind.REGISTER else message.session

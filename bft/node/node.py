@@ -426,22 +426,19 @@ class Node:
     def _end_round(self, now: Instant) -> int | None:
         """Send what the round that began then has to say; returns as `_run_round`."""
         self._settle(now)
-        has_questions = self._answers.has_questions()
-        if has_questions:
+        if self._answers.has_questions():
             self._shut_out()
             self._answers.answer_early(self._round)
         if self._round:
             self._submit()
-        if has_questions and self._answers:
+        if self._answers:
             self._answers.serve(self._now())
         if self._core.is_over:
             self._go_on()
         self.counters.rounds += 1
         if self._useless.worked(time.monotonic_ns() - now.monotonic_ns):
             self._useless.charge(primary=self._core.primary)
-        if has_questions or self._local or self._inbox.has_frames():
-            return self._next_due_ns()
-        return self._core.next_deadline_ns
+        return self._next_due_ns()
 
     def _next_due_ns(self) -> int | None:
         """0 if there is more to do; otherwise when a sender has rested or the core has a deadline."""
@@ -462,19 +459,17 @@ class Node:
         answers = len(sent)
         if opened is None:  # refused or redundant
             source.was_useful = False
-        elif type(opened) is Received:
+        elif isinstance(opened, Received):
             effects = self._core.absorb(opened, now)
             source.was_useful = self._core.is_counted or any(isinstance(effect, _PROGRESS) for effect in effects)
-            if effects:
-                self._gather(effects, self._inbox.took_out_ns)
-            if not source.was_useful and len(sent) > answers:
+            self._gather(effects, self._inbox.took_out_ns)
+            if not source.was_useful:
                 source.demanded_bytes += sum([len(answer) for _, answer in sent[answers:]])
         elif isinstance(opened, ClientRequest):
             effects = self._refuse_for_lack_of_room(opened.request.message, len(opened.request.payload))
             effects = effects or self._core.absorb(opened, now)
-            if effects:
-                self._gather(effects, self._inbox.took_out_ns)
-                self._repeated_bytes += sum(_result_bytes(e.reply) for e in effects if isinstance(e, fx.SendReply))
+            self._gather(effects, self._inbox.took_out_ns)
+            self._repeated_bytes += sum(_result_bytes(e.reply) for e in effects if isinstance(e, fx.SendReply))
         elif isinstance(opened, ClientQuery):
             self.counters.queries += 1
             self._shut_out()
@@ -487,17 +482,15 @@ class Node:
         began_ns = time.monotonic_ns()
         core = self._core
         effects: list[Effect] = []
-        if self._local:
-            for event in self._local:
-                effects += core.absorb(event, now)
-            self._local.clear()
+        for event in self._local:
+            effects += core.absorb(event, now)
+        self._local.clear()
         effects += core.settle(now)
         due_ns = core.next_deadline_ns
         if due_ns is not None and due_ns <= began_ns:
             effects += core.step(Tick(self._peers.is_sending(core.primary)), self._now())
             self._outgoing.on_tick()
-        if effects:
-            self._gather(effects, began_ns)
+        self._gather(effects, began_ns)
 
     def _shut_out(self) -> None:
         """Close the links of revoked clients, also before each read: one round may execute a list and later writes."""
@@ -541,29 +534,29 @@ class Node:
         outgoing, round_ = self._outgoing, self._round
         batches: list[Batch] = []
         answers: list[fx.SendReply] = []
-        for effect in effects:  # `match` is slower
-            if type(effect) is fx.SendReply:
-                answers.append(effect)
-            elif type(effect) is fx.Persist:
-                self._persist(effect.record)
-            elif type(effect) is fx.Broadcast:
-                outgoing.send(round_, None, effect.message)
-            elif type(effect) is fx.Send:
-                outgoing.send(round_, effect.to, effect.message)
-            elif type(effect) is fx.Executed:
-                batches.append(effect.batch)
-                if outgoing.phases.timed:
-                    outgoing.phases.passed(effect.seq, Phase.EXECUTED)
-                round_.executed.append(effect.seq)
-                self._observations.note(effect, in_view=self._core.view)
-            elif type(effect) is fx.SaveSnapshot:
-                # None if a later checkpoint of this round is stable already: then that one is saved.
-                if (state := self._state.trie_at(effect.seq)) is not None:
-                    self._snapshots.want(effect.seq, state)
-            elif type(effect) is fx.TruncateLog:
-                round_.truncated = effect.seq
-            else:
-                self._observations.note(effect, in_view=self._core.view)
+        for effect in effects:
+            match effect:
+                case fx.SendReply():
+                    answers.append(effect)
+                case fx.Persist(record):
+                    self._persist(record)
+                case fx.Broadcast(message):
+                    outgoing.send(round_, None, message)
+                case fx.Send(to, message):
+                    outgoing.send(round_, to, message)
+                case fx.Executed(seq=seq, batch=batch):
+                    batches.append(batch)
+                    outgoing.phases.passed(seq, Phase.EXECUTED)
+                    round_.executed.append(seq)
+                    self._observations.note(effect, in_view=self._core.view)
+                case fx.SaveSnapshot(seq):
+                    # None if a later checkpoint of this round is stable already: then that one is saved.
+                    if (state := self._state.trie_at(seq)) is not None:
+                        self._snapshots.want(seq, state)
+                case fx.TruncateLog(seq):
+                    round_.truncated = seq
+                case _:
+                    self._observations.note(effect, in_view=self._core.view)
         if answers:
             outgoing.reply(round_, answers)
             self._charge_clients(batches, answers, began_ns)

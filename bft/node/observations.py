@@ -27,10 +27,10 @@ class Observations:
         """Raises DivergedError if the state cannot be repaired."""
         counters = self.counters
         match effect:
-            case fx.Executed():
+            case fx.Executed(batch=batch, operations=operations):
                 counters.executed_batches += 1
-                counters.executed_requests += len(effect.batch.requests)
-                counters.executed_operations += effect.operations
+                counters.executed_requests += len(batch.requests)
+                counters.executed_operations += operations
             case fx.Rejected(_, _, reason):
                 counters.rejections[reason] += 1
             case fx.BecameStable(seq, root):

@@ -102,7 +102,7 @@ class Outgoing:
             client, reply = answer.client, answer.reply
             if not self._clients.is_connected(client):
                 continue
-            if type(reply) is Refusal:
+            if isinstance(reply, Refusal):
                 round_.to_clients.append((client, reply.session or reply.number, encode_frame(reply)))
                 continue
             outcome = reply.outcome
@@ -237,9 +237,8 @@ class Outgoing:
             self._clients.send_on(link, frame)
         for client, session, frame in round_.to_clients:
             self._clients.send(client, session, frame)
-        if self.phases.timed:
-            for seq in round_.executed:
-                self.phases.passed(seq, Phase.REPLIED)
+        for seq in round_.executed:
+            self.phases.passed(seq, Phase.REPLIED)
 
     def _flush(self) -> None:
         self._peers.flush()

@@ -36,16 +36,15 @@ class Phases:
 
     def saw(self, record: Record) -> None:
         """A record is about to be written."""
-        if type(record) is Accepted:
-            seq, now_ns = record.proposal.header.message.seq, time.monotonic_ns()
-            if seq <= self.timed or (not self.timed and now_ns >= self._next_ns):  # a new view begins the batch again
-                self.timed, self._stamps_ns, self._next_ns = seq, [now_ns], now_ns + TIMED_EVERY_NS
-        elif not self.timed:
-            return
-        elif type(record) is Prepared:
-            self.passed(record.commit.message.seq, Phase.PREPARED)
-        elif type(record) is Committed:
-            self.passed(record.commits[0].message.seq, Phase.COMMITTED)
+        match record:
+            case Accepted(proposal):
+                seq, now_ns = proposal.header.message.seq, time.monotonic_ns()
+                if seq <= self.timed or (not self.timed and now_ns >= self._next_ns):  # a new view restarts a batch
+                    self.timed, self._stamps_ns, self._next_ns = seq, [now_ns], now_ns + TIMED_EVERY_NS
+            case Prepared(commit=commit):
+                self.passed(commit.message.seq, Phase.PREPARED)
+            case Committed(commits):
+                self.passed(commits[0].message.seq, Phase.COMMITTED)
 
     def passed(self, seq: Seq, phase: Phase) -> None:
         """The batch passes this phase now, and with it all earlier ones that it skipped, as a fetched batch does."""

@@ -93,8 +93,8 @@ MUTANTS = (
     Mutant(
         "conflicting headers in PREPAREs go unnoticed",
         _ORDERING,
-        "        elif header is not slot.header and slot.seen_header"
-        " and (proof := evidence_of(slot.seen_header, header)):\n"
+        "        elif slot.seen_header is not None"
+        " and (proof := evidence_of(slot.seen_header, prepare.header)):\n"
         "            self._context.accuse(sender, vote, proof)"
         "  # two headers by one primary: the vote itself may be honest\n",
         "",
@@ -117,8 +117,20 @@ MUTANTS = (
         "if view > current.view or not current.active or seq > log.high:",
         "if view > current.view or not current.active:",
     ),
-    Mutant("any link sends anyone's PREPARE", _REPLICA, "if prepare.replica != sender:", "if False:"),
-    Mutant("any link sends anyone's COMMIT", _REPLICA, "if commit.replica != sender:", "if False:"),
+    Mutant(
+        "any link sends anyone's PREPARE",
+        _REPLICA,
+        "Authenticated[Commit]) -> bool:\n        if vote.message.replica != sender:",
+        "Authenticated[Commit]) -> bool:\n"
+        "        if vote.message.replica != sender and isinstance(vote.message, Commit):",
+    ),
+    Mutant(
+        "any link sends anyone's COMMIT",
+        _REPLICA,
+        "Authenticated[Commit]) -> bool:\n        if vote.message.replica != sender:",
+        "Authenticated[Commit]) -> bool:\n"
+        "        if vote.message.replica != sender and isinstance(vote.message, Prepare):",
+    ),
     Mutant(
         "in a view change the old view goes on",
         _REPLICA,
@@ -193,9 +205,9 @@ MUTANTS = (
         "VIEW-CHANGE is never repeated",
         _VIEW_CHANGE,
         "        self.own = self._context.sign(ViewChange(view, stable, prepared, self._context.id))\n"
-        "        self.votes[self._context.id] = self.own\n",
+        "        self._votes[self._context.id] = self.own\n",
         "        own = self._context.sign(ViewChange(view, stable, prepared, self._context.id))\n"
-        "        self.votes[self._context.id] = own\n"
+        "        self._votes[self._context.id] = own\n"
         "        self._context.persist(effects.LeftView(own))\n"
         "        self._context.broadcast(own)\n"
         "        self._context.note(effects.ViewChangeStarted(view, cause))\n"
@@ -304,7 +316,7 @@ MUTANTS = (
     Mutant(
         "sessions have no window",
         _SESSIONS,
-        "if number > contiguous + window and number > session.prefix_given(request) + window:",
+        "if number > session.prefix_given(request) + self._parameters.session_window:",
         "if False:",
     ),
     Mutant("sessions are not part of the state", _EXECUTION, "        self.sessions.flush(self._application)\n", ""),
@@ -680,7 +692,7 @@ MUTANTS = (
         "self._long = max(0, self._long)",
     ),
     Mutant("a slow network counts against the primary", _SLOW_PRIMARY, "_TIMES_A_COMMIT = 4", "_TIMES_A_COMMIT = 0"),
-    Mutant("nobody is slow", _SLOW_PRIMARY, "self.is_slow = self._long >= _LATE_TO_CONVINCE", "pass"),
+    Mutant("nobody is slow", _SLOW_PRIMARY, "return self._long >= _LATE_TO_CONVINCE", "return False"),
     Mutant(
         "a view change in vain makes the detector no more tolerant",
         _SLOW_PRIMARY,

@@ -170,7 +170,7 @@ def restore(
     epochs = public_epochs(cluster)
     config = epochs.current
     found = epochs.find(lambda config: files.verify(file, config))
-    content = restored_content(found.state.items(), now_ns=time.time_ns(), store_bytes_max=config.store_bytes_max)
+    content = restored_content(found.state.items(), now_ns=time.time_ns())
     root = MerkleTrie().update(content).root
     count = replicas or len(config.replicas)
     plan = Plan(

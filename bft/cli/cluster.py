@@ -86,7 +86,7 @@ def cluster() -> None:
     type=click.IntRange(1, 1 << 20),
     default=1024,
     show_default=True,
-    help="Room for the service's data, in MiB. Writes that need more are refused.",
+    help="Room for the service's data, in MiB. `bft rights set-store-limit` changes it later.",
 )
 @click.option("--admins", metavar="NAME,NAME,...", help="Administrators who decide together. Default: one, `admin`.")
 @click.option("--threshold", type=click.IntRange(1), help="How many of them it takes. Default: more than half.")

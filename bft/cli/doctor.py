@@ -119,9 +119,7 @@ def _nearly_full(observations: "Sequence[Observation]", *, weak: int) -> list[st
     stores = [store for o in observations if (store := o.get("store")) is not None]
     if sum(10 * store["bytes"] > 9 * store["bytes_max"] for store in stores) < weak:
         return []
-    return [
-        "the store is nearly full: delete something, or give it more room with `bft cluster reconfigure --store-mib`"
-    ]
+    return ["the store is nearly full: delete something, or raise its limit with `bft rights set-store-limit`"]
 
 
 def _nearly_used_up(observations: "Sequence[Observation]", *, weak: int) -> list[str]:

@@ -141,6 +141,19 @@ def set_quota(prefix: str, mib: int | None, keys: int | None, **where: Any) -> N
     click.echo(f"the quota of {_under(as_bytes(prefix))}: {_quota(mib, keys)}")
 
 
+@rights.command("set-store-limit", epilog=examples("bft rights set-store-limit --mib 4096 --cluster mycluster"))
+@click.option("--mib", type=click.IntRange(1, 1 << 20), required=True, help="MiB that the service's data may take.")
+@where_to_administer
+def set_store_limit(mib: int, **where: Any) -> None:
+    """Change how much the whole store may hold, at all replicas and while they work.
+
+    Before you raise the limit, make sure that every replica has the memory and the disk for it (docs/durability.md).
+    A limit below the present size deletes nothing: the store refuses writes that would make it larger.
+    """
+    _change(where, "set-store-limit", mib << 20)
+    click.echo(f"the store's limit: {mib} MiB")
+
+
 @rights.command(epilog=examples("bft rights show --cluster mycluster", "bft rights show --as north --json"))
 @where_to_administer
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -168,6 +181,8 @@ def show(*, as_json: bool, **where: Any) -> None:
             for prefix, (most, keys) in found.quotas.items()
         ]
         print_table(("keys", "quota"), quotas)
+    if found.store_bytes_max is not None:
+        click.echo(f"the store's limit: {found.store_bytes_max / 2**20:.10g} MiB")
 
 
 def _quota(mib: float | None, keys: int | None) -> str:
@@ -190,6 +205,7 @@ def _document(found: "Rights") -> dict[str, Any]:
             {**field("prefix", prefix), "bytes_max": bytes_max, "keys_max": keys_max}
             for prefix, (bytes_max, keys_max) in found.quotas.items()
         ],
+        "store_bytes_max": found.store_bytes_max,
     }
 
 

@@ -5,7 +5,7 @@ epoch = 0
 service = "bft.statemachine.kv:KeyValue"
 ca = "ca.crt"                      # relative to this file
 execution = "1.2"                  # the versions of execution that it begins with, if not the first: docs/consensus.md
-store_bytes_max = 4294967296       # what the service may hold; agreed when the cluster begins: see docs/key-value.md
+store_bytes_max = 4294967296       # the initial limit of the store's size: see docs/key-value.md
 genesis_root = "..."               # only of a restored cluster: the Merkle root of the state that it begins with
 threshold = 2                      # so many administrators decide together, if several do; agreed when it begins
 
@@ -102,7 +102,7 @@ class ClusterConfig:
     parameters: Parameters
     service_options: Mapping[str, Option] = field(default_factory=dict, hash=False)
     versions: Versions = FIRST  # of execution, that the cluster begins with
-    store_bytes_max: int = STORE_BYTES_MAX  # what the service may hold
+    store_bytes_max: int = STORE_BYTES_MAX  # what the service may hold, until an administrator sets a limit
     genesis_root: bytes | None = None  # of the restored state that the cluster begins with; None: of nothing
     origin: int | None = None  # the epoch in cluster.toml, if replicas changed since (`bft.epochs`)
     administrators: Administrators = CA_DECIDES  # who decide together, when the cluster begins

@@ -236,9 +236,9 @@ class Node:
         self._saved_seq = self._snapshots.saved_seq
         self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
         self._has_left = False  # `run` has said so, and the next node takes the estate
-        if self._state.store_bytes_max != cluster.store_bytes_max:
+        if self._state.initial_store_bytes_max != cluster.store_bytes_max:
             _log.warning(
-                "store_bytes_max in cluster.toml has no effect: `bft cluster reconfigure --store-mib` changes it",
+                "store_bytes_max in cluster.toml has no effect: `bft rights set-store-limit` changes the limit",
                 configured=cluster.store_bytes_max,
                 agreed=self._state.store_bytes_max,
             )
@@ -658,7 +658,7 @@ def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedSt
         raise ConfigurationError(f"cluster.toml: {error}") from error
     state = make_state(service)
     state.on_bug = ServiceBugs()
-    state.store_bytes_max = cluster.store_bytes_max
+    state.initial_store_bytes_max = cluster.store_bytes_max
     state.begin_by(cluster.versions)
     if cluster.administrators.threshold:  # until a state is adopted, which has its own
         state.put_system(ADMINISTRATORS_KEY, cluster.administrators.record)

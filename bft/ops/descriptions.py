@@ -71,6 +71,13 @@ def _about_rights(order: list[Any]) -> str:
             return f"give {name} the role {role}"
         case ["revoke-role", name, role]:
             return f"take the role {role} from {name}"
+    return _about_limits(order)
+
+
+def _about_limits(order: list[Any]) -> str:
+    match order:
+        case ["set-store-limit", bytes_max]:
+            return f"set the store's limit to {bytes_max / 2**20:.10g} MiB"
         case ["set-quota", prefix, bytes_max, keys_max]:
             keys = described(prefix, prefix_end(prefix))
             limits = [] if bytes_max is None else [f"{bytes_max / 2**20:g} MiB"]

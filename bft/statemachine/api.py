@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 CODE_LENGTH_MAX: Final = 32
 MESSAGE_LENGTH_MAX: Final = 256
 NO_QUERIES: Final = "no_queries"
-STORE_BYTES_MAX: Final = 1 << 30  # what a service may hold, unless its cluster is configured otherwise
+STORE_BYTES_MAX: Final = 1 << 30  # what a service may hold, unless cluster.toml or an administrator says otherwise
 
 
 class ApplicationError(Exception):

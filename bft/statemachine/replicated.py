@@ -25,9 +25,9 @@ _FREE_WORK: Final = 5120  # an operation
 _INTERNAL: Final = encode_error("internal", "the service failed: the log of a replica says where")
 _BUGS: Final = (Exception, SystemExit)  # of a service; argparse exits for text that it does not understand
 _NO_SPACE: Final = encode_error(
-    "no_space", "the store is full: delete something, or enlarge it with `bft cluster reconfigure --store-mib`"
+    "no_space", "the store is full: delete something, or raise its limit with `bft rights set-store-limit`"
 )
-_LIMIT_KEY: Final = b"statemachine/store_bytes_max"  # system record; not there: the default
+_LIMIT_KEY: Final = b"statemachine/store_bytes_max"  # system record of the initial limit; not there: the default
 _POSITION_KEY: Final = b"statemachine/position"  # system record; the core uses other names
 _POSITION: Final = struct.Struct(">QQQLL")  # `_Position`, then the `Versions` in force
 _POSITION_RECORD: Final = system_key(_POSITION_KEY)
@@ -47,9 +47,7 @@ _KEPT_AT_GENESIS: Final = (
 )
 
 
-def restored_content(
-    items: Iterable[tuple[bytes, bytes]], *, now_ns: int, store_bytes_max: int | None = None
-) -> dict[bytes, bytes]:
+def restored_content(items: Iterable[tuple[bytes, bytes]], *, now_ns: int) -> dict[bytes, bytes]:
     """Return what a new cluster begins with when it gets a backup: the service's keys, the rights, the time, the count.
 
     Not the sessions: a session's id is its place in the order of the old cluster, and the new cluster counts from 1.
@@ -63,8 +61,6 @@ def restored_content(
         for key, value in items
         if is_application_key(key) or key in _KEPT_AT_GENESIS or key.startswith(_KEPT_PREFIXES)
     }
-    if store_bytes_max is not None:
-        content[system_key(_LIMIT_KEY)] = store_bytes_max.to_bytes(8)
     position, versions = _read_position(content.get(_POSITION_RECORD))
     last = max(now_ns // 1000, position.operations + _RESTORED_APART)
     content[_POSITION_RECORD] = _position_record(position._replace(operations=last, seq=0), versions)
@@ -121,7 +117,7 @@ class ReplicatedState:
         )
         self._service: Final = service
         self._store: Final = Store(service.uncounted)
-        self.store_bytes_max = STORE_BYTES_MAX  # as configured; once a state is adopted, as agreed
+        self.initial_store_bytes_max = STORE_BYTES_MAX  # as configured; once a state is adopted, as agreed
         self.known_versions = Versions(NEWEST, service.version)  # by this code
         self.versions = self.known_versions  # in force; as configured until a state is adopted
         self._ordered_versions: Versions | None = None  # in force after this batch
@@ -347,6 +343,11 @@ class ReplicatedState:
         """Return the size of what the service holds, as it counts against `store_bytes_max`."""
         return self._store.application.size
 
+    @property
+    def store_bytes_max(self) -> int:
+        """Return the limit of the store's size: the one that an administrator set last, otherwise the initial one."""
+        return self._rights.store_bytes_max or self.initial_store_bytes_max
+
     def change_rights(self, order: bytes, *, client_name: str, is_administrator: bool) -> bytes:
         """Execute an ordered change of who may do what; see `Rights.execute`.  Returns the encoded result."""
         try:
@@ -481,8 +482,8 @@ class ReplicatedState:
         """Return the root of the state now.  It depends on the content alone, not on earlier calls."""
         position = _Position(self._operations, self._last_seq, self._last_time_ns)
         self._store.system.set(_POSITION_KEY, _position_record(position, self.versions))
-        if self.store_bytes_max != STORE_BYTES_MAX:
-            self._store.system.set(_LIMIT_KEY, self.store_bytes_max.to_bytes(8))
+        if self.initial_store_bytes_max != STORE_BYTES_MAX:
+            self._store.system.set(_LIMIT_KEY, self.initial_store_bytes_max.to_bytes(8))
         return self._store.checkpoint()
 
     def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:
@@ -642,9 +643,9 @@ class ReplicatedState:
         self._store.load(trie)
         self._enforce(Rights(rights or b""))
         if limit is not None:
-            self.store_bytes_max = int.from_bytes(limit)
+            self.initial_store_bytes_max = int.from_bytes(limit)
         elif record:  # without it the state does not have the limit yet, which is as configured
-            self.store_bytes_max = STORE_BYTES_MAX
+            self.initial_store_bytes_max = STORE_BYTES_MAX
         self._lost_revisions = range(*_RESTORED.unpack(restored)) if restored else range(0)
         self._operations, self._last_seq, self._last_time_ns = position
         self.versions, self._ordered_versions = versions, None

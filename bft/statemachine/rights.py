@@ -1,4 +1,4 @@
-"""Roles, permissions on keys, and quotas.  For operators: docs/rights.md.
+"""Roles, permissions on keys, quotas, and the store's limit.  For operators: docs/rights.md.
 
 The words are those of etcd's role-based access control.  All of this is one record of the replicated state, and changes
 only while a batch executes, so every correct replica refuses the same operations.
@@ -20,6 +20,7 @@ TOGETHER: Final = ""  # the name for what several administrators have approved; 
 RECORD_BYTES_MAX: Final = 1 << 20
 NAME_LENGTH_MAX: Final = 64
 KEY_BYTES_MAX: Final = 4096
+STORE_LIMIT_MAX: Final = 1 << 40  # bytes
 DENIED: Final = "permission_denied"
 _GRANTS_MAX: Final = 4096  # names whose grants are kept ready
 
@@ -81,17 +82,20 @@ class Grants:
 
 
 class Rights:
-    """All roles, their holders and the quotas.  An object never changes: `execute` returns the next one."""
+    """Roles, their holders, quotas and the store's limit.  An object never changes: `execute` returns the next one."""
 
     def __init__(self, record: bytes = b"") -> None:
         """Read what `record` returned; nothing: rights are off, and there are no roles."""
-        enabled, roles, users, quotas = msgpack.unpackb(record) if record else (False, [], [], [])
+        enabled, roles, users, quotas, store_bytes_max = (
+            msgpack.unpackb(record) if record else (False, [], [], [], None)
+        )
         self.enabled: bool = enabled
         self.roles: dict[str, dict[Range, str]] = {
             role: {(start, end): access for start, end, access in permissions} for role, permissions in roles
         }
         self.users: dict[str, frozenset[str]] = {name: frozenset(held) for name, held in users}
         self.quotas: dict[bytes, Limits] = {prefix: (bytes_max, keys_max) for prefix, bytes_max, keys_max in quotas}
+        self.store_bytes_max: int | None = store_bytes_max  # None: the cluster's initial limit is in force
         self.record: bytes = record
         self._grants: dict[str, Grants] = {}
 
@@ -158,7 +162,7 @@ class Rights:
         ]
         users = [[name, sorted(held)] for name, held in sorted(self.users.items())]
         quotas = [[prefix, *self.quotas[prefix]] for prefix in sorted(self.quotas)]
-        self.record = _pack([self.enabled, roles, users, quotas])
+        self.record = _pack([self.enabled, roles, users, quotas, self.store_bytes_max])
 
     def _change(self, order: list[Any]) -> None:
         match order:
@@ -182,6 +186,8 @@ class Rights:
                     del self.quotas[prefix]
                 if len(self.quotas) > QUOTAS_MAX:
                     raise ApplicationError("too_many_quotas", f"there are at most {QUOTAS_MAX} quotas")
+            case ["set-store-limit", bytes_max]:
+                self.store_bytes_max = _store_limit(bytes_max)
             case _:
                 self._change_role(order)
 
@@ -247,6 +253,12 @@ def _name(text: str) -> str:
     if not (0 < len(text) <= NAME_LENGTH_MAX and text.isascii() and text.isprintable()):
         raise ApplicationError("bad_name", f"a name is 1..{NAME_LENGTH_MAX} printable ASCII characters")
     return text
+
+
+def _store_limit(bytes_max: object) -> int:
+    if type(bytes_max) is not int or not 0 < bytes_max <= STORE_LIMIT_MAX:
+        raise ApplicationError("bad_operation", f"the store's limit is a number of bytes from 1 to {STORE_LIMIT_MAX}")
+    return bytes_max
 
 
 def _is_range(start: bytes, end: bytes | None) -> bool:

@@ -326,6 +326,7 @@ def _order_about_rights(name: str, chance: random.Random) -> bytes:
                 ("grant-permission", role, access, start, end),
                 ("grant-permission", role, access, start, end),
                 ("revoke-permission", role, start, end),
+                ("set-store-limit", chance.choice((0, 1700, 1 << 30, 1 << 30))),
                 ("set-quota", start[: chance.randrange(6)], *chance.choice(((None, None), (3000, None), (1200, 2)))),
             )
         )

@@ -24,7 +24,7 @@ class ObservedState(ReplicatedState):
 
     def __init__(self, store_bytes_max: int, *, old_code: bool = False) -> None:
         super().__init__(KeyValue() if old_code else _NextKeyValue())
-        self.store_bytes_max = store_bytes_max
+        self.initial_store_bytes_max = store_bytes_max
         self.begin_by(FIRST)
         self.applied: list[tuple[Seq, int, bytes, bytes]] = []  # (seq, time, client, operation)
         self.damaged = False  # in this life of the replica

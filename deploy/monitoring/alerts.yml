@@ -30,7 +30,7 @@ groups:
         expr: sum(bft_store_bytes / bft_store_bytes_max > bool 0.9) > floor((count(up{job="bft"}) - 1) / 3)
         labels: {severity: warning}
         annotations:
-          summary: The store is nearly full, and a full one takes no new data. Delete something, or see `bft cluster reconfigure --store-mib`.
+          summary: The store is nearly full, and a full one takes no new data. Delete something, or raise its limit with `bft rights set-store-limit`.
       - alert: BftQuotaNearlyUsedUp
         expr: sum by (of, unit) (bft_quota_used / bft_quota_max > bool 0.9) > scalar(floor((count(up{job="bft"}) - 1) / 3))
         labels: {severity: warning}

@@ -884,6 +884,9 @@ MUTANTS = (
         "",
     ),
     Mutant("rights: a restored cluster begins without them", _STATE, "    system_key(_RIGHTS_KEY),\n", ""),
+    Mutant("the store's limit stays the initial one", _STATE, "self._rights.store_bytes_max or ", ""),
+    Mutant("the store's limit may be any number", _RIGHTS, " or not 0 < bytes_max <= STORE_LIMIT_MAX", ""),
+    Mutant("the store's limit is not in the state", _RIGHTS, "quotas, self.store_bytes_max]", "quotas, None]"),
     Mutant(
         "rights: a fetched state brings none", _STATE, 'self._enforce(Rights(rights or b""))', "self._enforce(Rights())"
     ),

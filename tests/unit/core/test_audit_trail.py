@@ -40,6 +40,8 @@ def test_what_changed_is_told_with_its_author_and_what_changed_nothing_is_not(cl
         ("grant-role", "owner", "orders"),
         ("grant-role", "owner", "orders"),  # the name has it already
         ("set-quota", b"order/", 1 << 20, None),
+        ("set-store-limit", 1 << 40),
+        ("set-store-limit", 0),  # refused
         ("show",),
     ):
         cluster.change("admin", *order)
@@ -49,6 +51,7 @@ def test_what_changed_is_told_with_its_author_and_what_changed_nothing_is_not(cl
         ("admin", "let the role orders read and write all keys that begin with 'order/'"),
         ("admin", "give owner the role orders"),
         ("admin", "set the quota of all keys that begin with 'order/' to 1 MiB"),
+        ("admin", "set the store's limit to 1048576 MiB"),
     ]
 
 

@@ -369,6 +369,15 @@ def test_a_restored_cluster_keeps_administrators_and_proposals(cluster: Cluster)
     assert "clerk" in after.rights.roles
 
 
+def test_the_stores_limit_changes_only_when_enough_administrators_approve(cluster: Cluster) -> None:
+    before, command = cluster.state.store_bytes_max, encode_order("set-store-limit", 5000)
+    assert isinstance(cluster.call("north", RequestKind.RIGHTS, command), Error)
+    made = cluster.propose("north", RequestKind.RIGHTS, command)
+    assert cluster.state.store_bytes_max == before
+    cluster.decide("south", "approve", made.digest)
+    assert cluster.state.store_bytes_max == 5000
+
+
 def test_the_administrators_need_no_role_to_change_rights(cluster: Cluster) -> None:
     assert cluster.agree(RequestKind.RIGHTS, encode_order("enable")) == Ok(b"")
     assert cluster.agree(RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")

@@ -205,7 +205,7 @@ def _limits(script: Script) -> Iterator[str]:
     yield batch("results too large", call("ada", kv.encode_txn((), (Get(b"big0"), Get(b"big1")))))
     compares = [Compare.value(b"big0", "!=", b"other")] * 100
     yield batch("conditions on a large value", call("ada", kv.encode_txn(compares)))
-    state.store_bytes_max = state.store_bytes + 500
+    state.initial_store_bytes_max = state.store_bytes + 500
     yield batch("a full store", *[call("ada", kv.encode_put(b"f%d" % i, b"f" * 200)) for i in range(4)])
     yield batch(
         "what makes room",

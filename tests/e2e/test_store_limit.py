@@ -1,0 +1,45 @@
+"""An administrator changes the limit of a running cluster's store."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from bft.errors import ExitCode
+from bft.ops.ports import free_base_port
+from tests.e2e.harness import Cluster, stop, wait_until
+
+pytestmark = pytest.mark.e2e
+
+VALUE = "x" * 400_000  # two fit into 1 MiB
+
+
+def limits(cluster: Cluster) -> list[int | None]:
+    return [(row.get("store") or {}).get("bytes_max") for row in cluster.status()["replicas"]]
+
+
+def test_a_raised_limit_outlives_a_restart_a_new_replica_and_a_restore(tmp_path: Path) -> None:
+    cluster, restored, backup = Cluster(tmp_path / "small"), Cluster(tmp_path / "restored"), tmp_path / "backup"
+    at = ("--cluster", cluster.directory)
+    cluster.bft("cluster", "init", cluster.directory, "--store-mib", "1", "--base-port", str(free_base_port(4)))
+    try:
+        cluster.up()
+        for key in "ab":
+            cluster.bft("kv", "put", key, VALUE, *at)
+        assert "bft rights set-store-limit" in cluster.bft("kv", "put", "c", VALUE, *at, code=ExitCode.FAILED)
+        cluster.bft("rights", "set-store-limit", "--mib", "2", *at)
+        cluster.bft("kv", "put", "c", VALUE, *at)
+        assert json.loads(cluster.bft("rights", "show", "--json", *at))["store_bytes_max"] == 2 << 20
+
+        cluster.bft("cluster", "restart", cluster.directory, "--together")
+        cluster.bft("cluster", "reconfigure", cluster.directory, "--replace", "2")
+        wait_until(lambda: limits(cluster) == [2 << 20] * 4)
+
+        cluster.bft("backup", cluster.directory, "--out", backup, "--fresh")
+        stop(cluster)
+        cluster.bft("restore", backup, *at, "--out", restored.directory, "-p", str(free_base_port(4)))
+        restored.up()
+        assert limits(restored) == [2 << 20] * 4
+    finally:
+        stop(cluster)
+        stop(restored)

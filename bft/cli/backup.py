@@ -55,11 +55,11 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
     from bft.cli.output import print_json
     from bft.client.identity import identity_directory, load_identity
     from bft.client.state_reader import StateReader
-    from bft.config import load_cluster
+    from bft.epochs import load_epochs
     from bft.storage import backup as files
     from crypto.certificates import Role
 
-    config = load_cluster(directory)
+    config = load_epochs(directory).current
     who = load_identity(identity_directory(directory, identity), config)
     if who.subject.role is not Role.ADMIN:
         raise ConfigurationError(

@@ -290,7 +290,6 @@ def _next(config: ClusterConfig, link: bytes, ca_public: bytes) -> ClusterConfig
         replicas=replicas,
         parameters=replace(config.parameters, n=len(replicas), begins=begins),
         genesis_root=None,
-        origin=config.epoch if config.origin is None else config.origin,
     )
 
 

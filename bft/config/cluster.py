@@ -1,7 +1,6 @@
 """`cluster.toml`: what all replicas and clients of a cluster share.  It holds no secret.
 
 cluster = "demo-3f9a2c1b"
-epoch = 0
 service = "bft.statemachine.kv:KeyValue"
 ca = "ca.crt"                      # relative to this file
 execution = "1.2"                  # the versions of execution that it begins with, if not the first: docs/consensus.md
@@ -49,7 +48,6 @@ FILE_NAME: Final = "cluster.toml"
 _ROOT_BYTES: Final = 32
 _KEYS: Final = (
     "cluster",
-    "epoch",
     "service",
     "service_options",
     "execution",
@@ -95,7 +93,7 @@ class ClusterConfig:
     """A cluster as its replicas and clients know it."""
 
     cluster: str
-    epoch: int
+    epoch: int  # 0 in cluster.toml; each change of a replica begins the next one (`bft.epochs`)
     service: str  # "package.module:Class"
     ca: Path
     replicas: tuple[ReplicaEntry, ...]  # by id: 0, 1, 2, ...
@@ -104,7 +102,6 @@ class ClusterConfig:
     versions: Versions = FIRST  # of execution, that the cluster begins with
     store_bytes_max: int = STORE_BYTES_MAX  # what the service may hold, until an administrator sets a limit
     genesis_root: bytes | None = None  # of the restored state that the cluster begins with; None: of nothing
-    origin: int | None = None  # the epoch in cluster.toml, if replicas changed since (`bft.epochs`)
     administrators: Administrators = CA_DECIDES  # who decide together, when the cluster begins
 
     @property
@@ -115,14 +112,7 @@ class ClusterConfig:
     @property
     def domains(self) -> list[Domain]:
         """Where clients may have signed what this epoch answers: here, or earlier with the sessions that go on."""
-        first = self.epoch if self.origin is None else self.origin
-        return [Domain(self.cluster, epoch) for epoch in range(self.epoch, first - 1, -1)]
-
-    @property
-    def incarnation(self) -> str:
-        """Cluster and first epoch, to which a replica's data belong."""
-        epoch = self.epoch if self.origin is None else self.origin
-        return f"{self.cluster}#{epoch}" if epoch else self.cluster
+        return [Domain(self.cluster, epoch) for epoch in range(self.epoch, -1, -1)]
 
     @property
     def replica_keys(self) -> tuple[bytes, ...]:
@@ -145,7 +135,7 @@ class ClusterConfig:
             raise ConfigurationError(f"{path}: two replicas have the same public_key; each needs its own")
         return cls(
             cluster=cluster,
-            epoch=table.integer("epoch"),
+            epoch=0,
             service=table.text("service"),
             service_options=_read_options(table.table("service_options"), f"{path}, [service_options]"),
             versions=_read_versions(table),
@@ -161,7 +151,6 @@ class ClusterConfig:
         """The file's text; `ca` is the CA certificate's path relative to the file it goes to."""
         document: dict[str, Any] = {
             "cluster": self.cluster,
-            "epoch": self.epoch,
             "service": self.service,
             "ca": ca,
             "replica": [

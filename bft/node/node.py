@@ -647,7 +647,7 @@ def _open_data(config: ReplicaConfig, estate: Estate | None, limits: Limits) -> 
     if estate is not None:
         estate.data.enter_epoch(limits)
         return estate.data, None
-    identity = Identity(config.cluster.incarnation, config.id)
+    identity = Identity(config.cluster.cluster, config.id)
     return DataDirectory.open(config.data, config.first_start, identity, config.durability, limits)
 
 

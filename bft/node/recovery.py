@@ -32,7 +32,7 @@ def recover(
     genesis_root = config.cluster.genesis_root
     if recovered.items is None and genesis_root is not None:
         _begin_restored(config, state, genesis_root)
-    elif recovered.items is None and config.cluster.origin is not None and config.genesis.exists():
+    elif recovered.items is None and config.cluster.epoch > 0 and config.genesis.exists():
         state.restore(0, read_genesis(config.genesis).items())  # a recent state, so that less is to be fetched
     if recovered.items is not None:
         certificate = recovered.certificate

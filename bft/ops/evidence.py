@@ -72,7 +72,7 @@ def audit_logs(directories: Sequence[Path]) -> list[Proof]:
     authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits)
     logs = [
         decode_records(of_epoch(entries, limits.parameters.begins.seq) or (), limits, truncated=truncated)
-        for truncated, entries in (read(config.data, Identity(cluster.incarnation, config.id)) for config in configs)
+        for truncated, entries in (read(config.data, Identity(cluster.cluster, config.id)) for config in configs)
     ]
     proofs = proofs_in(logs, genuine=authenticator.is_genuine)
     return [Proof(proof, [config.id for config in configs]) for proof in proofs]

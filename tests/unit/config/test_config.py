@@ -22,7 +22,7 @@ def entry(replica: int) -> ReplicaEntry:
 def home(tmp_path):
     """A directory with a valid cluster.toml, CA file and replica.toml."""
     parameters = Parameters(n=4, request_timeout_ns=1500 * MS, window=512)
-    cluster = ClusterConfig("c-1", 3, "a.b:C", tmp_path / "ca.crt", tuple(entry(i) for i in range(4)), parameters)
+    cluster = ClusterConfig("c-1", 0, "a.b:C", tmp_path / "ca.crt", tuple(entry(i) for i in range(4)), parameters)
     cluster = replace(
         cluster,
         service_options={"history_revisions": 7},
@@ -50,7 +50,7 @@ def test_a_dumped_cluster_reads_back_equal(home):
     assert found.administrators.decides("south", entry(1).public_key)
     assert found.replicas == tuple(entry(i) for i in range(4))
     assert found.parameters == Parameters(n=4, request_timeout_ns=1500 * MS, window=512)
-    assert (found.domain.cluster, found.domain.epoch, found.ca) == ("c-1", 3, home / "ca.crt")
+    assert (found.domain.cluster, found.domain.epoch, found.ca) == ("c-1", 0, home / "ca.crt")
 
 
 def test_times_are_in_milliseconds_in_the_file(home):
@@ -86,7 +86,7 @@ def test_environment_variables_override_the_file(home):
         ("cluster.toml", entry(2).public_key.hex(), "00" * 32, '"public_key" is not usable'),
         ("cluster.toml", 'cluster = "c-1"', "", '"cluster" is missing'),
         ("cluster.toml", "history_revisions = 7", "size = 1.5", "size must be a whole number, a text, true or false"),
-        ("cluster.toml", "epoch = 3", "epoch = = 3", "not valid TOML"),
+        ("cluster.toml", "service = ", "service = = ", "not valid TOML"),
         ("cluster.toml", "threshold = 2", "threshold = 3", "3 of 2 administrators can never approve anything"),
         ("cluster.toml", "threshold = 2", "", '"threshold" is missing'),
     ],

@@ -11,7 +11,7 @@ from bft.testing.scheduler import MS, SECOND
 from bft.testing.simulation import Run, simulate
 
 SIZES = (4, 7)  # the documentation shows the first
-_SEEDS = (1, 2, 3)  # the goodput of one seed alone varies by some 6 %
+SEEDS = (1, 2, 3)  # the goodput of one seed alone varies by some 6 %
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,16 +28,16 @@ class Cost:
         return str(self.run.view), f"{self.goodput:.0%}"
 
 
-def measure(entry: Entry, n: int) -> Cost:
+def measure(entry: Entry, n: int, seeds: tuple[int, ...] = SEEDS) -> Cost:
     """Raises `Violation` when safety or progress is lost."""
     scene, liar = _scene(entry.role, n)
-    runs = [simulate(replace(scene, seed=seed, byzantine=((liar, entry.name),))) for seed in _SEEDS]
-    return Cost(runs[0], liar, _undisturbed(entry.role, n) / sum(run.done_ns for run in runs))
+    runs = [simulate(replace(scene, seed=seed, byzantine=((liar, entry.name),))) for seed in seeds]
+    return Cost(runs[0], liar, _undisturbed(entry.role, n, seeds) / sum(run.done_ns for run in runs))
 
 
 @cache
-def _undisturbed(role: Role, n: int) -> int:
-    return sum(simulate(replace(_scene(role, n)[0], seed=seed)).done_ns for seed in _SEEDS)
+def _undisturbed(role: Role, n: int, seeds: tuple[int, ...]) -> int:
+    return sum(simulate(replace(_scene(role, n)[0], seed=seed)).done_ns for seed in seeds)
 
 
 def _scene(role: Role, n: int) -> tuple[Options, int]:
@@ -47,7 +47,7 @@ def _scene(role: Role, n: int) -> tuple[Options, int]:
     needs a laggard, so one replica is cut off until the others have forgotten what it lacks.
     """
     base = Options(
-        seed=_SEEDS[0],
+        seed=SEEDS[0],
         n=n,
         clients=3,
         requests=80,

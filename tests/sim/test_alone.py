@@ -67,7 +67,7 @@ def test_one_that_asks_for_ever_costs_six_view_changes_at_most_in_two_minutes(n)
     """
     options = Options(seed=1, n=n, byzantine=((n - 1, "silent"),), think_ns=2 * SECOND)
     world = World(options)
-    world.watch(114 * SECOND)
+    world.watch(117 * SECOND)  # past the view that the faulty one of seven replicas should lead
     ((view, active),) = positions(world.hosts[:-1])
     assert active
     assert 3 <= view <= 8

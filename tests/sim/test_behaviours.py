@@ -7,20 +7,22 @@ import pytest
 
 from bft.testing.behaviours.catalogue import Guilt
 from bft.testing.byzantine import CATALOGUE, Entry, draw, parse
-from bft.testing.measure import measure
+from bft.testing.measure import SEEDS, measure
 from bft.testing.options import Options
 from bft.testing.simulation import scenario
 
 pytestmark = pytest.mark.sim
 
 ALLOWED_EVIDENCE = {Guilt.NONE: ("none",), Guilt.POSSIBLE: ("none", "liar"), Guilt.PROVEN: ("liar",)}
+# Three seeds cannot tell here: the goodput of one seed is 85 to 96 %, that of twelve is 91 %, and 90 % are promised.
+MORE_SEEDS = {("replayed_requests", 4): tuple(range(1, 13))}
 
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("entry", CATALOGUE, ids=lambda entry: entry.name)
 def test_with_one_liar_all_holds_that_the_catalogue_promises(entry: Entry, n):
-    cost = measure(entry, n)
+    cost = measure(entry, n, MORE_SEEDS.get((entry.name, n), SEEDS))
     assert cost.run.view <= entry.view_max
     assert cost.goodput >= entry.goodput_min
     evidence = {(): "none", (cost.liar,): "liar"}.get(cost.run.accused, f"against {cost.run.accused}")

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
-from bft.client.identity import Identity
+from bft.client.identity import ClientIdentity
 from bft.codec import FrameMessage, FrameSplitter, Hello, Inspect, Limits, MessageType, decode_body, encode_frame
 from bft.config import ClusterConfig
 from bft.errors import InvalidMessage
@@ -22,7 +22,7 @@ class UselessAnswer(Exception):
     """A replica that does not answer what was asked; the text says what it did instead."""
 
 
-class AdministratorLink:
+class AdminConnection:
     """One connection; a question at a time."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, limits: Limits) -> None:
@@ -53,7 +53,7 @@ class AdministratorLink:
 
 
 @asynccontextmanager
-async def connected(config: ClusterConfig, replica: int, identity: Identity) -> AsyncIterator[AdministratorLink]:
+async def connected(config: ClusterConfig, replica: int, identity: ClientIdentity) -> AsyncIterator[AdminConnection]:
     """A connection to this very replica: its certificate has the key pinned in the configuration.
 
     Raises UselessAnswer or OSError.
@@ -70,17 +70,17 @@ async def connected(config: ClusterConfig, replica: int, identity: Identity) -> 
             raise UselessAnswer(f"{certificate.subject_identity.uri} answers there")
         subject = identity.subject
         writer.write(encode_frame(Hello(config.cluster, config.epoch, subject.role, subject.name)))
-        yield AdministratorLink(reader, writer, Limits.of(config.parameters))
+        yield AdminConnection(reader, writer, Limits.of(config.parameters))
     finally:
         writer.transport.abort()  # an answer may be on its way, which nobody waits for
         with suppress(OSError):
             await writer.wait_closed()
 
 
-async def inspect(config: ClusterConfig, replica: int, identity: Identity) -> Any:
+async def inspect(config: ClusterConfig, replica: int, identity: ClientIdentity) -> Any:
     """The status of a replica, as JSON says it.  Raises UselessAnswer, InvalidMessage, ValueError or OSError."""
-    async with connected(config, replica, identity) as link:
-        kind, body = await link.ask(Inspect(0))
+    async with connected(config, replica, identity) as connection:
+        kind, body = await connection.ask(Inspect(0))
     if kind != MessageType.INSPECTION:
         raise UselessAnswer("answered something else")
     document = decode_body(kind, body, Limits.of(config.parameters)).unverified.status

@@ -1,4 +1,4 @@
-"""The public client, over a `Connection` to the replicas."""
+"""The public client, over a `ClusterConnection` to the replicas."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -8,15 +8,15 @@ from pathlib import Path
 from typing import Final, Self
 
 from bft.client.bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
-from bft.client.connection import Connection
+from bft.client.connection import ClusterConnection
 from bft.client.event_merger import Change
 from bft.client.fast_reads import Agreed, patience
-from bft.client.identity import Identity, identity_directory, load_identity
+from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.client.kv import KeyValueClient
 from bft.client.lease import Lease, held_lease
 from bft.client.lock import Lock, held_lock, holder
 from bft.client.result import Consistency, Read, Result
-from bft.client.room import Room
+from bft.client.room import InflightLimit
 from bft.client.settings import ClientSettings
 from bft.client.stale_reads import Stored
 from bft.client.status import ClientStatus
@@ -72,7 +72,7 @@ class Client(KeyValueClient):
     def __init__(
         self,
         cluster: ClusterConfig | Epochs,
-        identity: Identity,
+        identity: ClientIdentity,
         *,
         timeout: float | None = None,
         settings: ClientSettings | None = None,
@@ -89,10 +89,10 @@ class Client(KeyValueClient):
             cluster.parameters.request_bytes_max - REQUEST_OVERHEAD_BYTES - OPERATION_OVERHEAD_BYTES
         )
         self._needs_session = session  # to be open
-        self._connection = Connection(epochs, identity, self._settings, store=store)
+        self._connection = ClusterConnection(epochs, identity, self._settings, store=store)
         self._tracer = tracer() if self._settings.tracing else None
         self._has_spans = self._tracer is not None and somebody_records()  # refreshed once for each request
-        self._room = Room(self._settings.calls_max)
+        self._inflight = InflightLimit(self._settings.calls_max)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._flush_due = False
 
@@ -214,12 +214,12 @@ class Client(KeyValueClient):
         self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float
     ) -> Agreed | None:
         """The answer of a quorum; None if no quorum agrees in time."""
-        await self._room.enter(deadline)
+        await self._inflight.acquire(deadline)
         try:
             wait_s = min(patience(self._connection.dispatcher.round_trip_s), deadline - loop.time())
             return await self._connection.fast_reads.read(operation, patience_s=wait_s) if wait_s > 0 else None
         finally:
-            self._room.leave()
+            self._inflight.release()
 
     async def prove_stored(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> Stored:
         """The value that the service stored under ``key`` at a stable checkpoint, with a proof.
@@ -235,20 +235,20 @@ class Client(KeyValueClient):
         (b'hello', True)
         """
         _, deadline = self._checked(key, timeout)
-        await self._room.enter(deadline)
+        await self._inflight.acquire(deadline)
         try:
             return await self._connection.stale_reads.prove(key, max_age=max_age, deadline=deadline)
         finally:
-            self._room.leave()
+            self._inflight.release()
 
     async def _call(
         self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float, kind: RequestKind
     ) -> Result:
-        await self._room.enter(deadline)
+        await self._inflight.acquire(deadline)
         try:
             return await self._submit(loop, operation, deadline, kind)
         finally:
-            self._room.leave()
+            self._inflight.release()
 
     def _submit(
         self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float, kind: RequestKind
@@ -268,8 +268,8 @@ class Client(KeyValueClient):
 
         A change has all events of one revision, so you see a transaction as a whole.  It begins with revision
         ``since``, or with what happens from now on.  At least one correct replica vouches for each change, and none is
-        left out; the watch survives lost links and view changes.  With ``previous`` each event has the entry that it
-        replaced, unless that was very large.
+        left out; the watch survives lost connections and view changes.  With ``previous`` each event has the entry
+        that it replaced, unless that was very large.
 
         To miss nothing and repeat nothing, go on after the revision that you read or handled last:
 

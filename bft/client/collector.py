@@ -1,4 +1,4 @@
-"""A client accepts an outcome that f+1 replicas report, each on its own authenticated link.
+"""A client accepts an outcome that f+1 replicas report, each on its own authenticated connection.
 
 On a cluster with fast reads it takes a quorum.  Then a majority of the correct replicas has executed every operation
 whose result a client knows, and every fast read meets one of these replicas (docs/reads.md; Berger et al., SRDS 2021).
@@ -12,7 +12,7 @@ from bft.core.messages import Authenticated, Outcome, ReplicaId, Reply, ReplySta
 from bft.core.quorum import Quorums
 
 
-class Accepted(Struct, frozen=True):
+class AcceptedOutcome(Struct, frozen=True):
     """An outcome that at least one correct replica reported."""
 
     outcome: Outcome
@@ -27,7 +27,7 @@ def replies_needed(quorums: Quorums, *, fast_reads: bool) -> int:
 class ReplyCollector:
     """The replies to one request, at most one of each replica.
 
-    The link's pinned TLS key tells who sent a reply, so signatures are verified only for receipts.
+    The connection's pinned TLS key tells who sent a reply, so signatures are verified only for receipts.
     """
 
     def __init__(
@@ -46,8 +46,8 @@ class ReplyCollector:
         self._needed = replies_needed(quorums, fast_reads=fast_reads)
         self._votes: dict[ReplicaId, Reply] = {}
 
-    def add(self, sender: ReplicaId, reply: Reply) -> Accepted | None:
-        """Take the reply that came on ``sender``'s link; return the outcome once enough replicas report it.
+    def add(self, sender: ReplicaId, reply: Reply) -> AcceptedOutcome | None:
+        """Take the reply that came on ``sender``'s connection; return the outcome once enough replicas report it.
 
         A later reply of a replica replaces its earlier one, because a request that is ordered again after its session
         was evicted has two outcomes.  Every correct replica reports both in the same order.
@@ -59,7 +59,7 @@ class ReplyCollector:
             return None
         self._votes[sender] = reply
         equal = [vote for vote in self._votes.values() if vote.outcome == outcome]
-        return Accepted(outcome, tuple(equal)) if len(equal) >= self._needed else None
+        return AcceptedOutcome(outcome, tuple(equal)) if len(equal) >= self._needed else None
 
     def _answers(self, outcome: Outcome) -> bool:
         request = self._request

@@ -1,4 +1,4 @@
-"""The client's links to the replicas, its event loop, and the parts that speak over the links."""
+"""The client's connections to the replicas, its event loop, and the parts that speak over the connections."""
 
 import asyncio
 import logging
@@ -12,14 +12,14 @@ from bft.client.alarm import Alarm
 from bft.client.collector import replies_needed
 from bft.client.dispatcher import Dispatcher
 from bft.client.errors import ClientClosed, by_reason
-from bft.client.fast_reads import FastReads
-from bft.client.identity import Identity
-from bft.client.links import NOT_CONNECTED_YET, WAITING_BYTES_MAX, ReplicaLink
+from bft.client.fast_reads import FastReader
+from bft.client.identity import ClientIdentity
+from bft.client.links import NOT_CONNECTED_YET, WAITING_BYTES_MAX, ReplicaConnection
 from bft.client.result import NOTHING, Result
 from bft.client.settings import ClientSettings
-from bft.client.stale_reads import StaleReads
+from bft.client.stale_reads import StaleReader
 from bft.client.status import ReplicaStatus
-from bft.client.watch import Watches
+from bft.client.watch import ClientWatches
 from bft.codec import Limits, MessageType, decode_body
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
@@ -27,7 +27,7 @@ from bft.epochs import Epochs
 from bft.errors import BftError, InvalidMessage, NoQuorum, Timeout, VerificationFailed
 from bft.net.link import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, LinkSettings
 
-# Reasons of a replica that has no room for this link, and advice for the user.
+# Reasons of a replica that has no room for this connection, and advice for the user.
 _FULL: Final = {
     CLIENT_HAS_TOO_MANY: "this identity has as many connections as one may have: close some, let threads share one "
     "client, or use several identities (`bft ca issue`)",
@@ -38,11 +38,11 @@ _SLOW_OPEN_S: Final = 3.0  # a cluster that can be reached and takes longer is s
 _log = logging.getLogger("bft.client")
 
 
-class Connection:
-    """One client's links, on one event loop.  Hands every frame of a replica to the part that it is for."""
+class ClusterConnection:
+    """One client's connections, on one event loop.  Hands every frame of a replica to the part that it is for."""
 
     def __init__(
-        self, epochs: Epochs, identity: Identity, settings: ClientSettings, *, store: Path | None = None
+        self, epochs: Epochs, identity: ClientIdentity, settings: ClientSettings, *, store: Path | None = None
     ) -> None:
         """`store`: the file in which to remember later epochs for other clients."""
         self._epochs = epochs
@@ -58,24 +58,24 @@ class Connection:
             client=identity.key.public.raw,
             certificate=identity.certificate,
             signer=KeySigner(identity.key, cluster.domain),
-            links=self,
+            connections=self,
             nonce=time.time_ns,
         )
         quorums = Quorums.of(cluster.parameters.n)
-        self.watches: Final = Watches(quorums, self, most=settings.watches_max)
-        self.fast_reads: Final = FastReads(quorums, self, self.watches.nonces)
-        self.stale_reads: Final = StaleReads(cluster, self, self.watches.nonces)
-        self._links: tuple[ReplicaLink, ...] = ()
+        self.watches: Final = ClientWatches(quorums, self, most=settings.watches_max)
+        self.fast_reads: Final = FastReader(quorums, self, self.watches.nonces)
+        self.stale_reads: Final = StaleReader(cluster, self, self.watches.nonces)
+        self._connections: tuple[ReplicaConnection, ...] = ()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._running: asyncio.Task[None] | None = None
-        self._when_linked: asyncio.Future[Result] | None = None  # waits for the first link
+        self._when_connected: asyncio.Future[Result] | None = None  # waits for the first connection
         self._send_due = False
         self._alarm = Alarm(self._on_alarm)
 
     # --- opening and closing
 
     async def open(self, timeout: float, *, session: bool) -> None:
-        """Dial the replicas; wait until a session is open, or only for the first link.
+        """Dial the replicas; wait until a session is open, or only for the first connection.
 
         Raises NoQuorum, Timeout or NotAuthorised.
         """
@@ -83,7 +83,7 @@ class Connection:
         opened: asyncio.Future[Result] = loop.create_future()
         self.dispatcher.when_registered(opened)
         if not session:
-            self._when_linked = opened
+            self._when_connected = opened
         self._dial()
         try:
             async with asyncio.timeout(timeout):
@@ -106,7 +106,7 @@ class Connection:
             await asyncio.wait((opened,), timeout=_CHECK_S)
             if opened.done():
                 return
-            reachable = sum(link.trouble in ("", NOT_CONNECTED_YET) for link in self._links)
+            reachable = sum(connection.trouble in ("", NOT_CONNECTED_YET) for connection in self._connections)
             if reachable < self._replicas_needed(session=session) or self._now() >= slow_at:
                 break
         addresses: dict[str, list[str]] = {}
@@ -127,14 +127,14 @@ class Connection:
             self._limits.sdk,
             waiting_bytes_max=WAITING_BYTES_MAX,
         )
-        self._links = tuple(
-            ReplicaLink(entry, self._identity.context, settings, self) for entry in self._cluster.replicas
+        self._connections = tuple(
+            ReplicaConnection(entry, self._identity.context, settings, self) for entry in self._cluster.replicas
         )
-        self._running = asyncio.create_task(self._run_links(), name="bft client links")
+        self._running = asyncio.create_task(self._run_connections(), name="bft client connections")
         self._running.add_done_callback(self._on_stopped)
 
     async def close(self) -> None:
-        """Fail the calls under way with ClientClosed and close the links; idempotent."""
+        """Fail the calls under way with ClientClosed and close the connections; idempotent."""
         self._fail_all()
         self._send_queued()
         self._alarm.stop()
@@ -149,7 +149,7 @@ class Connection:
         return self._cluster
 
     def check_open(self) -> None:
-        """Raise the reason if the links have ended, because no answer would come."""
+        """Raise the reason if the connections have ended, because no answer would come."""
         if (failure := self.dispatcher.failure) is not None:
             raise failure
         if self._running is None or self._running.done():
@@ -159,52 +159,54 @@ class Connection:
     def replicas(self) -> tuple[ReplicaStatus, ...]:
         """By id; none before `open`."""
         return tuple(
-            ReplicaStatus(entry.id, str(entry.client), link.is_up, link.trouble)
-            for entry, link in zip(self._cluster.replicas, self._links, strict=False)
+            ReplicaStatus(entry.id, str(entry.client), connection.is_up, connection.trouble)
+            for entry, connection in zip(self._cluster.replicas, self._connections, strict=False)
         )
 
-    # --- the `Links` of the parts
+    # --- the `Connections` of the parts
 
     def send(self, replica: int, frame: bytes) -> None:
-        if replica >= len(self._links):  # it was asked for something, and left meanwhile
+        if replica >= len(self._connections):  # it was asked for something, and left meanwhile
             return
-        self._links[replica].send(frame)
+        self._connections[replica].send(frame)
         if not self._send_due and self._loop is not None:
-            # Later, so that all frames of this turn of the loop go out in one write for each link.
+            # Later, so that all frames of this turn of the loop go out in one write for each connection.
             self._send_due = True
             self._loop.call_soon(self._send_queued)
 
     def is_up(self, replica: int) -> bool:
-        return replica < len(self._links) and self._links[replica].is_up
+        return replica < len(self._connections) and self._connections[replica].is_up
 
     def is_answering(self, replica: int) -> bool:
-        return self._links[replica].is_answering
+        return self._connections[replica].is_answering
 
     def trouble(self) -> str:
-        return by_reason({at: link.trouble for at, link in enumerate(self._links) if link.trouble})
+        return by_reason(
+            {at: connection.trouble for at, connection in enumerate(self._connections) if connection.trouble}
+        )
 
-    # --- what the links report
+    # --- what the connections report
 
     def on_up(self, replica: int) -> None:
-        self.dispatcher.on_link_up(replica, self._now())
-        self.watches.on_link(replica)
-        self.stale_reads.on_link()
-        if self._when_linked is not None and not self._when_linked.done():
-            self._when_linked.set_result(NOTHING)
+        self.dispatcher.on_connected(replica, self._now())
+        self.watches.on_connected(replica)
+        self.stale_reads.on_connected()
+        if self._when_connected is not None and not self._when_connected.done():
+            self._when_connected.set_result(NOTHING)
         self._arm()
 
     def on_down(self, replica: int) -> None:
-        self.dispatcher.on_link_down(replica, self._now())
+        self.dispatcher.on_disconnected(replica, self._now())
         self._arm()
 
-    def follow(self, links: bytes) -> None:
-        """The replica is in a later epoch, to which these links lead.  Raises InvalidMessage if they do not."""
+    def follow(self, proofs: bytes) -> None:
+        """Follow a replica to its later epoch.  Raises InvalidMessage if the epoch-change proofs do not lead there."""
         try:
-            epochs = self._epochs.follow(links)
+            epochs = self._epochs.follow(proofs)
         except VerificationFailed as error:
             raise InvalidMessage(str(error)) from error
         if self._loop is not None:
-            self._loop.call_soon(self._enter_epoch, epochs)  # not while a link of this epoch calls us
+            self._loop.call_soon(self._enter_epoch, epochs)  # not while a connection of this epoch calls us
 
     def _enter_epoch(self, epochs: Epochs) -> None:
         """Go on with the present replicas; no call fails."""
@@ -220,8 +222,8 @@ class Connection:
         self.watches.enter_epoch(quorums)
         self.fast_reads.enter_epoch(quorums)
         self.stale_reads.enter_epoch(cluster)
-        for link in self._links:
-            link.abandon()
+        for connection in self._connections:
+            connection.abandon()
         self._dial()
         left.cancel()
         if self._store is not None and self._loop is not None:
@@ -237,7 +239,7 @@ class Connection:
                 elif frame_type == MessageType.REFUSAL:
                     refusal = self._authenticator.open_refusal(body)
                     if refusal.reason in _FULL:
-                        self._links[replica].close(_FULL[refusal.reason])
+                        self._connections[replica].close(_FULL[refusal.reason])
                     else:
                         self.dispatcher.on_refusal(replica, refusal, now)
                 elif frame_type == MessageType.LINKS:
@@ -271,8 +273,8 @@ class Connection:
 
     def _send_queued(self) -> None:
         self._send_due = False
-        for link in self._links:
-            link.flush()
+        for connection in self._connections:
+            connection.flush()
 
     def _on_alarm(self) -> None:
         self.dispatcher.on_deadline(self._now())
@@ -282,18 +284,18 @@ class Connection:
         if self._loop is not None:
             self._alarm.set(self.dispatcher.next_deadline, self._loop)
 
-    async def _run_links(self) -> None:
+    async def _run_connections(self) -> None:
         async with asyncio.TaskGroup() as group:
-            for link in self._links:
-                group.create_task(link.run())
+            for connection in self._connections:
+                group.create_task(connection.run())
 
     def _on_stopped(self, running: asyncio.Task[None]) -> None:
-        """Fail everything that waits, because no answer comes without links."""
-        if running is not self._running:  # links of an earlier epoch
+        """Fail everything that waits, because no answer comes without connections."""
+        if running is not self._running:  # connections of an earlier epoch
             return
         self._fail_all()
         if not running.cancelled() and (failure := running.exception()) is not None and self._loop is not None:
-            self._loop.call_exception_handler({"message": "a client's links failed", "exception": failure})
+            self._loop.call_exception_handler({"message": "a client's connections failed", "exception": failure})
 
     def _fail_all(self) -> None:
         self.dispatcher.close(_closed)
@@ -301,10 +303,10 @@ class Connection:
 
     def _not_opened(self, *, session: bool) -> BftError:
         trouble = self.trouble()
-        up = sum(link.is_up for link in self._links)
+        up = sum(connection.is_up for connection in self._connections)
         needed = self._replicas_needed(session=session)
         if up < needed:
-            text = f"connected to {up} of {len(self._links)} replicas, needs {needed}: {trouble}"
+            text = f"connected to {up} of {len(self._connections)} replicas, needs {needed}: {trouble}"
             return NoQuorum(text, replies=up)
         text = "no session was opened in time"
         return Timeout(f"{text}: {trouble}" if trouble else text, ambiguous=False)

@@ -12,10 +12,10 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from bft.client.bundler import Bundler, PendingCall, Waiter
-from bft.client.collector import Accepted, ReplyCollector, ViewTracker, replies_needed
+from bft.client.collector import AcceptedOutcome, ReplyCollector, ViewTracker, replies_needed
 from bft.client.errors import NotAuthorised, ResultLost, UpgradeNeeded
 from bft.client.exchange import Exchange
-from bft.client.ports import Links
+from bft.client.ports import Connections
 from bft.client.primary_probe import PrimaryProbe
 from bft.client.result import NOTHING, Result
 from bft.client.retry import Backoff, Jitter, RoundTrip
@@ -60,7 +60,7 @@ class Dispatcher:
         client: ClientKey,
         certificate: bytes,
         signer: Signer,
-        links: Links,
+        connections: Connections,
         nonce: Callable[[], int],  # the wall clock in ns
         jitter: Jitter | None = None,  # None: the settings'
         chance: Callable[[], float] | None = None,  # None: the system's
@@ -74,7 +74,7 @@ class Dispatcher:
         self._client = client
         self._certificate = certificate
         self._signer = signer
-        self._links = links
+        self._connections = connections
         self._nonce = nonce
         self._retry = settings.retry
         self._jitter = jitter or settings.retry.spread
@@ -178,7 +178,7 @@ class Dispatcher:
             self._send_first(exchange, now)
 
     def enter_epoch(self, cluster: ClusterConfig, signer: Signer) -> None:
-        """Other replicas took over, with the sessions: sign what is under way for them, and send it on new links."""
+        """Other replicas took over, with the sessions: sign what is under way for them, to be sent once connected."""
         self._cluster, self._signer = cluster, signer
         self._quorums = Quorums.of(cluster.parameters.n)
         self._views = ViewTracker(self._quorums, cluster.parameters.begins.view)
@@ -206,20 +206,20 @@ class Dispatcher:
 
     # --- from the replicas
 
-    def on_link_up(self, replica: ReplicaId, now: float) -> None:
+    def on_connected(self, replica: ReplicaId, now: float) -> None:
         """Send the requests that this replica may have missed."""
         for said_so in self._shut_out_by.values():
             said_so.discard(replica)
         for exchange in self._under_way():
-            if exchange.attempts > 1 or replica == self.primary or not self._links.is_up(self.primary):
-                self._links.send(replica, exchange.frame)
+            if exchange.attempts > 1 or replica == self.primary or not self._connections.is_up(self.primary):
+                self._connections.send(replica, exchange.frame)
         self.flush(now)
 
-    def on_link_down(self, replica: ReplicaId, now: float) -> None:
+    def on_disconnected(self, replica: ReplicaId, now: float) -> None:
         """If it was the primary, ask the others at once: they wait for the primary from when they hear of a request."""
         if replica == self.primary:
             for exchange in self._under_way():
-                if exchange.attempts == 1:  # only once, so that a flapping link does not make us flood the others
+                if exchange.attempts == 1:  # only once, so that a flapping connection does not make us flood the others
                     self._send_again(exchange, now)
 
     def on_replies(self, sender: ReplicaId, replies: Sequence[Reply], now: float) -> None:
@@ -233,7 +233,7 @@ class Dispatcher:
                 vouchers.add(sender, reply)
         if self._views.report(sender, replies[0].result.message.view):
             for exchange in self._under_way():
-                self._links.send(self.primary, exchange.frame)
+                self._connections.send(self.primary, exchange.frame)
         if is_news and (len(self._bundler) or self._window is None):
             self.flush(now)
 
@@ -297,7 +297,7 @@ class Dispatcher:
 
     def _can_be_heard(self) -> bool:
         needed = replies_needed(self._quorums, fast_reads=self._fast_reads)
-        return sum(map(self._links.is_up, range(self._quorums.n))) >= needed
+        return sum(map(self._connections.is_up, range(self._quorums.n))) >= needed
 
     def _expire_unsent(self, now: float) -> None:
         if now < self._bundler.earliest_deadline:
@@ -326,9 +326,11 @@ class Dispatcher:
         exchange.sent_at = now
         exchange.resend_at = now + exchange.backoff.next()
         self._due = min(self._due, exchange.earliest_deadline, exchange.resend_at)
-        exchange.to_all = not self._links.is_up(self.primary) or self._probe.chooses(under_way=len(self._exchanges))
+        exchange.to_all = not self._connections.is_up(self.primary) or self._probe.chooses(
+            under_way=len(self._exchanges)
+        )
         if not exchange.to_all:
-            self._links.send(self.primary, exchange.frame)
+            self._connections.send(self.primary, exchange.frame)
         else:
             self._send_to_all(exchange)
 
@@ -336,19 +338,19 @@ class Dispatcher:
         """Send to all, so that the backups relay the request and watch the primary.  OSDI'99 §4.1
 
         From the third sending on, leave out a replica whose answer is just arriving, unless it refused the request: a
-        large result on a slow link would otherwise begin again each time.
+        large result on a slow connection would otherwise begin again each time.
         """
         exchange.attempts += 1
         exchange.resend_at = now + exchange.backoff.next()
         self._due = min(self._due, exchange.resend_at)
         refused_by, exchange.refused_by = exchange.refused_by, {}
         for replica in range(self._quorums.n):
-            if exchange.attempts == _TO_ALL or replica in refused_by or not self._links.is_answering(replica):
-                self._links.send(replica, exchange.frame)
+            if exchange.attempts == _TO_ALL or replica in refused_by or not self._connections.is_answering(replica):
+                self._connections.send(replica, exchange.frame)
 
     def _send_to_all(self, exchange: Exchange) -> None:
         for replica in range(self._quorums.n):
-            self._links.send(replica, exchange.frame)
+            self._connections.send(replica, exchange.frame)
 
     # --- outcomes
 
@@ -359,7 +361,7 @@ class Dispatcher:
         window = self._window
         return self._exchanges.get(number) if window is not None and window.session == session else None
 
-    def _on_outcome(self, exchange: Exchange, accepted: Accepted, now: float) -> None:
+    def _on_outcome(self, exchange: Exchange, accepted: AcceptedOutcome, now: float) -> None:
         outcome = accepted.outcome
         if outcome.status is ReplyStatus.EXECUTED and exchange.in_place_of is None:
             self._finish(exchange, now)
@@ -443,7 +445,7 @@ class Dispatcher:
                 waiter.set_result(NOTHING)
 
     def _unanswered(self, exchange: Exchange) -> BftError:
-        why = _NO_ROOM[exchange.refusal] if exchange.refusal else self._links.trouble()
+        why = _NO_ROOM[exchange.refusal] if exchange.refusal else self._connections.trouble()
         text = "no result in time, but the operation was sent and may execute"
         return Timeout(f"{text}: {why}" if why else text, ambiguous=True)
 
@@ -452,7 +454,7 @@ class Dispatcher:
             text = f"{_NO_ROOM[refusal]}; the operation was not sent: try again later"
             again_at = min((e.resend_at for e in self._under_way() if e.refusal), default=now)
             return Overloaded(text, retry_after=max(again_at - now, self._round_trip.timeout))
-        trouble = self._links.trouble()
+        trouble = self._connections.trouble()
         why = trouble if trouble and not self._can_be_heard() else "no answer to what was sent before"
         return Timeout(f"the operation could not be sent in time: {why}", ambiguous=False)
 

@@ -56,7 +56,7 @@ class Exchange:
         self.earliest_deadline = min((call.deadline for call in calls), default=math.inf)
 
     def sign_again(self, request: Authenticated[Request], frame: bytes, collector: ReplyCollector) -> None:
-        """The same request for the replicas of another epoch; each gets it as soon as its link is there."""
+        """The same request for the replicas of another epoch; each gets it as soon as its connection is there."""
         self.request, self.frame, self.collector = request, frame, collector
         self.refused_by = {}
         self.refusal = ""

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from itertools import count
 from typing import Final, NamedTuple
 
-from bft.client.ports import Links
+from bft.client.ports import Connections
 from bft.codec import Query, QueryAnswer, encode_frame
 from bft.core.messages import ReplicaId, Seq
 from bft.core.quorum import Quorums
@@ -69,7 +69,7 @@ class ReadCollector:
         return len(self._answers) == self._quorums.n and not self.behind
 
 
-class _Reading:
+class _PendingRead:
     """A read under way."""
 
     __slots__ = ("agreed", "asked", "awaited", "collector", "frame")
@@ -86,14 +86,14 @@ class _Reading:
         return [at for at in self.collector.behind if at not in self.awaited and self.asked[at] < ROUNDS_MAX]
 
 
-class FastReads:
+class FastReader:
     """The fast reads of one client."""
 
-    def __init__(self, quorums: Quorums, links: Links, nonces: "count[int]") -> None:
+    def __init__(self, quorums: Quorums, connections: Connections, nonces: "count[int]") -> None:
         self._quorums = quorums
-        self._links = links
+        self._connections = connections
         self._nonces = nonces  # shared with the watches, because their answers have the same type
-        self._readings: dict[int, _Reading] = {}  # by nonce
+        self._readings: dict[int, _PendingRead] = {}  # by nonce
         self.accepted = 0
         self.given_up = 0  # these reads were ordered instead
 
@@ -101,7 +101,7 @@ class FastReads:
         """The answer of a quorum; None if no quorum agrees in time, and the read must be ordered."""
         nonce = next(self._nonces)
         loop = asyncio.get_running_loop()
-        reading = _Reading(self._quorums, encode_frame(Query(nonce, operation)), loop.create_future())
+        reading = _PendingRead(self._quorums, encode_frame(Query(nonce, operation)), loop.create_future())
         self._readings[nonce] = reading
         try:
             self._ask(reading, range(self._quorums.n))
@@ -125,7 +125,7 @@ class FastReads:
                 reading.agreed.set_result(None)
 
     def on_answer(self, replica: ReplicaId, answer: QueryAnswer) -> None:
-        """Take an answer that came on `replica`'s link, if somebody waits for it."""
+        """Take an answer that came on `replica`'s connection, if somebody waits for it."""
         reading = self._readings.get(answer.nonce)
         if reading is None or reading.agreed.done() or replica not in reading.awaited:
             return
@@ -138,15 +138,15 @@ class FastReads:
         elif reading.to_ask_again:
             asyncio.get_running_loop().call_later(_PAUSE_S, self._ask_again, reading)
 
-    def _ask_again(self, reading: _Reading) -> None:
+    def _ask_again(self, reading: _PendingRead) -> None:
         if not reading.agreed.done():
             self._ask(reading, reading.to_ask_again)
 
-    def _ask(self, reading: _Reading, replicas: Iterable[ReplicaId]) -> None:
+    def _ask(self, reading: _PendingRead, replicas: Iterable[ReplicaId]) -> None:
         for replica in replicas:
             reading.asked[replica] += 1
             reading.awaited.add(replica)
-            self._links.send(replica, reading.frame)
+            self._connections.send(replica, reading.frame)
 
 
 def patience(round_trip_s: float | None) -> float:

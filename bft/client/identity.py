@@ -28,7 +28,7 @@ KEY_FILE: Final = "client.key"
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class ClientIdentity:
     """A client's key, and the certificate that admits it."""
 
     key: PrivateKey
@@ -45,7 +45,7 @@ def identity_directory(cluster_path: Path, identity: str | Path) -> Path:
     return Path(identity)
 
 
-def load_identity(directory: Path, cluster: ClusterConfig) -> Identity:
+def load_identity(directory: Path, cluster: ClusterConfig) -> ClientIdentity:
     """Read and check the identity in ``directory``.  Raises ConfigurationError or EnvironmentFailure."""
     certificate_path, key_path = directory / CERTIFICATE_FILE, directory / KEY_FILE
     try:
@@ -78,7 +78,7 @@ def load_identity(directory: Path, cluster: ClusterConfig) -> Identity:
         raise ConfigurationError(str(error)) from error
     except OSError as error:
         raise EnvironmentFailure.of_file(key_path, error) from error
-    return Identity(key, subject, der, context)
+    return ClientIdentity(key, subject, der, context)
 
 
 def _others(directory: Path, cluster: ClusterConfig) -> str:

@@ -1,4 +1,4 @@
-"""The client's link to each replica, dialled again whenever it ends."""
+"""The client's connection to each replica, dialled again whenever it ends."""
 
 import asyncio
 import math
@@ -23,30 +23,30 @@ NOT_CONNECTED_YET: Final = "not connected yet"  # the trouble until the first at
 Frames = list[tuple[int, bytes]]
 
 
-class LinkOwner(Protocol):
-    """Is told of everything that happens on the links."""
+class ConnectionOwner(Protocol):
+    """Is told of everything that happens on the connections."""
 
     def on_up(self, replica: int) -> None: ...
 
     def on_down(self, replica: int) -> None: ...
 
-    def follow(self, links: bytes) -> None:
-        """The replica is in a later epoch, to which these links lead.  Raises InvalidMessage if they do not."""
+    def follow(self, proofs: bytes) -> None:
+        """Follow a replica to its later epoch.  Raises InvalidMessage if the epoch-change proofs do not lead there."""
         ...
 
     def on_frames(self, replica: int, frames: Frames) -> None:
-        """Raises InvalidMessage for what no correct replica sends: the link is then closed."""
+        """Raises InvalidMessage for what no correct replica sends: the connection is then closed."""
         ...
 
 
 class FairReader:
-    """Handles the frames of one link in turns, so that a replica that floods its link does not drown the others.
+    """Handles the frames of one connection in turns, so that a replica that floods does not drown the others.
 
-    If frames are left after a turn, the link is not read until every other link could have had as much time.
+    If frames are left after a turn, the connection is not read until every other one could have had as much time.
     """
 
-    def __init__(self, link: Link, handle: Callable[[Frames], None], *, senders: int) -> None:
-        self._link = link
+    def __init__(self, connection: Link, handle: Callable[[Frames], None], *, senders: int) -> None:
+        self._connection = connection
         self._handle = handle
         self._senders = senders
         self._waiting: deque[tuple[int, bytes]] = deque()
@@ -65,21 +65,21 @@ class FairReader:
             self._handle(frames)
         except InvalidMessage as error:
             self._waiting.clear()
-            self._link.close(str(error))
+            self._connection.close(str(error))
 
     def _take_turn(self) -> None:
-        if not self._link.is_open:  # its last frames are lost, like those that were still on their way
+        if not self._connection.is_open:  # its last frames are lost, like those that were still on their way
             return
         loop = asyncio.get_running_loop()
         began = loop.time()
         self._hand_over(self._next())
         if self._waiting:
             self._paused = True
-            self._link.pause_reading()
+            self._connection.pause_reading()
             loop.call_later(self._senders * (loop.time() - began), self._take_turn)
         elif self._paused:
             self._paused = False
-            self._link.resume_reading()
+            self._connection.resume_reading()
 
     def _next(self) -> Frames:
         waiting = self._waiting
@@ -90,22 +90,24 @@ class FairReader:
         return turn
 
 
-class ReplicaLink:
-    """The link to one replica.
+class ReplicaConnection:
+    """The connection to one replica.
 
-    Only the holder of the key that cluster.toml pins for the replica is admitted.  So every frame on the link is the
-    replica's own word, also without a signature.
+    Only the holder of the key that cluster.toml pins for the replica is admitted.  So every frame on the connection
+    is the replica's own word, also without a signature.
     """
 
-    def __init__(self, entry: ReplicaEntry, context: ssl.SSLContext, settings: LinkSettings, owner: LinkOwner) -> None:
+    def __init__(
+        self, entry: ReplicaEntry, context: ssl.SSLContext, settings: LinkSettings, owner: ConnectionOwner
+    ) -> None:
         self._entry: Final = entry
         self._context = context
         self._settings = settings
         self._owner = owner
         self._open: Link | None = None
-        self._reader: FairReader | None = None  # of the latest link
+        self._reader: FairReader | None = None  # of the latest connection
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
-        self._opened_at = math.inf  # the latest link, in the loop's time
+        self._opened_at = math.inf  # the latest connection, in the loop's time
         self._is_abandoned = False
         self.trouble = NOT_CONNECTED_YET  # empty while connected
 
@@ -118,17 +120,17 @@ class ReplicaLink:
         return self._open is not None and self._open.is_receiving
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame for `flush`, or drop it if there is no link."""
+        """Queue a frame for `flush`, or drop it if there is no connection."""
         if self._open is not None:
             self._open.send(frame)
 
     def close(self, reason: str) -> None:
-        """End the link that is open now; `run` dials again."""
+        """End the connection that is open now; `run` dials again."""
         if self._open is not None:
             self._open.close(reason)
 
     def abandon(self) -> None:
-        """Tell the owner nothing any more, because it has other links."""
+        """Tell the owner nothing any more, because it has other connections."""
         self._is_abandoned = True
         self.close("")
 
@@ -147,47 +149,47 @@ class ReplicaLink:
             await asyncio.sleep(self._backoff.next())
 
     async def _dial_once(self) -> str:
-        """Open one link and wait for its end; return why it ended."""
-        link = Link(self, self._settings, follow=self._owner.follow)
+        """Open one connection and wait for its end; return why it ended."""
+        connection = Link(self, self._settings, follow=self._owner.follow)
         try:
-            transport = await dial(link, self._entry.client, self._context)
+            transport = await dial(connection, self._entry.client, self._context)
         except OSError as error:
             return explain(error)
         try:
             keep_alive(transport.get_extra_info("socket"))
-            await asyncio.shield(link.lost)
+            await asyncio.shield(connection.lost)
         except OSError as error:
             return explain(error)
         finally:
-            link.close()
-            await asyncio.wait((link.lost,), timeout=SHUTDOWN_TIMEOUT_S)
+            connection.close()
+            await asyncio.wait((connection.lost,), timeout=SHUTDOWN_TIMEOUT_S)
             transport.abort()
-        return link.reason or "the replica closed the connection"
+        return connection.reason or "the replica closed the connection"
 
-    # --- the handler of the link
+    # --- the handler of the connection
 
-    def admit(self, link: Link) -> None:
-        certificate = link.certificate
+    def admit(self, connection: Link) -> None:
+        certificate = connection.certificate
         subject = certificate.subject_identity
         if subject.role is not Role.REPLICA or subject.name != str(self._entry.id):
             raise LinkRefused(f"at its address answers {subject.role} {subject.name}")
         if certificate.public_key.raw != self._entry.public_key:
             raise LinkRefused("its key is not the one that cluster.toml pins")
 
-    def opened(self, link: Link) -> None:
-        self._open = link
-        self._reader = FairReader(link, self._on_frames, senders=self._settings.limits.n)
+    def opened(self, connection: Link) -> None:
+        self._open = connection
+        self._reader = FairReader(connection, self._on_frames, senders=self._settings.limits.n)
         self.trouble = ""
         self._opened_at = asyncio.get_running_loop().time()
         if not self._is_abandoned:
             self._owner.on_up(self._entry.id)
 
-    def received(self, link: Link, frames: Frames) -> None:
+    def received(self, connection: Link, frames: Frames) -> None:
         if self._reader is not None:
             self._reader.add(frames)
 
-    def closed(self, link: Link, reason: str) -> None:
-        if self._open is link:
+    def closed(self, connection: Link, reason: str) -> None:
+        if self._open is connection:
             self._open = None
             self.trouble = reason or "the replica closed the connection"
             if not self._is_abandoned:

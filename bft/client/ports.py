@@ -5,11 +5,11 @@ from typing import Protocol
 from bft.core.messages import ReplicaId
 
 
-class Links(Protocol):
+class Connections(Protocol):
     """The way to the replicas."""
 
     def send(self, replica: ReplicaId, frame: bytes) -> None:
-        """Send soon.  The frame is lost if there is no link or it is full, so the sender must be able to repeat it."""
+        """Send soon.  A missing or full connection loses the frame, so the sender must be able to repeat the frame."""
         ...
 
     def is_up(self, replica: ReplicaId) -> bool: ...

@@ -6,7 +6,7 @@ from collections import OrderedDict
 from bft.errors import Timeout
 
 
-class Room:
+class InflightLimit:
     """Places for calls, given out in the order of asking.
 
     `asyncio.Semaphore` searches its whole queue for each waiter that is cancelled, and thousands of calls may wait.
@@ -19,16 +19,16 @@ class Room:
         self._free = places  # 0 while a call waits
         self._waiting: OrderedDict[asyncio.Future[None], None] = OrderedDict()
 
-    def try_enter(self) -> bool:
+    def try_acquire(self) -> bool:
         """Take a place if one is free."""
         if not self._free:
             return False
         self._free -= 1
         return True
 
-    async def enter(self, deadline: float) -> None:
+    async def acquire(self, deadline: float) -> None:
         """Take a place by `deadline`, in seconds of the event loop's clock.  Raises Timeout."""
-        if self.try_enter():
+        if self.try_acquire():
             return
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting[turn] = None
@@ -39,7 +39,7 @@ class Room:
             text = f"{self._places} calls were under way all the time; the operation was not sent"
             raise Timeout(text, ambiguous=False) from None
 
-    def leave(self) -> None:
+    def release(self) -> None:
         """Give a place back; the call that has waited longest gets it."""
         while self._waiting:
             turn, _ = self._waiting.popitem(last=False)
@@ -54,5 +54,5 @@ class Room:
         except asyncio.CancelledError:
             self._waiting.pop(turn, None)
             if not turn.cancelled():  # the place came at the same moment
-                self.leave()
+                self.release()
             raise

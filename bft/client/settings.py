@@ -5,7 +5,7 @@ from typing import Final
 
 from bft.client.retry import RetryPolicy
 
-WATCHES_PER_LINK_MAX: Final = 128  # a replica holds no more
+WATCHES_PER_CONNECTION_MAX: Final = 128  # a replica holds no more
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,12 +19,12 @@ class ClientSettings:
     bundle_bytes_max: int = 256 << 10
     retry: RetryPolicy = field(default_factory=RetryPolicy)
     tracing: bool = True  # spans of the calls, if OpenTelemetry's API is installed
-    watches_max: int = WATCHES_PER_LINK_MAX  # watches open at the same time
+    watches_max: int = WATCHES_PER_CONNECTION_MAX  # watches open at the same time
 
     def __post_init__(self) -> None:
         if not self.timeout_s > 0:
             raise ValueError("timeout_s must be positive")
-        if not 0 <= self.watches_max <= WATCHES_PER_LINK_MAX:
-            raise ValueError(f"watches_max is 0 to {WATCHES_PER_LINK_MAX}")
+        if not 0 <= self.watches_max <= WATCHES_PER_CONNECTION_MAX:
+            raise ValueError(f"watches_max is 0 to {WATCHES_PER_CONNECTION_MAX}")
         if min(self.calls_max, self.bundles_max, self.bundle_operations_max, self.bundle_bytes_max) < 1:
             raise ValueError("calls_max, bundles_max, bundle_operations_max and bundle_bytes_max must be positive")

@@ -7,14 +7,14 @@ from itertools import count
 from typing import Final, NamedTuple
 
 from bft.client.errors import NoProof, by_reason
-from bft.client.ports import Links
+from bft.client.ports import Connections
 from bft.codec import Proof, Prove, encode_frame
 from bft.config import ClusterConfig
 from bft.core.messages import ReplicaId
 from bft.errors import VerificationFailed
 from bft.state_proof import Proven, StateProof
 
-ANSWER_S: Final = 1.0  # after that the next replica is asked; likewise for a link that does not come up
+ANSWER_S: Final = 1.0  # after that the next replica is asked; likewise for a connection that does not come up
 
 
 class Stored(NamedTuple):
@@ -25,24 +25,24 @@ class Stored(NamedTuple):
     age_s: float  # of the checkpoint, by this machine's clock
 
 
-class StaleReads:
+class StaleReader:
     """The proofs that one client waits for."""
 
     def __init__(
         self,
         cluster: ClusterConfig,
-        links: Links,
+        connections: Connections,
         nonces: "count[int]",
         wall_ns: Callable[[], int] = time.time_ns,
     ) -> None:
         self._cluster = cluster
-        self._links = links
+        self._connections = connections
         self._nonces = nonces
         self._turns = count(next(nonces))  # chooses the replica that a read asks first
         self._wall_ns = wall_ns
         self._waiting: dict[tuple[ReplicaId, int], asyncio.Future[bytes]] = {}
         self._failed: set[ReplicaId] = set()  # replicas whose latest proof was useless or did not come: asked last
-        self._link_came_up = asyncio.Event()
+        self._connection_came_up = asyncio.Event()
 
     async def prove(self, key: bytes, *, max_age: float | None, deadline: float) -> Stored:
         """Ask one replica after the other until a proof holds and is not too old.  Raises NoProof."""
@@ -50,11 +50,11 @@ class StaleReads:
         n = len(self._cluster.replicas)
         first = next(self._turns)
         left = sorted([(first + offset) % n for offset in range(n)], key=self._failed.__contains__)
-        links_by = min(deadline, asyncio.get_running_loop().time() + ANSWER_S)
+        connections_by = min(deadline, asyncio.get_running_loop().time() + ANSWER_S)
         while left:
-            replica = next(filter(self._links.is_up, left), None)
+            replica = next(filter(self._connections.is_up, left), None)
             if replica is None:
-                if await self._another_link(links_by):
+                if await self._another_connection(connections_by):
                     continue
                 reasons |= dict.fromkeys(left, "not connected")
                 break
@@ -69,12 +69,12 @@ class StaleReads:
                 return stored
         raise NoProof(f"no replica proves it: {by_reason(reasons)}")
 
-    async def _another_link(self, deadline: float) -> bool:
-        """Whether a link comes up in time.  A client that was just opened may be connected to a faulty replica only."""
-        self._link_came_up.clear()
+    async def _another_connection(self, deadline: float) -> bool:
+        """Whether a connection comes up in time.  A new client may be connected to a faulty replica only."""
+        self._connection_came_up.clear()
         try:
             async with asyncio.timeout_at(deadline):
-                return await self._link_came_up.wait()
+                return await self._connection_came_up.wait()
         except TimeoutError:
             return False
 
@@ -86,9 +86,9 @@ class StaleReads:
             if not answer.done():
                 answer.set_exception(VerificationFailed("was asked when the replicas changed: ask again"))
 
-    def on_link(self) -> None:
-        """A link came up."""
-        self._link_came_up.set()
+    def on_connected(self) -> None:
+        """A connection came up."""
+        self._connection_came_up.set()
 
     async def _of(self, replica: ReplicaId, key: bytes, max_age: float | None, deadline: float) -> Stored:
         loop = asyncio.get_running_loop()
@@ -96,7 +96,7 @@ class StaleReads:
         answer: asyncio.Future[bytes] = loop.create_future()
         self._waiting[asked] = answer
         try:
-            self._links.send(replica, encode_frame(Prove(asked[1], key)))
+            self._connections.send(replica, encode_frame(Prove(asked[1], key)))
             async with asyncio.timeout_at(min(deadline, loop.time() + ANSWER_S)):
                 encoded = await answer
         finally:

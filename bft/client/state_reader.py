@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from bft.client.administrator import AdministratorLink, UselessAnswer, connected
+from bft.client.administrator import AdminConnection, UselessAnswer, connected
 from bft.client.errors import by_reason
-from bft.client.identity import Identity
+from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.config import ClusterConfig
 from bft.core.messages import CheckpointCertificate, FetchState, Seq, StableCheckpoint
@@ -27,7 +27,7 @@ Progress = Callable[[int, int, int, int], None]  # replica, nodes received, node
 class StateReader:
     """Reads for one backup.  Nodes from one replica are kept when another takes over, also at a later checkpoint."""
 
-    def __init__(self, config: ClusterConfig, identity: Identity, verify: Verifier, progress: Progress) -> None:
+    def __init__(self, config: ClusterConfig, identity: ClientIdentity, verify: Verifier, progress: Progress) -> None:
         self._config = config
         self._identity = identity
         self._verify = verify
@@ -80,15 +80,15 @@ class StateReader:
 
     async def _read_from(self, replica: int, *, nodes: bool) -> tuple[bytes, MerkleTrie] | None:
         try:
-            async with connected(self._config, replica, self._identity) as link:
-                await self._learn(link)
-                return await self._read_nodes(replica, link) if nodes else None
+            async with connected(self._config, replica, self._identity) as connection:
+                await self._learn(connection)
+                return await self._read_nodes(replica, connection) if nodes else None
         except TimeoutError:
             raise UselessAnswer("too slow") from None
 
-    async def _learn(self, link: AdministratorLink) -> None:
+    async def _learn(self, connection: AdminConnection) -> None:
         """Read towards this replica's checkpoint if it is the newest so far."""
-        kind, body = await link.ask(FetchState(0, (b"",)))
+        kind, body = await connection.ask(FetchState(0, (b"",)))
         if kind != MessageType.STABLE_CHECKPOINT:
             raise UselessAnswer(_NONE_YET)
         certificate = self._verify(body, self._config)
@@ -97,7 +97,7 @@ class StateReader:
             self._sync = StateSync(root, MerkleTrie()) if before is None else before.towards(root)
             self._target = certificate
 
-    async def _read_nodes(self, replica: int, link: AdministratorLink) -> tuple[bytes, MerkleTrie] | None:
+    async def _read_nodes(self, replica: int, connection: AdminConnection) -> tuple[bytes, MerkleTrie] | None:
         """The state; None if this replica did not complete it within its share of the time."""
         loop = asyncio.get_running_loop()
         until = loop.time() + _SHARE_S
@@ -109,7 +109,7 @@ class StateReader:
                 return None
             paths = sync.missing(self._limits.nodes_max)
             try:
-                kind, body = await link.ask(FetchState(target.seq, tuple(paths)))
+                kind, body = await connection.ask(FetchState(target.seq, tuple(paths)))
                 if kind != MessageType.STATE_CHUNK:
                     raise UselessAnswer(_NONE_YET)
                 chunk = decode_body(MessageType.STATE_CHUNK, body, self._limits).unverified

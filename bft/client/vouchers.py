@@ -1,6 +1,6 @@
 """Material for receipts: the replies to a request, kept as long as somebody holds one of its results."""
 
-from bft.client.collector import Accepted
+from bft.client.collector import AcceptedOutcome
 from bft.client.errors import NoReceipt
 from bft.config import ClusterConfig
 from bft.core.messages import Authenticated, ReplicaId, Reply, Request, RequestKind
@@ -16,7 +16,7 @@ class Vouchers:
 
     __slots__ = ("__weakref__", "_cluster", "_outcome", "_request", "_vouched")
 
-    def __init__(self, cluster: ClusterConfig, request: Authenticated[Request], accepted: Accepted) -> None:
+    def __init__(self, cluster: ClusterConfig, request: Authenticated[Request], accepted: AcceptedOutcome) -> None:
         self._cluster = cluster
         self._request = request
         self._outcome = accepted.outcome
@@ -27,7 +27,7 @@ class Vouchers:
         }
 
     def add(self, sender: ReplicaId, reply: Reply) -> None:
-        """Add a late reply that came on ``sender``'s link.  A receipt needs it if another reply is badly signed."""
+        """Add a late reply from ``sender``'s connection.  A receipt needs it if another reply is badly signed."""
         if reply.result.message.replica == sender and reply.outcome == self._outcome:
             self._vouched[sender] = (reply.result, reply.index, reply.count, reply.path)
 

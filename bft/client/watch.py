@@ -7,7 +7,7 @@ from itertools import count
 from typing import Final
 
 from bft.client.event_merger import Change, EventMerger
-from bft.client.ports import Links
+from bft.client.ports import Connections
 from bft.codec import QueryAnswer, Watch, encode_frame
 from bft.core.messages import ReplicaId
 from bft.core.quorum import Quorums
@@ -28,11 +28,11 @@ class NoEvents(ValueError):
     """A well-formed answer without events: ask again later."""
 
 
-class Stream:
+class WatchStream:
     """One watch: asks every replica and merges their answers."""
 
     def __init__(
-        self, number: int, hub: "Watches", start: bytes, end: bytes | None, since: int, *, previous: bool
+        self, number: int, hub: "ClientWatches", start: bytes, end: bytes | None, since: int, *, previous: bool
     ) -> None:
         self.number = number
         self._hub = hub
@@ -76,8 +76,8 @@ class Stream:
         self._again_at = [0.0] * quorums.n
         self._errors.clear()
 
-    def on_link(self, replica: ReplicaId) -> None:
-        """Ask again on a new link, because the question on the old one is lost."""
+    def on_connected(self, replica: ReplicaId) -> None:
+        """Ask again on a new connection, because the question on the old one is lost."""
         self._asked[replica] = None
         self._again_at[replica] = 0.0
         self._ask(replica, asyncio.get_running_loop().time())
@@ -136,32 +136,32 @@ class Stream:
             self._ask(replica, now)
 
     def _ask(self, replica: ReplicaId, now: float) -> None:
-        if not self._merger.wants(replica) or now < self._again_at[replica] or not self._hub.links.is_up(replica):
+        if not self._merger.wants(replica) or now < self._again_at[replica] or not self._hub.connections.is_up(replica):
             return
         since = self._merger.ask(replica)
         nonce = next(self._hub.nonces)
         self._asked[replica] = nonce, since
         self._again_at[replica] = now + OVERDUE_S
         operation = self._question(since)
-        self._hub.links.send(replica, encode_frame(Watch(self.number, nonce, round(WAIT_S * 1000), operation)))
+        self._hub.connections.send(replica, encode_frame(Watch(self.number, nonce, round(WAIT_S * 1000), operation)))
 
     def end(self) -> None:
         """Tell the replicas that nobody waits any more."""
         for replica, asked in enumerate(self._asked):
             if asked is not None:
                 operation = self._question(asked[1])
-                self._hub.links.send(replica, encode_frame(Watch(self.number, 0, 0, operation)))
+                self._hub.connections.send(replica, encode_frame(Watch(self.number, 0, 0, operation)))
 
 
-class Watches:
+class ClientWatches:
     """All watches of one client."""
 
-    def __init__(self, quorums: Quorums, links: Links, *, most: int) -> None:
+    def __init__(self, quorums: Quorums, connections: Connections, *, most: int) -> None:
         self.quorums = quorums
-        self.links = links
+        self.connections = connections
         self.nonces = count(1)
         self._most = most
-        self._streams: dict[int, Stream] = {}
+        self._streams: dict[int, WatchStream] = {}
 
     def __len__(self) -> int:
         return len(self._streams)
@@ -173,7 +173,7 @@ class Watches:
         number = next((number for number in range(self._most) if number not in self._streams), None)
         if number is None:
             raise Overloaded(f"this client has {self._most} watches already: end some, or set watches_max")
-        stream = self._streams[number] = Stream(number, self, start, end, since, previous=previous)
+        stream = self._streams[number] = WatchStream(number, self, start, end, since, previous=previous)
         try:
             while True:
                 for change in await stream.next():
@@ -193,10 +193,10 @@ class Watches:
         for stream in self._streams.values():
             stream.fail(error)
 
-    def on_link(self, replica: ReplicaId) -> None:
-        """The link to a replica came up."""
+    def on_connected(self, replica: ReplicaId) -> None:
+        """The connection to a replica came up."""
         for stream in self._streams.values():
-            stream.on_link(replica)
+            stream.on_connected(replica)
 
     def on_answer(self, replica: ReplicaId, answer: QueryAnswer) -> None:
         for stream in self._streams.values():

@@ -177,7 +177,7 @@ class PendingRequests:
                 entry = self._insert(request, request_id, origin=None, proposed=True)
             else:
                 self._set_proposed(entry)
-            self._send_off(entry)
+            self._mark_in_flight(entry)
 
     def _owes_too_much(self, party: Party, size: int) -> bool:
         """Whether the primary could not work off all that this client asks for before a backup loses patience.
@@ -269,7 +269,7 @@ class PendingRequests:
             self._turns.pass_on(origin)
             self._set_proposed(entry)
             taken.append(entry.request)
-            self._send_off(entry)
+            self._mark_in_flight(entry)
             if entry.account.in_flight >= _IN_FLIGHT_MAX and self.shares.is_contended:
                 held_back.add(entry.account.party)
         return tuple(taken)
@@ -286,7 +286,7 @@ class PendingRequests:
                 continue
             if not gone.proposed:
                 self._set_proposed(gone)
-            self._land(gone)
+            self._clear_in_flight(gone)
             account, length = gone.account, len(gone.request.payload)
             account.owed -= gone.size
             if not account.owed:
@@ -461,7 +461,7 @@ class PendingRequests:
         """An empty account if the client has no pending request."""
         return self._accounts.get(party) or Account(party)
 
-    def _send_off(self, entry: PendingRequest) -> None:
+    def _mark_in_flight(self, entry: PendingRequest) -> None:
         """It is in a proposal.  Backups note that too, so that they know which clients the primary lets rest."""
         account = entry.account
         if not entry.in_flight and account.party != NAMELESS:  # without a session no request is dear, however long
@@ -470,7 +470,7 @@ class PendingRequests:
             if account.in_flight >= _IN_FLIGHT_MAX and account.dear_since_ns is None:
                 account.dear_since_ns = self._context.now_ns
 
-    def _land(self, entry: PendingRequest) -> None:
+    def _clear_in_flight(self, entry: PendingRequest) -> None:
         """It is in no proposal any more."""
         account = entry.account
         account.in_flight -= entry.in_flight
@@ -492,7 +492,7 @@ class PendingRequests:
 
     def _set_unproposed(self, entry: PendingRequest) -> None:
         """It waits for the turn of the origin that brought it, and for no other."""
-        self._land(entry)
+        self._clear_in_flight(entry)
         entry.proposed = False
         entry.queued = (entry.origin,)
         entry.account.unproposed += 1

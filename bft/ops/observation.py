@@ -25,7 +25,7 @@ from bft.ops.directory import CLIENTS, Home
 from bft.ops.replica_status import read_identity, read_status
 
 if TYPE_CHECKING:
-    from bft.client.identity import Identity
+    from bft.client.identity import ClientIdentity
     from bft.core.messages import Evidence
 
 TIMEOUT_S: Final = 2.0
@@ -143,7 +143,7 @@ class _Administrator:
             raise BftError(explain(error).lower()) from error
 
     @cached_property
-    def _identity(self) -> "Identity":
+    def _identity(self) -> "ClientIdentity":
         from bft.client.identity import load_identity
 
         if self.directory is None:

@@ -8,7 +8,7 @@ import pytest
 
 import bft
 from bft.client import ClientSettings
-from bft.client.links import ReplicaLink
+from bft.client.links import ReplicaConnection
 from bft.client.retry import Backoff
 from bft.node import watches as node_watches
 from tests.integration.fake_replicas import until
@@ -194,7 +194,7 @@ async def test_a_watch_ends_when_the_links_fail(tmp_path, monkeypatch):
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         watching = asyncio.ensure_future(take(client.watch(since=1), 1, seconds=10))
         await until(lambda: any(len(node.watches) for node in nodes))
-        monkeypatch.setattr(ReplicaLink, "closed", lambda *_: None)
+        monkeypatch.setattr(ReplicaConnection, "closed", lambda *_: None)
         monkeypatch.setattr(Backoff, "next", lambda _: "no number")
         nodes[0].clients.close()
         with pytest.raises(bft.ClientClosed):

@@ -10,8 +10,8 @@ from bft.client.alarm import Alarm
 def test_an_alarm_that_is_already_due_can_be_set_again_under_uvloop() -> None:
     """uvloop's `call_at` with a time in the past returns a handle that cannot tell its time.
 
-    Found by the benchmark: the link that was being read closed on it, reconnected, and closed again until calls timed
-    out.
+    Found by the benchmark: the connection that was being read closed on it, reconnected, and closed again until calls
+    timed out.
     """
 
     async def set_twice() -> int:

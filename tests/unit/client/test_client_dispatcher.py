@@ -205,7 +205,7 @@ def test_operations_that_were_left_out_did_not_execute_if_they_then_time_out():
     world = World.registered()
     _, left_out = world.submit(b"a", b"b", timeout=5)
     (request,) = world.take()
-    world.links.down = {0, 1, 2, 3}
+    world.connections.down = {0, 1, 2, 3}
     world.answer(request, results=(encode_ok(b"large"),), replicas=(0, 1))
     world.pass_time(5)
     assert not left_out.ambiguous
@@ -234,22 +234,22 @@ def test_the_first_copy_goes_to_the_primary_alone_and_later_ones_to_all():
 
 
 def test_a_replica_whose_answer_is_arriving_gets_no_third_copy_of_the_request():
-    """Else it says each of several large results again and again, and a slow link never comes to the end of them."""
+    """Else it says each of several large results again and again, and a slow connection never carries them all."""
     world = World.registered()
-    world.links.speaking = {0, 2, 3}
+    world.connections.speaking = {0, 2, 3}
     world.submit(b"a", timeout=100)
     world.pass_time(1.5)
     assert world.receivers() == [0, 0, 1, 2, 3]
     world.pass_time(10)
     assert set(world.receivers()) == {1}
-    world.links.speaking = set()
+    world.connections.speaking = set()
     world.pass_time(10)
     assert set(world.receivers()) == {0, 1, 2, 3}
 
 
 def test_a_replica_that_refused_a_request_gets_it_again_although_an_answer_is_arriving():
     world = World.registered()
-    world.links.speaking = {0, 1, 2, 3}
+    world.connections.speaking = {0, 1, 2, 3}
     world.submit(b"a", timeout=100)
     world.pass_time(1.5)
     (request,) = world.take()
@@ -282,7 +282,7 @@ def test_how_long_a_request_took_that_was_sent_again_tells_nothing_of_the_round_
 
 def test_when_the_primary_cannot_be_reached_the_first_copy_goes_to_the_others():
     world = World.registered()
-    world.links.down = {0}
+    world.connections.down = {0}
     world.submit(b"a")
     assert world.receivers() == [1, 2, 3]
 
@@ -318,30 +318,30 @@ def test_requests_under_way_go_to_a_new_primary_as_soon_as_it_is_known():
 
 def test_a_replica_that_comes_back_is_sent_what_is_overdue():
     world = World.registered()
-    world.links.down = {0, 3}
+    world.connections.down = {0, 3}
     world.submit(b"a", timeout=100)
     world.receivers()
-    world.links.down = {3}
-    world.dispatcher.on_link_up(0, world.now)
+    world.connections.down = {3}
+    world.dispatcher.on_connected(0, world.now)
     assert world.receivers() == [0]
 
 
-def test_when_the_link_to_the_primary_breaks_the_others_are_asked_at_once_and_once():
+def test_when_the_connection_to_the_primary_breaks_the_others_are_asked_at_once_and_once():
     world = World.registered()
     world.submit(b"a", timeout=100)
     world.receivers()
-    world.links.down = {0}
-    world.dispatcher.on_link_down(0, world.now)
-    world.dispatcher.on_link_down(0, world.now)
+    world.connections.down = {0}
+    world.dispatcher.on_disconnected(0, world.now)
+    world.dispatcher.on_disconnected(0, world.now)
     assert world.receivers() == [1, 2, 3]
 
 
-def test_a_broken_link_to_a_backup_changes_nothing():
+def test_a_broken_connection_to_a_backup_changes_nothing():
     world = World.registered()
     world.submit(b"a", timeout=100)
     world.receivers()
-    world.links.down = {2}
-    world.dispatcher.on_link_down(2, world.now)
+    world.connections.down = {2}
+    world.dispatcher.on_disconnected(2, world.now)
     assert world.receivers() == []
 
 
@@ -350,13 +350,13 @@ def test_a_broken_link_to_a_backup_changes_nothing():
 
 def test_a_call_that_was_never_sent_times_out_unambiguously():
     world = World.registered()
-    world.links.down = {0, 1, 2}
+    world.connections.down = {0, 1, 2}
     (waiter,) = world.submit(b"a", timeout=5)
     world.pass_time(5)
     assert isinstance(waiter.error, Timeout)
     assert not waiter.ambiguous
-    world.links.down = set()
-    world.dispatcher.on_link_up(0, world.now)
+    world.connections.down = set()
+    world.dispatcher.on_connected(0, world.now)
     world.pass_time(60)
     assert world.take() == []
 
@@ -528,11 +528,11 @@ def test_each_call_that_is_refused_gets_an_error_of_its_own():
 def withdrawn(world: World) -> tuple[Waiter, Authenticated[Request], Authenticated[Request]]:
     """A call whose request f+1 replicas do not know yet; the request, and the one in its place."""
     (waiter,) = world.submit(b"a")
-    request = world.links.sent[-1][1]
+    request = world.connections.sent[-1][1]
     world.refuse(request, replicas=[3], reason=Rejection.TOO_NEW)
-    assert world.links.sent[-1][1] == request
+    assert world.connections.sent[-1][1] == request
     world.refuse(request, replicas=[1, 2], reason=Rejection.TOO_NEW)
-    instead = world.links.sent[-1][1]
+    instead = world.connections.sent[-1][1]
     assert not waiter.done()
     return waiter, request, instead
 

@@ -66,12 +66,12 @@ class Cluster:
     def run(self, until: float) -> None:
         world = self.world
         while True:
-            for replica, request in world.links.sent:
+            for replica, request in world.connections.sent:
                 if replica == LIAR:
                     self.lie(request)
                 elif self.chance.random() >= self.loss:
                     self.later(replica, request)
-            world.links.sent.clear()
+            world.connections.sent.clear()
             due = min(world.dispatcher.next_deadline, self.events[0][0] if self.events else until)
             if due >= until:
                 world.now = until

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft.client.collector import ReplyCollector
-from bft.client.fast_reads import ROUNDS_MAX, Agreed, FastReads, ReadCollector, patience
+from bft.client.fast_reads import ROUNDS_MAX, Agreed, FastReader, ReadCollector, patience
 from bft.codec import QueryAnswer
 from bft.core.quorum import Quorums
 from tests.unit.client.world import World, outcome_of, reply_of, signed_request
@@ -185,13 +185,13 @@ def test_on_a_cluster_with_fast_reads_an_ordered_result_takes_a_quorum():
     assert [without.add(replica, reply_of(outcome, replica)) is not None for replica in range(2)] == [0, 1]
 
 
-def test_on_such_a_cluster_nothing_is_sent_to_fewer_than_a_quorum_of_links():
+def test_on_such_a_cluster_nothing_is_sent_to_fewer_than_a_quorum_of_connections():
     world = World(fast_reads=True)
-    world.links.down.update({2, 3})
+    world.connections.down.update({2, 3})
     world.dispatcher.flush(world.now)
     assert world.take() == []
-    world.links.down.remove(2)
-    world.dispatcher.on_link_up(2, world.now)
+    world.connections.down.remove(2)
+    world.dispatcher.on_connected(2, world.now)
     assert len(world.take()) == 1
 
 
@@ -201,7 +201,7 @@ def test_how_long_a_read_waits_follows_the_round_trips_within_bounds(round_trip_
 
 
 class Asked:
-    """Links that remember who was asked."""
+    """Connections that remember who was asked."""
 
     def __init__(self) -> None:
         self.replicas: list[int] = []
@@ -220,8 +220,8 @@ class Asked:
 
 
 async def test_a_replica_that_answers_again_and_again_uses_up_no_turn_of_one_that_is_behind():
-    links = Asked()
-    reads = FastReads(FOUR, links, count(1))
+    connections = Asked()
+    reads = FastReader(FOUR, connections, count(1))
     reading = asyncio.ensure_future(reads.read(b"get", patience_s=20))
     await asyncio.sleep(0)
     for replica in (0, 1):
@@ -229,10 +229,10 @@ async def test_a_replica_that_answers_again_and_again_uses_up_no_turn_of_one_tha
     for _ in range(2 * ROUNDS_MAX):
         reads.on_answer(3, QueryAnswer(1, 0, b"lie"))
     await asyncio.sleep(0.05)
-    links.replicas.clear()
+    connections.replicas.clear()
     reads.on_answer(2, QueryAnswer(1, 4, b"old"))
     async with asyncio.timeout(10):
-        while 2 not in links.replicas:  # noqa: ASYNC110 (nobody signals it)
+        while 2 not in connections.replicas:  # noqa: ASYNC110 (nobody signals it)
             await asyncio.sleep(0)
     reads.on_answer(2, QueryAnswer(1, 5, b"new"))
     assert await reading == (b"new", 5)

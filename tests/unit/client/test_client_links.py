@@ -1,4 +1,4 @@
-"""A client handles the frames of each link in turns."""
+"""A client handles the frames of each connection in turns."""
 
 import asyncio
 from typing import cast
@@ -7,7 +7,7 @@ from bft.client.links import TURN_BYTES, TURN_FRAMES, FairReader, Frames
 from bft.net.link import Link
 
 
-class FakeLink:
+class FakeConnection:
     def __init__(self) -> None:
         self.is_open = True
         self.reading = True
@@ -19,36 +19,36 @@ class FakeLink:
         self.reading = True
 
 
-def reader() -> tuple[FairReader, FakeLink, Frames]:
-    link = FakeLink()
+def reader() -> tuple[FairReader, FakeConnection, Frames]:
+    connection = FakeConnection()
     handled: Frames = []
-    return FairReader(cast("Link", link), handled.extend, senders=4), link, handled
+    return FairReader(cast("Link", connection), handled.extend, senders=4), connection, handled
 
 
 FLOOD: Frames = [(32, b"%d" % number) for number in range(5 * TURN_FRAMES)]
 
 
-async def test_a_link_that_is_flooded_is_handled_in_turns_and_not_read_meanwhile():
-    frames, link, handled = reader()
+async def test_a_connection_that_is_flooded_is_handled_in_turns_and_not_read_meanwhile():
+    frames, connection, handled = reader()
     frames.add(FLOOD)
     assert handled == FLOOD[:TURN_FRAMES]
-    assert not link.reading
+    assert not connection.reading
 
 
-async def test_all_that_a_link_brought_is_handled_in_its_order_and_then_it_is_read_again():
-    frames, link, handled = reader()
+async def test_all_that_a_connection_brought_is_handled_in_its_order_and_then_it_is_read_again():
+    frames, connection, handled = reader()
     frames.add(FLOOD)
     frames.add([(33, b"last")])
     async with asyncio.timeout(20):
-        while not link.reading:  # noqa: ASYNC110 (nobody signals it)
+        while not connection.reading:  # noqa: ASYNC110 (nobody signals it)
             await asyncio.sleep(0)
     assert handled == [*FLOOD, (33, b"last")]
 
 
-async def test_nothing_is_handled_of_a_link_after_its_end():
-    frames, link, handled = reader()
+async def test_nothing_is_handled_of_a_connection_after_its_end():
+    frames, connection, handled = reader()
     frames.add(FLOOD)
-    link.is_open = False
+    connection.is_open = False
     await asyncio.sleep(0.05)
     assert len(handled) == TURN_FRAMES
 

@@ -38,7 +38,7 @@ def test_a_liar_and_a_replica_that_has_just_joined_cannot_shut_out_a_client_that
     (waiter,) = world.submit(b"a")
     shut_out(world, 0, 3, reason=Rejection.NOT_ADMITTED)
     assert not waiter.done()
-    world.dispatcher.on_link_up(3, world.now)
+    world.dispatcher.on_connected(3, world.now)
     shut_out(world, 2, reason=Rejection.NOT_ADMITTED)
     assert not waiter.done()
     shut_out(world, 3, reason=Rejection.NOT_ADMITTED)

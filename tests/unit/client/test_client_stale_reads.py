@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from bft.client.errors import NoProof
-from bft.client.stale_reads import StaleReads
+from bft.client.stale_reads import StaleReader
 from bft.codec import Limits, MessageType, Proof, decode_body
 from tests.unit.client.world import FRAME_HEAD_BYTES
 from tests.unit.test_state_proof import CLUSTER, PROOF, TIME_NS, proof_of
@@ -31,7 +31,7 @@ class Replicas:
         self.asked: list[int] = []
         self.down: set[int] = set()
         wall_ns = TIME_NS + int(AGE_S * 1e9)
-        self.proofs = StaleReads(CLUSTER, self, count(1), lambda: wall_ns)
+        self.proofs = StaleReader(CLUSTER, self, count(1), lambda: wall_ns)
 
     def send(self, replica: int, frame: bytes) -> None:
         question = decode_body(MessageType.PROVE, frame[FRAME_HEAD_BYTES:], Limits.of(CLUSTER.parameters)).unverified
@@ -88,13 +88,13 @@ async def test_a_silent_replica_delays_one_read_and_not_those_after_it(monkeypat
     assert 1 not in replicas.asked[1:]
 
 
-async def test_a_client_connected_to_a_faulty_replica_only_waits_for_the_next_link():
+async def test_a_client_connected_to_a_faulty_replica_only_waits_for_the_next_connection():
     replicas = Replicas(b"", GOOD)
     replicas.down = {0, 2, 3}
     asking = asyncio.ensure_future(replicas.prove())
     await asyncio.sleep(0.01)
     replicas.down = {0, 2}
-    replicas.proofs.on_link()
+    replicas.proofs.on_connected()
     assert (await asking).proven.value == b"value 7"
     assert replicas.asked == [1, 3]
 
@@ -118,7 +118,7 @@ async def test_when_none_helps_each_reason_is_told():
         await Replicas(*list(LIES.values())[:4]).prove()
 
 
-async def test_an_answer_on_another_replicas_link_is_none():
+async def test_an_answer_on_another_replicas_connection_is_none():
     replicas = Replicas(GOOD)
     asking = asyncio.ensure_future(replicas.prove())
     await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""A dispatcher with scripted links, waiters without an event loop, and replicas that are a few lines."""
+"""A dispatcher with scripted connections, waiters without an event loop, and replicas that are a few lines."""
 
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -56,8 +56,8 @@ class Waiter:
 
 
 @dataclass
-class FakeLinks:
-    """Decodes what is sent; every link is up unless it is down."""
+class FakeConnections:
+    """Decodes what is sent; every connection is up unless it is down."""
 
     limits: Limits
     n: int
@@ -97,7 +97,7 @@ class World:
         parameters = Parameters(n=n, session_window=session_window, fast_reads=fast_reads)
         self.n = n
         self.now = 100.0
-        self.links = FakeLinks(Limits.of(parameters), n)
+        self.connections = FakeConnections(Limits.of(parameters), n)
         self.nonces = iter(range(1000, 2000))
         self.dispatcher = Dispatcher(
             cluster=cluster_of(parameters),
@@ -105,7 +105,7 @@ class World:
             client=KEY.public.raw,
             certificate=CERTIFICATE,
             signer=KeySigner(KEY, Domain("test", 0)),
-            links=self.links,
+            connections=self.connections,
             nonce=lambda: next(self.nonces),
             jitter=lambda delay: delay,
             chance=chance,
@@ -137,14 +137,14 @@ class World:
 
     def take(self) -> list[Authenticated[Request]]:
         """The requests sent since the last call, each once, in order."""
-        requests = list({request.digest: request for _, request in self.links.sent}.values())
-        self.links.sent.clear()
+        requests = list({request.digest: request for _, request in self.connections.sent}.values())
+        self.connections.sent.clear()
         return requests
 
     def receivers(self) -> list[int]:
         """The replicas that were sent something since the last call."""
-        receivers = [replica for replica, _ in self.links.sent]
-        self.links.sent.clear()
+        receivers = [replica for replica, _ in self.connections.sent]
+        self.connections.sent.clear()
         return receivers
 
     def pass_time(self, seconds: float) -> None:

@@ -53,8 +53,8 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
     until one is due.
     """
     from bft.cli.output import print_json
+    from bft.client.admin import StateReader
     from bft.client.identity import identity_directory, load_identity
-    from bft.client.state_reader import StateReader
     from bft.epochs import load_epochs
     from bft.storage import backup as files
     from crypto.certificates import Role

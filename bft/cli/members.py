@@ -229,8 +229,8 @@ class _Members:
     async def _recent_state(self) -> list[tuple[bytes, bytes]] | None:
         """The state of the latest checkpoint; None if there is none, or this administrator may not read it."""
         from bft.cli.backup import told_progress
+        from bft.client.admin import StateReader
         from bft.client.identity import identity_directory, load_identity
-        from bft.client.state_reader import StateReader
 
         cluster = self._client.cluster
         who = load_identity(identity_directory(self._directory, self._identity), cluster)
@@ -257,7 +257,7 @@ class _Members:
 
     async def _answers(self, entry: ReplicaEntry) -> bool:
         """Whether the replica with this very key answers there."""
-        from bft.client.administrator import UselessAnswer, connected
+        from bft.client.admin import UselessAnswer, connected
         from bft.client.identity import identity_directory, load_identity
 
         cluster = self._client.cluster

@@ -4,8 +4,8 @@
 or must catch.  A module whose name begins with an underscore is private to this package.
 """
 
-from bft.client.client import Client, connect
-from bft.client.errors import (
+from bft.client._client import Client, connect
+from bft.client._errors import (
     ClientClosed,
     LeaseLost,
     LockHeld,
@@ -15,15 +15,15 @@ from bft.client.errors import (
     ResultLost,
     UpgradeNeeded,
 )
-from bft.client.event_merger import Change
-from bft.client.kv import KeyValueClient, ProvenEntry
-from bft.client.lease import Lease
-from bft.client.lock import Lock
-from bft.client.result import Consistency, Read, Result
-from bft.client.retry import RetryPolicy
-from bft.client.settings import ClientSettings
-from bft.client.stale_reads import Stored
-from bft.client.status import ClientStatus, ReplicaStatus
+from bft.client._event_merger import Change
+from bft.client._kv import KeyValueClient, ProvenEntry
+from bft.client._lease import Lease
+from bft.client._lock import Lock
+from bft.client._result import Consistency, Read, Result
+from bft.client._retry import RetryPolicy
+from bft.client._settings import ClientSettings
+from bft.client._stale_reads import Stored
+from bft.client._status import ClientStatus, ReplicaStatus
 from bft.config import ClusterConfig
 from bft.errors import (
     ApplicationError,

@@ -7,10 +7,10 @@ The requests of `Admin` are ordered and executed by the cluster.  `inspect`, `co
 replica instead.
 """
 
-from bft.client.administrator import UselessAnswer, connected, inspect
-from bft.client.client import Client
-from bft.client.result import Result
-from bft.client.state_reader import StateReader
+from bft.client._admin_connection import UselessAnswer, connected, inspect
+from bft.client._client import Client
+from bft.client._result import Result
+from bft.client._state_reader import StateReader
 from bft.core.messages import RequestKind
 
 __all__ = ["Admin", "StateReader", "UselessAnswer", "connected", "inspect"]

@@ -8,7 +8,7 @@ out only if the batch is full or the client had more than its share.  So any oth
 counts as still waiting.
 
 This can be measured only when a client sends to all replicas at once; each client does so with some requests
-(``bft.client.primary_probe``).
+(``bft.client.protocol.primary_probe``).
 
 These do not depose a correct primary:
 

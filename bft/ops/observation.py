@@ -126,7 +126,7 @@ class _Administrator:
 
     def ask(self, replica: int) -> Any:
         """The status of a replica.  Raises BftError or ValueError."""
-        from bft.client.administrator import UselessAnswer, inspect
+        from bft.client.admin import UselessAnswer, inspect
         from bft.net.tcp import explain
 
         async def ask() -> Any:

@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from bft.client.collector import ReplyCollector, ViewTracker
-from bft.client.primary_probe import PrimaryProbe
-from bft.client.session import SessionWindow
+from bft.client.protocol.collector import ReplyCollector, ViewTracker
+from bft.client.protocol.primary_probe import PrimaryProbe
+from bft.client.protocol.session import SessionWindow
 from bft.core.messages import (
     Authenticated,
     ClientKey,

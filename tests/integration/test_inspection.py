@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from bft.cli import main
-from bft.client.administrator import UselessAnswer, inspect
+from bft.client.admin import UselessAnswer, inspect
 from bft.client.identity import load_identity
 from bft.errors import ExitCode
 from bft.ops import observation

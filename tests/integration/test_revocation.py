@@ -8,9 +8,8 @@ import pytest
 
 import bft
 from bft.cli import main
-from bft.client.admin import Admin
+from bft.client.admin import Admin, StateReader
 from bft.client.identity import load_identity
-from bft.client.state_reader import StateReader
 from bft.codec import Query, Watch, encode_body, encode_frame
 from bft.errors import ExitCode, NoQuorum
 from bft.node.status import status_of

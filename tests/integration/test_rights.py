@@ -6,9 +6,8 @@ import pytest
 
 import bft
 from bft.cli import main
-from bft.client.admin import Admin
+from bft.client.admin import Admin, StateReader
 from bft.client.identity import load_identity
-from bft.client.state_reader import StateReader
 from bft.errors import ExitCode, NoQuorum
 from bft.statemachine.rights import encode_order
 from bft.storage.backup import open_certificate

@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 import bft
-from bft.client import CasResult, Compare, Delete, DeleteResult, Get, Put, dispatcher
+from bft.client import CasResult, Compare, Delete, DeleteResult, Get, Put
+from bft.client import _dispatcher as dispatcher
 from bft.core import effects as fx
 from bft.net import clients
 from tests.integration.fake_replicas import until

@@ -8,8 +8,8 @@ import pytest
 
 import bft
 from bft.client import ClientSettings
-from bft.client.links import ReplicaConnection
-from bft.client.retry import Backoff
+from bft.client._replica_connection import ReplicaConnection
+from bft.client._retry import Backoff
 from bft.node import watches as node_watches
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running, running_cluster

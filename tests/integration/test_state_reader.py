@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from bft.client import state_reader
+from bft.client import _state_reader as state_reader
+from bft.client.admin import StateReader
 from bft.client.identity import load_identity
-from bft.client.state_reader import StateReader
 from bft.errors import NoQuorum
 from bft.statemachine.kv import encode_put
 from bft.storage.backup import open_certificate

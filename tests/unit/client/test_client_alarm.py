@@ -4,7 +4,7 @@ import asyncio
 
 import uvloop
 
-from bft.client.alarm import Alarm
+from bft.client._alarm import Alarm
 
 
 def test_an_alarm_that_is_already_due_can_be_set_again_under_uvloop() -> None:

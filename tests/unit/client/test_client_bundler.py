@@ -2,7 +2,7 @@
 
 import math
 
-from bft.client.bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, Bundler, PendingCall
+from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, Bundler, PendingCall
 from tests.unit.client.world import Waiter
 
 

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from bft.client.collector import ReplyCollector, ViewTracker
+from bft.client.protocol.collector import ReplyCollector, ViewTracker
 from bft.core.messages import ReplyStatus
 from bft.core.quorum import Quorums
 from bft.statemachine.results import encode_ok

@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft.auth import KeySigner
-from bft.client.dispatcher import IDLE_S
-from bft.client.errors import ClientClosed, NotAuthorised, ResultLost, UpgradeNeeded
+from bft.client._dispatcher import IDLE_S
+from bft.client._errors import ClientClosed, NotAuthorised, ResultLost, UpgradeNeeded
 from bft.core.effects import Rejection
 from bft.core.messages import Authenticated, ReplyStatus, Request, RequestKind
 from bft.core.parameters import Parameters

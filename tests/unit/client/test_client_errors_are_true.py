@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from bft.client.errors import ResultLost
+from bft.client._errors import ResultLost
 from bft.core.messages import Authenticated, Outcome, ReplyStatus, Request, RequestKind
 from bft.errors import Overloaded, SessionLost, Timeout
 from bft.statemachine.results import encode_ok

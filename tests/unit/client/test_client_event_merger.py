@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from bft.client.event_merger import Change, EventMerger
+from bft.client._event_merger import Change, EventMerger
 from bft.core.quorum import Quorums
 from bft.statemachine.kv import Entry, Event, EventKind, Events
 

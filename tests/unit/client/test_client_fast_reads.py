@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.client.collector import ReplyCollector
-from bft.client.fast_reads import ROUNDS_MAX, Agreed, FastReader, ReadCollector, patience
+from bft.client._fast_reads import ROUNDS_MAX, Agreed, FastReader, ReadCollector, patience
+from bft.client.protocol.collector import ReplyCollector
 from bft.codec import QueryAnswer
 from bft.core.quorum import Quorums
 from tests.unit.client.world import World, outcome_of, reply_of, signed_request

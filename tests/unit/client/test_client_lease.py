@@ -6,11 +6,11 @@ from functools import partial
 
 import pytest
 
-from bft.client import lease as module
-from bft.client.errors import LeaseLost
-from bft.client.kv import KeyValueClient
-from bft.client.lease import Lease, held_lease
-from bft.client.result import Result
+from bft.client import _lease as module
+from bft.client._errors import LeaseLost
+from bft.client._kv import KeyValueClient
+from bft.client._lease import Lease, held_lease
+from bft.client._result import Result
 from bft.errors import ApplicationError, BftError, Timeout
 from bft.statemachine import kv
 from bft.statemachine.results import Ok

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.client.primary_probe import PrimaryProbe
+from bft.client.protocol.primary_probe import PrimaryProbe
 from tests.unit.client.world import World
 
 

@@ -4,9 +4,9 @@ import gc
 
 import pytest
 
-from bft.client.bundler import PendingCall
-from bft.client.errors import NoReceipt
-from bft.client.result import Result
+from bft.client._bundler import PendingCall
+from bft.client._errors import NoReceipt
+from bft.client._result import Result
 from bft.core.messages import Authenticated, Request, RequestKind
 from bft.errors import ExitCode
 from bft.statemachine.results import Ok

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.client.retry import Backoff, RetryPolicy, RoundTrip
+from bft.client._retry import Backoff, RetryPolicy, RoundTrip
 
 
 def test_the_retransmission_time_out_follows_the_measured_round_trips():

@@ -1,7 +1,7 @@
 """A client that the replicas shut out learns it, and believes no single replica."""
 
-from bft.client.bundler import PendingCall
-from bft.client.errors import NotAuthorised
+from bft.client._bundler import PendingCall
+from bft.client._errors import NotAuthorised
 from bft.core.effects import Rejection
 from bft.core.messages import Refusal, RequestKind
 from tests.unit.client.world import Waiter, World

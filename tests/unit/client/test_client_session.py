@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.client.session import SessionWindow
+from bft.client.protocol.session import SessionWindow
 
 
 @given(st.lists(st.one_of(st.none(), st.integers(0, 40)), max_size=200), st.integers(1, 8))

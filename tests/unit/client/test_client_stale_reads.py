@@ -6,8 +6,8 @@ from itertools import count
 
 import pytest
 
-from bft.client.errors import NoProof
-from bft.client.stale_reads import StaleReader
+from bft.client._errors import NoProof
+from bft.client._stale_reads import StaleReader
 from bft.codec import Limits, MessageType, Proof, decode_body
 from tests.unit.client.world import FRAME_HEAD_BYTES
 from tests.unit.test_state_proof import CLUSTER, PROOF, TIME_NS, proof_of
@@ -75,12 +75,12 @@ async def test_a_proof_that_does_not_hold_is_had_of_another_replica(lie):
 
 
 async def test_a_silent_replica_is_left_for_the_next(monkeypatch):
-    monkeypatch.setattr("bft.client.stale_reads.ANSWER_S", 0.01)
+    monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
     assert (await Replicas(None, GOOD).prove()).proven.value == b"value 7"
 
 
 async def test_a_silent_replica_delays_one_read_and_not_those_after_it(monkeypatch):
-    monkeypatch.setattr("bft.client.stale_reads.ANSWER_S", 0.01)
+    monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
     replicas = Replicas(None, *[GOOD] * 9)
     for _ in range(9):
         await replicas.prove()
@@ -100,7 +100,7 @@ async def test_a_client_connected_to_a_faulty_replica_only_waits_for_the_next_co
 
 
 async def test_replicas_that_cannot_be_reached_are_named(monkeypatch):
-    monkeypatch.setattr("bft.client.stale_reads.ANSWER_S", 0.01)
+    monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
     replicas = Replicas(b"", b"")
     replicas.down = {0, 3}
     with pytest.raises(NoProof, match=r"replicas 0, 3: not connected; replicas 1, 2: has no stable"):

@@ -10,7 +10,7 @@ from opentelemetry import trace
 
 import bft
 from bft.client import Result
-from bft.client.tracing import somebody_records, traced, tracer
+from bft.client._tracing import somebody_records, traced, tracer
 
 
 class Recorder:

@@ -4,11 +4,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from bft.auth import KeySigner
-from bft.client.bundler import PendingCall
-from bft.client.dispatcher import Dispatcher
-from bft.client.errors import ClientClosed
-from bft.client.result import Result
-from bft.client.settings import ClientSettings
+from bft.client._bundler import PendingCall
+from bft.client._dispatcher import Dispatcher
+from bft.client._errors import ClientClosed
+from bft.client._result import Result
+from bft.client._settings import ClientSettings
 from bft.codec import Limits, MessageType, decode_body
 from bft.config import Address, ClusterConfig, ReplicaEntry
 from bft.core.messages import Authenticated, BatchResult, Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from bft.client.room import InflightLimit
+from bft.client._inflight_limit import InflightLimit
 from bft.errors import Timeout
 
 

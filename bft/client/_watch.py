@@ -6,8 +6,8 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from bft.client.event_merger import Change, EventMerger
-from bft.client.ports import Connections
+from bft.client._event_merger import Change, EventMerger
+from bft.client._ports import Connections
 from bft.codec import QueryAnswer, Watch, encode_frame
 from bft.core.messages import ReplicaId
 from bft.core.quorum import Quorums

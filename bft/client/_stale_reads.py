@@ -6,8 +6,8 @@ from collections.abc import Callable
 from itertools import count
 from typing import Final, NamedTuple
 
-from bft.client.errors import NoProof, by_reason
-from bft.client.ports import Connections
+from bft.client._errors import NoProof, by_reason
+from bft.client._ports import Connections
 from bft.codec import Proof, Prove, encode_frame
 from bft.config import ClusterConfig
 from bft.core.messages import ReplicaId

@@ -10,10 +10,10 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 
-from bft.client.errors import LeaseLost, LockHeld
-from bft.client.event_merger import Change
-from bft.client.kv import KeyValueClient
-from bft.client.lease import Lease, held_lease
+from bft.client._errors import LeaseLost, LockHeld
+from bft.client._event_merger import Change
+from bft.client._kv import KeyValueClient
+from bft.client._lease import Lease, held_lease
 from bft.errors import Compacted
 from bft.statemachine.kv import Compare, Entry
 

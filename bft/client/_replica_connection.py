@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from bft.client.retry import Backoff
+from bft.client._retry import Backoff
 from bft.config import ReplicaEntry
 from bft.errors import InvalidMessage
 from bft.net.link import SHUTDOWN_TIMEOUT_S, Link, LinkRefused, LinkSettings

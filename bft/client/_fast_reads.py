@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from itertools import count
 from typing import Final, NamedTuple
 
-from bft.client.ports import Connections
+from bft.client._ports import Connections
 from bft.codec import Query, QueryAnswer, encode_frame
 from bft.core.messages import ReplicaId, Seq
 from bft.core.quorum import Quorums

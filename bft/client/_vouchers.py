@@ -1,7 +1,7 @@
 """Material for receipts: the replies to a request, kept as long as somebody holds one of its results."""
 
-from bft.client.collector import AcceptedOutcome
-from bft.client.errors import NoReceipt
+from bft.client._errors import NoReceipt
+from bft.client.protocol.collector import AcceptedOutcome
 from bft.config import ClusterConfig
 from bft.core.messages import Authenticated, ReplicaId, Reply, Request, RequestKind
 from bft.core.quorum import Quorums

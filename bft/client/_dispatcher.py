@@ -11,17 +11,17 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from bft.client.bundler import Bundler, PendingCall, Waiter
-from bft.client.collector import AcceptedOutcome, ReplyCollector, ViewTracker, replies_needed
-from bft.client.errors import NotAuthorised, ResultLost, UpgradeNeeded
-from bft.client.exchange import Exchange
-from bft.client.ports import Connections
-from bft.client.primary_probe import PrimaryProbe
-from bft.client.result import NOTHING, Result
-from bft.client.retry import Backoff, Jitter, RoundTrip
-from bft.client.session import SessionWindow
-from bft.client.settings import ClientSettings
-from bft.client.vouchers import Vouchers
+from bft.client._bundler import Bundler, PendingCall, Waiter
+from bft.client._errors import NotAuthorised, ResultLost, UpgradeNeeded
+from bft.client._exchange import Exchange
+from bft.client._ports import Connections
+from bft.client._result import NOTHING, Result
+from bft.client._retry import Backoff, Jitter, RoundTrip
+from bft.client._settings import ClientSettings
+from bft.client._vouchers import Vouchers
+from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector, ViewTracker, replies_needed
+from bft.client.protocol.primary_probe import PrimaryProbe
+from bft.client.protocol.session import SessionWindow
 from bft.codec import encode_frame
 from bft.config import ClusterConfig
 from bft.core.effects import Rejection

@@ -2,9 +2,9 @@
 
 import math
 
-from bft.client.bundler import PendingCall
-from bft.client.collector import ReplyCollector
-from bft.client.retry import Backoff
+from bft.client._bundler import PendingCall
+from bft.client._retry import Backoff
+from bft.client.protocol.collector import ReplyCollector
 from bft.core.messages import Authenticated, ReplicaId, Request
 
 

@@ -2,8 +2,8 @@
 
 from typing import Final, Literal, NamedTuple, TypeAlias
 
-from bft.client.errors import NoReceipt
-from bft.client.vouchers import Vouchers
+from bft.client._errors import NoReceipt
+from bft.client._vouchers import Vouchers
 from bft.receipt import Receipt
 
 Consistency: TypeAlias = Literal["linearizable", "ordered", "stale"]

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from bft.client.result import Result
+from bft.client._result import Result
 from bft.errors import BftError
 
 if TYPE_CHECKING:

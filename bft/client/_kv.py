@@ -4,8 +4,8 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import NamedTuple, TypeVar
 
-from bft.client.result import Consistency, Read, Result
-from bft.client.stale_reads import Stored
+from bft.client._result import Consistency, Read, Result
+from bft.client._stale_reads import Stored
 from bft.errors import ApplicationError, VerificationFailed
 from bft.state_proof import Proven, StateProof
 from bft.statemachine import kv

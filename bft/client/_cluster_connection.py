@@ -8,18 +8,18 @@ from pathlib import Path
 from typing import Final
 
 from bft.auth import Authenticator, KeySigner
-from bft.client.alarm import Alarm
-from bft.client.collector import replies_needed
-from bft.client.dispatcher import Dispatcher
-from bft.client.errors import ClientClosed, by_reason
-from bft.client.fast_reads import FastReader
+from bft.client._alarm import Alarm
+from bft.client._dispatcher import Dispatcher
+from bft.client._errors import ClientClosed, by_reason
+from bft.client._fast_reads import FastReader
+from bft.client._replica_connection import NOT_CONNECTED_YET, WAITING_BYTES_MAX, ReplicaConnection
+from bft.client._result import NOTHING, Result
+from bft.client._settings import ClientSettings
+from bft.client._stale_reads import StaleReader
+from bft.client._status import ReplicaStatus
+from bft.client._watch import ClientWatches
 from bft.client.identity import ClientIdentity
-from bft.client.links import NOT_CONNECTED_YET, WAITING_BYTES_MAX, ReplicaConnection
-from bft.client.result import NOTHING, Result
-from bft.client.settings import ClientSettings
-from bft.client.stale_reads import StaleReader
-from bft.client.status import ReplicaStatus
-from bft.client.watch import ClientWatches
+from bft.client.protocol.collector import replies_needed
 from bft.codec import Limits, MessageType, decode_body
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums

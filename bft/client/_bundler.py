@@ -7,7 +7,7 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-from bft.client.result import Result
+from bft.client._result import Result
 from bft.core.messages import RequestKind
 
 # MessagePack's share of an operation, and of the rest of a request's payload.

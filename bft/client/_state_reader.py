@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from bft.client.administrator import AdminConnection, UselessAnswer, connected
-from bft.client.errors import by_reason
+from bft.client._admin_connection import AdminConnection, UselessAnswer, connected
+from bft.client._errors import by_reason
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.config import ClusterConfig

@@ -12,8 +12,8 @@ import pytest
 
 import bft
 from bft import client
+from bft.client._kv import within_prefix
 from bft.client.admin import Admin
-from bft.client.kv import within_prefix
 
 ROOT = Path(__file__).parents[3]
 PUBLIC = {name: getattr(bft, name) for name in client.__all__}
@@ -81,6 +81,12 @@ def test_no_call_of_an_administrator_is_a_method_of_a_client():
     calls = {name for name in vars(Admin) if not name.startswith("_")}
     assert "revoke" in calls
     assert not calls & {*dir(bft.Client), *dir(bft.sync.SyncClient)}
+
+
+def test_no_other_package_imports_a_private_module_of_the_client():
+    sources = [path for top in ("bft", "bench", "deploy", "docs") for path in (ROOT / top).rglob("*.py")]
+    users = {path for path in sources if re.search(r"bft\.client(\.| import (.*, )?)_[a-z]", path.read_text())}
+    assert {path.relative_to(ROOT).parts[:2] for path in users} == {("bft", "client")}
 
 
 def test_every_public_name_can_be_had_and_others_cannot():

@@ -7,20 +7,20 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Self
 
-from bft.client.bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
-from bft.client.connection import ClusterConnection
-from bft.client.event_merger import Change
-from bft.client.fast_reads import Agreed, patience
+from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
+from bft.client._cluster_connection import ClusterConnection
+from bft.client._event_merger import Change
+from bft.client._fast_reads import Agreed, patience
+from bft.client._inflight_limit import InflightLimit
+from bft.client._kv import KeyValueClient
+from bft.client._lease import Lease, held_lease
+from bft.client._lock import Lock, held_lock, holder
+from bft.client._result import Consistency, Read, Result
+from bft.client._settings import ClientSettings
+from bft.client._stale_reads import Stored
+from bft.client._status import ClientStatus
+from bft.client._tracing import somebody_records, traced, tracer
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
-from bft.client.kv import KeyValueClient
-from bft.client.lease import Lease, held_lease
-from bft.client.lock import Lock, held_lock, holder
-from bft.client.result import Consistency, Read, Result
-from bft.client.room import InflightLimit
-from bft.client.settings import ClientSettings
-from bft.client.stale_reads import Stored
-from bft.client.status import ClientStatus
-from bft.client.tracing import somebody_records, traced, tracer
 from bft.config import ClusterConfig
 from bft.core.messages import RequestKind
 from bft.epochs import Epochs, load_epochs, store_beside

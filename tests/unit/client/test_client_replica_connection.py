@@ -3,7 +3,7 @@
 import asyncio
 from typing import cast
 
-from bft.client.links import TURN_BYTES, TURN_FRAMES, FairReader, Frames
+from bft.client._replica_connection import TURN_BYTES, TURN_FRAMES, FairReader, Frames
 from bft.net.link import Link
 
 

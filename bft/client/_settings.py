@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Final
 
-from bft.client.retry import RetryPolicy
+from bft.client._retry import RetryPolicy
 
 WATCHES_PER_CONNECTION_MAX: Final = 128  # a replica holds no more
 

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
-from bft.client.errors import LeaseLost
-from bft.client.kv import KeyValueClient
+from bft.client._errors import LeaseLost
+from bft.client._kv import KeyValueClient
 from bft.errors import ApplicationError, BftError
 from bft.statemachine import kv
 

@@ -162,6 +162,8 @@ class Node:
         self._signer = signer
         # `recovered` is not kept: it may hold hundreds of megabytes of batches, which the core frees as it goes on.
         self._data, recovered = _open_data(config, estate, limits)
+        if estate is None:  # only now: beside data of another format, the versions in cluster.toml mean something else
+            self._state.begin_by(cluster.versions)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
         self._schedule = Schedule(self._run_round)
         self._round = Round()  # the one under way, or the next one
@@ -659,7 +661,6 @@ def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedSt
     state = make_state(service)
     state.on_bug = ServiceBugs()
     state.initial_store_bytes_max = cluster.store_bytes_max
-    state.begin_by(cluster.versions)
     if cluster.administrators.threshold:  # until a state is adopted, which has its own
         state.put_system(ADMINISTRATORS_KEY, cluster.administrators.record)
     return state

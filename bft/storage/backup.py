@@ -25,8 +25,9 @@ from bft.core.quorum import Quorums
 from bft.errors import DataDirectoryError, EnvironmentFailure, InvalidMessage, VerificationFailed
 from bft.statemachine.trie import MerkleTrie
 from bft.storage.files import sync_directory
+from bft.storage.logfile import other_format
 
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
 _MAGIC: Final = b"bft-back"
 _HEADER: Final = struct.Struct(">8sII")
 _ITEM: Final = struct.Struct(">II")
@@ -145,7 +146,7 @@ class _Reader:
         if magic != _MAGIC:
             raise VerificationFailed(f"{path}: not a backup")
         if version != FORMAT_VERSION:
-            raise VerificationFailed(f"{path}: written in format {version}, this version reads {FORMAT_VERSION}")
+            raise VerificationFailed(other_format(path, version, FORMAT_VERSION))
         self.certificate = self._take(length)
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:

@@ -27,7 +27,7 @@ from msgspec import Struct
 from bft.errors import DataDirectoryError, ForeignDataError
 from bft.storage.records import Entry
 
-FORMAT_VERSION: Final = 3
+FORMAT_VERSION: Final = 4
 PAGE: Final = 4096  # no write to a page can harm what another page holds
 _PADDING: Final = memoryview(bytes(PAGE))
 _MAGIC: Final = b"bft-log\0"
@@ -42,6 +42,15 @@ REPAIR: Final = "`bft replica repair` sets this replica's data aside and rejoins
 def damaged(path: Path, offset: int, what: str) -> DataDirectoryError:
     """The error for a damaged file."""
     return DataDirectoryError(f"{path}: damaged at byte {offset}: {what}; {REPAIR}")
+
+
+def other_format(path: Path, found: int, readable: int) -> str:
+    """The line for a sound file whose format this code does not read."""
+    age = "an older" if found < readable else "a newer"
+    return (
+        f"{path}: the data has {age} format ({found}; this bft reads {readable}) and stays as it is: "
+        "run the bft that wrote it, or make a new cluster with `bft cluster init`"
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,9 +70,7 @@ class Identity:
         version, replica = _IDENTITY.unpack_from(encoded)
         cluster = encoded[_IDENTITY.size :].decode("utf-8", "replace")
         if version != FORMAT_VERSION:
-            raise ForeignDataError(
-                f"{path}: written in format {version}, this version reads {FORMAT_VERSION}: run the one that wrote it"
-            )
+            raise ForeignDataError(other_format(path, version, FORMAT_VERSION))
         if (cluster, replica) != (self.cluster, self.replica):
             raise ForeignDataError(
                 f"{path}: belongs to replica {replica} of cluster {cluster}, not to replica {self.replica} of "

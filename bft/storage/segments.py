@@ -246,13 +246,14 @@ def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> F
 
     Raises DataDirectoryError for a damaged or foreign file, OSError when the disk fails.
     """
+    bases = numbered(directory, BASE)
+    latest = _read_base(*bases[-1], identity) if bases else None  # first, so that foreign data stays as it is
     for leftover in directory.glob(f"*{_TEMPORARY}"):
         if leftover.name.startswith((SEGMENT, BASE)):
             files.unlink(leftover)
-    bases = numbered(directory, BASE)
-    if not bases:
+    if latest is None:
         return _begin(directory, identity, capacity)
-    base, entries = _read_base(*bases[-1], identity)
+    base, entries = latest
     found = _read_segments(directory, identity, base.number)
     active = _active(found)
     for each in found[: active + 1]:

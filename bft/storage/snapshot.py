@@ -32,12 +32,12 @@ from bft.statemachine.trie import MerkleTrie
 from bft.storage import rot
 from bft.storage.damage import find_damage
 from bft.storage.files import sync_directory
-from bft.storage.logfile import Identity
+from bft.storage.logfile import Identity, other_format
 from bft.storage.overlay import Items
 from bft.storage.records import Entry, RecordType, decode_record, encode_record
 from bft.storage.room import AMPLE_BYTES, NoRoom, Room
 
-FORMAT_VERSION: Final = 2
+FORMAT_VERSION: Final = 3
 STATE: Final = "state"
 _REWRITTEN: Final = "state.tmp"  # a new file, until it takes the place of the old one
 _HEAD_KEY: Final = b"head"
@@ -303,10 +303,7 @@ class SnapshotStore:
             raise self._damaged("the checksum of its head does not match")
         version, seq, root, items, changes, sweep, replica, length = _HEAD.unpack_from(rest)
         if version != FORMAT_VERSION:
-            raise ForeignDataError(
-                f"{self.path}: written in format {version}, this version reads {FORMAT_VERSION}: run the one that wrote"
-                " it"
-            )
+            raise ForeignDataError(other_format(self.path, version, FORMAT_VERSION))
         cluster = rest[_HEAD.size : _HEAD.size + length].decode("utf-8", "replace")
         if (cluster, replica) != (self._identity.cluster, self._identity.replica):
             raise ForeignDataError(  # the log was read before, and is ours

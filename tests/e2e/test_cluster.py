@@ -27,8 +27,8 @@ from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, kill, load, read_back,
 
 pytestmark = pytest.mark.e2e
 
-FOUR_GIB_HEADER = b"\xff\xff\xff\xff\x01\x20"
-GARBAGE = b"\x00\x00\x00\x10\x01\x20" + b"\xc1" * 14
+FOUR_GIB_HEADER = b"\xff\xff\xff\xff\x02\x20"
+GARBAGE = b"\x00\x00\x00\x10\x02\x20" + b"\xc1" * 14
 
 
 # --- a day in the life

@@ -4,7 +4,7 @@ import tracemalloc
 
 import pytest
 
-from bft.codec import FrameSplitter, Limits, MessageType, encode_frame
+from bft.codec import PROTOCOL_VERSION, FrameSplitter, Limits, MessageType, encode_frame
 from bft.core.messages import FetchBatches, Status
 from bft.core.parameters import Parameters
 from bft.errors import InvalidMessage
@@ -21,7 +21,7 @@ def refusal(data, bounds=LIMITS.peer):
     return str(caught.value)
 
 
-def frame(kind, body, version=1):
+def frame(kind, body, version=PROTOCOL_VERSION):
     return (len(body) + 2).to_bytes(4, "big") + bytes((version, kind)) + body
 
 
@@ -37,7 +37,7 @@ def test_a_length_above_every_bound_is_refused_on_seeing_the_length():
 
 def test_a_length_above_the_bound_of_its_type_is_refused_on_seeing_the_type():
     most = LIMITS.peer[MessageType.STATUS]
-    head = bytes((1, MessageType.STATUS))
+    head = bytes((PROTOCOL_VERSION, MessageType.STATUS))
     assert FrameSplitter(LIMITS.peer).feed(most.to_bytes(4, "big") + head) == []
     assert "type 18" in refusal((most + 1).to_bytes(4, "big") + head)
 
@@ -47,7 +47,7 @@ def test_a_frame_too_short_for_a_body_is_refused(length):
     assert refusal(length.to_bytes(4, "big"))
 
 
-@pytest.mark.parametrize("version", [0, 2, 255])
+@pytest.mark.parametrize("version", [0, 1, 3, 255])
 def test_another_version_is_refused_and_named(version):
     assert f"version {version}" in refusal(frame(MessageType.STATUS, b"\x95", version))
 
@@ -124,7 +124,7 @@ def test_memory_stays_near_the_size_of_what_arrived():
     piece = bytes(1000)
     tracemalloc.start()
     try:
-        splitter.feed((8 * BIG).to_bytes(4, "big") + bytes((1, MessageType.PROPOSAL)))
+        splitter.feed((8 * BIG).to_bytes(4, "big") + bytes((PROTOCOL_VERSION, MessageType.PROPOSAL)))
         for _ in range(100):
             splitter.feed(piece)
         _, peak = tracemalloc.get_traced_memory()

@@ -19,7 +19,7 @@ from bft.core import messages as m
 from bft.errors import ExitCode
 from bft.statemachine.trie import MerkleTrie
 from bft.storage import logfile, segments, snapshot
-from bft.storage.directory import DataDirectory
+from bft.storage.directory import LOCK, DataDirectory
 from bft.storage.log import FileLog
 from bft.storage.logfile import PAGE, Identity
 from bft.storage.records import encode_record, retained
@@ -162,6 +162,28 @@ def as_a_newer_version(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         write(home)
 
 
+def test_a_replica_says_in_one_line_that_its_data_has_an_older_format_and_changes_nothing(
+    cluster: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    home = cluster / "replica-1"
+    with monkeypatch.context() as older:
+        older.setattr(logfile, "FORMAT_VERSION", logfile.FORMAT_VERSION - 1)
+        write(home)
+    (home / "data" / f"{segments.BASE}unfinished{segments._TEMPORARY}").touch()
+    config = home / "cluster.toml"
+    config.write_text('execution = "2.2"\n' + config.read_text())  # older code counted the versions in another way
+
+    def files() -> dict[Path, bytes]:
+        return {path: path.read_bytes() for path in home.rglob("*") if path.is_file() and path.name != LOCK}
+
+    before = files()
+    code, (line,) = start(home)
+    assert code == ExitCode.DATA_DIRECTORY
+    assert "the data has an older format" in line
+    assert not re.search("damaged|repair", line)
+    assert files() == before
+
+
 def with_the_state_of_another_replica(home: Path, _: pytest.MonkeyPatch) -> None:
     other = home.parent / "replica-2"
     write(other)
@@ -182,9 +204,9 @@ def with_the_state_of_a_newer_version(home: Path, monkeypatch: pytest.MonkeyPatc
     [
         (as_another_replica, "belongs to replica 2"),
         (as_another_cluster, "belongs to replica 1 of cluster elsewhere"),
-        (as_a_newer_version, "run the one that wrote it"),
+        (as_a_newer_version, "has a newer format"),
         (with_the_state_of_another_replica, "belongs to replica 2"),
-        (with_the_state_of_a_newer_version, "run the one that wrote it"),
+        (with_the_state_of_a_newer_version, "has a newer format"),
     ],
 )
 def test_data_of_others_is_refused_and_not_thrown_away_without_force(

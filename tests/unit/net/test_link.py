@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from bft.codec import Hello, Limits, encode_frame
+from bft.codec import PROTOCOL_VERSION, Hello, Limits, encode_frame
 from bft.config import Address, load_replica
 from bft.core.administrators import CA_DECIDES, Administrators, Admitted
 from bft.core.effects import Rejection
@@ -34,7 +34,7 @@ from crypto.keys import PrivateKey
 from tests.integration.harness import add_client, make_cluster
 
 HELLO = encode_frame(Hello("test-0badcafe", 0, Role.CLIENT, "test"))
-QUERY = b"\0\0\0\x06\x01\x31\x92\x01\xc4\x00"
+QUERY = b"\0\0\0\x06\x02\x31\x92\x01\xc4\x00"
 
 
 @pytest.fixture
@@ -279,9 +279,9 @@ async def test_a_hello_that_does_not_agree_with_certificate_and_cluster_ends_the
 @pytest.mark.parametrize(
     "garbage",
     [
-        b"\xff\xff\xff\xff\x01\x01",
-        b"\0\0\0\x04\x02\x01\x90\x90",
-        b"\0\0\0\x03\x01\x63\x90",
+        b"\xff\xff\xff\xff\x02\x01",
+        b"\0\0\0\x04\x01\x01\x90\x90",
+        b"\0\0\0\x03\x02\x63\x90",
         b"GET / HTTP/1.1\r\n\r\n",
         QUERY,
     ],
@@ -460,7 +460,7 @@ async def test_nothing_larger_than_a_hello_is_kept_of_a_link_that_is_not_open(di
         reader, writer = await connect(address, replica_contexts(directory, 1)[1])
         bounds = Limits.of(network.cluster.parameters).peer
         longest = max(bounds, key=bounds.__getitem__)
-        writer.write(bounds[longest].to_bytes(4, "big") + bytes((1, longest)) + bytes(1000))
+        writer.write(bounds[longest].to_bytes(4, "big") + bytes((PROTOCOL_VERSION, longest)) + bytes(1000))
         async with asyncio.timeout(3):  # less than a HELLO may take
             await read_to_end(reader)
         writer.close()

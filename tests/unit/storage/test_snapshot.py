@@ -278,12 +278,12 @@ def test_the_state_of_another_replica_is_refused(store, tmp_path):
     other.close()
 
 
-@pytest.mark.parametrize("version", [1, 3])
-def test_another_format_is_refused(store, monkeypatch, version):
+@pytest.mark.parametrize(("version", "age"), [(2, "an older"), (4, "a newer")])
+def test_another_format_is_refused(store, monkeypatch, version, age):
     with monkeypatch.context() as other:
         other.setattr(snapshot, "FORMAT_VERSION", version)
         save(store, 4, FIRST)
-    with pytest.raises(DataDirectoryError, match=f"written in format {version}, this version reads 2"):
+    with pytest.raises(DataDirectoryError, match=rf"has {age} format \({version}; this bft reads 3\)"):
         store.load()
 
 

@@ -13,7 +13,6 @@ import pytest
 
 import bft
 from bft.client.admin import Admin
-from bft.core.effects import Rejection
 from bft.errors import ExitCode
 from bft.ops.ports import free_base_port
 from crypto.ca import CertificateAuthority
@@ -57,7 +56,7 @@ def shut_out(*words: str, cluster: Path, identity: str | Path) -> bool:
     """
     command = (*BFT, "kv", *words, "--cluster", cluster, "--as", identity)
     done = subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, check=False)
-    return done.returncode == ExitCode.CONFIGURATION and Rejection.NOT_ADMITTED in done.stderr
+    return done.returncode == ExitCode.CONFIGURATION and f"`bft propose admit --cluster {cluster}`" in done.stderr
 
 
 @pytest.fixture

@@ -3,11 +3,12 @@
 from typing import Final, TypeAlias
 
 from bft.codec import Limits, MessageType
-from bft.codec.wire import blob, fixed, pack
+from bft.codec.wire import blob, fixed
 from bft.config import ClusterConfig
 from bft.core.messages import Checkpoint, CheckpointCertificate, Digest, ReplicaId, Seq
 from bft.core.quorum import Quorums
 from bft.errors import VerificationFailed
+from bft.messagepack import pack
 from bft.proof_file import FILE_BYTES_MAX, SIGNATURE_BYTES, blobs, flat_items, statement_in
 from bft.statemachine.trie import DEPTH_MAX, Leaf, Proof, decode_node, verify_proof
 from crypto.signatures import verify

@@ -23,7 +23,7 @@ from bft.certified import (
     verify_certificate,
 )
 from bft.codec import Limits, MessageType
-from bft.codec.wire import blob, natural, pack, text
+from bft.codec.wire import blob, natural, text
 from bft.config import Address, ClusterConfig, ReplicaConfig, ReplicaEntry, load_cluster, read_file
 from bft.config.cluster import FILE_NAME
 from bft.core.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, View
@@ -31,6 +31,7 @@ from bft.core.parameters import Beginning
 from bft.core.quorum import Quorums
 from bft.core.succession import CHANGE_KEY, SEQ
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage, VerificationFailed
+from bft.messagepack import pack
 from bft.proof_file import Kind, blobs, flat_items, save_whole, statement_in
 from bft.statemachine.store import system_key
 from bft.statemachine.trie import MerkleTrie

@@ -10,12 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from msgpack import Unpacker, UnpackException
-
 from bft.codec import Limits, MessageType, decode_payload
-from bft.codec.wire import blob, digest, natural, pack
+from bft.codec.wire import blob, digest, natural
 from bft.core.messages import SignedMessage
 from bft.errors import InvalidMessage, VerificationFailed
+from bft.messagepack import array_length, pack, unpack_flat
 from crypto.digests import tagged
 from crypto.files import sync_directory
 
@@ -69,22 +68,13 @@ def flat_items(data: bytes, name: str, *, at_least: int, at_most: int) -> tuple[
 
     So it takes little more memory than ``data`` itself.
     """
-    unpacker = Unpacker(
-        use_list=False,
-        max_buffer_size=max(len(data), 1),
-        max_array_len=0,
-        max_map_len=0,
-        max_ext_len=0,
-        max_str_len=64,
-    )
     try:
-        unpacker.feed(data)
-        count = unpacker.read_array_header()
+        count = array_length(data)
         if not at_least <= count <= at_most:
             raise InvalidMessage(f"{name} has {count} items, not {at_least} to {at_most}")
-        items = tuple([unpacker.unpack() for _ in range(count)])
+        items = unpack_flat(data, text_max=64)
         canonical = pack(items) == data
-    except (ValueError, TypeError, OverflowError, UnpackException) as error:
+    except (ValueError, TypeError, OverflowError) as error:
         raise InvalidMessage(f"{name} is no array of plain values") from error
     if not canonical:
         raise InvalidMessage(f"{name} is not canonically encoded")

@@ -11,7 +11,7 @@ from typing import Final, Self, TypeAlias
 
 from bft.codec import Limits, MessageType
 from bft.codec.limits import PATH_BYTES_MAX
-from bft.codec.wire import blob, fixed, natural, pack, text
+from bft.codec.wire import blob, fixed, natural, text
 from bft.config import ClusterConfig
 from bft.core.messages import (
     Authenticated,
@@ -28,6 +28,7 @@ from bft.core.messages import (
 from bft.core.quorum import Quorums
 from bft.epochs import Epochs, keys_of
 from bft.errors import InvalidMessage, VerificationFailed
+from bft.messagepack import pack
 from bft.proof_file import FILE_BYTES_MAX, SIGNATURE_BYTES, Kind, blobs, flat_items, save_whole, statement_in
 from bft.statemachine.results import Error, Ok, decode_result
 from crypto import merkle

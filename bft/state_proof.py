@@ -17,11 +17,12 @@ from bft.certified import (
     signed_checkpoints,
     verify_certificate,
 )
-from bft.codec.wire import blob, natural, pack, text
+from bft.codec.wire import blob, natural, text
 from bft.config import ClusterConfig
 from bft.core.messages import CheckpointCertificate, ReplicaId, Seq
 from bft.epochs import Epochs, keys_of
 from bft.errors import InvalidMessage, VerificationFailed
+from bft.messagepack import pack
 from bft.proof_file import FILE_BYTES_MAX, Kind, flat_items, save_whole
 from bft.statemachine.store import application_key, system_key
 from bft.statemachine.trie import MerkleTrie

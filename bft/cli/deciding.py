@@ -174,14 +174,13 @@ def changes(proposal: "Proposal", now: "Administrators") -> list[str]:
 
 def exactly(proposal: "Proposal") -> str:
     """The whole order, of which `what` may shorten long keys."""
-    import msgpack
-
     from bft.core.messages import RequestKind
+    from bft.messagepack import unpack
 
     kind = proposal.kind.name.lower()
     if proposal.kind in (RequestKind.RIGHTS, RequestKind.ADMISSION):
-        with suppress(ValueError, TypeError, msgpack.UnpackException):
-            return plain(f"{kind} {' '.join(map(_word, msgpack.unpackb(proposal.order)))}")
+        with suppress(ValueError, TypeError):
+            return plain(f"{kind} {' '.join(map(_word, unpack(proposal.order)))}")
     return f"{kind} {proposal.order.hex()}"
 
 

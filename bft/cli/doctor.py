@@ -94,7 +94,8 @@ def _slow_python() -> list[str]:
     from sysconfig import get_config_vars
 
     import google_crc32c
-    import msgpack
+
+    from bft import messagepack
 
     notes = []
     build = get_config_vars()
@@ -104,7 +105,7 @@ def _slow_python() -> list[str]:
             f"{sys.executable} was built without optimisation, which costs a replica up to a third of its speed: use "
             "your distribution's Python, or build one with --enable-optimizations"
         )
-    if msgpack.Packer.__module__ == "msgpack.fallback":
+    if not messagepack.is_compiled():
         notes.append(
             "msgpack runs without its compiled part, which is more than ten times as fast: unset "
             "MSGPACK_PUREPYTHON, or install its wheel for this Python"

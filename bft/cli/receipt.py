@@ -131,11 +131,11 @@ def _shown(data: bytes) -> str:
 
 def _unpacked(data: bytes) -> Any:
     """The array or number that the bytes encode; None for anything else."""
-    import msgpack
+    from bft.messagepack import unpack_bounded
 
     try:
-        value = msgpack.unpackb(data, max_map_len=0)
-    except (ValueError, TypeError, msgpack.UnpackException):
+        value = unpack_bounded(data, array_max=len(data))
+    except ValueError:
         return None
     # A text that happens to be MessagePack is a single character: more likely it is what it looks like.
     is_text = data.isascii() and data.decode("ascii").isprintable()

@@ -6,7 +6,7 @@ from typing import Any, Final, TypeAlias
 
 from bft.codec.outside import EpochLinks, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
 from bft.codec.statements import message_type, signed_fields, stable_fields
-from bft.codec.wire import MessageType, pack
+from bft.codec.wire import MessageType
 from bft.core.messages import (
     Authenticated,
     Batch,
@@ -25,6 +25,7 @@ from bft.core.messages import (
     StateChunk,
     Status,
 )
+from bft.messagepack import pack
 
 PROTOCOL_VERSION: Final = 2
 _HEAD_BYTES: Final = 2  # version and type, which the length counts

@@ -9,9 +9,10 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final, Self
 
-from bft.codec.wire import ARRAYS_MIN, MessageType, pack
+from bft.codec.wire import ARRAYS_MIN, MessageType
 from bft.core.messages import EVIDENCE_IN_BATCH_MAX
 from bft.core.parameters import Parameters
+from bft.messagepack import pack
 from bft.statemachine.keyspace import VALUE_BYTES_MAX
 
 INTEGER: Final = 9  # the longest unsigned integer

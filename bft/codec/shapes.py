@@ -1,13 +1,13 @@
-"""Reads arrays whose fields have fixed types, by the rules of `wire`.  msgspec checks all the types in one call."""
+"""Reads arrays whose fields have fixed types, by the rules of `wire`.  All the types are checked in one call."""
 
 import re
 from types import GenericAlias
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, cast
 
-from msgspec import DecodeError, Meta
-from msgspec.msgpack import Decoder, encode
+from msgspec import Meta
 
 from bft.errors import InvalidMessage
+from bft.messagepack import pack, typed_reader
 
 
 def sized(kind: object, at_least: int, at_most: int) -> object:
@@ -27,15 +27,15 @@ class Shape:
     def __init__(self, name: str, /, **fields: object) -> None:
         self._name = name
         self._fields = list(fields)
-        self._decode = Decoder(GenericAlias(tuple, tuple(fields.values()))).decode
+        self._decode = typed_reader(cast("Any", GenericAlias(tuple, tuple(fields.values()))))
 
     def read(self, data: bytes) -> tuple[Any, ...]:
         """The fields of which `data` is the one encoding.  Raises InvalidMessage."""
         try:
             fields: tuple[Any, ...] = self._decode(data)
-        except DecodeError as error:
+        except ValueError as error:
             reason = re.sub(r"\$\[(\d+)\]", lambda place: self._fields[int(place[1])], str(error))
             raise InvalidMessage(f"not a {self._name}: {reason}") from error
-        if encode(fields) != data:
+        if pack(fields) != data:
             raise InvalidMessage("not the canonical encoding")
         return fields

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from bft.codec.limits import CHECKPOINT, COMMIT, PRE_PREPARE, PREPARE, Limits
 from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
-from bft.codec.wire import MessageType, array, blob, fields_of, natural, pack, unpack
+from bft.codec.wire import MessageType, array, blob, fields_of, natural, unpack
 from bft.core.messages import (
     Authenticated,
     BatchResult,
@@ -30,6 +30,7 @@ from bft.core.messages import (
     ViewChange,
 )
 from bft.errors import InvalidMessage
+from bft.messagepack import pack
 
 T = TypeVar("T")
 S = TypeVar("S", bound=SignedMessage)

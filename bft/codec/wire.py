@@ -5,18 +5,14 @@ form; no maps, floats, nil, negative numbers or extensions.  The writer only eve
 encodes again what it read and requires equality, which proves canonical form whatever the library accepts.
 
 A hostile writer cannot make the reader allocate by claiming a length: the bytes must be there, and the length of an
-array is checked before its slots are made.  The number of arrays is bounded too (`at_most`).
+array is checked before its slots are made.  The number of arrays is bounded too.
 """
 
-from collections.abc import Callable
 from enum import IntEnum, unique
 from typing import Any, Final
 
-from msgpack import UnpackException, unpackb
-from msgspec.msgpack import encode
-
 from bft.errors import InvalidMessage
-from bft.statemachine.arrays import at_most
+from bft.messagepack import pack, unpack_bounded
 
 TEXT_BYTES_MAX: Final = 1024
 ARRAYS_MIN: Final = 16  # arrays that any message may have, whatever it holds
@@ -60,10 +56,6 @@ class MessageType(IntEnum):
     LINKS = 56
 
 
-# The one encoding of a value made of tuples, ints, bytes, str and bool.  Anything else is the caller's bug.
-pack: Final[Callable[[tuple[Any, ...]], bytes]] = encode
-
-
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:
     """The array of exactly `fields` fields that `data` encodes, no array in it longer than `array_max`.
 
@@ -71,25 +63,18 @@ def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None =
     in a short message as many as there may be.
     The types of the fields are for the functions below to check.
     """
-    count = None
-    if len(data) > _ARRAYS_COUNTED_FROM:
-        count = at_most(array_max + ARRAYS_MIN if arrays_max is None else arrays_max)
+    if len(data) <= _ARRAYS_COUNTED_FROM:
+        arrays_max = None
+    elif arrays_max is None:
+        arrays_max = array_max + ARRAYS_MIN
     try:
-        value = unpackb(
-            data,
-            use_list=False,
-            list_hook=count,
-            max_array_len=array_max,
-            max_map_len=0,
-            max_ext_len=0,
-            max_str_len=TEXT_BYTES_MAX,
-        )
-    except (ValueError, UnpackException) as error:
+        value = unpack_bounded(data, array_max=array_max, arrays_max=arrays_max, text_max=TEXT_BYTES_MAX, tuples=True)
+    except ValueError as error:
         raise InvalidMessage(f"not MessagePack within the limits: {error}") from error
     if type(value) is not tuple or len(value) != fields:
         raise InvalidMessage(f"not an array of {fields} fields")
     try:
-        canonical = encode(value) == data
+        canonical = pack(value) == data
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
         raise InvalidMessage("a value that has no place in any message") from error
     if not canonical:

@@ -9,11 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
-import msgpack
-
 from bft.core.messages import ClientKey
+from bft.messagepack import pack_strict, unpack, unpack_bounded
 from bft.statemachine.api import ApplicationError
-from bft.statemachine.arrays import at_most
 
 ADMINISTRATORS_KEY: Final = b"administrators"  # system record
 ADMINISTRATORS_MAX: Final = 12
@@ -24,7 +22,6 @@ _ARRAYS_MORE: Final = ADMINISTRATORS_MAX + 4  # beside one for each client: thos
 _NAME_LENGTH_MAX: Final = 64
 # How deep an array may be nested depends on whether msgpack has its C part: so both get one answer.
 _NO_ORDER: Final = "this is no order about clients or administrators"
-_pack: Final[Callable[[Any], bytes]] = msgpack.Packer().pack
 T = TypeVar("T")
 
 
@@ -40,7 +37,7 @@ class Administrators:
 
     def __init__(self, record: bytes = b"") -> None:
         """Read a `record`; nothing: the CA decides alone."""
-        threshold, deciding, admitted = msgpack.unpackb(record) if record else (0, [], [])
+        threshold, deciding, admitted = unpack(record) if record else (0, [], [])
         self.threshold: Final[int] = threshold  # so many approve a proposal; 0: the CA decides alone
         self.deciding: Final[Mapping[str, ClientKey]] = dict(deciding)
         self.admitted: Final[Mapping[str, Admitted]] = {name: Admitted(*rest) for name, *rest in admitted}
@@ -64,7 +61,7 @@ class Administrators:
             raise ApplicationError("bad_operation", "a client has a name, as in its certificate, and a key of 32 bytes")
         if len(set(keys)) < len(keys) or len(set(names)) < len(names):
             raise ApplicationError("key_in_use", "each name has one key, and needs one of its own")
-        record = _pack(
+        record = pack_strict(
             [threshold, sorted(deciding.items()), [[name, *client] for name, client in sorted(others.items())]]
         )
         if len(record) > _RECORD_BYTES_MAX:
@@ -134,20 +131,14 @@ def encode_admission(*words: Any) -> bytes:
     threshold, [[name, key], ...]): all who decide from then on.  Where the CA decided alone, that one also has all
     clients that stay: [[name, key, whether it is an administrator's certificate], ...].
     """
-    return _pack(words)
+    return pack_strict(words)
 
 
 def decode(operation: bytes, *, items_max: int = ADMINISTRATORS_MAX + 1) -> list[Any]:
     """Return a list of words from a client; an empty one if it is none."""
     try:
-        words = msgpack.unpackb(
-            operation,
-            list_hook=at_most(items_max + _ARRAYS_MORE),
-            max_array_len=items_max,
-            max_map_len=0,
-            max_ext_len=0,
-        )
-    except (ValueError, TypeError, msgpack.UnpackException):
+        words = unpack_bounded(operation, array_max=items_max, arrays_max=items_max + _ARRAYS_MORE)
+    except ValueError:
         words = None
     return words if type(words) is list else []
 

@@ -7,19 +7,16 @@ change a record, or leave one out in the middle, without it being seen.  docs/re
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from itertools import islice
-from typing import Any, Final
-
-import msgpack
+from typing import Final
 
 from bft.core.ports import Application
+from bft.messagepack import pack_strict, unpack
 from crypto.digests import sha256
 
 BYTES_MAX: Final = 4 << 20  # of all records; then the oldest ones go
 ANSWER_BYTES_MAX: Final = 1 << 19  # of records in one answer; a single one may go past it
 _PREFIX: Final = b"audit/"
-_pack: Final[Callable[[Any], bytes]] = msgpack.Packer().pack
 
 
 class AuditTrail:
@@ -48,7 +45,7 @@ class AuditTrail:
         """
         before = sha256(self._records[-1]) if self._records else bytes(32)
         self._last += 1
-        record = _pack([self._last, before, time_ns, by, " ".join(approved_by).encode(), kind, change])
+        record = pack_strict([self._last, before, time_ns, by, " ".join(approved_by).encode(), kind, change])
         self._records.append(record)
         self._bytes += len(record)
         application.put_system(_key(self._last), record)
@@ -69,12 +66,12 @@ class AuditTrail:
             if room < 0 and records:
                 break
             records.append(record)
-        return _pack([time_ns, self._last, *records])
+        return pack_strict([time_ns, self._last, *records])
 
     def load(self, application: Application) -> None:
         """Take the records over from the replicated state."""
         self._records = deque(record for _, record in application.range_system(_PREFIX))
-        self._last = msgpack.unpackb(self._records[-1])[0] if self._records else 0
+        self._last = unpack(self._records[-1])[0] if self._records else 0
         self._bytes = sum(map(len, self._records))
 
 

@@ -7,10 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import msgpack
-
 from bft.core.messages import Authenticated, Evidence, ReplicaId, Seq
 from bft.core.ports import Application
+from bft.messagepack import pack_strict, unpack
 
 _PREFIX = b"evidence/"
 
@@ -36,7 +35,7 @@ class Convictions:
         if evidence.accused in self._at:
             return False
         self._at[evidence.accused] = seq
-        record: bytes = msgpack.packb([seq, *_signed(evidence.first), *_signed(evidence.second)])
+        record = pack_strict([seq, *_signed(evidence.first), *_signed(evidence.second)])
         application.put_system(_key(evidence.accused), record)
         return True
 
@@ -63,5 +62,5 @@ def _signed(statement: Authenticated[object]) -> tuple[str, bytes, bytes]:
 
 
 def _seq_of(record: bytes) -> Seq:
-    seq: Seq = msgpack.unpackb(record)[0]
+    seq: Seq = unpack(record)[0]
     return seq

@@ -11,8 +11,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-import msgpack
-
 from bft.core.administrators import ADMINISTRATORS_KEY, Administrators, decode
 from bft.core.audit_trail import AuditTrail
 from bft.core.invariants import invariant
@@ -23,6 +21,7 @@ from bft.core.proposals import Proposal, Proposals, encode_proposals
 from bft.core.revocations import Revocations
 from bft.core.sessions import Sessions, bytes_of
 from bft.core.succession import Succession
+from bft.messagepack import pack_strict
 from bft.statemachine.api import ApplicationError
 from bft.statemachine.results import encode_error, encode_ok
 from bft.statemachine.rights import TOGETHER, encode_order
@@ -54,9 +53,6 @@ _WITHDRAWN = encode_error("withdrawn", "its proposer withdrew it")
 # Verifying and reading a list takes as long as answering with this many bytes for each of its own.
 _COST_OF_A_LIST = 16
 _COST_OF_RIGHTS = 4  # likewise, for each byte of a change of rights or of its answer
-
-
-_pack = msgpack.Packer().pack
 
 
 class Author(NamedTuple):
@@ -219,7 +215,7 @@ class Orders:
         result = _NO_LIST if listed is None else encode_ok(self.revocations.encoded)
         added = sorted(self.revocations.serials - before)
         return Done(
-            result, _COST_OF_A_LIST * len(order), _pack([bytes_of(serial) for serial in added]) if added else b""
+            result, _COST_OF_A_LIST * len(order), pack_strict([bytes_of(serial) for serial in added]) if added else b""
         )
 
     def _upgrade(self, order: bytes, by: Author) -> Done:

@@ -9,16 +9,15 @@ South approves; then the order is carried out, and west is told that it has been
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
-
-import msgpack
+from typing import Final, NamedTuple
 
 from bft.core.administrators import Administrators, decode
 from bft.core.messages import Authenticated, Digest, Request, RequestKind
 from bft.core.parameters import SECOND
 from bft.core.ports import Application
+from bft.messagepack import pack_strict, unpack
 from bft.statemachine.api import ApplicationError
 from bft.statemachine.results import Error, decode_result, encode_error, encode_ok
 from crypto.digests import tagged
@@ -40,7 +39,6 @@ _CAN_BE_PROPOSED: Final = frozenset(
         RequestKind.ADMISSION,
     }
 )
-_pack: Final[Callable[[Any], bytes]] = msgpack.Packer().pack
 
 
 class Approval(NamedTuple):
@@ -87,12 +85,14 @@ class Proposal:
     def encode(self) -> bytes:
         """Return the record of the replicated state."""
         approvals = list(self.approvals.values())
-        return _pack([self.kind, self.order, self.proposer, self.since_ns, self.until_ns, approvals, self.outcome])
+        return pack_strict(
+            [self.kind, self.order, self.proposer, self.since_ns, self.until_ns, approvals, self.outcome]
+        )
 
     @classmethod
     def decode(cls, record: bytes) -> Proposal:
         """Read what `encode` returned."""
-        kind, order, proposer, since_ns, until_ns, approvals, outcome = msgpack.unpackb(record)
+        kind, order, proposer, since_ns, until_ns, approvals, outcome = unpack(record)
         signed = {approval[0]: Approval(*approval) for approval in approvals}
         return cls(RequestKind(kind), order, proposer, since_ns, until_ns, signed, outcome)
 
@@ -208,15 +208,15 @@ def encode_decision(*words: str | bytes | int) -> bytes:
 
     ("propose", kind, order, ns until it is void), ("approve", digest), ("withdraw", digest) or ("show",).
     """
-    return _pack(words)
+    return pack_strict(words)
 
 
 def encode_proposals(time_ns: int, administrators: Administrators, proposals: Iterable[Proposal]) -> bytes:
     """Return what an administrator is told who asks for all proposals; `decode_proposals` reads it."""
-    return _pack([time_ns, administrators.record, [proposal.encode() for proposal in proposals]])
+    return pack_strict([time_ns, administrators.record, [proposal.encode() for proposal in proposals]])
 
 
 def decode_proposals(answer: bytes) -> tuple[int, Administrators, list[Proposal]]:
     """The agreed time, those who decide, and all proposals, oldest first."""
-    time_ns, administrators, proposals = msgpack.unpackb(answer)
+    time_ns, administrators, proposals = unpack(answer)
     return time_ns, Administrators(administrators), [Proposal.decode(record) for record in proposals]

@@ -7,23 +7,20 @@ replica, and ``flush`` writes it under the state's Merkle root before each check
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Any, Final
-
-import msgpack
 
 from bft.core.administrators import Administrators
 from bft.core.fair_share import NAMELESS, Party
 from bft.core.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
 from bft.core.parameters import Parameters
 from bft.core.ports import Application
+from bft.messagepack import pack_strict, unpack
 
 _PREFIX = b"session/"
 _GAVE_WAY = b"gave-way/"
 _OUTCOME_BYTES = 128  # what a cached outcome counts besides its results
-_pack: Final[Callable[[Any], bytes]] = msgpack.Packer().pack  # one for all: to make one costs as much as to use it
 
 
 class Disposition(Enum):
@@ -236,7 +233,7 @@ class Sessions:
             application.put_system(_key(session_id), None if session is None else _encode(session))
         for client in self._dirty_clients:
             known = self._gave_way.get(client)
-            application.put_system(_GAVE_WAY + client, None if known is None else _pack(known))
+            application.put_system(_GAVE_WAY + client, None if known is None else pack_strict(known))
         self._dirty.clear()
         self._dirty_clients.clear()
 
@@ -251,8 +248,7 @@ class Sessions:
         for session in sorted(sessions, key=lambda s: s.last_used):
             self._insert(session)
         self._gave_way = {
-            key.removeprefix(_GAVE_WAY): tuple(msgpack.unpackb(known))
-            for key, known in application.range_system(_GAVE_WAY)
+            key.removeprefix(_GAVE_WAY): tuple(unpack(known)) for key, known in application.range_system(_GAVE_WAY)
         }
 
     def _forget_outcomes(self, sessions: Collection[Session], *, most: int) -> None:
@@ -308,7 +304,7 @@ def _encode(session: Session) -> bytes:
     ]
     s = session
     fields = [s.id, s.client, s.name, s.nonce, s.contiguous, bytes_of(s.window), s.last_used]
-    return _pack([*fields, outcomes, bytes_of(s.serial), s.is_administrator])
+    return pack_strict([*fields, outcomes, bytes_of(s.serial), s.is_administrator])
 
 
 def bytes_of(number: int) -> bytes:
@@ -317,9 +313,7 @@ def bytes_of(number: int) -> bytes:
 
 
 def _decode(value: bytes) -> Session:
-    session_id, client, name, nonce, contiguous, window, last_used, outcomes, serial, is_administrator = (
-        msgpack.unpackb(value)
-    )
+    session_id, client, name, nonce, contiguous, window, last_used, outcomes, serial, is_administrator = unpack(value)
     session = Session(
         session_id,
         client,

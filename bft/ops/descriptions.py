@@ -2,10 +2,9 @@
 
 from typing import Any, Final
 
-import msgpack
-
 from bft.core.messages import RequestKind
 from bft.epochs import Change
+from bft.messagepack import unpack
 from bft.statemachine.kv import prefix_end
 from bft.statemachine.rights import described
 from crypto.succession import ORDER_SIZE
@@ -16,16 +15,16 @@ _ACCESSES: Final = {"read": "read", "write": "write", "readwrite": "read and wri
 def in_words(kind: RequestKind, order: bytes) -> str:
     """Return what the order tells the replicas to do, for people; names and keys in it are escaped where needed."""
     if kind is RequestKind.RIGHTS:
-        return _about_rights(msgpack.unpackb(order))
+        return _about_rights(unpack(order))
     if kind is RequestKind.REVOKE:
-        serials = ", ".join([f"{int.from_bytes(serial):x}" for serial in msgpack.unpackb(order)])
+        serials = ", ".join([f"{int.from_bytes(serial):x}" for serial in unpack(order)])
         return f"revoke the certificates {serials}"
     if kind is RequestKind.CHANGE_REPLICA:
         return _about_a_replica(order)
     if kind is RequestKind.UPGRADE:
         return f"execute by version {order.decode('ascii')} from now on"
     if kind is RequestKind.ADMISSION:
-        return _about_admission(msgpack.unpackb(order))
+        return _about_admission(unpack(order))
     return f"{kind.name.lower().replace('_', ' ')} {order.hex()}"
 
 

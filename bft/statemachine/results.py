@@ -3,8 +3,7 @@
 from dataclasses import dataclass
 from typing import Any, Final
 
-import msgpack
-
+from bft.messagepack import pack_strict, unpack_bounded
 from bft.statemachine.api import CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX
 
 _OK: Final = b"\x00"
@@ -39,7 +38,7 @@ def encode_all_ok(values: list[bytes]) -> list[bytes]:
 
 def encode_error(code: str, message: str) -> bytes:
     """Return the result of a refused operation; limits on both as for `ApplicationError`."""
-    return _ERROR + bytes(msgpack.packb([code, message]))
+    return _ERROR + pack_strict([code, message])
 
 
 def decode_result(encoded: bytes) -> Ok | Error:
@@ -56,13 +55,7 @@ def decode_result(encoded: bytes) -> Ok | Error:
 
 def _unpacked(error: bytes) -> Any:
     try:
-        return msgpack.unpackb(
-            error,
-            max_array_len=2,
-            max_map_len=0,
-            max_bin_len=0,
-            max_ext_len=0,
-            max_str_len=max(CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX) * _UTF8_BYTES_MAX,
-        )
-    except (ValueError, TypeError, msgpack.UnpackException) as malformed:
+        text_max = max(CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX) * _UTF8_BYTES_MAX
+        return unpack_bounded(error, array_max=2, text_max=text_max, bytes_max=0)
+    except ValueError as malformed:
         raise ValueError("not an encoded error result") from malformed

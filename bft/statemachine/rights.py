@@ -5,14 +5,12 @@ only while a batch executes, so every correct replica refuses the same operation
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from operator import itemgetter
 from typing import Any, Final, Literal, TypeAlias
 
-import msgpack
-
+from bft.messagepack import pack_strict, unpack, unpack_bounded
 from bft.statemachine.api import ApplicationError
-from bft.statemachine.arrays import at_most
 from bft.statemachine.quotas import QUOTAS_MAX, Limits
 
 ROOT: Final = "root"  # the role that may do everything, and alone may change rights
@@ -32,7 +30,6 @@ _ACCESSES: Final[dict[str, tuple[Access, ...]]] = {
     "readwrite": ("read", "write"),
 }
 _EVERYTHING: Final[Range] = (b"", None)
-_pack: Final[Callable[[Any], bytes]] = msgpack.Packer().pack
 
 
 class Grants:
@@ -86,9 +83,7 @@ class Rights:
 
     def __init__(self, record: bytes = b"") -> None:
         """Read what `record` returned; nothing: rights are off, and there are no roles."""
-        enabled, roles, users, quotas, store_bytes_max = (
-            msgpack.unpackb(record) if record else (False, [], [], [], None)
-        )
+        enabled, roles, users, quotas, store_bytes_max = unpack(record) if record else (False, [], [], [], None)
         self.enabled: bool = enabled
         self.roles: dict[str, dict[Range, str]] = {
             role: {(start, end): access for start, end, access in permissions} for role, permissions in roles
@@ -162,7 +157,7 @@ class Rights:
         ]
         users = [[name, sorted(held)] for name, held in sorted(self.users.items())]
         quotas = [[prefix, *self.quotas[prefix]] for prefix in sorted(self.quotas)]
-        self.record = _pack([self.enabled, roles, users, quotas, self.store_bytes_max])
+        self.record = pack_strict([self.enabled, roles, users, quotas, self.store_bytes_max])
 
     def _change(self, order: list[Any]) -> None:
         match order:
@@ -222,7 +217,7 @@ class Rights:
 
 def encode_order(*words: str | bytes | int | None) -> bytes:
     """Return an order about rights as `Rights.execute` takes it: a command of `bft rights` and its operands."""
-    return _pack(words)
+    return pack_strict(words)
 
 
 def described(start: bytes, end: bytes | None) -> str:
@@ -243,8 +238,8 @@ def shown(key: bytes) -> str:
 
 def _decode(operation: bytes) -> list[Any]:
     try:
-        order = msgpack.unpackb(operation, list_hook=at_most(1), max_array_len=5, max_map_len=0, max_ext_len=0)
-    except (ValueError, TypeError, msgpack.UnpackException):
+        order = unpack_bounded(operation, array_max=5, arrays_max=1)
+    except ValueError:
         order = None
     return order if type(order) is list else []
 

@@ -23,8 +23,7 @@ from hashlib import sha256
 from itertools import chain, pairwise
 from typing import Any, Final
 
-from msgpack import Packer, Unpacker, UnpackException
-
+from bft.messagepack import pack, unpack_stream
 from bft.statemachine.trie import MerkleTrie
 
 _TURN: Final = 1 << 32
@@ -99,7 +98,7 @@ class Items:
         latest = transaction.cursor(db=self._changes)
         number = _NUMBER.unpack(latest.key())[1] if latest.last() else 0
         encoded = bytearray()
-        size, pack = 0, Packer().pack
+        size = 0
 
         def put(page: bytes | bytearray) -> None:
             nonlocal number, size
@@ -163,22 +162,18 @@ class Items:
     def _latest(self, transaction: Any, low: bytes, high: bytes) -> dict[bytes, tuple[bytes, bytes | None]]:
         """The latest change of each key from path `low` on and before `high`, by path."""
         found: dict[bytes, tuple[bytes, bytes | None]] = {}
-        # Nothing longer than a pair is allowed: a damaged length must not ask for much memory.
-        stream = Unpacker(
-            use_list=False, max_array_len=2, max_str_len=0, max_map_len=0, max_ext_len=0, max_buffer_size=0
-        )
+        pages = (page for _, page in transaction.cursor(db=self._changes))
         try:
-            for _, page in transaction.cursor(db=self._changes):
-                stream.feed(page)
-                for change in stream:
-                    match change:
-                        case (bytes() as key, bytes() | None):
-                            path = sha256(key).digest()
-                            if low <= path < high:
-                                found[path] = change
-                        case _:
-                            raise ValueError("a change is malformed")
-        except UnpackException as error:
+            # Nothing longer than a pair is allowed: a damaged length must not ask for much memory.
+            for change in unpack_stream(pages, array_max=2):
+                match change:
+                    case (bytes() as key, bytes() | None):
+                        path = sha256(key).digest()
+                        if low <= path < high:
+                            found[path] = change
+                    case _:
+                        raise ValueError("not a pair of a key and a value")
+        except ValueError as error:
             raise ValueError("a change is malformed") from error
         return found
 

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.codec.statements import Decoder, prepared_fields, signed_fields
-from bft.codec.wire import array, fields_of, natural, pack, unpack
+from bft.codec.wire import array, fields_of, natural, unpack
 from bft.core.effects import (
     Accepted,
     Asked,
@@ -39,6 +39,7 @@ from bft.core.messages import (
     StableCheckpoint,
 )
 from bft.errors import DataDirectoryError, ForeignDataError, InvalidMessage
+from bft.messagepack import pack
 
 
 class RecordType(IntEnum):

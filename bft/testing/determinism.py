@@ -16,8 +16,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any
 
-import msgpack
-
+from bft.messagepack import pack_strict, unpack
 from bft.statemachine.api import StateMachine
 from bft.statemachine.loader import load_service, parts_of
 from bft.statemachine.replicated import ReplicatedState
@@ -88,7 +87,7 @@ def _execute(
     name: str, operations: Sequence[bytes], roles: Sequence[str], condition: Condition, *, items: bool = False
 ) -> Any:
     """One (result's hash, root) an operation; with `items` the last result and the whole state instead."""
-    task = msgpack.packb([name, list(operations), list(roles), condition.restart_every, items])
+    task = pack_strict([name, list(operations), list(roles), condition.restart_every, items])
     environment = os.environ | {
         "PYTHONHASHSEED": condition.hash_seed,
         "TZ": condition.time_zone,
@@ -105,7 +104,7 @@ def _execute(
         )
     if done.returncode != 0:
         raise ValueError(f"{name} under {condition.name}: {done.stderr.decode(errors='replace').strip()}")
-    return msgpack.unpackb(done.stdout)
+    return unpack(done.stdout)
 
 
 def _difference(
@@ -192,6 +191,6 @@ def _live(
 def main() -> None:
     """Execute the task on standard input; the answer goes to standard output, whatever the service prints."""
     answer, sys.stdout = sys.stdout.buffer, sys.stderr
-    name, operations, roles, restart_every, items = msgpack.unpackb(sys.stdin.buffer.read())
-    answer.write(msgpack.packb(_run(name, operations, roles, restart_every, items=items)))
+    name, operations, roles, restart_every, items = unpack(sys.stdin.buffer.read())
+    answer.write(pack_strict(_run(name, operations, roles, restart_every, items=items)))
     answer.flush()

@@ -6,8 +6,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar, cast
 
-import msgpack
-
 from bft.core.messages import (
     Authenticated,
     Batch,
@@ -34,10 +32,10 @@ from bft.core.messages import (
     ViewChange,
 )
 from bft.core.ports import Admitted, RevokedCertificates
+from bft.messagepack import pack_strict
 from crypto.digests import tagged
 
 S = TypeVar("S", bound=SignedMessage)
-_pack: Callable[[Any], bytes] = msgpack.Packer().pack
 OnSigned = Callable[[ReplicaId, Authenticated[Any]], None]
 
 
@@ -272,4 +270,4 @@ def nested(message: SignedMessage) -> Iterable[Authenticated[Any]]:
 def _request_payload(request: Request) -> bytes:
     """The real encoding: a request's digest names it in batches and outcomes."""
     fields = (request.client, request.session, request.number, request.acked, int(request.kind), request.operations)
-    return _pack(fields)
+    return pack_strict(fields)

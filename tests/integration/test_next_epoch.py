@@ -10,13 +10,13 @@ import pytest
 
 from bft.client import connect
 from bft.client.admin import Admin
-from bft.codec.wire import pack
 from bft.config import ReplicaConfig
 from bft.core import effects as fx
 from bft.core.effects import Effect
 from bft.core.events import Instant
 from bft.core.messages import Checkpoint, Request, RequestKind, StableCheckpoint
 from bft.epochs import Change, Epochs, make_link
+from bft.messagepack import pack
 from bft.node import Node
 from bft.node.node import NextEpoch
 from bft.node.run import serve

@@ -767,8 +767,8 @@ MUTANTS = (
     Mutant(
         "a restarted replica forgets which sessions were closed",
         _SESSIONS,
-        "tuple(msgpack.unpackb(known))\n",
-        "tuple(msgpack.unpackb(known))[:0]\n",
+        "tuple(unpack(known))",
+        "tuple(unpack(known))[:0]",
     ),
     Mutant(
         "an evicted session stays in the state",

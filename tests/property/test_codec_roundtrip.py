@@ -28,7 +28,6 @@ from bft.codec import (
     encode_payload,
     message_type,
 )
-from bft.codec.wire import pack
 from bft.core.messages import (
     Authenticated,
     Batch,
@@ -63,6 +62,7 @@ from bft.core.messages import (
 )
 from bft.core.parameters import Parameters
 from bft.errors import InvalidMessage
+from bft.messagepack import pack
 from crypto.certificates import Role
 
 N = 4

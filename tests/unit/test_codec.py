@@ -24,7 +24,6 @@ from bft.codec import (
     encode_payload,
 )
 from bft.codec.limits import PROVE_KEY, WATCH_OPERATION
-from bft.codec.wire import pack
 from bft.core.messages import (
     Authenticated,
     Batch,
@@ -56,6 +55,7 @@ from bft.core.messages import (
 )
 from bft.core.parameters import Parameters
 from bft.errors import InvalidMessage
+from bft.messagepack import pack
 from crypto.certificates import Role
 
 N = 4

@@ -9,7 +9,7 @@ import pytest
 _THREADS = """
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from bft.codec.wire import pack
+from bft.messagepack import pack
 from bft.statemachine.kv import encode_put
 
 def encoded(key):

@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from bft.auth import KeySigner
-from bft.codec.wire import pack
 from bft.config import ClusterConfig
 from bft.core.messages import Request, RequestKind
 from bft.core.parameters import Parameters
 from bft.core.quorum import Quorums
 from bft.errors import VerificationFailed
+from bft.messagepack import pack
 from bft.proof_file import FILE_BYTES_MAX, FORMAT_VERSION
 from bft.receipt import Receipt, Voucher, make_receipt
 from bft.statemachine.results import Error, Ok, encode_error, encode_ok

@@ -3,10 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeGuard
 
-import msgpack
-from msgspec import DecodeError
-from msgspec.msgpack import Decoder
-
+from bft.messagepack import pack_strict, typed_reader, unpack
 from bft.statemachine.kv.history import ANSWER_BYTES_MAX, EVENT_OVERHEAD_BYTES, REVISION_EVENTS_MAX
 from bft.statemachine.kv.types import (
     LEASE_MAX,
@@ -41,7 +38,7 @@ from bft.statemachine.kv.types import (
 
 _EVENTS_MAX: Final = ANSWER_BYTES_MAX // EVENT_OVERHEAD_BYTES + REVISION_EVENTS_MAX  # in one answer
 
-_unpack_revision: Final = Decoder(int).decode
+_unpack_revision: Final = typed_reader(int)
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
@@ -188,7 +185,7 @@ def decode_put(result: bytes) -> int:
     """Return the revision of the write; ValueError if `result` is not a put's.  The others likewise."""
     try:
         return _unpack_revision(result)
-    except DecodeError as error:
+    except ValueError as error:
         raise ValueError("not the result of a put") from error
 
 
@@ -231,16 +228,8 @@ def decode_events(result: bytes) -> Events | int:
 
     A watch gets this from a single replica, which may lie.  So more events than an answer can have are refused early.
     """
-    left = 2 * _EVENTS_MAX + 2  # an event may have an entry as an array of its own
-
-    def count(item: object, *_: object) -> object:
-        nonlocal left
-        left -= 1
-        if left < 0:
-            raise ValueError("more than any answer holds")
-        return item
-
-    match _unpacked(result, list_hook=count, object_hook=count, ext_hook=count):
+    containers_max = 2 * _EVENTS_MAX + 2  # an event may have an entry as an array of its own
+    match _unpacked(result, containers_max=containers_max):
         case [list(events), int(following), bool(expiring)]:
             return Events(tuple([_event_of(event) for event in events]), following, expiring)
         case [int(oldest)]:
@@ -373,10 +362,10 @@ _PARTS: Final[dict[type, Callable[[object], TxnPart]]] = {
 }
 
 
-def _unpacked(result: bytes, **hooks: Callable[..., object]) -> Any:
+def _unpacked(result: bytes, *, containers_max: int | None = None) -> Any:
     try:
-        return msgpack.unpackb(result, **hooks)
-    except (ValueError, TypeError, msgpack.UnpackException) as error:
+        return unpack(result, containers_max=containers_max)
+    except ValueError as error:
         raise ValueError("not a result of the key-value service") from error
 
 
@@ -389,6 +378,6 @@ def _without_text(fields: list[Any]) -> list[Any]:
 
 def _packed(fields: list[Any]) -> bytes:
     try:
-        return bytes(msgpack.packb(_without_text(fields)))
+        return pack_strict(_without_text(fields))
     except OverflowError as error:
         raise ValueError("numbers have at most 64 bits") from error

@@ -4,12 +4,10 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Annotated, Any, Final, TypeAlias
 
-import msgpack
-from msgspec import DecodeError, Meta
-from msgspec.msgpack import Decoder, Encoder
+from msgspec import Meta
 
+from bft.messagepack import pack, pack_strict, typed_reader, unpack_bounded
 from bft.statemachine.api import ApplicationError, Context, Poll, ReadContext, ReadStore, StateMachine
-from bft.statemachine.arrays import at_most
 from bft.statemachine.kv import history
 from bft.statemachine.kv.permissions import permit
 from bft.statemachine.kv.table import (
@@ -53,11 +51,6 @@ _TXN_ARRAYS_MAX: Final = 4 + TXN_COMPARES_MAX + 2 * TXN_OPERATIONS_MAX
 _PART_WORK: Final = 256  # for a compare or operation of a transaction, or an event of an answer
 _TXN_HEAD: Final = bytes((0x90 | 4, Opcode.TXN))
 _PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, Opcode.PUT))  # without a ttl
-_MALFORMED: Final = (ValueError, TypeError, msgpack.UnpackException)
-_pack_revision: Final = Encoder().encode
-_pack: Final[Callable[[Any], bytes]] = (
-    msgpack.Packer().pack
-)  # shared, because making a packer costs as much as using it
 
 
 class KeyValue(StateMachine):
@@ -93,7 +86,7 @@ class KeyValue(StateMachine):
         else:
             result = _read(edit, opcode, arguments)
         self._finish(ctx, edit)
-        return _pack(result)
+        return pack_strict(result)
 
     def _finish(self, ctx: Context, edit: Edit) -> None:
         work = ctx.store.work
@@ -144,11 +137,11 @@ class KeyValue(StateMachine):
             work = ctx.store.work
             self._history.append(ctx.store, events)
             ctx.store.work = work  # as in `apply`
-        return list(map(_pack_revision, range(ctx.revision, revision)))
+        return list(map(pack, range(ctx.revision, revision)))
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         opcode, *arguments = _decode(operation)
-        return _pack(_read(View(ctx), Opcode.STATUS if opcode == Opcode.POSITION else opcode, arguments))
+        return pack_strict(_read(View(ctx), Opcode.STATUS if opcode == Opcode.POSITION else opcode, arguments))
 
     def poll(self, ctx: ReadContext, operation: bytes) -> Poll:
         """As `query`.  If there are no events yet, the replica asks again when the state has changed."""
@@ -159,8 +152,8 @@ class KeyValue(StateMachine):
         if opcode == Opcode.EVENTS and len(result) > 1:
             events, following, _ = result
             if not events and following > view.extent.last:
-                later = _pack([Opcode.EVENTS, following, *arguments[1:]])
-        return Poll(_pack(result), later)
+                later = pack_strict([Opcode.EVENTS, following, *arguments[1:]])
+        return Poll(pack_strict(result), later)
 
     def nearly_full(self, store: ReadStore) -> Iterator[tuple[str, str, int, int]]:
         """The names with more than half of the leases that they may have."""
@@ -181,7 +174,7 @@ def _decode(operation: bytes) -> tuple[Any, ...]:
     is_transaction = operation[:2] == _TXN_HEAD
     try:
         decoded = _unpack_txn(operation) if is_transaction else _unpack_flat(operation)
-    except _MALFORMED as error:
+    except ValueError as error:
         raise ApplicationError("bad_operation", "not an operation of the key-value service") from error
     # How deep an array may be nested depends on whether msgpack has its C part: so no nested array gets further than
     # this, where both answer alike.  `True` and `1.0` equal the opcode 1.
@@ -197,40 +190,26 @@ def _decode(operation: bytes) -> tuple[Any, ...]:
 
 _Key: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
 _Value: TypeAlias = Annotated[bytes, Meta(max_length=VALUE_BYTES_MAX)]
-_unpack_put: Final = Decoder(tuple[int, _Key, _Value]).decode
+_unpack_put: Final = typed_reader(tuple[int, _Key, _Value])
 
 
 def _plain_put(operation: bytes) -> tuple[int, bytes, bytes] | None:
     """Return opcode, key and value if this is a put without a ttl that cannot be refused."""
     try:
         put = _unpack_put(operation)
-    except DecodeError:
+    except ValueError:
         return None
     return put if operation[1] == Opcode.PUT else None  # of three fields, only `_PLAIN_PUT_HEAD` has the opcode there
 
 
 def _unpack_flat(operation: bytes) -> Any:
-    return msgpack.unpackb(
-        operation,
-        use_list=False,
-        list_hook=at_most(1) if len(operation) > _ARRAYS_COUNTED_FROM else None,
-        max_array_len=_FLAT_ARRAY_MAX,
-        max_map_len=0,
-        max_str_len=0,
-        max_ext_len=0,
-    )
+    arrays_max = 1 if len(operation) > _ARRAYS_COUNTED_FROM else None
+    return unpack_bounded(operation, array_max=_FLAT_ARRAY_MAX, arrays_max=arrays_max, text_max=0, tuples=True)
 
 
 def _unpack_txn(operation: bytes) -> Any:
-    return msgpack.unpackb(
-        operation,
-        use_list=False,
-        list_hook=at_most(_TXN_ARRAYS_MAX),
-        max_array_len=max(TXN_COMPARES_MAX, TXN_OPERATIONS_MAX),
-        max_map_len=0,
-        max_str_len=0,
-        max_ext_len=0,
-    )
+    array_max = max(TXN_COMPARES_MAX, TXN_OPERATIONS_MAX)
+    return unpack_bounded(operation, array_max=array_max, arrays_max=_TXN_ARRAYS_MAX, text_max=0, tuples=True)
 
 
 _Types = frozenset[type]

@@ -156,7 +156,7 @@ def test_an_answer_with_more_events_than_any_has_is_refused_early(event):
     """A liar's 4 MiB of them held up a client that watches for seconds, again and again."""
     with pytest.raises(ValueError, match="not a result") as refused:
         kv.decode_events(msgpack.packb([[event] * 100_000, 2, False]))
-    assert "more than any answer" in str(refused.value.__cause__)
+    assert "too many arrays" in str(refused.value.__cause__)
 
 
 def test_the_longest_answers_are_taken():

@@ -15,8 +15,8 @@ from bft.errors import BftError
 from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
-    from bft.cli.recording import RecordingClient
     from bft.client import Entry
+    from bft.ops.receipts import RecordingClient
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -118,8 +118,8 @@ def _ask(
 ) -> tuple[T, BftError | OSError | None]:
     import asyncio
 
-    from bft.cli.recording import RecordingClient
     from bft.client import NoReceipt, connect
+    from bft.ops.receipts import RecordingClient
 
     receipt: Path | None = where["receipt"]
     if receipt is not None:  # before the operation is executed

@@ -1,23 +1,15 @@
 """`bft backup` and `bft restore`: the certified state in a file, and a new cluster that begins with it."""
 
-import asyncio
-import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from bft.cli.asking import as_administrator
 from bft.cli.offline import file_argument, keys_option, offline
 from bft.cli.operands import REPLICAS, cluster_directory
-from bft.cli.output import Group, examples
+from bft.cli.output import Group, examples, print_json, show_transfer
 from bft.cli.paths import PATH
-from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.statemachine.loader import KEY_VALUE
-
-if TYPE_CHECKING:
-    from bft.config import ClusterConfig
 
 
 class _TakeByDefault(Group):
@@ -52,59 +44,17 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
     it. A checkpoint is taken every 128 batches (checkpoint_interval). With --fresh the key-value service executes reads
     until one is due.
     """
-    from bft.cli.output import print_json
-    from bft.client.admin import StateReader
-    from bft.client.identity import identity_directory, load_identity
-    from bft.epochs import load_epochs
-    from bft.storage import backup as files
-    from crypto.certificates import Role
+    from bft.ops.backup import take_backup
 
-    config = load_epochs(directory).current
-    who = load_identity(identity_directory(directory, identity), config)
-    if who.subject.role is not Role.ADMIN:
-        raise ConfigurationError(
-            f"{identity} is a client: a backup is read by an administrator, as made by `bft ca issue`"
-        )
-    if out.exists():
-        raise EnvironmentFailure(f"{out} exists and is never overwritten: name another file")
     began = time.monotonic()
-    due = asyncio.run(_order_up_to_a_checkpoint(directory, config, identity)) if fresh else 0
-    reader = StateReader(config, who, files.open_certificate, told_progress)
-    certificate, state = asyncio.run(reader.read(at_least=due))
-    proven = files.open_certificate(certificate, config)
-    size = files.write(out, certificate, state.items())
-    found = {"file": str(out), "cluster": config.cluster, "seq": proven.seq, "root": proven.root.hex(), "bytes": size}
+    made = take_backup(directory, out, identity=identity, fresh=fresh, progress=show_transfer)
+    found = {"file": str(out), "cluster": made.cluster, "seq": made.seq, "root": made.root.hex(), "bytes": made.size}
     if as_json:
         print_json(found | {"seconds": round(time.monotonic() - began, 3)})
         return
     click.echo(
-        f"{out}: state of {config.cluster} at checkpoint {proven.seq}, root {proven.root.hex()[:16]}, {size} bytes"
+        f"{out}: state of {made.cluster} at checkpoint {made.seq}, root {made.root.hex()[:16]}, {made.size} bytes"
     )
-
-
-async def _order_up_to_a_checkpoint(cluster: Path, config: "ClusterConfig", identity: str) -> int:
-    """Order batches without effect until a checkpoint is due, and return its sequence number."""
-    from bft.client import connect
-    from bft.statemachine.kv import encode_status
-
-    if config.service != KEY_VALUE:
-        raise ConfigurationError(
-            f"--fresh is for the key-value service: only {config.service} knows which of its operations do nothing"
-        )
-    interval = config.parameters.checkpoint_interval
-    async with connect(cluster, identity=identity) as client:
-        seq = (await client.call(encode_status())).seq
-        due = -(-seq // interval) * interval
-        while seq < due:
-            seq = (await client.call(encode_status())).seq
-    return due
-
-
-def told_progress(replica: int, received: int, missing: int, read: int) -> None:
-    """Tell people at a terminal how far a `StateReader` is."""
-    if sys.stderr.isatty():
-        text = f"\rreplica {replica}: {received} nodes, at least {missing} to go, {read >> 10} KiB "
-        click.echo(text, nl=False, err=True)
 
 
 @backup.command(epilog=examples("bft backup verify state.backup --cluster mycluster"))
@@ -114,13 +64,12 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 
     Exits with 8 when FILE is not what a quorum certified.
     """
-    from bft.cli.output import print_json
     from bft.epochs import public_epochs
-    from bft.storage import backup as files
+    from bft.ops.backup import verify_backup
 
     epochs = public_epochs(cluster)
     config = epochs.current
-    found = epochs.find(lambda config: files.verify(file, config))
+    found = verify_backup(file, epochs)
     certificate = found.certificate
     signers = [vote.message.replica for vote in certificate.checkpoints]
     if as_json:
@@ -161,32 +110,17 @@ def restore(
     Writes after the backup are lost, so revisions jump ahead: a client that goes on from an older revision is told to
     read anew.
     """
-    from bft.cli.provision import Genesis, Plan, create_cluster, next_step
     from bft.epochs import public_epochs
-    from bft.statemachine.replicated import restored_content
-    from bft.statemachine.trie import MerkleTrie
-    from bft.storage import backup as files
+    from bft.ops.backup import restore_backup
+    from bft.ops.provisioning import Plan, next_step
 
     epochs = public_epochs(cluster)
-    config = epochs.current
-    found = epochs.find(lambda config: files.verify(file, config))
-    content = restored_content(found.state.items(), now_ns=time.time_ns())
-    root = MerkleTrie().update(content).root
-    count = replicas or len(config.replicas)
-    plan = Plan(
-        replicas=count,
-        name=name,
-        service=config.service,
-        base_port=base_port,
-        hosts=hosts or ("127.0.0.1",),
-        listen=listen,
-        listen_admin="127.0.0.1",
-        store_bytes_max=config.store_bytes_max,
-    )
-    made = create_cluster(directory, plan, Genesis(root, content, config.service_options, config.parameters))
+    count = replicas or len(epochs.current.replicas)
+    plan = Plan(replicas=count, name=name, base_port=base_port, hosts=hosts or ("127.0.0.1",), listen=listen)
+    made, seq, root = restore_backup(file, epochs, directory, plan)
     click.echo(
-        f"cluster {made.cluster} in {directory}: {count} replicas that begin with the state of {config.cluster} at "
-        f"checkpoint {found.certificate.seq}, genesis root {root.hex()[:16]}"
+        f"cluster {made.cluster} in {directory}: {count} replicas that begin with the state of "
+        f"{epochs.current.cluster} at checkpoint {seq}, genesis root {root.hex()[:16]}"
     )
     if made.administrators.threshold:
         click.echo(f"administrators and clients keep their keys: give each its new certificate, {directory}/NAME.crt")

@@ -2,7 +2,6 @@
 
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING
 
 import click
 
@@ -11,11 +10,6 @@ from bft.cli.operands import AfterDirectory, cluster_directory
 from bft.cli.output import Group, examples
 from bft.cli.paths import PATH
 from bft.cli.real import Real
-from bft.errors import BftError, ConfigurationError, ExitCode
-
-if TYPE_CHECKING:
-    from bft.ops.certificates import Register
-    from crypto.revocation import RevocationList
 
 
 @click.group(
@@ -62,9 +56,9 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
     Anybody who has these two files, cluster.toml and ca.crt can use the cluster under this name. Existing files are
     replaced only if their certificate is revoked.
     """
-    from bft.cli.provision import add_identity, certify
     from bft.ops.certificates import Register
     from bft.ops.directory import CLIENTS
+    from bft.ops.provisioning import add_identity, certify
     from crypto.certificates import Role, is_name
 
     if not is_name(name):
@@ -182,18 +176,9 @@ def revoke(
     reconfigure --replace` puts a new replica in its place.
     """
     from bft.cli.output import print_json
-    from bft.ops.certificates import Register
+    from bft.ops.revocation import revoke_certificates
 
-    with Register.open(directory) as register:
-        if register.several_decide:
-            raise ConfigurationError(
-                "the CA alone shuts nobody out here, because several administrators decide: `bft propose expel`"
-            )
-        if not names and not serials and register.authority.revocations is None:
-            raise click.UsageError("no list of revoked certificates is here: name a client, or a serial number")
-        revoked = register.find(names, serials)
-        register.check_may_tell(identity, set(revoked))
-        held = _tell(directory, register, register.revoke(revoked), identity=identity, timeout=timeout)
+    revoked, held = revoke_certificates(directory, names, serials, identity=identity, timeout_s=timeout)
     if as_json:
         document = [{"identity": name, "serial": f"{serial:x}"} for serial, name in revoked.items()]
         print_json({"number": held.number, "revoked": document})
@@ -201,28 +186,3 @@ def revoke(
     for serial, name in revoked.items():
         click.echo(f"revoked: {name}, serial {serial:x}")
     click.echo(f"the cluster has the CA's list {held.number}: {len(held.serials)} revoked in all")
-
-
-def _tell(
-    directory: Path, register: "Register", revocations: "RevocationList", *, identity: str, timeout: float
-) -> "RevocationList":
-    """Have the cluster take the list over.  Returns the list that it holds then, which has every entry of this one."""
-    import asyncio
-
-    from bft.client import connect
-    from bft.client.admin import Admin
-
-    async def tell(latest: "RevocationList") -> "RevocationList":
-        async with connect(directory, identity=identity, timeout=timeout) as client:
-            while (held := await Admin(client).revoke(latest.der)) != latest.der:
-                # The CA's directory is an old copy, or two administrators revoke at the same time.
-                latest = register.revoke((), besides=held)
-            return latest
-
-    try:
-        return asyncio.run(tell(revocations))
-    except (BftError, ValueError) as error:  # ValueError: the list is longer than a request may be
-        again = f"bft ca revoke {quote(str(directory))}"
-        told = BftError(f"the list is signed, but the cluster was not told; `{again}` tells it: {error}")
-        told.exit_code = error.exit_code if isinstance(error, BftError) else ExitCode.CONFIGURATION
-        raise told from error

@@ -7,10 +7,9 @@ import click
 
 from bft.cli.appoint import administrators
 from bft.cli.dashboard import dashboard
-from bft.cli.deciding import hint_at_threshold
 from bft.cli.hints import current_hints
 from bft.cli.operands import REPLICAS, cluster_directory
-from bft.cli.output import Group, examples
+from bft.cli.output import Group, examples, hint_at_threshold
 from bft.cli.paths import PATH
 from bft.cli.real import Real
 from bft.cli.reconfigure import reconfigure
@@ -109,12 +108,8 @@ def init(
     DIR must be new or empty. Each DIR/replica-N has everything that replica needs: move it to the machine that runs it.
     DIR/ca/ca.key stays where it is. With `--admins`, nobody gets in or gets rights until enough of them approve it.
     """
-    from bft.cli.provision import Plan, create_cluster, next_step
+    from bft.ops.provisioning import Plan, create_cluster, next_step
 
-    if len(hosts) not in (0, 1, replicas):
-        raise click.UsageError(
-            f"--host is given once, or once for each of the {replicas} replicas, not {len(hosts)} times"
-        )
     if threshold and not admins:
         raise click.UsageError("--threshold goes with --admins")
     together = admins.split(",") if admins else []
@@ -274,12 +269,12 @@ def kubernetes(directory: Path, image: str, storage: str) -> None:
     Make the cluster with `--host bft-0 --host bft-1 ...`: these become the names of its services. To apply them again
     restarts no replica. A replica that `bft cluster reconfigure` waits for is among them.
     """
-    from bft.cli.members import homes
     from bft.cli.output import print_json
     from bft.config import load_cluster
     from bft.ops.kubernetes import manifests
+    from bft.ops.reconfiguration import replica_directories
 
-    print_json(manifests(load_cluster(directory), homes(directory), image=image, storage=storage))
+    print_json(manifests(load_cluster(directory), replica_directories(directory), image=image, storage=storage))
 
 
 def _show_log(error: "ReplicaStopped | NotReady") -> None:

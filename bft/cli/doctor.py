@@ -1,20 +1,13 @@
 """`bft doctor`: what is wrong with a cluster, and what to do about it."""
 
-from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from bft.cli.hints import current_hints
 from bft.cli.operands import cluster_directory
-from bft.cli.output import examples
+from bft.cli.output import examples, print_json
 from bft.errors import ExitCode
-
-if TYPE_CHECKING:
-    from bft.core.quorum import Quorums
-    from bft.ops.directory import Home
-    from bft.ops.observation import Observation
 
 
 @click.command(epilog=examples("bft doctor mycluster", "bft doctor mycluster --json"))
@@ -25,36 +18,12 @@ def doctor(directory: Path, as_json: bool) -> int:
 
     Asks every replica twice, a second apart. Exits with 7 when the cluster makes no progress.
     """
-    import time
-    from dataclasses import replace
-
-    from bft.cli.output import print_json
-    from bft.core.quorum import Quorums
+    from bft.ops.diagnosis import diagnose
     from bft.ops.directory import Home
-    from bft.ops.health import judge, stands_still, stuck
-    from bft.ops.observation import check_certificate, observe
 
     home = Home.open(directory)
-    earlier = observe(home)
-    check_certificate(home, earlier)
-    time.sleep(1.0)
-    observations = observe(home)
-    quorums = Quorums.of(len(home.config.replicas))
-    verdict = judge(observations, home.config.parameters)
-    if verdict.progress and stands_still(earlier, observations, quorums):
-        summary = "makes no progress now: requests wait, and none was executed within a second"
-        verdict = replace(verdict, progress=False, withstands=0, summary=summary)
-    findings = [
-        *verdict.findings,
-        *stuck(earlier, observations),
-        *_nearly_full(observations, weak=quorums.weak),
-        *_nearly_used_up(observations, weak=quorums.weak),
-        *_short_of_room(observations),
-        *_untold(home, observations, weak=quorums.weak),
-        *_last_words(home, observations),
-    ]
-    notes = [*_newer_version(observations, quorums), *(_slow_python() if home.local else ())]
-    findings, notes = ([current_hints().complete(line) for line in lines] for lines in (findings, notes))
+    verdict, notes = diagnose(home)
+    findings, notes = ([current_hints().complete(line) for line in lines] for lines in (verdict.findings, notes))
     if as_json:
         print_json(
             {
@@ -73,132 +42,3 @@ def doctor(directory: Path, as_json: bool) -> int:
         for note in notes:
             click.echo(f"  note: {note}")
     return ExitCode.OK if verdict.progress else ExitCode.UNAVAILABLE
-
-
-def _newer_version(observations: "Sequence[Observation]", quorums: "Quorums") -> list[str]:
-    """That the replicas could execute by newer rules: after an installation the last step is easily forgotten."""
-    from bft.cli.upgrade import NotYet, next_versions
-
-    try:
-        wanted = next_versions(observations, quorums)
-    except NotYet:
-        return []
-    return (
-        [] if wanted is None else [f"the replicas know version {wanted}: `bft cluster upgrade` lets them begin with it"]
-    )
-
-
-def _slow_python() -> list[str]:
-    """What makes this Python slow, because it most likely also runs the replicas of this machine."""
-    import sys
-    from sysconfig import get_config_vars
-
-    import google_crc32c
-
-    from bft import messagepack
-
-    notes = []
-    build = get_config_vars()
-    # Debian optimises too, but removes all traces of it from the settings; then PGO_PROF_USE_FLAG is empty.
-    if build.get("PGO_PROF_USE_FLAG") and "--enable-optimizations" not in build.get("CONFIG_ARGS", ""):
-        notes.append(
-            f"{sys.executable} was built without optimisation, which costs a replica up to a third of its speed: use "
-            "your distribution's Python, or build one with --enable-optimizations"
-        )
-    if not messagepack.is_compiled():
-        notes.append(
-            "msgpack runs without its compiled part, which is more than ten times as fast: unset "
-            "MSGPACK_PUREPYTHON, or install its wheel for this Python"
-        )
-    if google_crc32c.implementation != "c":
-        notes.append("google-crc32c runs without its compiled part, which makes the log slow: install its wheel")
-    return notes
-
-
-def _nearly_full(observations: "Sequence[Observation]", *, weak: int) -> list[str]:
-    """That the service's store is nearly full, if f+1 replicas say so."""
-    stores = [store for o in observations if (store := o.get("store")) is not None]
-    if sum(10 * store["bytes"] > 9 * store["bytes_max"] for store in stores) < weak:
-        return []
-    return ["the store is nearly full: delete something, or raise its limit with `bft rights set-store-limit`"]
-
-
-def _nearly_used_up(observations: "Sequence[Observation]", *, weak: int) -> list[str]:
-    """The quotas that are nearly used up, if f+1 replicas say so."""
-    from collections import Counter
-
-    said: Counter[tuple[str, str]] = Counter()
-    for o in observations:
-        quotas = o.get("quotas") or []
-        said.update({(quota["of"], quota["unit"]) for quota in quotas if 10 * quota["used"] > 9 * quota["most"]})
-    return [
-        f"{of} has nearly all the leases that it may have: its programs should revoke those that they do not need"
-        if unit == "leases"
-        else f"the quota of {unit} under {of!r} is nearly used up: delete something there, or give it more with "
-        "`bft rights set-quota`"
-        for (of, unit), replicas in sorted(said.items())
-        if replicas >= weak
-    ]
-
-
-def _short_of_room(observations: "Sequence[Observation]") -> list[str]:
-    """The replicas whose disk is nearly full."""
-    return [
-        f"replica {o.id} has {disk['free_bytes'] >> 20} MB left on its disk and refuses large requests: delete "
-        "data from the store, or give it a larger disk"
-        for o in observations
-        if (disk := o.get("disk")) and disk.get("short") and "free_bytes" in disk
-    ]
-
-
-def _untold(home: "Home", observations: "Sequence[Observation]", *, weak: int) -> list[str]:
-    """That the cluster and the CA have different lists of revoked certificates.
-
-    `bft ca revoke` was killed before it told the cluster, or the CA's directory is an old copy.
-    """
-    from shlex import quote
-
-    from bft.ops.directory import CA_DIRECTORY
-    from crypto.ca import KEY_FILE, REVOCATIONS_FILE
-    from crypto.digests import sha256
-
-    authority = home.directory / CA_DIRECTORY
-    revocations = authority / REVOCATIONS_FILE
-    try:
-        (authority / KEY_FILE).stat()
-        latest = sha256(revocations.read_bytes()).hex() if revocations.exists() else ""
-    except OSError:  # the CA is kept elsewhere, or not ours to read
-        return []
-    if sum(o.get("revocations") not in (None, latest) for o in observations) < weak:
-        return []
-    if not latest:  # an old copy of the directory is back in place
-        return ["the CA lacks the cluster's list of revoked certificates: the next `bft ca revoke` takes it over"]
-    tell = f"bft ca revoke {quote(str(home.directory))}"
-    return [f"the cluster holds another list of revoked certificates than the CA: `{tell}` tells it"]
-
-
-def _last_words(home: "Home", observations: "Sequence[Observation]") -> list[str]:
-    """For each replica of this machine that does not answer: the last line of its log, and how to start it again."""
-    from shlex import quote
-
-    from bft.ops import launcher
-    from bft.ops.escaping import plain
-    from bft.ops.lifecycle import last_words
-
-    found = []
-    for observation in observations:
-        directory = home.replica(observation.id)
-        if observation.reachable or not directory.is_dir():
-            continue
-        lines = launcher.tail(directory / launcher.LOG_FILE, 1)
-        last = last_words(lines)
-        process = launcher.find(directory)
-        state = "does not run" if process is None else "runs"
-        if process is None and not any(line.startswith("error: ") for line in lines):  # killed, or the machine was off
-            state += f": `bft cluster up {quote(str(home.directory))} --replica {observation.id}` starts it"
-        if process is not None and launcher.is_stopped(process):
-            state = f"was stopped by a signal: `kill -CONT {process.pid}` lets it go on"
-        found.append(
-            f"replica {observation.id} {state}" + (f"; the last line of its log: {plain(last)}" if last else "")
-        )
-    return found

@@ -2,7 +2,7 @@
 
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
@@ -10,11 +10,8 @@ from bft.cli.asking import as_client
 from bft.cli.operands import cluster_directory
 from bft.cli.output import examples
 from bft.cli.paths import PATH
-from bft.config import Address, load_cluster
-from bft.errors import ConfigurationError, EnvironmentFailure
-
-if TYPE_CHECKING:
-    import grpc
+from bft.config import Address
+from bft.errors import EnvironmentFailure
 
 _UNIX: Final = "unix:"
 
@@ -68,12 +65,13 @@ def etcd(directory: Path, listen: str, certificate: Path | None, key: Path | Non
             f"other machines may reach {listen}: give --certificate and --key, which `bft ca etcd` makes"
         )
     try:
+        from bft.etcd.credentials import server_credentials
         from bft.etcd.run import run
     except ModuleNotFoundError as error:
         raise EnvironmentFailure(f"{error.name} is not installed: pip install 'bft-service[etcd]'") from error
     import uvloop
 
-    credentials = None if certificate is None or key is None else _credentials(directory, certificate, key)
+    credentials = None if certificate is None or key is None else server_credentials(directory, certificate, key)
     uvloop.run(
         run(
             directory,
@@ -93,23 +91,3 @@ def _is_of_this_machine(listen: str) -> bool:
         return ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
-
-
-def _credentials(directory: Path, certificate: Path, key: Path) -> "grpc.ServerCredentials":
-    """Mutual TLS: clients need a certificate of the cluster's CA too."""
-    import ssl
-
-    import grpc
-
-    from crypto import tls
-    from crypto.certificates import InvalidCertificate, authority_of_pem
-    from crypto.keys import InvalidKey
-
-    ca = load_cluster(directory).ca
-    try:
-        tls.server_context(certificate=certificate, key=key, ca=ca)  # for its checks alone: gRPC has no words for them
-    except (InvalidCertificate, InvalidKey) as error:
-        raise ConfigurationError(str(error)) from error
-    # Of a renewed CA's two certificates gRPC may take the expired one: findings/grpcio-renewed-ca.sh.
-    authority = ssl.DER_cert_to_PEM_cert(authority_of_pem(ca.read_bytes())).encode()
-    return grpc.ssl_server_credentials([(key.read_bytes(), certificate.read_bytes())], authority, True)

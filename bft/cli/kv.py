@@ -23,8 +23,8 @@ from bft.cli.real import Real
 from bft.errors import ExitCode
 
 if TYPE_CHECKING:
-    from bft.cli.recording import RecordingClient
     from bft.client import Consistency, Entry
+    from bft.ops.receipts import RecordingClient
 
 _TTL: Final = click.option("--ttl", type=Real(1e-9, 1e9), help="Remove the key after this many seconds.")
 

@@ -10,8 +10,8 @@ from bft.cli.output import Group, examples, print_json
 from bft.cli.real import Real
 
 if TYPE_CHECKING:
-    from bft.cli.recording import RecordingClient
     from bft.client import DeleteRangeResult
+    from bft.ops.receipts import RecordingClient
     from bft.statemachine.kv import Leases, LeaseStatus
 
 LEASE: Final = click.IntRange(1, (1 << 63) - 1)

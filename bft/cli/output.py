@@ -62,3 +62,16 @@ def short(digest: str | None) -> str:
 def shown(value: object) -> str:
     """A cell of a table."""
     return "-" if value is None else str(value)
+
+
+def show_transfer(replica: int, received: int, missing: int, read: int) -> None:
+    """Tell people at a terminal how far a `StateReader` is."""
+    if sys.stderr.isatty():
+        text = f"\rreplica {replica}: {received} nodes, at least {missing} to go, {read >> 10} KiB "
+        click.echo(text, nl=False, err=True)
+
+
+def hint_at_threshold(threshold: int, administrators: int) -> None:
+    """Point out that one lost key would end all changes."""
+    if threshold == administrators > 1:
+        click.echo("all of them are needed, so one lost key would end all changes: a lower --threshold is safer")

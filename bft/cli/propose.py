@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 import click
 
 from bft.cli.asking import where_to_administer
-from bft.cli.deciding import ask, brief, decided, exactly, identifier, make_proposal, propose_orders, show, state, what
+from bft.cli.deciding import ask, decided, make_proposal, propose_orders
 from bft.cli.hints import current_hints
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.cli.paths import PATH
@@ -114,6 +114,8 @@ def withdraw(identifier: str, **where: Any) -> int:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, with all administrators and clients.")
 def proposals(*, as_json: bool, **where: Any) -> None:
     """List what administrators proposed, who approved it, and what has become of it."""
+    from bft.ops.descriptions import brief, identifier, state
+
     time_ns, deciding, found = _asked(where)
     if as_json:
         print_json(_document(time_ns, deciding, found))
@@ -140,6 +142,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> int:
     Without PROPOSAL, go through all that wait for you. Your signature is for exactly what is shown.
     """
     from bft.core.proposals import encode_decision
+    from bft.ops.descriptions import summary
 
     time_ns, deciding, found = _asked(where)
     waiting = [each for each in found if each.is_open(time_ns) and _own_name(where) not in each.approvals]
@@ -149,7 +152,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> int:
     result = ExitCode.OK
     for each in wanted:
         if not yes:
-            show(each, time_ns, deciding)
+            click.echo(summary(each, time_ns, deciding))
             if not click.confirm("approve it?"):
                 continue
         result = max(result, decided(where, encode_decision("approve", each.digest)))
@@ -196,6 +199,8 @@ def _read(path: Path) -> "Certificate":
 
 
 def _document(time_ns: int, deciding: "Administrators", found: "list[Proposal]") -> dict[str, Any]:
+    from bft.ops.descriptions import exactly, state, what
+
     return {
         "threshold": deciding.threshold,
         "administrators": {name: key.hex() for name, key in deciding.deciding.items()},

@@ -7,7 +7,7 @@ import click
 
 from bft.cli.asking import as_administrator
 from bft.cli.operands import REPLICAS, cluster_directory
-from bft.cli.output import examples
+from bft.cli.output import examples, show_transfer
 
 
 @click.command(
@@ -36,17 +36,23 @@ def reconfigure(
     """Change the replicas of the running cluster in DIR, one at a time, while it works.
 
     Clients notice nothing, and find the present replicas by themselves. A new replica gets the state first, then the
-    others take it in. A replica on another machine than this one is to be started there: the command says how, and
+    others add it. A replica on another machine than this one is to be started there: the command says how, and
     waits. If it is interrupted, give it again. Where several administrators decide, it waits until they have approved
     each change.
     """
     if (replicas is None) == (replaced is None):
         raise click.UsageError("say how many --replicas there are to be, or which one to --replace")
-    from bft.cli.members import Site, change_members
+    from bft.ops.reconfiguration import Site, change_members
 
     sites = [Site(host, base_port and base_port + place, listen) for place, host in enumerate(hosts or (None,))]
     asyncio.run(
         change_members(
-            directory, replicas=replicas, replaced=replaced, sites=sites, identity=identity, report=click.echo
+            directory,
+            replicas=replicas,
+            replaced=replaced,
+            sites=sites,
+            identity=identity,
+            report=click.echo,
+            progress=show_transfer,
         )
     )

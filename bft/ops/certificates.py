@@ -30,7 +30,7 @@ from crypto.revocation import RevocationList, verify_revocations
 
 REPLICA_CERTIFICATE: Final = "replica.crt"
 _SOON_NS: Final = 30 * 86_400 * 10**9
-_APPOINTED: Final = "appointed"  # in the CA's directory: its order that several administrators decide
+_APPOINTED: Final = "appointed"  # in the CA's directory: its admin command that several administrators decide
 _SERIAL_BITS: Final = 159  # RFC 5280 §4.1.2.2
 _NOT_REVOKED: Final = "a replica's key is pinned: `bft cluster reconfigure --replace` puts a new one in its place"
 
@@ -156,9 +156,9 @@ class Register:
         """Whether several administrators decide in place of this CA, as far as is known here."""
         return self._home.config.administrators.threshold > 0 or self._appointed.exists()
 
-    def note_appointed(self, order: bytes) -> None:
+    def note_appointed(self, command: bytes) -> None:
         """Remember that the cluster took these administrators in the CA's place."""
-        replace(self._appointed, order, mode=0o644)
+        replace(self._appointed, command, mode=0o644)
 
     @property
     def _appointed(self) -> Path:

@@ -1,43 +1,51 @@
-"""Orders of administrators in plain words, as `bft audit` prints them."""
+"""Admin commands and their proposals in plain words, for the audit trail and for administrators who approve them."""
 
+import re
+from contextlib import suppress
 from typing import Any, Final
 
+from bft.core.administrators import Administrators
 from bft.core.messages import RequestKind
+from bft.core.proposals import Proposal
 from bft.epochs import Change
 from bft.messagepack import unpack
+from bft.ops.escaping import plain
+from bft.statemachine.api import ApplicationError
 from bft.statemachine.kv import prefix_end
+from bft.statemachine.results import Error, decode_result
 from bft.statemachine.rights import described
 from crypto.succession import ORDER_SIZE
 
+_ID_LENGTH: Final = 12
+_SECOND_NS: Final = 10**9
 _ACCESSES: Final = {"read": "read", "write": "write", "readwrite": "read and write"}
 
 
-def in_words(kind: RequestKind, order: bytes) -> str:
-    """Return what the order tells the replicas to do, for people; names and keys in it are escaped where needed."""
+def in_words(kind: RequestKind, command: bytes) -> str:
+    """Return what the command tells the replicas to do, for people; names and keys in it are escaped where needed."""
     if kind is RequestKind.RIGHTS:
-        return _about_rights(unpack(order))
+        return _about_rights(unpack(command))
     if kind is RequestKind.REVOKE:
-        serials = ", ".join([f"{int.from_bytes(serial):x}" for serial in unpack(order)])
+        serials = ", ".join([f"{int.from_bytes(serial):x}" for serial in unpack(command)])
         return f"revoke the certificates {serials}"
     if kind is RequestKind.CHANGE_REPLICA:
-        return _about_a_replica(order)
+        return _about_a_replica(command)
     if kind is RequestKind.UPGRADE:
-        return f"execute by version {order.decode('ascii')} from now on"
+        return f"execute by version {command.decode('ascii')} from now on"
     if kind is RequestKind.ADMISSION:
-        return _about_admission(unpack(order))
-    return f"{kind.name.lower().replace('_', ' ')} {order.hex()}"
+        return _about_admission(unpack(command))
+    return f"{kind.name.lower().replace('_', ' ')} {command.hex()}"
 
 
-def _about_a_replica(order: bytes) -> str:
-
-    change = Change.decode(order[ORDER_SIZE:])
+def _about_a_replica(command: bytes) -> str:
+    change = Change.decode(command[ORDER_SIZE:])
     if change.entry is None:
-        return f"let replica {change.replica} leave"
-    return f"take in replica {change.replica} at {change.entry.peer}, with key {change.entry.public_key.hex()[:16]}"
+        return f"remove replica {change.replica}"
+    return f"add replica {change.replica} at {change.entry.peer}, with key {change.entry.public_key.hex()[:16]}"
 
 
-def _about_admission(order: list[Any]) -> str:
-    match order:
+def _about_admission(command: list[Any]) -> str:
+    match command:
         case ["admit", name, key, is_administrator]:
             return f"admit the {'administrator' if is_administrator else 'client'} {name} with the key {key.hex()}"
         case ["expel", name]:
@@ -48,20 +56,19 @@ def _about_admission(order: list[Any]) -> str:
             names = ", ".join([name for name, *_ in clients])
             together = f"let {threshold} of these administrators decide in place of the CA: {_with_keys(deciding)}"
             return f"{together}; these clients stay: {names or 'none'}"
-    return repr(order)
+    return repr(command)
 
 
 def _with_keys(deciding: list[Any]) -> str:
     return ", ".join([f"{name} with the key {key.hex()}" for name, key in deciding])
 
 
-def _about_rights(order: list[Any]) -> str:
-
-    match order:
+def _about_rights(command: list[Any]) -> str:
+    match command:
         case ["enable" | "disable" as switch]:
             return f"turn rights {'on' if switch == 'enable' else 'off'}"
-        case ["add-role" | "delete-role" as command, role]:
-            return f"{command.removesuffix('-role')} the role {role}"
+        case ["add-role" | "delete-role" as verb, role]:
+            return f"{verb.removesuffix('-role')} the role {role}"
         case ["grant-permission", role, access, start, end]:
             return f"let the role {role} {_ACCESSES[access]} {described(start, end)}"
         case ["revoke-permission", role, start, end]:
@@ -70,11 +77,11 @@ def _about_rights(order: list[Any]) -> str:
             return f"give {name} the role {role}"
         case ["revoke-role", name, role]:
             return f"take the role {role} from {name}"
-    return _about_limits(order)
+    return _about_limits(command)
 
 
-def _about_limits(order: list[Any]) -> str:
-    match order:
+def _about_limits(command: list[Any]) -> str:
+    match command:
         case ["set-store-limit", bytes_max]:
             return f"set the store's limit to {bytes_max / 2**20:.10g} MiB"
         case ["set-quota", prefix, bytes_max, keys_max]:
@@ -82,4 +89,84 @@ def _about_limits(order: list[Any]) -> str:
             limits = [] if bytes_max is None else [f"{bytes_max / 2**20:g} MiB"]
             limits += [] if keys_max is None else [f"{keys_max} keys"]
             return f"set the quota of {keys} to {' and '.join(limits)}" if limits else f"remove the quota of {keys}"
-    return repr(order)
+    return repr(command)
+
+
+def identifier(proposal: Proposal) -> str:
+    """The beginning of its digest, by which people name it."""
+    return proposal.digest.hex()[:_ID_LENGTH]
+
+
+def what(proposal: Proposal) -> str:
+    """The command in words.  A hostile administrator may have proposed any bytes."""
+    try:
+        return plain(in_words(proposal.kind, proposal.order))
+    except Exception:  # noqa: BLE001 (whatever a decoder makes of them)
+        return "an admin command that this version of bft cannot read: do not approve it"
+
+
+def brief(proposal: Proposal) -> str:
+    """As `what`, with the beginnings of keys, for a table."""
+    return re.sub(r"\b([0-9a-f]{12})[0-9a-f]{52}\b", r"\1", what(proposal))
+
+
+def changes(proposal: Proposal, now: Administrators) -> list[str]:
+    """How a command changes the administrators and the admitted clients, so that no key hides in a long list."""
+    if proposal.kind is not RequestKind.ADMISSION:
+        return []
+    try:
+        after = now.changed(proposal.order)
+    except ApplicationError:
+        return []
+    found = [f"it takes {after.threshold} and not {now.threshold}"] if after.threshold != now.threshold else []
+    found += [f"{name} decides no more" for name in now.deciding if name not in after.deciding]
+    found += [f"{name} is new" for name in after.deciding if name not in now.deciding]
+    found += [f"{name} has another key" for name, key in after.deciding.items() if now.deciding.get(name, key) != key]
+    found += [
+        f"{name} has another key, and the present one is shut out"
+        for name, client in after.admitted.items()
+        if now.admitted.get(name, client).key != client.key
+    ]
+    return found
+
+
+def exactly(proposal: Proposal) -> str:
+    """The whole command, of which `what` may shorten long keys."""
+    kind = proposal.kind.name.lower()
+    if proposal.kind in (RequestKind.RIGHTS, RequestKind.ADMISSION):
+        with suppress(ValueError, TypeError):
+            return plain(f"{kind} {' '.join(map(_word, unpack(proposal.order)))}")
+    return f"{kind} {proposal.order.hex()}"
+
+
+def _word(value: object) -> str:
+    return value.hex() if isinstance(value, bytes) and not value.isascii() else repr(value)
+
+
+def state(proposal: Proposal, time_ns: int, deciding: Administrators) -> str:
+    """What has become of it, or what it waits for."""
+    if proposal.outcome:
+        outcome = decode_result(proposal.outcome)
+        return plain(f"{outcome.code}: {outcome.message}") if isinstance(outcome, Error) else "carried out"
+    if not proposal.is_open(time_ns):
+        return "not approved in time"
+    missing = deciding.threshold - len(proposal.approvals)
+    return f"needs {missing} more, within {_duration(proposal.until_ns - time_ns)}"
+
+
+def _duration(ns: int) -> str:
+    hours = ns // (3600 * _SECOND_NS)
+    return (
+        f"{hours // 24} days" if hours >= 48 else f"{hours} hours" if hours >= 2 else f"{ns // (60 * _SECOND_NS)} min"
+    )
+
+
+def summary(proposal: Proposal, time_ns: int, deciding: Administrators) -> str:
+    """Several lines with everything that an approval is for."""
+    lines = [f"proposal {identifier(proposal)} of {proposal.proposer}", f"  what:      {what(proposal)}"]
+    if proposal.kind is not RequestKind.ADMISSION:  # of which `what` says all
+        lines.append(f"  exactly:   {exactly(proposal)}")
+    if proposal.is_open(time_ns):
+        lines += [f"  changes:   {change}" for change in changes(proposal, deciding)]
+    lines += [f"  approved:  {', '.join(proposal.approvals)}", f"  state:     {state(proposal, time_ns, deciding)}"]
+    return "\n".join(lines)

@@ -112,7 +112,6 @@ def _recorded(observations: Sequence[Observation], *, weak: int) -> dict[int, in
 
 
 def _frame_body(frame: bytes, config: ClusterConfig) -> bytes:
-
     splitter = FrameSplitter(Limits.of(config.parameters).peer)
     try:
         frames = splitter.feed(frame)

@@ -34,8 +34,8 @@ fi
 """
 
 
-def manifests(config: ClusterConfig, homes: Mapping[ReplicaEntry, Path], *, image: str, storage: str) -> Manifest:
-    """All objects of a cluster, as one List, with the keys of the replicas, whose files are in `homes`.
+def manifests(config: ClusterConfig, directories: Mapping[ReplicaEntry, Path], *, image: str, storage: str) -> Manifest:
+    """All objects of a cluster, as one List, with the keys of the replicas, whose files are in `directories`.
 
     `storage` is the size of each replica's volume, as in "10Gi".  Raises ConfigurationError or EnvironmentFailure.
     """
@@ -44,13 +44,13 @@ def manifests(config: ClusterConfig, homes: Mapping[ReplicaEntry, Path], *, imag
             "the state that a restored cluster begins with does not fit into a Secret: run it without Kubernetes"
         )
     labels = {"app.kubernetes.io/name": "bft", "app.kubernetes.io/instance": _label(config.cluster.lower())}
-    items = [_disruption_budget(len(homes), labels), _network_policy(config.replicas[0], labels)]
-    for entry, home in homes.items():
-        name = _service_name(entry, homes)
+    items = [_disruption_budget(len(directories), labels), _network_policy(config.replicas[0], labels)]
+    for entry, replica_dir in directories.items():
+        name = _service_name(entry, directories)
         own = labels | {"bft/replica": str(entry.id)}
-        files = {file: read_file(home / file) for file in _FILES}
-        if (home / "data" / _EPOCHS).exists():
-            files[_EPOCHS] = read_file(home / "data" / _EPOCHS)
+        files = {file: read_file(replica_dir / file) for file in _FILES}
+        if (replica_dir / "data" / _EPOCHS).exists():
+            files[_EPOCHS] = read_file(replica_dir / "data" / _EPOCHS)
         items += [
             _object("v1", "Secret", name, own, data={file: b64encode(data).decode() for file, data in files.items()}),
             _service(name, entry, own),

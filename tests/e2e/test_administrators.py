@@ -145,7 +145,7 @@ def test_another_replica_takes_two_administrators(cluster: Cluster, tmp_path: Pa
     west = Company(cluster, tmp_path / "west", "west")
     command = (*BFT, "cluster", "reconfigure", cluster.directory, "--replace", "2", "--as", "north")
     with subprocess.Popen(command, env=ENVIRONMENT) as changing:
-        wait_until(lambda: "take in replica 2" in west.decides("proposals"))
+        wait_until(lambda: "add replica 2" in west.decides("proposals"))
         west.kv("put", "key", "before")
         west.decides("approve", "--yes")
     assert changing.returncode == 0
@@ -173,7 +173,7 @@ def test_a_running_cluster_gets_several_administrators(tmp_path: Path) -> None:
         assert shut_out("get", "key", cluster=cluster.directory, identity="east")
         command = (*BFT, "cluster", "reconfigure", cluster.directory, "--replace", "3", "--as", "north")
         with subprocess.Popen(command, env=ENVIRONMENT) as changing:
-            wait_until(lambda: "take in replica 3" in south.decides("proposals"))
+            wait_until(lambda: "add replica 3" in south.decides("proposals"))
             south.decides("approve", "--yes")
         assert changing.returncode == 0
     finally:

@@ -135,7 +135,7 @@ async def test_the_command_line_saves_and_verifies_what_it_did(tmp_path, capfd):
 @pytest.mark.parametrize("commands", [("put", "k", "v"), ("get", "k")])
 async def test_the_command_line_says_when_what_it_did_cannot_be_proven(tmp_path, capfd, monkeypatch, commands):
     make_cluster(tmp_path, durability="memory")
-    monkeypatch.setattr("bft.cli.recording.LATE_REPLIES_S", 0.1)
+    monkeypatch.setattr("bft.ops.receipts.LATE_REPLIES_S", 0.1)
     async with AsyncExitStack() as stack:
         for replica in range(4):  # more than f: this cluster is lost, and the client does not see it
             await stack.enter_async_context(running(replica_config(tmp_path, replica), signs_badly))

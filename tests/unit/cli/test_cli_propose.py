@@ -2,11 +2,11 @@
 
 import pytest
 
-from bft.cli.deciding import changes, exactly, state, what
 from bft.core.administrators import Administrators, Admitted, encode_admission
 from bft.core.messages import RequestKind
 from bft.core.proposals import Proposal
 from bft.errors import ExitCode
+from bft.ops.descriptions import changes, exactly, state, what
 from bft.statemachine.rights import encode_order
 
 HOUR_NS = 3600 * 10**9

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from bft.cli.members import homes
-from bft.cli.provision import Plan, create_cluster
 from bft.config import load_cluster, load_replica
 from bft.epochs import Change
 from bft.errors import ConfigurationError
 from bft.ops import kubernetes
+from bft.ops.provisioning import Plan, create_cluster
+from bft.ops.reconfiguration import replica_directories
 from bft.statemachine import kv
 from crypto.keys import PrivateKey
 
@@ -42,7 +42,7 @@ def cluster(tmp_path: Path) -> Path:
 
 
 def manifests(cluster: Path) -> Any:
-    return kubernetes.manifests(load_cluster(cluster), homes(cluster), image="bft:1", storage="1Gi")
+    return kubernetes.manifests(load_cluster(cluster), replica_directories(cluster), image="bft:1", storage="1Gi")
 
 
 def objects(cluster: Path, kind: str) -> dict[str, Any]:

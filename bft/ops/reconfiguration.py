@@ -6,40 +6,38 @@ Each change is an epoch of its own (docs/consensus.md).  A command that was inte
 import asyncio
 import dataclasses
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-import click
-
-from bft.cli.deciding import carry_out
-from bft.cli.provision import PORTS_APART, make_whole
-from bft.client.admin import Admin
+from bft.client import Client, connect
+from bft.client.admin import Admin, StateReader, UselessAnswer, connected
+from bft.client.identity import identity_directory, load_identity
 from bft.config import Address, ReplicaEntry, dump_replica, read_file
 from bft.core.messages import RequestKind
 from bft.core.quorum import Quorums
 from bft.epochs import KNOWN_EPOCHS, Change, Epochs, load_epochs
-from bft.errors import ApplicationError, ConfigurationError, NoQuorum
+from bft.errors import ApplicationError, ConfigurationError, InvalidArgument, NoQuorum
 from bft.ops import launcher
+from bft.ops.approvals import submit
 from bft.ops.certificates import Register
 from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLUSTER_FILE, Home, replica_directory
 from bft.ops.health import describe
 from bft.ops.lifecycle import start
 from bft.ops.observation import observe
+from bft.ops.progress import Report, TransferProgress, ignore
+from bft.ops.provisioning import PORTS_APART, make_whole
 from bft.storage.backup import open_certificate, write_genesis
 from bft.storage.directory import begin
 from crypto.ca import host_name
 from crypto.files import locked
 from crypto.keys import PrivateKey
 
-if TYPE_CHECKING:
-    from bft.client import Client
-
 _POLL_S: Final = 0.1
 _LEFT: Final = "left"  # the files of replicas that were replaced or removed
-_ENTRY: Final = "joins"  # in a new replica's directory: the change that takes it in
+_ENTRY: Final = "joins"  # in a new replica's directory: the change that adds it
 
 
 class Site(NamedTuple):
@@ -53,32 +51,31 @@ class Site(NamedTuple):
 async def change_members(
     directory: Path,
     *,
-    replicas: int | None,
-    replaced: int | None,
-    sites: Sequence[Site],
-    identity: str,
-    report: Callable[[str], None],
+    replicas: int | None = None,
+    replaced: int | None = None,
+    sites: Sequence[Site] = (),
+    identity: str = "admin",
+    report: Report = ignore,
+    progress: TransferProgress = ignore,
 ) -> None:
     """Replace one replica, or add and remove some until there are so many.  Raises BftError."""
-    from bft.client import connect
-
-    left = list(sites)
+    left = list(sites) or [Site()]
     with Register.open(directory) as register, locked(directory / CA_DIRECTORY):
         async with connect(directory, identity=identity) as client:
-            members = _Members(directory, register, client, identity, report)
+            members = _Members(directory, register, client, identity, report, progress)
             if replaced is not None:
                 if replaced >= members.count:
-                    raise click.UsageError(f"--replace {replaced}: the cluster has replicas 0 to {members.count - 1}")
-                await members.take_in(replaced, left[0])
+                    raise InvalidArgument(f"--replace {replaced}: the cluster has replicas 0 to {members.count - 1}")
+                await members.add(replaced, left[0])
             while replicas is not None and members.count < replicas:
-                await members.take_in(members.count, left[0])
+                await members.add(members.count, left[0])
                 left = left[1:] or left  # one place may be for all
             while replicas is not None and members.count > replicas:
-                await members.let_go(members.count - 1)
+                await members.remove(members.count - 1)
 
 
-def homes(directory: Path) -> dict[ReplicaEntry, Path]:
-    """The files of the present replicas, and of one that was made and is about to be taken in.
+def replica_directories(directory: Path) -> dict[ReplicaEntry, Path]:
+    """The files of the present replicas, and of one that was made and is about to be added.
 
     Raises ConfigurationError or EnvironmentFailure.
     """
@@ -94,43 +91,52 @@ class _Members:
     """The replicas of a running cluster, through an administrator's client."""
 
     def __init__(
-        self, directory: Path, register: Register, client: "Client", identity: str, report: Callable[[str], None]
+        self,
+        directory: Path,
+        register: Register,
+        client: Client,
+        identity: str,
+        report: Report,
+        progress: TransferProgress,
     ) -> None:
         self._directory = directory
         self._register = register
         self._client = client
         self._identity = identity
         self._report = report
+        self._progress = progress
 
     @property
     def count(self) -> int:
         return len(self._client.cluster.replicas)
 
-    async def take_in(self, replica: int, site: Site) -> None:
+    async def add(self, replica: int, site: Site) -> None:
         """A new replica under this number, in place of one that may have it."""
         await self._others_at_work(replica)
-        home = replica_directory(self._directory, replica)
-        if home.is_dir() and self._was_member(home):
-            if launcher.find(home) is not None:
+        replica_dir = replica_directory(self._directory, replica)
+        if replica_dir.is_dir() and self._was_member(replica_dir):
+            if launcher.find(replica_dir) is not None:
                 self._report(f"replica {replica} stops: a new one takes its place")
-            await self._set_aside(home)
-        if not home.is_dir():
-            await self._make(home, self._place(replica, site), site)
-        entry = Change.decode((home / _ENTRY).read_bytes()).entry
+            await self._set_aside(replica_dir)
+        if not replica_dir.is_dir():
+            await self._make(replica_dir, self._place(replica, site), site)
+        entry = Change.decode((replica_dir / _ENTRY).read_bytes()).entry
         if entry is None:
-            raise ConfigurationError(f"{home / _ENTRY}: names no replica: remove {home}, and give this command again")
-        await self._run(home, entry)
-        await self._order(Change(replica, entry, self._leader(replica)))
-        self._report(f"epoch {self._client.cluster.epoch}: replica {replica} at {entry.peer} is taken in")
+            raise ConfigurationError(
+                f"{replica_dir / _ENTRY}: names no replica: remove {replica_dir}, and give this command again"
+            )
+        await self._run(replica_dir, entry)
+        await self._change(Change(replica, entry, self._leader(replica)))
+        self._report(f"epoch {self._client.cluster.epoch}: replica {replica} at {entry.peer} is added")
 
-    async def let_go(self, replica: int) -> None:
+    async def remove(self, replica: int) -> None:
         """The replica with the highest number leaves."""
         await self._others_at_work(replica)
-        await self._order(Change(replica, None, self._leader(replica)))
-        home = replica_directory(self._directory, replica)
-        if home.is_dir():
-            await self._set_aside(home)
-        self._report(f"epoch {self._client.cluster.epoch}: replica {replica} has left")
+        await self._change(Change(replica, None, self._leader(replica)))
+        replica_dir = replica_directory(self._directory, replica)
+        if replica_dir.is_dir():
+            await self._set_aside(replica_dir)
+        self._report(f"epoch {self._client.cluster.epoch}: replica {replica} is removed")
 
     # --- the change
 
@@ -139,7 +145,7 @@ class _Members:
         primary = self._client.status().primary
         return primary if primary != changing else 0 if changing else 1
 
-    async def _order(self, change: Change) -> None:
+    async def _change(self, change: Change) -> None:
         """Have this epoch end; return when the next one works."""
         cluster = self._client.cluster
         authority, client = self._register.authority, self._client
@@ -147,17 +153,26 @@ class _Members:
         def sign(until_ns: int) -> bytes:
             return authority.change_replica(cluster.epoch, change.digest, until_ns=until_ns) + change.encode()
 
-        await carry_out(client, RequestKind.CHANGE_REPLICA, sign, Admin(client).change_replica, same=len(change.digest))
+        await submit(
+            client,
+            RequestKind.CHANGE_REPLICA,
+            sign,
+            Admin(client).change_replica,
+            same=len(change.digest),
+            report=self._report,
+        )
         while self._client.cluster.epoch == cluster.epoch:
-            with suppress(ApplicationError):  # an order without effect, so that a faulty primary cannot delay the end
+            with suppress(
+                ApplicationError
+            ):  # an admin command without effect, so that a faulty primary cannot delay the end
                 await Admin(self._client).change_replica(b"")
 
     async def _others_at_work(self, changing: int) -> None:
         """Wait until the other replicas can do without one more: a change while one is away would stop the cluster."""
         is_told = False
         while True:
-            home = Home.open(self._directory)
-            condition = await asyncio.to_thread(describe, home, await asyncio.to_thread(observe, home))
+            cluster = Home.open(self._directory)
+            condition = await asyncio.to_thread(describe, cluster, await asyncio.to_thread(observe, cluster))
             others = [row for row in condition["replicas"] if row["id"] != changing]
             at_work = sum(bool(row["active"]) and not row["silence"] for row in others)
             if condition["progress"] and at_work >= min(len(others), Quorums.of(self.count + 1).quorum):
@@ -170,19 +185,19 @@ class _Members:
 
     # --- the new replica
 
-    def _was_member(self, home: Path) -> bool:
+    def _was_member(self, replica_dir: Path) -> bool:
         """Whether the files are of a replica that is, or was, part of the cluster."""
         known = {entry.public_key for config in self._epochs.configs for entry in config.replicas}
-        return PrivateKey.load(home / "replica.key").public.raw in known
+        return PrivateKey.load(replica_dir / "replica.key").public.raw in known
 
     @property
     def _epochs(self) -> Epochs:
         return load_epochs(self._directory)
 
-    async def _set_aside(self, home: Path) -> None:
+    async def _set_aside(self, replica_dir: Path) -> None:
         """Stop the replica, if it runs here, and keep its files apart."""
-        await asyncio.to_thread(launcher.stop, [home])
-        _move(home, self._directory / _LEFT / f"{home.name}-epoch-{self._client.cluster.epoch}")
+        await asyncio.to_thread(launcher.stop, [replica_dir])
+        _move(replica_dir, self._directory / _LEFT / f"{replica_dir.name}-epoch-{self._client.cluster.epoch}")
 
     def _place(self, replica: int, site: Site) -> ReplicaEntry:
         """A new replica's entry; its key comes later."""
@@ -194,8 +209,8 @@ class _Members:
         peer, client, admin = (Address(host, port + offset * PORTS_APART) for offset in range(3))
         return ReplicaEntry(replica, b"", peer, client, admin)
 
-    async def _make(self, home: Path, place: ReplicaEntry, site: Site) -> None:
-        """All files of the new replica, with a recent state, so that it has little to fetch once it is taken in."""
+    async def _make(self, replica_dir: Path, place: ReplicaEntry, site: Site) -> None:
+        """All files of the new replica, with a recent state, so that it has little to fetch once it is added."""
         try:
             host_name(place.peer.host)
         except ValueError as error:
@@ -224,23 +239,19 @@ class _Members:
             if state is not None:
                 write_genesis(staging / "genesis", state)
 
-        make_whole(home, write)
+        make_whole(replica_dir, write)
 
     async def _recent_state(self) -> list[tuple[bytes, bytes]] | None:
         """The state of the latest checkpoint; None if there is none, or this administrator may not read it."""
-        from bft.cli.backup import told_progress
-        from bft.client.admin import StateReader
-        from bft.client.identity import identity_directory, load_identity
-
         cluster = self._client.cluster
         who = load_identity(identity_directory(self._directory, self._identity), cluster)
         try:
-            _, state = await StateReader(cluster, who, open_certificate, told_progress).read()
+            _, state = await StateReader(cluster, who, open_certificate, self._progress).read()
         except NoQuorum:
             return None
         return [*state.items()]
 
-    async def _run(self, home: Path, entry: ReplicaEntry) -> None:
+    async def _run(self, replica_dir: Path, entry: ReplicaEntry) -> None:
         """Start the new replica if its machine is this one, and wait until it runs."""
         here = Home.open(self._directory)
         hosts = {here.config.replicas[each].peer.host for each in here.local if launcher.find(here.replica(each))}
@@ -248,7 +259,8 @@ class _Members:
             await asyncio.to_thread(start, here, entry.id)
         elif not await self._answers(entry):
             self._report(
-                f"copy {quote(str(home))} to {entry.peer.host}, and start it there: bft replica run {home.name}\n"
+                f"copy {quote(str(replica_dir))} to {entry.peer.host}, and start it there: "
+                f"bft replica run {replica_dir.name}\n"
                 f"on Kubernetes, apply what `bft cluster kubernetes {quote(str(self._directory))}` prints instead\n"
                 "this command waits until it runs; if you interrupt it, give it again"
             )
@@ -257,20 +269,17 @@ class _Members:
 
     async def _answers(self, entry: ReplicaEntry) -> bool:
         """Whether the replica with this very key answers there."""
-        from bft.client.admin import UselessAnswer, connected
-        from bft.client.identity import identity_directory, load_identity
-
         cluster = self._client.cluster
         who = load_identity(identity_directory(self._directory, self._identity), cluster)
         replicas = (*cluster.replicas[: entry.id], entry, *cluster.replicas[entry.id + 1 :])
         try:
             async with connected(dataclasses.replace(cluster, replicas=replicas), entry.id, who):
                 return True
-        except (UselessAnswer, OSError):  # a time-out is an OSError
+        except (UselessAnswer, OSError):  # a timeout is an OSError
             return False
 
 
-def _move(home: Path, place: Path) -> None:
+def _move(replica_dir: Path, place: Path) -> None:
     place.parent.mkdir(mode=0o700, exist_ok=True)
     shutil.rmtree(place, ignore_errors=True)
-    home.rename(place)
+    replica_dir.rename(place)

@@ -1,4 +1,4 @@
-"""A key-value client that remembers its last result, so that `--receipt FILE` can save the receipt."""
+"""Saves the receipt of a result; a key-value client that remembers its last result for that purpose."""
 
 import asyncio
 from pathlib import Path

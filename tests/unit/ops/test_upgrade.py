@@ -5,10 +5,10 @@ from typing import Any, cast
 
 import pytest
 
-from bft.cli.upgrade import NotYet, next_versions
 from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.ops.observation import Observation
+from bft.ops.upgrade import NotYet, next_versions
 from bft.statemachine.versions import Versions
 
 FOUR = Quorums.of(4)

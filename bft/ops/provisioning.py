@@ -16,10 +16,10 @@ from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, read_
 from bft.config.cluster import Option
 from bft.core.administrators import ADMINISTRATORS_KEY, CA_DECIDES, Administrators
 from bft.core.parameters import ORIGIN, Parameters
-from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
 from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, CLUSTER_FILE, replica_directory
 from bft.statemachine.api import STORE_BYTES_MAX, ApplicationError
-from bft.statemachine.loader import ServiceNotFound, load_service, parts_of
+from bft.statemachine.loader import KEY_VALUE, ServiceNotFound, load_service, parts_of
 from bft.statemachine.store import system_key
 from bft.statemachine.versions import FIRST, NEWEST, Versions
 from bft.storage.backup import write_genesis
@@ -42,13 +42,13 @@ _GIT_IGNORES: Final = "# private keys are here: none of this belongs in a reposi
 class Plan:
     """The cluster to make."""
 
-    replicas: int
-    name: str | None  # None: from the directory's name
-    service: str
-    base_port: int
-    hosts: Sequence[str]  # where others reach the replicas: one for all, or one each
-    listen: str | None  # None: on the host that is advertised
-    listen_admin: str
+    replicas: int = 4
+    name: str | None = None  # None: from the directory's name
+    service: str = KEY_VALUE
+    base_port: int = 7100
+    hosts: Sequence[str] = ("127.0.0.1",)  # where others reach the replicas: one for all, or one each
+    listen: str | None = None  # None: on the host that is advertised
+    listen_admin: str = "127.0.0.1"
     store_bytes_max: int = STORE_BYTES_MAX
     administrators: Sequence[str] = ()  # the names of several who decide together; none: `admin` decides alone
     threshold: int = 0  # so many of them
@@ -195,7 +195,11 @@ def _cluster_id(name: str) -> str:
 
 
 def check(plan: Plan) -> None:
-    """Refuse now what no replica could start with.  Raises ConfigurationError."""
+    """Refuse now what no replica could start with.  Raises InvalidArgument or ConfigurationError."""
+    if len(plan.hosts) not in (1, plan.replicas):
+        raise InvalidArgument(
+            f"--host is given once, or once for each of the {plan.replicas} replicas, not {len(plan.hosts)} times"
+        )
     try:
         parts_of(plan.service)  # the service itself need not be on this machine
     except ServiceNotFound as error:
@@ -243,19 +247,19 @@ def _write_replicas(
     )
     _write_public(directory, config, authority)
     for entry, key in zip(config.replicas, keys, strict=True):
-        home = replica_directory(directory, entry.id)
-        home.mkdir(mode=0o700)
-        _write_public(home, config, authority)
-        key.save(home / "replica.key")
+        replica_dir = replica_directory(directory, entry.id)
+        replica_dir.mkdir(mode=0o700)
+        _write_public(replica_dir, config, authority)
+        key.save(replica_dir / "replica.key")
         try:
             certificate = authority.issue_replica(entry.id, key.public, [entry.peer.host])
         except ValueError as error:
             raise ConfigurationError(f"--host: {error}") from error
-        (home / "replica.crt").write_bytes(certificate)
-        (home / "replica.toml").write_text(dump_replica(entry.id, **_listen_settings(entry, plan)))
-        begin(home)
+        (replica_dir / "replica.crt").write_bytes(certificate)
+        (replica_dir / "replica.toml").write_text(dump_replica(entry.id, **_listen_settings(entry, plan)))
+        begin(replica_dir)
         if genesis is not None:
-            write_genesis(home / "genesis", genesis.content.items())
+            write_genesis(replica_dir / "genesis", genesis.content.items())
     return config
 
 

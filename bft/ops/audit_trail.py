@@ -1,0 +1,75 @@
+"""Fetches the audit trail of a cluster, saves it with proofs, and verifies a saved trail."""
+
+import asyncio
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from bft.audit import Answer, Gap, Line, follows, last_line, verified
+from bft.client import connect
+from bft.client.admin import Admin
+from bft.epochs import public_epochs
+from bft.errors import EnvironmentFailure
+from bft.ops.receipts import save_receipt
+from bft.receipt import Receipt
+
+_SUFFIX: Final = ".receipt"
+
+
+def fetch_trail(
+    cluster: Path, directory: Path | None = None, *, identity: str = "admin", timeout_s: float = 30.0
+) -> tuple[list[Line | Gap], str]:
+    """Ask the cluster for all lines, or for those that `directory` lacks and save them; also returns a summary."""
+    saved = None
+    if directory is not None:
+        directory.mkdir(exist_ok=True)
+        latest = max(directory.glob("*" + _SUFFIX), default=None)
+        saved = None if latest is None else last_line(Receipt.load(latest))
+
+    async def ask() -> tuple[list[Line | Gap], Answer]:
+        found: list[Line | Gap] = []
+        after = 0 if saved is None else saved.number
+        async with connect(cluster, identity=identity, timeout=timeout_s) as client:
+            while True:
+                result = await Admin(client).audit(after)
+                answer = Answer.decode(result.value)
+                first = next(iter(answer.lines), None)
+                if saved is not None and not found and (answer.last < after or _differs(first, saved)):
+                    raise EnvironmentFailure(
+                        f"{directory}: line {after} there is not the cluster's, but of another cluster, or of this one "
+                        "before it was restored from a backup: name another directory"
+                    )
+                if first is None:
+                    return found, answer
+                if first.number > after + 1:
+                    found.append(Gap(after + 1, first.number - 1))
+                found += answer.lines
+                after = answer.lines[-1].number
+                if directory is not None:
+                    await save_receipt(result, directory / f"{first.number:09}{_SUFFIX}")
+
+    found, answer = asyncio.run(ask())
+    if directory is None:
+        return found, f"{answer.last} changes until {moment(answer.time_ns)}"
+    return found, f"{directory} has all {answer.last} changes until {moment(answer.time_ns)}"
+
+
+def _differs(first: Line | None, saved: Line) -> bool:
+    """Whether the cluster's next line says that the saved one is not its own."""
+    return first is not None and first.number == saved.number + 1 and not follows(first, saved)
+
+
+def verify_trail(directory: Path, cluster: Path) -> tuple[list[Line | Gap], str]:
+    """The saved lines, proven by public keys alone, and a summary.  Raises VerificationFailed."""
+    files = sorted(directory.glob("*" + _SUFFIX)) if directory.is_dir() else [directory]
+    if not files:
+        raise EnvironmentFailure(f"{directory}: no file there ends in {_SUFFIX}: `bft audit --save` writes them")
+    found, until_ns = verified([Receipt.load(file) for file in files], public_epochs(cluster))
+    first = found[0].number if isinstance(found[0], Line) else 1
+    which = "all changes" if first == 1 else f"all changes from line {first} on,"
+    return found, f"valid: these are {which} until {moment(until_ns)}"
+
+
+def moment(time_ns: int) -> str:
+    """A time of the cluster's clock, for people."""
+    return f"{datetime.fromtimestamp(time_ns // 10**9, UTC):%Y-%m-%d %H:%M:%S} UTC"

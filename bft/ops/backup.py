@@ -1,0 +1,85 @@
+"""Copies the certified state of a cluster to a file, verifies such a file, and makes a new cluster from it."""
+
+import asyncio
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+from bft.client import connect
+from bft.client.admin import StateReader
+from bft.client.identity import identity_directory, load_identity
+from bft.config import ClusterConfig
+from bft.epochs import Epochs, load_epochs
+from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.ops.progress import TransferProgress, ignore
+from bft.ops.provisioning import Genesis, Plan, create_cluster
+from bft.statemachine.kv import encode_status
+from bft.statemachine.loader import KEY_VALUE
+from bft.statemachine.replicated import restored_content
+from bft.statemachine.trie import MerkleTrie
+from bft.storage import backup as files
+from crypto.certificates import Role
+
+
+class SavedBackup(NamedTuple):
+    """The checkpoint whose state a backup holds."""
+
+    cluster: str
+    seq: int
+    root: bytes
+    size: int  # of the file, in bytes
+
+
+def take_backup(
+    directory: Path, out: Path, *, identity: str = "admin", fresh: bool = False, progress: TransferProgress = ignore
+) -> SavedBackup:
+    """Write the state at the latest stable checkpoint to a new file; with `fresh`, at the next.  Raises BftError."""
+    config = load_epochs(directory).current
+    who = load_identity(identity_directory(directory, identity), config)
+    if who.subject.role is not Role.ADMIN:
+        raise ConfigurationError(
+            f"{identity} is a client: a backup is read by an administrator, as made by `bft ca issue`"
+        )
+    if out.exists():
+        raise EnvironmentFailure(f"{out} exists and is never overwritten: name another file")
+    due = asyncio.run(_order_up_to_a_checkpoint(directory, config, identity)) if fresh else 0
+    reader = StateReader(config, who, files.open_certificate, progress)
+    certificate, state = asyncio.run(reader.read(at_least=due))
+    proven = files.open_certificate(certificate, config)
+    size = files.write(out, certificate, state.items())
+    return SavedBackup(config.cluster, proven.seq, proven.root, size)
+
+
+def verify_backup(file: Path, epochs: Epochs) -> files.Backup:
+    """The content of a backup that a quorum of one of these epochs certified.  Raises VerificationFailed."""
+    return epochs.find(lambda config: files.verify(file, config))
+
+
+def restore_backup(file: Path, epochs: Epochs, directory: Path, plan: Plan) -> tuple[ClusterConfig, int, bytes]:
+    """Make a new cluster that begins with a backup; the service and its settings are the old cluster's, not the plan's.
+
+    Returns the new configuration, the backup's checkpoint and the genesis root.  Raises BftError.
+    """
+    config = epochs.current
+    found = verify_backup(file, epochs)
+    content = restored_content(found.state.items(), now_ns=time.time_ns())
+    root = MerkleTrie().update(content).root
+    plan = replace(plan, service=config.service, store_bytes_max=config.store_bytes_max)
+    made = create_cluster(directory, plan, Genesis(root, content, config.service_options, config.parameters))
+    return made, found.certificate.seq, root
+
+
+async def _order_up_to_a_checkpoint(cluster: Path, config: ClusterConfig, identity: str) -> int:
+    """Order batches without effect until a checkpoint is due, and return its sequence number."""
+    if config.service != KEY_VALUE:
+        raise ConfigurationError(
+            f"--fresh is for the key-value service: only {config.service} knows which of its operations do nothing"
+        )
+    interval = config.parameters.checkpoint_interval
+    async with connect(cluster, identity=identity) as client:
+        seq = (await client.call(encode_status())).seq
+        due = -(-seq // interval) * interval
+        while seq < due:
+            seq = (await client.call(encode_status())).seq
+    return due

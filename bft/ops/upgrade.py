@@ -1,0 +1,125 @@
+"""Has all replicas begin to execute by a newer version, from one batch on."""
+
+import asyncio
+import time
+from collections.abc import Collection, Sequence
+from typing import Final, TypeVar
+
+from bft.client import connect
+from bft.client.admin import Admin
+from bft.core.messages import RequestKind
+from bft.core.quorum import Quorums
+from bft.errors import BftError, ExitCode
+from bft.ops.approvals import submit
+from bft.ops.directory import Home
+from bft.ops.observation import Observation, observe
+from bft.ops.progress import Report, ignore
+from bft.statemachine.versions import FIRST, Versions
+
+_POLL_S: Final = 0.2
+T = TypeVar("T", int, Versions)
+
+
+class NotYet(BftError):
+    """Too few replicas know the next version, or have begun to execute by it; the text says what to do."""
+
+    exit_code = ExitCode.UNAVAILABLE
+
+
+def upgrade_cluster(
+    home: Home,
+    observations: Sequence[Observation],
+    *,
+    identity: str = "admin",
+    without: Collection[int] = (),
+    timeout_s: float = 60.0,
+    report: Report = ignore,
+) -> None:
+    """Switch, one version at a time, to the newest version that the observed replicas know.
+
+    The replicas in `without` are not waited for.  Raises NotYet or another BftError.
+    """
+    quorums = Quorums.of(len(home.config.replicas))
+    wanted = next_versions(observations, quorums, without=without)
+    if wanted is None:
+        report("nothing to do: the replicas know no newer version")
+    while wanted is not None:
+        _submit(home, identity, wanted, timeout_s=timeout_s, report=report)
+        observations = _wait(home, wanted, without=without, timeout_s=timeout_s)
+        report(f"all replicas that answer execute by version {wanted}")
+        wanted = next_versions(observations, quorums, without=without)
+    for o in observations:
+        if not o.reachable:
+            report(f"replica {o.id} does not answer: it needs the new version too")
+
+
+def next_versions(
+    observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
+) -> Versions | None:
+    """The versions to switch to next; None if the replicas know no newer ones.
+
+    Up to f replicas may claim anything.  So a version is in force, or known, if f+1 replicas say so, and a replica that
+    is proven faulty is not waited for.  Raises NotYet unless all others that answer, at least a quorum, know the next
+    versions.
+    """
+    guilty = {proof.accused for o in observations for proof in o.proofs}
+    claims = {o.id: claimed_versions(o) for o in observations if o.reachable}
+    if len(claims) < quorums.quorum:
+        raise NotYet(f"{len(claims)} of {quorums.n} replicas answer, and {quorums.quorum} are needed: start the others")
+    in_force = _believable([claimed for claimed, _ in claims.values()], quorums)
+    bft = _believable([known.bft for _, known in claims.values()], quorums)
+    service = _believable([known.service for _, known in claims.values()], quorums)
+    wanted = Versions(in_force.bft + (bft > in_force.bft), in_force.service + (service > in_force.service))
+    if wanted == in_force:
+        return None
+    ready = [replica for replica, (_, known) in claims.items() if known.includes(wanted)]
+    missing = sorted(claims.keys() - {*ready, *guilty, *without})
+    if missing or len(ready) < quorums.quorum:
+        names = ", ".join(map(str, missing or sorted(claims.keys() - {*ready})))
+        raise NotYet(
+            f"nothing was changed: version {wanted} is unknown to replica {names}: install the new version there, and "
+            "restart with `bft cluster restart`; --without N does not wait for a faulty one"
+        )
+    return wanted
+
+
+def _believable(claims: Sequence[T], quorums: Quorums) -> T:
+    """The highest that f+1 replicas reach, and so at least one correct one."""
+    return sorted(claims, reverse=True)[quorums.f]
+
+
+def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:
+    """The versions that a replica says are in force, and that it knows; the first ones if the replica names none."""
+    claimed = observation.get("execution")
+    return (FIRST, FIRST) if claimed is None else (claimed["in_force"], claimed["known"])
+
+
+def _submit(home: Home, identity: str, wanted: Versions, *, timeout_s: float, report: Report) -> None:
+    async def send() -> None:
+        async with connect(home.directory, identity=identity, timeout=timeout_s) as client:
+            versions = str(wanted)
+            await submit(
+                client,
+                RequestKind.UPGRADE,
+                lambda _: versions.encode(),
+                lambda _: Admin(client).upgrade(versions),
+                report=report,
+            )
+
+    asyncio.run(send())
+
+
+def _wait(home: Home, wanted: Versions, *, without: Collection[int], timeout_s: float) -> Sequence[Observation]:
+    """Return when the replicas that answer have executed past the admin command."""
+    until = time.monotonic() + timeout_s
+    while True:
+        observations = observe(home)
+        behind = [o.id for o in observations if o.reachable and o.id not in without and claimed_versions(o)[0] < wanted]
+        if not behind:
+            return observations
+        if time.monotonic() > until:
+            raise NotYet(
+                f"the admin command to execute by version {wanted} was applied, but replica "
+                f"{', '.join(map(str, behind))} has not come so far: `bft doctor` says more"
+            )
+        time.sleep(_POLL_S)

@@ -4,22 +4,24 @@ import base64
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 import click
 
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
-from bft.cli.paths import PATH, check_place
-from bft.cli.real import Real
-from bft.errors import BftError
+from bft.cli.options import PATH, Real, check_place
+from bft.errors import BftError, ExitCode
 from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
     from bft.client import Entry
+    from bft.client.admin import Admin
+    from bft.core.messages import RequestKind
     from bft.ops.receipts import RecordingClient
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
+_VALID_NS: Final = "bft.cli.asking.valid_ns"  # in the context of a command below `bft propose`
 
 
 def _identity_option(default: str) -> Callable[[F], F]:
@@ -177,3 +179,60 @@ def entry_document(key: bytes, entry: "Entry") -> dict[str, Any]:
         **({} if entry.expires_ns is None else {"expires_ns": entry.expires_ns}),
         **({"lease": entry.lease} if entry.lease else {}),
     }
+
+
+# --- admin commands: applied at once or, below `bft propose`, proposed
+
+
+def propose_commands(context: click.Context, *, valid_ns: int) -> None:
+    """Let the commands below this context propose their admin command instead of sending it."""
+    context.meta[_VALID_NS] = valid_ns
+
+
+def give(
+    where: dict[str, Any], kind: "RequestKind", command: bytes, directly: "Callable[[Admin], Awaitable[bytes]]"
+) -> bytes:
+    """Have the cluster apply an admin command, which `directly` sends, and return its answer.
+
+    Below `bft propose` this proposes the admin command instead, and exits.
+    """
+    if _VALID_NS in click.get_current_context().meta:
+        make_proposal(where, kind, command)
+    return ask(where, directly)
+
+
+def make_proposal(where: dict[str, Any], kind: "RequestKind", command: bytes) -> NoReturn:
+    """Propose an admin command, show the proposal, and exit."""
+    from bft.core.proposals import encode_decision
+
+    context = click.get_current_context()
+    context.exit(decided(where, encode_decision("propose", int(kind), command, context.meta[_VALID_NS])))
+
+
+def ask(where: dict[str, Any], question: "Callable[[Admin], Awaitable[bytes]]") -> bytes:
+    """Connect as an administrator, ask, and close."""
+    import asyncio
+
+    from bft.client import connect
+    from bft.client.admin import Admin
+
+    async def asked() -> bytes:
+        async with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
+            return await question(Admin(client))
+
+    return asyncio.run(asked())
+
+
+def decided(where: dict[str, Any], decision: bytes) -> ExitCode:
+    """Have a request about one proposal ordered, and print what has become of the proposal.
+
+    Returns 1 if the admin command was approved and then refused.
+    """
+    from bft.core.proposals import decode_proposals
+    from bft.ops.descriptions import summary
+    from bft.statemachine.results import Error, decode_result
+
+    time_ns, deciding, (proposal,) = decode_proposals(ask(where, lambda admin: admin.decide(decision)))
+    click.echo(summary(proposal, time_ns, deciding))
+    is_refused = len(proposal.approvals) >= deciding.threshold and isinstance(decode_result(proposal.outcome), Error)
+    return ExitCode.FAILED if is_refused else ExitCode.OK

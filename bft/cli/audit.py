@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bft.cli.asking import where_to_administer
+from bft.cli.options import PATH
 from bft.cli.output import examples, print_json, print_table
-from bft.cli.paths import PATH
 from bft.ops.escaping import plain
 
 if TYPE_CHECKING:

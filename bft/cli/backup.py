@@ -6,10 +6,8 @@ from pathlib import Path
 import click
 
 from bft.cli.asking import as_administrator
-from bft.cli.offline import file_argument, keys_option, offline
-from bft.cli.operands import REPLICAS, cluster_directory
+from bft.cli.options import PATH, REPLICAS, cluster_directory, file_argument, keys_option, offline
 from bft.cli.output import Group, examples, print_json, show_transfer
-from bft.cli.paths import PATH
 
 
 class _TakeByDefault(Group):

@@ -2,27 +2,133 @@
 
 import asyncio
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from bft.cli.bench_options import load_options, options_of
+from bft.cli.options import PATH, Real
 from bft.cli.output import Group, examples, print_json, print_table
-from bft.cli.paths import PATH
 from bft.errors import EnvironmentFailure, ExitCode
 
 if TYPE_CHECKING:
     from bench.options import Options
 
+F = TypeVar("F", bound=Callable[..., Any])
 _OUT: Final = click.option(
     "--out", metavar="DIR", type=PATH, help="A new directory for the results.  [default: bench-results/TIME]"
 )
 _JSON: Final = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+
+
+class _Bundle(click.IntRange):
+    """A number of operations, or `auto`, which is None."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return None if value == "auto" else super().convert(value, param, ctx)
+
+
+_OPTIONS: Final = (
+    click.option(
+        "--system",
+        metavar="NAME",
+        default="pbft",
+        show_default=True,
+        help="The measured system: pbft (this project), etcd, or module:Class of your own.",
+    ),
+    click.option(
+        "--replicas",
+        "-n",
+        type=click.IntRange(4, 16),
+        default=4,
+        show_default=True,
+        help="How many, all on this machine.",
+    ),
+    click.option("--cluster", metavar="DIR", type=PATH, help="Measure a cluster that runs already, on any machines."),
+    click.option("--clients", type=click.IntRange(1, 12), default=4, show_default=True, help="How many sessions."),
+    click.option(
+        "--inflight",
+        type=click.IntRange(1),
+        default=16,
+        show_default=True,
+        help="Bundles that each client has under way; operations with --bundle auto.",
+    ),
+    click.option(
+        "--bundle",
+        type=_Bundle(1, 1024),
+        metavar="auto|N",
+        default="auto",
+        show_default=True,
+        help="Operations under one signature.  auto: those that wait at the same time.",
+    ),
+    click.option(
+        "--value-size", type=click.IntRange(16, 1_000_000), default=100, show_default=True, help="Bytes of a value."
+    ),
+    click.option(
+        "--reads", type=Real(0, 1), default=0.0, show_default=True, help="Share of reads among the operations."
+    ),
+    click.option("--keys", type=click.IntRange(1, 100_000), default=2000, show_default=True, help="How many keys."),
+    click.option("--duration", type=Real(1, 600), default=10.0, show_default=True, help="Seconds measured."),
+    click.option(
+        "--warmup", type=Real(0, 600), default=2.0, show_default=True, help="Seconds of load before the measurement."
+    ),
+    click.option(
+        "--durability",
+        type=click.Choice(["fsync", "os", "memory"]),
+        default="fsync",
+        show_default=True,
+        help="How safely a replica stores a vote before it sends it.",
+    ),
+    click.option(
+        "--behaviour",
+        "behaviours",
+        multiple=True,
+        metavar="N=NAME[@Ts[..Ts]]",
+        help="Replica N misbehaves, from T seconds of the measurement to the end or to another T. "
+        "NAME is one of docs/behaviours.md, or crash.",
+    ),
+    click.option(
+        "--network",
+        metavar="PROFILE",
+        help="Links between replicas: lan, wan, ms=20 or ms=20,mbit=50 in each direction.",
+    ),
+    click.option("--shared", hidden=True, expose_value=False, help="Scripts still give it: all keys are shared now."),
+)
+
+
+def _load_options(command: F) -> F:
+    """Give a command the options of a run; `_options_of` reads them."""
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command
+
+
+def _options_of(
+    *,
+    bundle: int | None,
+    duration: float,
+    warmup: float,
+    behaviours: tuple[str, ...],
+    network: str | None,
+    **same: Any,
+) -> "Options":
+    """The run that the options say.  Raises ConfigurationError."""
+    from bench.faults import Fault
+    from bench.links import Profile
+    from bench.options import Options
+
+    return Options(
+        bundle=bundle,
+        duration_s=duration,
+        warmup_s=warmup,
+        faults=tuple(map(Fault.parse, behaviours)),
+        network=None if network is None else Profile.parse(network),
+        **same,
+    )
 
 
 @click.group(
@@ -46,7 +152,7 @@ def bench() -> None:
         "bft bench run --cluster mycluster",
     )
 )
-@load_options
+@_load_options
 @_OUT
 @_JSON
 def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
@@ -57,7 +163,7 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
     """
     from bench import show
 
-    options = options_of(**load)
+    options = _options_of(**load)
     with _results(out) as directory:
         document = _carry_out(options, directory, title="")
     if as_json:
@@ -127,7 +233,7 @@ def compare(a: Path, b: Path, rounds: int, out: Path | None, load: tuple[str, ..
     from bench.turns import check
 
     context = click.get_current_context()
-    options = options_of(**turns.make_context("run", list(load), parent=context.parent).params)
+    options = _options_of(**turns.make_context("run", list(load), parent=context.parent).params)
     check(options)
     with _results(out) as directory:
         document = asyncio.run(comparing.compare((a, b), rounds, load, _step, warmup_s=options.warmup_s))
@@ -147,12 +253,12 @@ def compare(a: Path, b: Path, rounds: int, out: Path | None, load: tuple[str, ..
 
 
 @bench.command(hidden=True)
-@load_options
+@_load_options
 def turns(**load: Any) -> int:
     """Be one side of `bft bench compare`, which starts this command."""
     from bench.turns import serve
 
-    return ExitCode.OK if asyncio.run(serve(options_of(**load))) else ExitCode.VERIFICATION
+    return ExitCode.OK if asyncio.run(serve(_options_of(**load))) else ExitCode.VERIFICATION
 
 
 def _carry_out(options: "Options", directory: Path, *, title: str) -> dict[str, Any]:

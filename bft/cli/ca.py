@@ -6,10 +6,8 @@ from shlex import quote
 import click
 
 from bft.cli.asking import as_administrator
-from bft.cli.operands import AfterDirectory, cluster_directory
+from bft.cli.options import PATH, AfterDirectory, Real, cluster_directory
 from bft.cli.output import Group, examples
-from bft.cli.paths import PATH
-from bft.cli.real import Real
 
 
 @click.group(

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from bft.cli.asking import as_bytes, asked, common
-from bft.cli.operands import Words
+from bft.cli.options import Words
 from bft.cli.output import examples, print_json
 
 

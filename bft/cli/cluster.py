@@ -5,15 +5,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.appoint import administrators
-from bft.cli.dashboard import dashboard
+from bft.cli.asking import as_administrator
 from bft.cli.hints import current_hints
-from bft.cli.operands import REPLICAS, cluster_directory
-from bft.cli.output import Group, examples, hint_at_threshold
-from bft.cli.paths import PATH
-from bft.cli.real import Real
-from bft.cli.reconfigure import reconfigure
-from bft.cli.upgrade import upgrade
+from bft.cli.options import PATH, REPLICAS, AfterDirectory, Real, cluster_directory
+from bft.cli.output import Group, examples, hint_at_threshold, print_table, show_transfer
 from bft.errors import ExitCode
 from bft.ops.escaping import plain
 from bft.statemachine.loader import KEY_VALUE
@@ -22,6 +17,7 @@ if TYPE_CHECKING:
     from bft.ops.lifecycle import NotReady, ReplicaStopped
 
 _BASE_PORT: Final = 7100
+_PORTS_APART: Final = 100  # from the administrators' ports, as these are from the clients'
 
 
 @click.group(
@@ -319,7 +315,143 @@ def logs(directory: Path, replica: int | None, lines: int, follow: bool) -> None
         click.echo(f"{number} | {plain(line)}")
 
 
-cluster.add_command(administrators)
-cluster.add_command(dashboard)
-cluster.add_command(reconfigure)
-cluster.add_command(upgrade)
+@cluster.command(
+    epilog=examples("bft cluster dashboard mycluster", "bft cluster dashboard prod --listen 0.0.0.0 --port 8080")
+)
+@cluster_directory
+@click.option("--listen", metavar="ADDRESS", default="127.0.0.1", show_default=True, help="Address to listen on.")
+@click.option(
+    "--port", "-p", type=click.IntRange(0, 65_535), help="Port to listen on. Default: 100 above replica 0's /status."
+)
+def dashboard(directory: Path, listen: str, port: int | None) -> None:
+    """Show the cluster in DIR in the browser, live, until Ctrl-C.
+
+    While a page is open, it asks the replicas what `bft cluster status` asks, and changes nothing. There is no login:
+    anybody who reaches the address sees the condition of the cluster, but none of its data.
+    """
+    import asyncio
+
+    from bft.config import Address
+    from bft.ops.dashboard.server import serve
+    from bft.ops.directory import Home
+
+    home = Home.open(directory)
+    if port is None:
+        port = (home.admin_address(0).port + _PORTS_APART) % 65_536
+    asyncio.run(serve(home, Address(listen, port), ready=lambda at: click.echo(f"open http://{at}/ (Ctrl-C ends it)")))
+
+
+# --- changes to a running cluster
+
+
+@cluster.command(
+    epilog=examples(
+        "bft cluster reconfigure mycluster --replicas 7",
+        "bft cluster reconfigure prod --replace 2 --host 10.0.0.9",
+    )
+)
+@cluster_directory
+@click.option("--replicas", "-n", type=REPLICAS, help="How many. Default: as many as now.")
+@click.option("--replace", "replaced", metavar="ID", type=click.IntRange(0), help="Put a new replica in its place.")
+@click.option("--host", "hosts", multiple=True, help="Of each new replica. Default: the first one's.")
+@click.option("--base-port", "-p", type=click.IntRange(1, 65_000), help="First port of the new replicas.")
+@click.option("--listen", metavar="ADDRESS", help="As for `bft cluster init`.")
+@as_administrator
+def reconfigure(
+    directory: Path,
+    *,
+    replicas: int | None,
+    replaced: int | None,
+    hosts: tuple[str, ...],
+    base_port: int | None,
+    listen: str | None,
+    identity: str,
+) -> None:
+    """Change the replicas of the running cluster in DIR, one at a time, while it works.
+
+    Clients notice nothing, and find the present replicas by themselves. A new replica gets the state first, then the
+    others add it. A replica on another machine than this one is to be started there: the command says how, and
+    waits. If it is interrupted, give it again. Where several administrators decide, it waits until they have approved
+    each change.
+    """
+    if (replicas is None) == (replaced is None):
+        raise click.UsageError("say how many --replicas there are to be, or which one to --replace")
+    import asyncio
+
+    from bft.ops.reconfiguration import Site, change_members
+
+    sites = [Site(host, base_port and base_port + place, listen) for place, host in enumerate(hosts or (None,))]
+    asyncio.run(
+        change_members(
+            directory,
+            replicas=replicas,
+            replaced=replaced,
+            sites=sites,
+            identity=identity,
+            report=click.echo,
+            progress=show_transfer,
+        )
+    )
+
+
+@cluster.command(epilog=examples("bft cluster upgrade mycluster", "bft cluster upgrade mycluster --without 3"))
+@cluster_directory
+@as_administrator
+@click.option(
+    "--without",
+    metavar="N",
+    type=click.IntRange(0),
+    multiple=True,
+    help="Do not wait for replica N, which may be faulty. It stops until its version is newer.",
+)
+@click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the replicas.")
+def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout: float) -> None:
+    """Let all replicas in DIR execute by the newest version that they know, from one batch on.
+
+    Do this after the new version is installed everywhere: until then new replicas execute as the old ones do. Nothing
+    stops meanwhile. There is no way back to the old version.
+    """
+    from bft.ops.directory import Home
+    from bft.ops.observation import observe
+    from bft.ops.upgrade import claimed_versions, upgrade_cluster
+
+    home = Home.open(directory)
+    seen = observe(home)
+    print_table(
+        ("replica#", "executes by", "knows"),
+        [(str(o.id), *(map(str, claimed_versions(o)) if o.reachable else ("", "no answer"))) for o in seen],
+    )
+    upgrade_cluster(home, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo)
+
+
+@cluster.command(cls=AfterDirectory, epilog=examples("bft cluster administrators trade north south west --threshold 2"))
+@cluster_directory
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@click.option("--threshold", type=click.IntRange(1), help="How many of them it takes. Default: more than half.")
+@as_administrator
+@click.option("--yes", is_flag=True, help="Do not ask.")
+def administrators(directory: Path, *, names: tuple[str, ...], threshold: int | None, identity: str, yes: bool) -> None:
+    """Let several administrators decide together from now on, in place of the CA in DIR.
+
+    First give each one a certificate with `bft ca issue DIR NAME --admin`, and let each connect once with `bft
+    proposals`: so nobody is locked out by a wrong key. All clients that the CA certified stay.
+
+    There is no way back. Later the administrators change who they are with `bft propose administrators`.
+    """
+    from bft.ops.administrators import appoint, plan_appointment
+
+    plan = plan_appointment(directory, names, threshold)
+    click.echo(f"{plan.threshold} of these administrators will decide:")
+    for name, certificate in plan.deciding.items():
+        click.echo(f"  {name} with the key {certificate.public_key.hex()}")
+    click.echo(f"these clients stay: {', '.join(sorted(plan.staying)) or 'none'}")
+    for subject, key in dict.fromkeys((found.subject_identity, found.public_key) for found in plan.dropped):
+        click.echo(f"shut out, because a name has one key: {subject.role} {subject.name} with the key {key.hex()}")
+    hint_at_threshold(plan.threshold, len(plan.deciding))
+    click.echo("the CA alone will admit nobody and change nothing any more, and there is no way back")
+    if not yes and not click.confirm("let them decide?"):
+        return
+    appoint(directory, plan, identity=identity)
+    click.echo(
+        current_hints().complete("they decide from now on, with `bft propose`; `bft proposals` lists what waits")
+    )

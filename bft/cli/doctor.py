@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 
 from bft.cli.hints import current_hints
-from bft.cli.operands import cluster_directory
+from bft.cli.options import cluster_directory
 from bft.cli.output import examples, print_json
 from bft.errors import ExitCode
 

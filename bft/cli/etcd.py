@@ -7,9 +7,8 @@ from typing import Any, Final
 import click
 
 from bft.cli.asking import as_client
-from bft.cli.operands import cluster_directory
+from bft.cli.options import PATH, cluster_directory
 from bft.cli.output import examples
-from bft.cli.paths import PATH
 from bft.config import Address
 from bft.errors import EnvironmentFailure
 

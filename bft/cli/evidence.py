@@ -6,10 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from bft.cli.offline import offline
-from bft.cli.operands import cluster_directory
+from bft.cli.options import PATH, cluster_directory, offline
 from bft.cli.output import Group, examples, print_json, print_table, short
-from bft.cli.paths import PATH
 
 if TYPE_CHECKING:
     from bft.core.messages import Evidence

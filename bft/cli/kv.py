@@ -4,29 +4,37 @@ Keys and values are given as text (UTF-8).  Values are printed as they are.  Wit
 they are not UTF-8.
 """
 
+import json
+import os
+import secrets
+import shlex
+import signal
 import sys
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.asking import as_bytes, as_line, asked, common, entry_document, field
-from bft.cli.kv_lease import LEASE
-from bft.cli.kv_lease import lease as lease_group
-from bft.cli.kv_lock import holder, lock
-from bft.cli.kv_txn import txn
-from bft.cli.kv_watch import watch
-from bft.cli.operands import Words
+from bft.cli.asking import as_bytes, as_line, asked, common, entry_document, field, where_to_ask
+from bft.cli.options import PATH, Real, Words, check_place
 from bft.cli.output import Group, examples, print_json, print_table
-from bft.cli.paths import PATH, check_place
-from bft.cli.real import Real
 from bft.errors import ExitCode
 
 if TYPE_CHECKING:
-    from bft.client import Consistency, Entry
+    import asyncio
+
+    from bft.client import Change, Compare, Consistency, DeleteRangeResult, Entry, Event, Lock, TxnOperation
     from bft.ops.receipts import RecordingClient
+    from bft.statemachine.kv import Leases, LeaseStatus
 
 _TTL: Final = click.option("--ttl", type=Real(1e-9, 1e9), help="Remove the key after this many seconds.")
+_LEASE: Final = click.IntRange(1, (1 << 63) - 1)
+_GRACE_S: Final = 10.0  # from SIGTERM to SIGKILL, if the lock lasts so long
+_SIGNAL_BASE: Final = 128  # of exit codes, as shells have it
+_CONDITIONS: Final = "exists KEY, absent KEY, value|version|create|mod KEY ==|!=|<|> WHAT"
+_OPERATIONS: Final = "put KEY VALUE [ttl=SECONDS], get KEY, del KEY, range START [END]"
 
 
 @click.group(
@@ -57,7 +65,7 @@ kv.command_class = Words
 @click.argument("key")
 @click.argument("value")
 @_TTL
-@click.option("--lease", type=LEASE, metavar="LEASE", default=None, help="Remove the key when this lease is over.")
+@click.option("--lease", type=_LEASE, metavar="_LEASE", default=None, help="Remove the key when this lease is over.")
 @common
 def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: bool, **where: Any) -> None:
     """Write VALUE under KEY. With - as VALUE, read it from stdin."""
@@ -266,12 +274,6 @@ def status(*, as_json: bool, **where: Any) -> None:
             )
 
 
-for command in (lease_group, lock, holder):
-    kv.add_command(command)
-kv.add_command(txn)
-kv.add_command(watch)
-
-
 def _delete_all(prefix: bytes, where: dict[str, Any], *, as_json: bool) -> int:
     async def ask(client: "RecordingClient") -> int:
         removed = await client.delete_range(prefix=prefix)
@@ -287,3 +289,390 @@ def _delete_all(prefix: bytes, where: dict[str, Any], *, as_json: bool) -> int:
         else:
             click.echo(f"deleted keys: {deleted}")
         return ExitCode.OK if deleted else ExitCode.FAILED
+
+
+# --- leases
+
+
+@click.group(
+    cls=Group,
+    epilog=examples(
+        "id=$(bft kv lease grant 60)",
+        "bft kv put worker/7 ready --lease $id",
+        "bft kv lease renew $id",
+        "bft kv lease revoke $id",
+    ),
+)
+def lease() -> None:
+    """Grant, renew and revoke leases: the keys of a lease are gone when it is over.
+
+    The lease ends by itself unless it is renewed in time.
+    """
+
+
+@lease.command(epilog=examples("bft kv lease grant 60 --cluster mycluster"))
+@click.argument("ttl", metavar="SECONDS", type=Real(1e-9, 1e9))
+@common
+def grant(ttl: float, *, as_json: bool, **where: Any) -> None:
+    """Begin a lease that lasts for SECONDS, and print its number."""
+    from bft.statemachine import kv
+
+    number = secrets.randbelow(kv.LEASE_MAX) + 1
+    with asked(where, lambda client: client.call(kv.encode_lease_grant(number, ttl))):
+        if as_json:
+            print_json({"lease": number, "ttl": ttl})
+        else:
+            click.echo(number)
+
+
+@lease.command(epilog=examples("bft kv lease renew 4711 --cluster mycluster"))
+@click.argument("number", metavar="_LEASE", type=_LEASE)
+@common
+def renew(number: int, *, as_json: bool, **where: Any) -> None:
+    """Begin the time of _LEASE anew."""
+    from bft.statemachine import kv
+
+    with asked(where, lambda client: client.call(kv.encode_lease_keep_alive(number))) as result:
+        ttl = kv.decode_lease_keep_alive(result.value)
+        if as_json:
+            print_json({"lease": number, "ttl": ttl})
+        else:
+            click.echo(f"lasts {ttl:g} s from now")
+
+
+@lease.command(epilog=examples("bft kv lease revoke 4711 --cluster mycluster"))
+@click.argument("number", metavar="_LEASE", type=_LEASE)
+@common
+def revoke(number: int, *, as_json: bool, **where: Any) -> None:
+    """End _LEASE and remove its keys."""
+    from bft.statemachine import kv
+
+    async def ask(client: "RecordingClient") -> "DeleteRangeResult":
+        return kv.decode_lease_revoke((await client.call(kv.encode_lease_revoke(number))).value)
+
+    with asked(where, ask) as removed:
+        if as_json:
+            print_json({"lease": number, "deleted": removed.deleted, "revision": removed.revision})
+        else:
+            click.echo(f"revoked, keys removed: {removed.deleted}")
+
+
+@lease.command("status", epilog=examples("bft kv lease status 4711 --cluster mycluster"))
+@click.argument("number", metavar="_LEASE", type=_LEASE)
+@common
+def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
+    """Print how long _LEASE lasts at least, and its keys, the first 1000."""
+    from bft.statemachine import kv
+
+    async def ask(client: "RecordingClient") -> "LeaseStatus":
+        return kv.decode_lease_status((await client.call(kv.encode_lease_status(number))).value)
+
+    with asked(where, ask) as found:
+        if as_json:
+            keys = [field("key", key) for key in found.keys]
+            print_json({"lease": number, "remaining": found.remaining, "ttl": found.ttl, "keys": keys})
+        else:
+            click.echo(f"lasts {found.remaining:.1f} s of {found.ttl:g} s")
+            for key in found.keys:
+                click.echo(as_line(key))
+
+
+@lease.command("list", epilog=examples("bft kv lease list --cluster mycluster"))
+@common
+def list_(*, as_json: bool, **where: Any) -> None:
+    """Print the numbers of all leases, the first 1000."""
+    from bft.statemachine import kv
+
+    async def ask(client: "RecordingClient") -> "Leases":
+        return kv.decode_leases((await client.call(kv.encode_leases())).value)
+
+    with asked(where, ask) as found:
+        if as_json:
+            print_json({"leases": found.leases})
+        else:
+            for number in found.leases:
+                click.echo(number)
+
+
+# --- locks
+
+
+@click.command(
+    short_help="Run COMMAND while holding the lock NAME.",
+    epilog=examples(
+        "bft kv lock nightly --cluster mycluster -- ./backup.sh --full",
+        "bft kv lock scheduler --value $(hostname) -- ./scheduler     (elects a leader; `bft kv holder scheduler`)",
+        "bft kv lock nightly --wait 0.5 -- ./backup.sh || echo 'somebody else does it'",
+    ),
+)
+@click.argument("name")
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.option("--value", default="", help="What `bft kv holder` tells others.")
+@click.option("--wait", type=Real(0.001), metavar="SECONDS", help="Give up after this time. Default: never.")
+@click.option(
+    "--ttl", type=Real(1, 1e9), default=10.0, show_default=True, help="Seconds without the cluster that cost the lock."
+)
+@where_to_ask
+def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None, ttl: float, **where: Any) -> int:
+    """Run COMMAND while holding the lock NAME; those that wait get the lock in their order.
+
+    Exits as COMMAND does. If the cluster cannot be reached for so long that the lock may be lost, COMMAND and what it
+    started are killed before somebody else can get the lock. They cannot read from the terminal. BFT_LOCK_TOKEN is
+    their token, which grows from holder to holder: with it a guarded system can refuse what a lost holder still sends.
+    Only `kill -9` of this command itself leaves COMMAND running without the lock.
+    """
+    import asyncio
+
+    from bft.client import connect
+
+    async def hold() -> int:
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        if task is not None:
+            for ending in (signal.SIGTERM, signal.SIGHUP):  # otherwise COMMAND would go on without the lock
+                loop.add_signal_handler(ending, task.cancel)
+        async with (
+            connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client,
+            client.lock(as_bytes(name), value=as_bytes(value), ttl=ttl, wait=wait) as held,
+        ):
+            process = await asyncio.create_subprocess_exec(
+                *command,
+                stdin=asyncio.subprocess.DEVNULL if sys.stdin.isatty() else None,
+                env=os.environ | {"BFT_LOCK_TOKEN": str(held.token)},
+                process_group=0,
+            )
+            try:
+                code = await process.wait()
+            finally:
+                await _stop(process, held)
+            return code if code >= 0 else _SIGNAL_BASE - code
+
+    try:
+        return asyncio.run(hold())
+    except asyncio.CancelledError:
+        return _SIGNAL_BASE + signal.SIGTERM
+
+
+async def _stop(process: "asyncio.subprocess.Process", held: "Lock") -> None:
+    """End the command and what it started, at the latest when the lock may be lost."""
+    import asyncio
+
+    with suppress(ProcessLookupError):  # nothing of it is left
+        if process.returncode is None and held.lease.remaining:
+            os.killpg(process.pid, signal.SIGTERM)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(process.wait(), min(_GRACE_S, held.lease.remaining))
+        os.killpg(process.pid, signal.SIGKILL)
+    await process.wait()
+
+
+@click.command(epilog=examples("bft kv holder scheduler --cluster mycluster"))
+@click.argument("name")
+@where_to_ask
+def holder(name: str, **where: Any) -> int:
+    """Print the --value of the holder of the lock NAME; exits with 1 if nobody holds it."""
+    import asyncio
+
+    from bft.client import connect
+
+    async def ask() -> int:
+        async with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
+            found = await client.holder(as_bytes(name))
+        if found is None:
+            click.echo(f"error: nobody holds the lock {name}", err=True)
+            return 1
+        click.echo(found.value)
+        return 0
+
+    return asyncio.run(ask())
+
+
+# --- transactions
+
+
+@click.command(
+    cls=Words,
+    short_help="Compare several keys, and execute one of two lists of operations.",
+    epilog=examples(
+        "bft kv txn --if 'absent lock' --then 'put lock alice ttl=30' --else 'get lock' --cluster mycluster",
+        "bft kv txn --if 'value from == 10' --then 'put from 0' --then 'put to 10'",
+        "bft kv txn --if 'mod config == 17' --then 'put config \"two words\"' --json",
+    ),
+)
+@click.option("--if", "conditions", multiple=True, metavar="CONDITION", help=f"All must hold: {_CONDITIONS}.")
+@click.option("--then", multiple=True, metavar="OPERATION", help=f"Executed if all conditions hold: {_OPERATIONS}.")
+@click.option("--else", "otherwise", multiple=True, metavar="OPERATION", help="Executed otherwise.")
+@common
+def txn(
+    *, conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str], as_json: bool, **where: Any
+) -> int:
+    """Compare, and execute one of two lists of operations, in one step; exits with 1 if a condition does not hold.
+
+    Every option may be repeated. Words are split as in a shell, so quote a value that has blanks. A terminal gets a
+    table, anything else lines of operation, tab and result.
+    """
+    compares = [_condition(text) for text in conditions]
+    branches = [_operation(text) for text in then], [_operation(text) for text in otherwise]
+    if not any(branches):
+        raise click.UsageError("give at least one --then or --else")
+    with asked(where, lambda client: client.txn(compares, *branches)) as result:
+        texts = then if result.succeeded else otherwise
+        if as_json:
+            results = [_document(part) for part in result.results]
+            print_json({"succeeded": result.succeeded, "revision": result.revision, "results": results})
+        else:
+            rows = [(text, _shown(part)) for text, part in zip(texts, result.results, strict=True)]
+            if sys.stdout.isatty():
+                print_table(("then" if result.succeeded else "else", "result"), rows)
+            else:
+                for row in rows:
+                    click.echo("\t".join(row))
+        return ExitCode.OK if result.succeeded else ExitCode.FAILED
+
+
+def _words(text: str) -> list[str]:
+    try:
+        return shlex.split(text)
+    except ValueError as error:
+        raise click.UsageError(f"{text}: {error}") from error
+
+
+def _condition(text: str) -> "Compare":
+    from bft.client import Compare
+
+    numbers = {"version": Compare.version, "create": Compare.create_revision, "mod": Compare.mod_revision}
+    try:
+        match _words(text):
+            case ["exists", key]:
+                return Compare.exists(as_bytes(key))
+            case ["absent", key]:
+                return Compare.absent(as_bytes(key))
+            case ["value", key, relation, value]:
+                return Compare.value(as_bytes(key), relation, as_bytes(value))
+            case [("version" | "create" | "mod") as target, key, relation, number]:
+                return numbers[target](as_bytes(key), relation, int(number))
+    except ValueError as error:
+        raise click.UsageError(f"--if '{text}': {error}") from error
+    raise click.UsageError(f"--if '{text}' is none of: {_CONDITIONS}")
+
+
+def _operation(text: str) -> "TxnOperation":
+    from bft.client import Delete, Get, Put, Range
+
+    match _words(text):
+        case ["put", key, value]:
+            return Put(as_bytes(key), as_bytes(value))
+        case ["put", key, value, ttl] if ttl.startswith("ttl="):
+            try:
+                return Put(as_bytes(key), as_bytes(value), float(ttl.removeprefix("ttl=")))
+            except ValueError as error:
+                raise click.UsageError(f"'{text}': {error}") from error
+        case ["get", key]:
+            return Get(as_bytes(key))
+        case ["del", key]:
+            return Delete(as_bytes(key))
+        case ["range", start]:
+            return Range(as_bytes(start))
+        case ["range", start, end]:
+            return Range(as_bytes(start), as_bytes(end))
+    raise click.UsageError(f"'{text}' is none of: {_OPERATIONS}")
+
+
+def _document(part: Any) -> Any:
+    from bft.client import DeleteResult, Entry, RangeResult
+
+    match part:
+        case Entry():
+            return {name: value for name, value in entry_document(b"", part).items() if name != "key"}
+        case DeleteResult():
+            return {"deleted": part.deleted, "revision": part.revision}
+        case RangeResult():
+            return {"items": [entry_document(key, entry) for key, entry in part.items], "more": part.more}
+    return None if part is None else {"revision": part}
+
+
+def _shown(part: Any) -> str:
+    from bft.client import DeleteResult, Entry, RangeResult
+
+    match part:
+        case Entry():
+            return as_line(part.value)
+        case DeleteResult():
+            return f"deleted, revision {part.revision}" if part.deleted else "was not there"
+        case RangeResult():
+            more = " and more" if part.more else ""
+            return ", ".join(as_line(key) for key, _ in part.items) + more
+    return "there is no such key" if part is None else f"revision {part}"
+
+
+# --- watches
+
+
+@click.command(
+    cls=Words,
+    short_help="Print every change of the keys that begin with PREFIX.",
+    epilog=examples(
+        "bft kv watch user/ --cluster mycluster",
+        "bft kv watch --key lock --since 17 --count 1",
+        'bft kv watch job/ --json | while read -r change; do echo "$change"; done',
+    ),
+)
+@click.argument("prefix", default="")
+@click.option("--key", help="Only this key, instead of all that begin with PREFIX.")
+@click.option(
+    "--since",
+    type=click.IntRange(1, (1 << 64) - 1),
+    metavar="REVISION",
+    help="Begin with the events of this revision. Default: with the next change.",
+)
+@click.option("--count", type=click.IntRange(1), help="End after this many revisions.")
+@where_to_ask
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object a revision.")
+def watch(prefix: str, *, key: str | None, since: int | None, count: int | None, as_json: bool, **where: Any) -> None:
+    """Print every change of the keys that begin with PREFIX, once at least one correct replica vouches for it.
+
+    Goes on until Ctrl-C. Each event is a line of revision, kind, key and value, with tabs between them. A transaction
+    makes several events of one revision; with --json they are one line. To go on later without loss or repetition,
+    give --since the revision after the last one that you handled. Exits with 1 if the events since REVISION are no
+    longer known.
+    """
+    import asyncio
+
+    from bft.client import connect
+
+    if key is not None and prefix:
+        raise click.UsageError("give PREFIX or --key")
+
+    async def print_changes() -> None:
+        async with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
+            one = None if key is None else as_bytes(key)
+            left = count
+            async for change in client.watch(as_bytes(prefix), key=one, since=since):
+                click.echo(_json(change) if as_json else "\n".join(map(_line, change.events)))
+                if left is not None:
+                    left -= 1
+                    if not left:
+                        return
+
+    asyncio.run(print_changes())
+
+
+def _json(change: "Change") -> str:
+    events = [
+        {
+            "kind": event.kind.name.lower(),
+            **(field("key", event.key) if event.entry is None else entry_document(event.key, event.entry)),
+        }
+        for event in change.events
+    ]
+    return json.dumps({"revision": change.revision, "events": events})
+
+
+def _line(event: "Event") -> str:
+    value = "" if event.entry is None else f"\t{as_line(event.entry.value)}"
+    return f"{event.revision}\t{event.kind.name.lower()}\t{as_line(event.key)}{value}"
+
+
+for command in (lease, lock, holder):
+    kv.add_command(command)
+kv.add_command(txn)
+kv.add_command(watch)

@@ -27,7 +27,7 @@ _COMMANDS: Final = {
     "ca": ("bft.cli.ca", "ca", "Show, issue, renew and revoke the cluster's certificates."),
     "rights": ("bft.cli.rights", "rights", "Say who may read and write which keys, and how much."),
     "audit": ("bft.cli.audit", "audit", "List who changed which right, quota or member, with proof."),
-    "propose": ("bft.cli.propose", "propose", "Ask the other administrators to approve an order."),
+    "propose": ("bft.cli.propose", "propose", "Ask the other administrators to approve an admin command."),
     "proposals": ("bft.cli.propose", "proposals", "List what administrators proposed, and who approved it."),
     "approve": ("bft.cli.propose", "approve", "Approve what another administrator proposed."),
     "evidence": ("bft.cli.evidence", "evidence", "List, save, audit and verify proofs of misbehaviour."),

@@ -1,4 +1,4 @@
-"""`bft propose`, `bft proposals`, `bft approve`: orders that several administrators decide together."""
+"""`bft propose`, `bft proposals`, `bft approve`: admin commands that several administrators decide together."""
 
 from copy import copy
 from pathlib import Path
@@ -6,11 +6,10 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
-from bft.cli.asking import where_to_administer
-from bft.cli.deciding import ask, decided, make_proposal, propose_orders
+from bft.cli.asking import ask, decided, make_proposal, propose_commands, where_to_administer
 from bft.cli.hints import current_hints
+from bft.cli.options import PATH
 from bft.cli.output import Group, examples, print_json, print_table
-from bft.cli.paths import PATH
 from bft.cli.rights import rights
 from bft.errors import BftError, ConfigurationError, ExitCode
 
@@ -36,11 +35,11 @@ _DAY_NS: Final = 86_400 * 10**9
 )
 @click.pass_context
 def propose(context: click.Context, days: int) -> None:
-    """Ask the other administrators to approve an order; you approve it by proposing it.
+    """Ask the other administrators to approve an admin command; you approve it by proposing it.
 
     Enough approvals carry it out at once. docs/rights.md shows how several administrators work together.
     """
-    propose_orders(context, valid_ns=days * _DAY_NS)
+    propose_commands(context, valid_ns=days * _DAY_NS)
 
 
 def _below_propose(command: click.Command) -> click.Command:
@@ -66,7 +65,7 @@ def admit(certificate: Path, **where: Any) -> None:
     subject = found.subject_identity
     if subject.role not in (Role.CLIENT, Role.ADMIN):
         raise ConfigurationError(f"{certificate} is the certificate of a {subject.role}, not of a client")
-    _order(where, "admit", subject.name, found.public_key.raw, subject.role is Role.ADMIN)
+    _propose_admission(where, "admit", subject.name, found.public_key.raw, subject.role is Role.ADMIN)
 
 
 @propose.command(epilog=examples("bft propose expel alice --cluster mycluster"))
@@ -74,7 +73,7 @@ def admit(certificate: Path, **where: Any) -> None:
 @where_to_administer
 def expel(name: str, **where: Any) -> None:
     """Shut the client NAME out. Its connections end at once."""
-    _order(where, "expel", name)
+    _propose_admission(where, "expel", name)
 
 
 @propose.command(epilog=examples("bft propose administrators north south east.crt --threshold 2"))
@@ -95,7 +94,7 @@ def administrators(administrators: tuple[str, ...], threshold: int, **where: Any
         else:
             found = _read(Path(word))
             named.append([found.subject_identity.name, found.public_key.raw])
-    _order(where, "administrators", threshold, named)
+    _propose_admission(where, "administrators", threshold, named)
 
 
 @propose.command(epilog=examples("bft propose withdraw 3f9a2c1b0d44 --cluster mycluster"))
@@ -159,7 +158,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> int:
     return result
 
 
-def _order(where: dict[str, Any], *words: Any) -> NoReturn:
+def _propose_admission(where: dict[str, Any], *words: Any) -> NoReturn:
     from bft.core.administrators import encode_admission
     from bft.core.messages import RequestKind
 
@@ -210,7 +209,7 @@ def _document(time_ns: int, deciding: "Administrators", found: "list[Proposal]")
                 "id": each.digest.hex(),
                 "proposer": each.proposer,
                 "what": what(each),
-                "order": exactly(each),
+                "command": exactly(each),
                 "approved": list(each.approvals),
                 "open": each.is_open(time_ns),
                 "state": state(each, time_ns, deciding),

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.offline import offline
+from bft.cli.options import offline
 from bft.cli.output import Group, examples
 from bft.errors import VerificationFailed
 from bft.statemachine.loader import KEY_VALUE

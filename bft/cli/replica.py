@@ -6,8 +6,8 @@ from pathlib import Path
 import click
 
 from bft.cli.hints import current_hints
+from bft.cli.options import PATH
 from bft.cli.output import Group, examples, print_json
-from bft.cli.paths import PATH
 
 
 @click.group(

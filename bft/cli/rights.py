@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bft.cli.asking import as_bytes, field, where_to_administer
-from bft.cli.operands import Words
+from bft.cli.options import Words
 from bft.cli.output import Group, examples, print_json, print_table
 
 if TYPE_CHECKING:
@@ -159,7 +159,7 @@ def set_store_limit(mib: int, **where: Any) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show(*, as_json: bool, **where: Any) -> None:
     """List roles and grants. A client without the role `root` sees its own."""
-    from bft.cli.deciding import ask
+    from bft.cli.asking import ask
     from bft.statemachine.rights import Rights, encode_order
 
     found = Rights(ask(where, lambda admin: admin.rights(encode_order("show"))))
@@ -233,9 +233,9 @@ def _described(keys: tuple[bytes, bytes | None]) -> str:
 
 
 def _change(where: dict[str, Any], *words: str | bytes | int | None) -> None:
-    from bft.cli.deciding import give
+    from bft.cli.asking import give
     from bft.core.messages import RequestKind
     from bft.statemachine.rights import encode_order
 
-    order = encode_order(*words)
-    give(where, RequestKind.RIGHTS, order, lambda admin: admin.rights(order))
+    command = encode_order(*words)
+    give(where, RequestKind.RIGHTS, command, lambda admin: admin.rights(command))

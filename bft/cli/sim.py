@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from bft.cli.options import Real
 from bft.cli.output import examples, print_json, print_table
-from bft.cli.real import Real
 from bft.errors import ConfigurationError, ExitCode
 
 if TYPE_CHECKING:

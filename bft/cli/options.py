@@ -1,18 +1,50 @@
-"""How commands read their words: the cluster's directory, the number of replicas, keys and values."""
+"""The kinds of arguments and options that several commands share: paths, numbers, the cluster's directory, words."""
 
+import math
 import os
 import re
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import click
 
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
-from bft.cli.paths import PATH
+from bft.errors import EnvironmentFailure
 
+# click checks nothing: the code that opens a file says more about what is wrong, with the right exit code.
+PATH: Final = click.Path(path_type=Path, readable=False)
 _CLUSTER_FILE: Final = "cluster.toml"
 _UNNAMED: Final = f"name the cluster's directory, or set {CLUSTER_VARIABLE}"
 _NEGATIVE: Final = re.compile(r"-\.?[0-9]")
+F = TypeVar("F", bound=Callable[..., Any])
+file_argument = click.argument("file", type=PATH)
+keys_option = click.option(
+    "--cluster",
+    metavar="PATH",
+    type=PATH,
+    envvar="BFT_CLUSTER",
+    required=True,
+    help="The cluster's cluster.toml, or a directory that holds it.  [env: BFT_CLUSTER]",
+)
+
+
+def check_place(file: Path) -> None:
+    """Check that a file can be made there, before the cluster is asked for its content.  Raises EnvironmentFailure."""
+    if not file.parent.is_dir():
+        raise EnvironmentFailure(f"{file.parent}: no such directory")
+    if file.is_dir():
+        raise EnvironmentFailure(f"{file}: is a directory: name a file")
+
+
+class Real(click.FloatRange):
+    """A range of numbers.  It refuses `nan`, which click lets through because it is beyond no bound."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        converted = super().convert(value, param, ctx)
+        if math.isnan(converted):
+            self.fail(f"{value} is not a number", param, ctx)
+        return converted
 
 
 def _named(_ctx: click.Context, _parameter: click.Parameter, directory: Path | None) -> Path:
@@ -82,3 +114,10 @@ class Words(click.Command):
                 raise
             hint = f"{error.message.rstrip('.')}; a word that begins so stands after `--`"
             raise click.NoSuchOption(error.option_name, hint, ctx=ctx) from error
+
+
+def offline(command: F) -> F:
+    """Add FILE, --cluster for the public keys, and --json."""
+    for option in (click.option("--json", "as_json", is_flag=True, help="Print JSON."), keys_option, file_argument):
+        command = option(command)
+    return command

@@ -48,12 +48,12 @@ class Fault:
 
 
 def check(faults: Sequence[Fault], *, replicas: int, duration_s: float) -> None:
-    """Refuse faults that a cluster of this size does not withstand.  Raises ConfigurationError."""
+    """Refuse faults that a cluster of this size does not tolerate.  Raises ConfigurationError."""
     tolerated = (replicas - 1) // 3
     if len({fault.replica for fault in faults}) != len(faults):
         raise ConfigurationError("--behaviour is given once for each replica: join behaviours as NAME+NAME")
     if len(faults) > tolerated:
-        raise ConfigurationError(f"--behaviour: {replicas} replicas withstand {tolerated} faulty, not {len(faults)}")
+        raise ConfigurationError(f"--behaviour: {replicas} replicas tolerate {tolerated} faulty, not {len(faults)}")
     for fault in faults:
         if not 0 <= fault.replica < replicas:
             raise ConfigurationError(f"--behaviour {fault}: the replicas are 0 to {replicas - 1}")

@@ -54,23 +54,23 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
     Anybody who has these two files, cluster.toml and ca.crt can use the cluster under this name. Existing files are
     replaced only if their certificate is revoked.
     """
-    from bft.ops.certificates import Register
+    from bft.ops.certificates import CertificateRegistry
     from bft.ops.directory import CLIENTS
     from bft.ops.provisioning import add_identity, certify
     from crypto.certificates import Role, is_name
 
     if not is_name(name):
         raise click.UsageError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
-    with Register.open(directory) as register:
+    with CertificateRegistry.open(directory) as registry:
         role = Role.ADMIN if admin else Role.CLIENT
         if public_key is not None:
-            certificate = certify(directory, register.authority, name, role, public_key, days=days)
+            certificate = certify(directory, registry.authority, name, role, public_key, days=days)
             click.echo(f"{role} {name}: {certificate}")
         else:
-            made = add_identity(out or directory / CLIENTS / name, register.authority, name, role, days=days)
+            made = add_identity(out or directory / CLIENTS / name, registry.authority, name, role, days=days)
             certificate = made / "client.crt"
             click.echo(f"{role} {name}: {certificate}, {made / 'client.key'}")
-        if register.several_decide:
+        if registry.several_decide:
             click.echo(f"the administrators have to admit it: bft propose admit {quote(str(certificate))}")
             if admin:
                 click.echo("or let it decide with them: bft propose administrators")
@@ -92,15 +92,15 @@ def etcd(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Pat
 
     They are of no use at the replicas. They cannot be revoked, so they are short-lived.
     """
-    from bft.ops.certificates import Register
+    from bft.ops.certificates import CertificateRegistry
     from crypto.certificates import is_name
     from crypto.files import replace
 
     if not is_name(name):
         raise click.UsageError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
-    with Register.open(directory) as register:
+    with CertificateRegistry.open(directory) as registry:
         try:
-            key, certificate = register.authority.issue_etcd(name, hosts, days=days)
+            key, certificate = registry.authority.issue_etcd(name, hosts, days=days)
         except ValueError as error:
             raise click.UsageError(str(error)) from error
     replace(out / f"{name}.key", key, mode=0o600)
@@ -120,11 +120,11 @@ def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
     The old certificates stay valid until then, so nobody is interrupted. A certificate whose files went to another
     machine is written to DIR/NAME.crt: copy it there, in place of the old client.crt or replica.crt.
     """
-    from bft.ops.certificates import Register
+    from bft.ops.certificates import CertificateRegistry
 
-    with Register.open(directory) as register:
+    with CertificateRegistry.open(directory) as registry:
         for name in names:
-            path, until = register.renew(name, days=days)
+            path, until = registry.renew(name, days=days)
             click.echo(f"{name}: {path}, valid until {until}; a running process takes it at its next start")
 
 
@@ -136,10 +136,10 @@ def renew_ca(directory: Path) -> None:
     Key and name of the CA stay, so old and new certificates work together until the old CA's last day.
     """
     from bft.epochs import load_epochs
-    from bft.ops.certificates import Register
+    from bft.ops.certificates import CertificateRegistry
 
-    with Register.open(directory, may_be_expired=True) as register:
-        click.echo(f"the CA of {register.authority.cluster} is valid until {register.renew_authority()}")
+    with CertificateRegistry.open(directory, may_be_expired=True) as registry:
+        click.echo(f"the CA of {registry.authority.cluster} is valid until {registry.renew_authority()}")
     click.echo(f"copy {directory / 'ca.crt'} to every replica and client, and restart the replicas one at a time")
     renew = f"bft ca renew {quote(str(directory))}"
     replicas = " ".join(f"replica-{entry.id}" for entry in load_epochs(directory).current.replicas)

@@ -48,7 +48,7 @@ def cluster() -> None:
     type=REPLICAS,
     default=4,
     show_default=True,
-    help="How many: 4 withstand one faulty replica, 7 two, 3f+1 withstand f.",
+    help="How many: 4 tolerate one faulty replica, 7 two, 3f+1 tolerate f.",
 )
 @click.option(
     "--base-port",
@@ -151,14 +151,14 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     If some of its replicas are on other machines, wait only until those in DIR answer. Replicas that run already are
     left alone. Each replica is a process that writes to DIR/replica-N/replica.log.
     """
-    from bft.ops.directory import Home
+    from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up, parse_behaviours
 
-    home = Home.open(directory)
-    replicas = home.select(replica)
+    cluster = ClusterDirectory.open(directory)
+    replicas = cluster.select(replica)
     try:
         verdict = bring_up(
-            home, replica, behaviours=parse_behaviours(behaviours, replicas), timeout_s=timeout, report=click.echo
+            cluster, replica, behaviours=parse_behaviours(behaviours, replicas), timeout_s=timeout, report=click.echo
         )
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
@@ -167,7 +167,7 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
         for number in replicas:
             click.echo(f"replica {number} answers")
     else:
-        click.echo(f"cluster {home.config.cluster} makes progress")
+        click.echo(f"cluster {cluster.config.cluster} makes progress")
 
 
 @cluster.command(
@@ -193,17 +193,17 @@ def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float
     Stops when one does not come back, or when the cluster could not do without the next; the others go on running. If
     you interrupt it, `bft cluster up` starts what is down.
     """
-    from bft.ops.directory import Home
+    from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up, shut_down
     from bft.ops.rolling_restart import restart_rolling
 
-    home = Home.open(directory)
+    cluster = ClusterDirectory.open(directory)
     try:
         if rolling:
-            restart_rolling(home, replica, grace_s=grace, timeout_s=timeout, report=click.echo)
+            restart_rolling(cluster, replica, grace_s=grace, timeout_s=timeout, report=click.echo)
         else:
-            shut_down(home, replica, grace_s=grace)
-            bring_up(home, replica, timeout_s=timeout, report=click.echo)
+            shut_down(cluster, replica, grace_s=grace)
+            bring_up(cluster, replica, timeout_s=timeout, report=click.echo)
     except (ReplicaStopped, NotReady) as error:
         _show_log(error)
         raise
@@ -218,10 +218,10 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 
     Exits with 1 if a replica of the cluster still answers on this machine, because something else started it.
     """
-    from bft.ops.directory import Home
+    from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import shut_down
 
-    stopped, left = shut_down(Home.open(directory), replica, grace_s=grace)
+    stopped, left = shut_down(ClusterDirectory.open(directory), replica, grace_s=grace)
     for number, killed in stopped.items():
         click.echo(f"replica {number} {'had to be killed' if killed else 'stopped'}")
     for text in left:
@@ -235,15 +235,15 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 @cluster_directory
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def status(directory: Path, as_json: bool) -> int:
-    """Show each replica, whether the cluster makes progress, and how many more faults it withstands.
+    """Show each replica, whether the cluster makes progress, and how many more faults it tolerates.
 
     Each line of the table is what that replica says of itself. Exits with 7 when the cluster makes no progress.
     """
     from bft.cli.output import print_json, print_table
-    from bft.ops.directory import Home
+    from bft.ops.directory import ClusterDirectory
     from bft.ops.health import cluster_status
 
-    condition = cluster_status(Home.open(directory))
+    condition = cluster_status(ClusterDirectory.open(directory))
     if as_json:
         print_json(condition)
     else:
@@ -308,10 +308,10 @@ def _cells(row: dict[str, Any], primary: int | None) -> list[str]:
 @click.option("--follow", "-f", is_flag=True, help="Print new lines as they come, until Ctrl-C.")
 def logs(directory: Path, replica: int | None, lines: int, follow: bool) -> None:
     """Print what the replicas in DIR wrote."""
-    from bft.ops.directory import Home
+    from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import read_logs
 
-    for number, line in read_logs(Home.open(directory), replica, lines=lines, follow=follow):
+    for number, line in read_logs(ClusterDirectory.open(directory), replica, lines=lines, follow=follow):
         click.echo(f"{number} | {plain(line)}")
 
 
@@ -333,12 +333,14 @@ def dashboard(directory: Path, listen: str, port: int | None) -> None:
 
     from bft.config import Address
     from bft.ops.dashboard.server import serve
-    from bft.ops.directory import Home
+    from bft.ops.directory import ClusterDirectory
 
-    home = Home.open(directory)
+    cluster = ClusterDirectory.open(directory)
     if port is None:
-        port = (home.admin_address(0).port + _PORTS_APART) % 65_536
-    asyncio.run(serve(home, Address(listen, port), ready=lambda at: click.echo(f"open http://{at}/ (Ctrl-C ends it)")))
+        port = (cluster.admin_address(0).port + _PORTS_APART) % 65_536
+    asyncio.run(
+        serve(cluster, Address(listen, port), ready=lambda at: click.echo(f"open http://{at}/ (Ctrl-C ends it)"))
+    )
 
 
 # --- changes to a running cluster
@@ -411,17 +413,17 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
     Do this after the new version is installed everywhere: until then new replicas execute as the old ones do. Nothing
     stops meanwhile. There is no way back to the old version.
     """
-    from bft.ops.directory import Home
+    from bft.ops.directory import ClusterDirectory
     from bft.ops.observation import observe
     from bft.ops.upgrade import claimed_versions, upgrade_cluster
 
-    home = Home.open(directory)
-    seen = observe(home)
+    cluster = ClusterDirectory.open(directory)
+    seen = observe(cluster)
     print_table(
         ("replica#", "executes by", "knows"),
         [(str(o.id), *(map(str, claimed_versions(o)) if o.reachable else ("", "no answer"))) for o in seen],
     )
-    upgrade_cluster(home, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo)
+    upgrade_cluster(cluster, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo)
 
 
 @cluster.command(cls=AfterDirectory, epilog=examples("bft cluster administrators trade north south west --threshold 2"))

@@ -19,24 +19,24 @@ def doctor(directory: Path, as_json: bool) -> int:
     Asks every replica twice, a second apart. Exits with 7 when the cluster makes no progress.
     """
     from bft.ops.diagnosis import diagnose
-    from bft.ops.directory import Home
+    from bft.ops.directory import ClusterDirectory
 
-    home = Home.open(directory)
-    verdict, notes = diagnose(home)
+    cluster = ClusterDirectory.open(directory)
+    verdict, notes = diagnose(cluster)
     findings, notes = ([current_hints().complete(line) for line in lines] for lines in (verdict.findings, notes))
     if as_json:
         print_json(
             {
-                "cluster": home.config.cluster,
+                "cluster": cluster.config.cluster,
                 "progress": verdict.progress,
-                "withstands": verdict.withstands,
+                "tolerates": verdict.tolerates,
                 "summary": verdict.summary,
                 "findings": findings,
                 "notes": notes,
             }
         )
     else:
-        click.echo(f"cluster {home.config.cluster} {verdict.summary}")
+        click.echo(f"cluster {cluster.config.cluster} {verdict.summary}")
         for finding in findings:
             click.echo(f"  {finding}")
         for note in notes:

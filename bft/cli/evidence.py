@@ -33,10 +33,10 @@ def list_evidence(directory: Path, save: Path | None, as_json: bool) -> None:
 
     Every proof is verified here before it is shown.
     """
-    from bft.ops.directory import Home
+    from bft.ops.directory import ClusterDirectory
     from bft.ops.evidence import collect
 
-    found = collect(Home.open(directory), report=partial(click.echo, err=True))
+    found = collect(ClusterDirectory.open(directory), report=partial(click.echo, err=True))
     _print(found, save, where="held by", none="no replica holds evidence", as_json=as_json)
 
 

@@ -61,7 +61,7 @@ class _Replicas(click.IntRange):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if str(value) in {"1", "2", "3"}:
-            self.fail("to outvote f liars takes 3f + 1 replicas, so fewer than 4 withstand no fault", param, ctx)
+            self.fail("to outvote f liars takes 3f + 1 replicas, so fewer than 4 tolerate no fault", param, ctx)
         return super().convert(value, param, ctx)
 
 

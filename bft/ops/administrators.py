@@ -11,7 +11,7 @@ from bft.client.admin import Admin
 from bft.core.administrators import Administrators, encode_admission
 from bft.errors import ConfigurationError
 from bft.ops.approvals import COMMAND_VALID_NS
-from bft.ops.certificates import Register
+from bft.ops.certificates import CertificateRegistry
 from bft.statemachine.api import ApplicationError
 from crypto.ca import CertificateAuthority
 from crypto.certificates import Certificate, Role
@@ -31,10 +31,10 @@ def plan_appointment(directory: Path, names: Sequence[str], threshold: int | Non
     """The effect of letting `threshold` of these decide, by default more than half.  Raises ConfigurationError."""
     names = tuple(dict.fromkeys(names))
     threshold = threshold or len(names) // 2 + 1
-    with Register.open(directory) as register:
-        if register.several_decide:
+    with CertificateRegistry.open(directory) as registry:
+        if registry.several_decide:
             raise ConfigurationError("several administrators decide here already: `bft propose administrators`")
-        valid = register.in_force()
+        valid = registry.in_force()
         deciding = {name: _administrator(name, valid) for name in names}
         staying: dict[str, Certificate] = {}
         for certificate in valid:  # the newest first
@@ -63,9 +63,9 @@ def plan_appointment(directory: Path, names: Sequence[str], threshold: int | Non
 
 def appoint(directory: Path, plan: Appointment, *, identity: str = "admin") -> None:
     """Have the cluster apply the plan.  There is no way back.  Raises BftError."""
-    with Register.open(directory) as register:
-        asyncio.run(_appoint(directory, identity, register.authority, plan.command))
-        register.note_appointed(plan.command)
+    with CertificateRegistry.open(directory) as registry:
+        asyncio.run(_appoint(directory, identity, registry.authority, plan.command))
+        registry.note_appointed(plan.command)
 
 
 def _administrator(name: str, valid: Sequence[Certificate]) -> Certificate:

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from bft.client.identity import CERTIFICATE_FILE, identity_directory, load_identity
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
-from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, Home
+from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, ClusterDirectory
 from crypto.ca import AUTHORITY_DAYS, LEAF_DAYS, CertificateAuthority, read_issued, read_revocations
 from crypto.certificates import (
     Certificate,
@@ -35,18 +35,18 @@ _SERIAL_BITS: Final = 159  # RFC 5280 §4.1.2.2
 _NOT_REVOKED: Final = "a replica's key is pinned: `bft cluster reconfigure --replace` puts a new one in its place"
 
 
-class Register:
+class CertificateRegistry:
     """The CA in a cluster's directory, and everything that it signed."""
 
-    def __init__(self, home: Home, authority: CertificateAuthority) -> None:
-        self._home = home
+    def __init__(self, cluster: ClusterDirectory, authority: CertificateAuthority) -> None:
+        self._cluster = cluster
         self.authority = authority
 
     @classmethod
     @contextmanager
     def open(cls, directory: Path, *, may_be_expired: bool = False) -> Iterator[Self]:
         """Raises ConfigurationError for keys and certificates that cannot be used, also from within the block."""
-        home = Home.open(directory)
+        cluster = ClusterDirectory.open(directory)
         with _unusable_is_misconfigured():
             try:
                 authority = CertificateAuthority.load(directory / CA_DIRECTORY, may_be_expired=may_be_expired)
@@ -54,15 +54,15 @@ class Register:
                 raise EnvironmentFailure(
                     f"{error.filename}: no such file; do this where the CA's key is kept"
                 ) from error
-            if authority.cluster != home.config.cluster:
+            if authority.cluster != cluster.config.cluster:
                 raise ConfigurationError(
-                    f"the CA in {directory} is of cluster {authority.cluster}, not {home.config.cluster}"
+                    f"the CA in {directory} is of cluster {authority.cluster}, not {cluster.config.cluster}"
                 )
-            yield cls(home, authority)
+            yield cls(cluster, authority)
 
     def renew_authority(self) -> str:
         """Renew the CA's certificate, also in the cluster's directory and in those of its replicas; until when."""
-        directory = self._home.directory
+        directory = self._cluster.directory
         self.authority = self.authority.renew()
         for path in (directory / CA_FILE, *directory.glob(f"replica-*/{CA_FILE}")):
             replace(path, self.authority.pem, mode=0o644)
@@ -73,7 +73,7 @@ class Register:
 
         It takes the old one's place.  If that went to another machine, it is DIR/NAME.crt.
         """
-        directory = self._home.directory
+        directory = self._cluster.directory
         places = (directory / CLIENTS / name / CERTIFICATE_FILE, directory / name / REPLICA_CERTIFICATE)
         path = next((place for place in places if is_name(name) and place.exists()), directory / f"{name}.crt")
         old = _read(path) if path in places else self._latest(name)
@@ -86,10 +86,10 @@ class Register:
 
     def _latest(self, name: str) -> Certificate:
         """The CA's copy of the certificate that a client or `replica-N` got last.  Raises EnvironmentFailure."""
-        replicas = {f"replica-{entry.id}": entry.public_key for entry in self._home.config.replicas}
+        replicas = {f"replica-{entry.id}": entry.public_key for entry in self._cluster.config.replicas}
         issued = [
             certificate
-            for _, certificate in read_issued(self._home.directory / CA_DIRECTORY)
+            for _, certificate in read_issued(self._cluster.directory / CA_DIRECTORY)
             if (
                 certificate.public_key.raw == replicas.get(name)  # not that of an earlier epoch
                 if certificate.subject_identity.role is Role.REPLICA
@@ -103,14 +103,14 @@ class Register:
     def _issue_again(self, old: Certificate, days: int | None) -> bytes:
         subject, key = old.subject_identity, old.public_key
         if subject.role is Role.REPLICA:
-            host = self._home.config.replicas[int(subject.name)].peer.host
+            host = self._cluster.config.replicas[int(subject.name)].peer.host
             return self.authority.issue_replica(int(subject.name), key, [host], days=days or AUTHORITY_DAYS)
         issue = self.authority.issue_admin if subject.role is Role.ADMIN else self.authority.issue_client
         return issue(subject.name, key, days=days or LEAF_DAYS)
 
     def find(self, names: Iterable[str], serials: Iterable[str]) -> dict[int, str]:
         """The certificates to revoke, by serial number: all that these names ever got, and these single ones."""
-        issued = [certificate for _, certificate in read_issued(self._home.directory / CA_DIRECTORY)]
+        issued = [certificate for _, certificate in read_issued(self._cluster.directory / CA_DIRECTORY)]
         found: dict[int, str] = {}
         for name in names:
             of_name = [
@@ -118,7 +118,7 @@ class Register:
                 for c in (*issued, *self._in_use(name))
                 if c.subject_identity.name == name and c.subject_identity.role is not Role.REPLICA
             ]
-            if not of_name and name in [f"replica-{entry.id}" for entry in self._home.config.replicas]:
+            if not of_name and name in [f"replica-{entry.id}" for entry in self._cluster.config.replicas]:
                 raise InvalidArgument(f"{name}: {_NOT_REVOKED}")
             if not of_name:
                 raise EnvironmentFailure(f"{name}: no client or administrator; `bft ca show` lists them")
@@ -133,7 +133,7 @@ class Register:
 
     def _in_use(self, name: str) -> Iterator[Certificate]:
         """The certificate in a client's directory, if this CA issued it; older CAs kept no copies."""
-        path = self._home.directory / CLIENTS / name / CERTIFICATE_FILE
+        path = self._cluster.directory / CLIENTS / name / CERTIFICATE_FILE
         if is_name(name) and path.exists():
             with suppress(InvalidCertificate):
                 found = Certificate.from_pem(path.read_bytes())
@@ -147,14 +147,14 @@ class Register:
 
     def check_may_tell(self, identity: str, revoked: Iterable[int]) -> None:
         """Refuse, before anything is signed, an administrator that the cluster would not listen to."""
-        who = load_identity(identity_directory(self._home.directory, identity), self._home.config)
+        who = load_identity(identity_directory(self._cluster.directory, identity), self._cluster.config)
         if Certificate.from_der(who.certificate).serial in _serials(self.authority.revocations) | set(revoked):
             raise InvalidArgument(f"{identity} is revoked itself, or would be: tell the cluster --as somebody else")
 
     @property
     def several_decide(self) -> bool:
         """Whether several administrators decide in place of this CA, as far as is known here."""
-        return self._home.config.administrators.threshold > 0 or self._appointed.exists()
+        return self._cluster.config.administrators.threshold > 0 or self._appointed.exists()
 
     def note_appointed(self, command: bytes) -> None:
         """Remember that the cluster took these administrators in the CA's place."""
@@ -162,13 +162,13 @@ class Register:
 
     @property
     def _appointed(self) -> Path:
-        return self._home.directory / CA_DIRECTORY / _APPOINTED
+        return self._cluster.directory / CA_DIRECTORY / _APPOINTED
 
     def in_force(self) -> list[Certificate]:
         """The certificates of clients and administrators with which one can connect today, the newest first."""
         revoked = _serials(self.authority.revocations)
         found = []
-        for _, certificate in _files(self._home.directory):
+        for _, certificate in _files(self._cluster.directory):
             if certificate.subject_identity.role is not Role.REPLICA and certificate.serial not in revoked:
                 with suppress(InvalidCertificate):
                     self._verify(certificate, at_time_ns=time.time_ns())
@@ -186,13 +186,13 @@ class Register:
 
 def listed(directory: Path) -> Iterator[dict[str, Any]]:
     """The CA's certificate first, then every other."""
-    home = Home.open(directory)
+    cluster = ClusterDirectory.open(directory)
     with _unusable_is_misconfigured():
-        ca_der = authority_of_pem(home.config.ca.read_bytes())
+        ca_der = authority_of_pem(cluster.config.ca.read_bytes())
         authority = x509.load_der_x509_certificate(ca_der)
         until_ns = int(authority.not_valid_after_utc.timestamp()) * 10**9
         yield {
-            "identity": f"CA of {home.config.cluster}",
+            "identity": f"CA of {cluster.config.cluster}",
             "public_key": authority.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw).hex(),
             "serial": f"{authority.serial_number:x}",
             "not_after": _date(until_ns),

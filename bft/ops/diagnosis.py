@@ -13,7 +13,7 @@ import google_crc32c
 from bft import messagepack
 from bft.core.quorum import Quorums
 from bft.ops import launcher
-from bft.ops.directory import CA_DIRECTORY, Home
+from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
 from bft.ops.escaping import plain
 from bft.ops.health import Verdict, judge, stands_still, stuck
 from bft.ops.lifecycle import last_words
@@ -23,27 +23,27 @@ from crypto.ca import KEY_FILE, REVOCATIONS_FILE
 from crypto.digests import sha256
 
 
-def diagnose(home: Home) -> tuple[Verdict, list[str]]:
+def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     """Ask every replica twice, a second apart.  Returns the verdict with all findings, and minor notes."""
-    earlier = observe(home)
-    check_certificate(home, earlier)
+    earlier = observe(cluster)
+    check_certificate(cluster, earlier)
     time.sleep(1.0)
-    observations = observe(home)
-    quorums = Quorums.of(len(home.config.replicas))
-    verdict = judge(observations, home.config.parameters)
+    observations = observe(cluster)
+    quorums = Quorums.of(len(cluster.config.replicas))
+    verdict = judge(observations, cluster.config.parameters)
     if verdict.progress and stands_still(earlier, observations, quorums):
         summary = "makes no progress now: requests wait, and none was executed within a second"
-        verdict = replace(verdict, progress=False, withstands=0, summary=summary)
+        verdict = replace(verdict, progress=False, tolerates=0, summary=summary)
     findings = [
         *verdict.findings,
         *stuck(earlier, observations),
         *_nearly_full(observations, weak=quorums.weak),
         *_nearly_used_up(observations, weak=quorums.weak),
         *_short_of_room(observations),
-        *_untold(home, observations, weak=quorums.weak),
-        *_last_words(home, observations),
+        *_untold(cluster, observations, weak=quorums.weak),
+        *_last_words(cluster, observations),
     ]
-    notes = [*_newer_version(observations, quorums), *(_slow_python() if home.local else ())]
+    notes = [*_newer_version(observations, quorums), *(_slow_python() if cluster.local else ())]
     return replace(verdict, findings=tuple(findings)), notes
 
 
@@ -112,12 +112,12 @@ def _short_of_room(observations: Sequence[Observation]) -> list[str]:
     ]
 
 
-def _untold(home: Home, observations: Sequence[Observation], *, weak: int) -> list[str]:
+def _untold(cluster: ClusterDirectory, observations: Sequence[Observation], *, weak: int) -> list[str]:
     """That the cluster and the CA have different lists of revoked certificates.
 
     `bft ca revoke` was killed before it told the cluster, or the CA's directory is an old copy.
     """
-    authority = home.directory / CA_DIRECTORY
+    authority = cluster.directory / CA_DIRECTORY
     revocations = authority / REVOCATIONS_FILE
     try:
         (authority / KEY_FILE).stat()
@@ -128,15 +128,15 @@ def _untold(home: Home, observations: Sequence[Observation], *, weak: int) -> li
         return []
     if not latest:  # an old copy of the directory is back in place
         return ["the CA lacks the cluster's list of revoked certificates: the next `bft ca revoke` takes it over"]
-    tell = f"bft ca revoke {quote(str(home.directory))}"
+    tell = f"bft ca revoke {quote(str(cluster.directory))}"
     return [f"the cluster holds another list of revoked certificates than the CA: `{tell}` tells it"]
 
 
-def _last_words(home: Home, observations: Sequence[Observation]) -> list[str]:
+def _last_words(cluster: ClusterDirectory, observations: Sequence[Observation]) -> list[str]:
     """For each replica of this machine that does not answer: the last line of its log, and how to start it again."""
     found = []
     for observation in observations:
-        directory = home.replica(observation.id)
+        directory = cluster.replica(observation.id)
         if observation.reachable or not directory.is_dir():
             continue
         lines = launcher.tail(directory / launcher.LOG_FILE, 1)
@@ -144,7 +144,7 @@ def _last_words(home: Home, observations: Sequence[Observation]) -> list[str]:
         process = launcher.find(directory)
         state = "does not run" if process is None else "runs"
         if process is None and not any(line.startswith("error: ") for line in lines):  # killed, or the machine was off
-            state += f": `bft cluster up {quote(str(home.directory))} --replica {observation.id}` starts it"
+            state += f": `bft cluster up {quote(str(cluster.directory))} --replica {observation.id}` starts it"
         if process is not None and launcher.is_stopped(process):
             state = f"was stopped by a signal: `kill -CONT {process.pid}` lets it go on"
         found.append(

@@ -26,14 +26,14 @@ def replica_directory(cluster: Path, replica: int) -> Path:
 
 
 @dataclass(frozen=True, slots=True)
-class Home:
+class ClusterDirectory:
     """A cluster's directory, with its configuration."""
 
     directory: Path
     config: ClusterConfig  # of the present epoch, as far as it is known here
 
     @classmethod
-    def open(cls, directory: Path) -> "Home":
+    def open(cls, directory: Path) -> "ClusterDirectory":
         """Read DIR/cluster.toml.  Raises ConfigurationError or EnvironmentFailure."""
         if not directory.is_dir():
             trouble = "is no directory" if directory.exists() else "no such directory"

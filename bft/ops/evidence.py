@@ -18,7 +18,7 @@ from bft.core.quorum import Quorums
 from bft.epochs import Epochs, in_present_epoch
 from bft.errors import ConfigurationError, InvalidMessage, NoQuorum, VerificationFailed
 from bft.ops.accusations import open_evidence
-from bft.ops.directory import Home
+from bft.ops.directory import ClusterDirectory
 from bft.ops.launcher import replica_environment
 from bft.ops.observation import Observation, check_certificate, observe
 from bft.ops.progress import Report, ignore
@@ -42,17 +42,17 @@ class Proof(NamedTuple):
         return file
 
 
-def collect(home: Home, *, report: Report = ignore) -> list[Proof]:
+def collect(cluster: ClusterDirectory, *, report: Report = ignore) -> list[Proof]:
     """The proofs that the running replicas hold; accusations that prove nothing go to `report`.  Raises NoQuorum."""
-    observations = observe(home)
-    check_certificate(home, observations)
+    observations = observe(cluster)
+    check_certificate(cluster, observations)
     if not any(o.reachable for o in observations):
         raise NoQuorum(
-            f"no replica of {home.config.cluster} answers: start them with "
-            f"`bft cluster up {quote(str(home.directory))}`"
+            f"no replica of {cluster.config.cluster} answers: start them with "
+            f"`bft cluster up {quote(str(cluster.directory))}`"
         )
     proofs: dict[int, Proof] = {}
-    recorded = _recorded(observations, weak=Quorums.of(len(home.config.replicas)).weak)
+    recorded = _recorded(observations, weak=Quorums.of(len(cluster.config.replicas)).weak)
     for observation in observations:
         if observation.baseless:
             report(f"replica {observation.id} shows evidence that proves nothing: {observation.baseless}")

@@ -1,4 +1,4 @@
-"""Judges what the replicas of a cluster say of themselves: does it work, what does it still withstand, what is wrong.
+"""Judges what the replicas of a cluster say of themselves: does it work, what does it still tolerate, what is wrong.
 
 Up to f replicas may say anything.  So a claim about the cluster counts when f+1 replicas make it, an accusation counts
 when its signatures hold, and everything else is shown as the words of the replica that says it.
@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from bft.core.parameters import Parameters
 from bft.core.quorum import Quorums
-from bft.ops.directory import Home
+from bft.ops.directory import ClusterDirectory
 from bft.ops.observation import Observation, check_certificate, observe
 
 _CLOCKS_APART_S: Final = 10  # replicas refuse proposals from 30 s away; all are asked within a few seconds
@@ -24,34 +24,34 @@ class Verdict:
     """The condition of a cluster."""
 
     progress: bool  # it can execute requests
-    withstands: int  # how many more replicas may fail before it cannot
+    tolerates: int  # how many more replicas may fail before it cannot
     summary: str  # one line
     findings: tuple[str, ...]  # everything that is not as it should be
 
 
-def cluster_status(home: Home) -> dict[str, Any]:
+def cluster_status(cluster: ClusterDirectory) -> dict[str, Any]:
     """Ask all replicas, and return what `bft cluster status --json` prints.  Raises ConfigurationError."""
-    observations = observe(home)
-    check_certificate(home, observations)
-    return describe(home, observations)
+    observations = observe(cluster)
+    check_certificate(cluster, observations)
+    return describe(cluster, observations)
 
 
-def describe(home: Home, observations: Sequence[Observation]) -> dict[str, Any]:
+def describe(cluster: ClusterDirectory, observations: Sequence[Observation]) -> dict[str, Any]:
     """The verdict and every replica's own words, for programs."""
-    verdict = judge(observations, home.config.parameters)
-    quorums = Quorums.of(home.config.parameters.n)
+    verdict = judge(observations, cluster.config.parameters)
+    quorums = Quorums.of(cluster.config.parameters.n)
     rows = [observation.row(quorums) for observation in observations]
     view = _working_view([o for o in observations if o.reachable])
     return {
-        "cluster": home.config.cluster,
-        "epoch": home.config.epoch,
+        "cluster": cluster.config.cluster,
+        "epoch": cluster.config.epoch,
         "n": len(rows),
         "quorum": quorums.quorum,
         "reachable": sum(row["reachable"] for row in rows),
         "view": view,  # in which most replicas work
         "primary": None if view is None else quorums.primary(view),
         "progress": verdict.progress,
-        "withstands": verdict.withstands,
+        "tolerates": verdict.tolerates,
         "summary": verdict.summary,
         "findings": verdict.findings,
         "replicas": rows,
@@ -79,15 +79,15 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
         return Verdict(False, 0, obstacle, findings)
     guilty = {proof.accused for o in reachable for proof in o.proofs}
     sound = [o for o in in_view if o.id not in guilty and not o.get("transferring")]
-    withstands = max(0, min(quorums.f - len(guilty), len(sound) - quorums.quorum))
+    tolerates = max(0, min(quorums.f - len(guilty), len(sound) - quorums.quorum))
     at_work = f"{len(in_view)} of {quorums.n} replicas work in view {working}, primary {quorums.primary(working or 0)}"
-    return Verdict(True, withstands, f"makes progress{_reserve(withstands, quorums.f)}: {at_work}", findings)
+    return Verdict(True, tolerates, f"makes progress{_reserve(tolerates, quorums.f)}: {at_work}", findings)
 
 
-def _reserve(withstands: int, most: int) -> str:
-    if withstands == most:
+def _reserve(tolerates: int, most: int) -> str:
+    if tolerates == most:
         return ""
-    return f", but withstands {f'only {withstands}' if withstands else 'no'} further fault{'s' * (withstands > 1)}"
+    return f", but tolerates {f'only {tolerates}' if tolerates else 'no'} further fault{'s' * (tolerates > 1)}"
 
 
 def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], parameters: Parameters) -> str:

@@ -13,7 +13,7 @@ from bft.core.parameters import ORIGIN
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode
 from bft.ops import launcher
-from bft.ops.directory import CLUSTER_FILE, Home
+from bft.ops.directory import CLUSTER_FILE, ClusterDirectory
 from bft.ops.health import Verdict, judge
 from bft.ops.observation import Observation, observe
 from bft.ops.progress import Report, ignore
@@ -46,7 +46,7 @@ class NotReady(BftError):
 
 
 def bring_up(
-    home: Home,
+    cluster: ClusterDirectory,
     replica: int | None = None,
     *,
     behaviours: Mapping[int, str] | None = None,
@@ -58,37 +58,38 @@ def bring_up(
     If they are the whole cluster, they must also make progress.
     Raises ConfigurationError, EnvironmentFailure, ReplicaStopped or NotReady.
     """
-    replicas = home.select(replica)
-    check_settings(home, replicas)
+    replicas = cluster.select(replica)
+    check_settings(cluster, replicas)
     launches = {}
     for number in replicas:
-        launches[number] = launch = start(home, number, (behaviours or {}).get(number))
+        launches[number] = launch = start(cluster, number, (behaviours or {}).get(number))
         state = "runs already" if launch.already_running else "started"
         report(f"replica {number} {state}, pid {launch.process.pid}")
-    n = len(home.config.replicas)
+    n = len(cluster.config.replicas)
     is_whole = len(replicas) == n  # otherwise the other replicas may be down
     peers_needed = Quorums.of(n).quorum - 1 if is_whole else 0
     deadline = time.monotonic() + timeout_s
     while True:
         for number, launch in launches.items():
-            check_alive(home, number, launch)
-        observations = observe(home, replicas)
+            check_alive(cluster, number, launch)
+        observations = observe(cluster, replicas)
         waiting = still_waiting(observations, peers_needed, launches)
-        verdict = judge(observations, home.config.parameters) if is_whole else None
+        verdict = judge(observations, cluster.config.parameters) if is_whole else None
         if not waiting and (verdict is None or verdict.progress):
             return verdict
         if time.monotonic() > deadline:
             if not waiting and verdict is not None:
                 raise NotReady(
                     f"all replicas answer, but after {timeout_s:g} s the cluster {verdict.summary}; "
-                    f"`bft doctor {quote(str(home.directory))}` says more",
+                    f"`bft doctor {quote(str(cluster.directory))}` says more",
                     log_tail=(),
                 )
             number, why = next(iter(waiting.items()))
             raise NotReady(
                 f"replica {number} is not ready after {timeout_s:g} s: {why}; its log is "
-                f"{home.replica(number) / launcher.LOG_FILE}, `bft doctor {quote(str(home.directory))}` says more",
-                log_tail=log_tail(home, number, launches[number]),
+                f"{cluster.replica(number) / launcher.LOG_FILE}, "
+                f"`bft doctor {quote(str(cluster.directory))}` says more",
+                log_tail=log_tail(cluster, number, launches[number]),
             )
         time.sleep(_POLL_S)
 
@@ -100,16 +101,18 @@ class Shutdown(NamedTuple):
     still_running: list[str]  # a line for each replica that answers although `bring_up` did not start it
 
 
-def shut_down(home: Home, replica: int | None = None, *, grace_s: float = 10.0) -> Shutdown:
+def shut_down(cluster: ClusterDirectory, replica: int | None = None, *, grace_s: float = 10.0) -> Shutdown:
     """Stop this replica, or all that `bring_up` started here.  A replica is killed after `grace_s`."""
-    replicas = {home.replica(number): number for number in home.select(replica)}
+    replicas = {cluster.replica(number): number for number in cluster.select(replica)}
     stopped = {replicas[path]: killed for path, killed in launcher.stop(list(replicas), grace_s=grace_s).items()}
-    return Shutdown(stopped, _still_there(home, [number for number in replicas.values() if number not in stopped]))
+    return Shutdown(stopped, _still_there(cluster, [number for number in replicas.values() if number not in stopped]))
 
 
-def read_logs(home: Home, replica: int | None = None, *, lines: int, follow: bool = False) -> Iterator[tuple[int, str]]:
+def read_logs(
+    cluster: ClusterDirectory, replica: int | None = None, *, lines: int, follow: bool = False
+) -> Iterator[tuple[int, str]]:
     """The last lines of each replica's log, with the replica's number; with `follow` also all later lines."""
-    paths = {number: home.replica(number) / launcher.LOG_FILE for number in home.select(replica)}
+    paths = {number: cluster.replica(number) / launcher.LOG_FILE for number in cluster.select(replica)}
     ends = {}
     for number, path in paths.items():
         ends[number] = path.stat().st_size if path.exists() else 0
@@ -126,14 +129,14 @@ def read_logs(home: Home, replica: int | None = None, *, lines: int, follow: boo
                     yield from ((number, line) for line in whole.decode(errors="replace").splitlines())
 
 
-def check_settings(home: Home, replicas: Sequence[int]) -> None:
+def check_settings(cluster: ClusterDirectory, replicas: Sequence[int]) -> None:
     """Raise ConfigurationError if one of these replicas could not start, before anything is started or stopped."""
     for replica in replicas:
-        cluster = load_replica(home.replica(replica), launcher.replica_environment()).cluster
-        if _settings(cluster) != _settings(home.config):
+        config = load_replica(cluster.replica(replica), launcher.replica_environment()).cluster
+        if _settings(config) != _settings(cluster.config):
             raise ConfigurationError(
-                f"{home.replica(replica) / CLUSTER_FILE} has other settings than {home.directory / CLUSTER_FILE}: "
-                "they must be the same everywhere, copy the file"
+                f"{cluster.replica(replica) / CLUSTER_FILE} has other settings than "
+                f"{cluster.directory / CLUSTER_FILE}: they must be the same everywhere, copy the file"
             )
 
 
@@ -145,24 +148,24 @@ def _settings(cluster: ClusterConfig) -> tuple[object, ...]:
     return cluster.service, cluster.service_options, replace(cluster.parameters, n=1, begins=ORIGIN)
 
 
-def start(home: Home, replica: int, behaviour: str | None = None) -> launcher.Launch:
+def start(cluster: ClusterDirectory, replica: int, behaviour: str | None = None) -> launcher.Launch:
     """Start a replica, unless it runs.  Raises EnvironmentFailure if it runs, but without this behaviour."""
-    directory = home.replica(replica)
+    directory = cluster.replica(replica)
     if behaviour is None:
         return launcher.start(directory)
     if launcher.find(directory) is not None:
-        stop = f"bft cluster down {quote(str(home.directory))} --replica {replica}"
+        stop = f"bft cluster down {quote(str(cluster.directory))} --replica {replica}"
         raise EnvironmentFailure(f"replica {replica} runs already, without this behaviour: stop it first, `{stop}`")
     return launcher.start(directory, BYZANTINE_MODULE, ("--behaviour", behaviour))
 
 
-def check_alive(home: Home, replica: int, launch: launcher.Launch) -> None:
+def check_alive(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -> None:
     """Raise ReplicaStopped, with its last words, if the process has ended."""
-    directory = home.replica(replica).resolve()
+    directory = cluster.replica(replica).resolve()
     if launcher.is_replica(launch.process, directory):
         return
     code = launcher.exit_code(launch.process)
-    lines = log_tail(home, replica, launch)
+    lines = log_tail(cluster, replica, launch)
     raise ReplicaStopped(
         f"replica {replica} stopped: {last_words(lines) or 'it left no message'}", code=code, log_tail=lines
     )
@@ -191,19 +194,19 @@ def still_waiting(
     return waiting
 
 
-def _still_there(home: Home, replicas: Sequence[int]) -> list[str]:
+def _still_there(cluster: ClusterDirectory, replicas: Sequence[int]) -> list[str]:
     """The replicas that answer on this machine though no process of theirs is known in the cluster's directory."""
     return [
         f"replica {o.id} still answers at {o.asked}: process {o.get('pid')} was started in another way, or in a "
         "directory that is gone; stop it as it was started, or with `kill`"
-        for o in (observe(home, replicas) if replicas else ())
-        if o.reachable and o.asked == home.admin_address(o.id)
+        for o in (observe(cluster, replicas) if replicas else ())
+        if o.reachable and o.asked == cluster.admin_address(o.id)
     ]
 
 
-def log_tail(home: Home, replica: int, launch: launcher.Launch) -> list[str]:
+def log_tail(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -> list[str]:
     """The last lines that this process wrote."""
-    return launcher.tail(home.replica(replica) / launcher.LOG_FILE, _TAIL_LINES, since=launch.log_offset)
+    return launcher.tail(cluster.replica(replica) / launcher.LOG_FILE, _TAIL_LINES, since=launch.log_offset)
 
 
 def last_words(lines: Sequence[str]) -> str:

@@ -21,7 +21,7 @@ from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
 from bft.ops.accusations import sort_out
-from bft.ops.directory import CLIENTS, Home
+from bft.ops.directory import CLIENTS, ClusterDirectory
 from bft.ops.replica_status import read_identity, read_status
 
 if TYPE_CHECKING:
@@ -85,23 +85,23 @@ class Observation:
         }
 
 
-def observe(home: Home, replicas: Sequence[int] | None = None) -> list[Observation]:
+def observe(cluster: ClusterDirectory, replicas: Sequence[int] | None = None) -> list[Observation]:
     """Ask these replicas, or all, at the same time."""
-    wanted = range(len(home.config.replicas)) if replicas is None else replicas
-    administrator = _Administrator(home)
+    wanted = range(len(cluster.config.replicas)) if replicas is None else replicas
+    administrator = _Administrator(cluster)
     with ThreadPoolExecutor(max_workers=min(32, len(wanted))) as pool:
-        return list(pool.map(lambda replica: _observe_one(home, replica, administrator), wanted))
+        return list(pool.map(lambda replica: _observe_one(cluster, replica, administrator), wanted))
 
 
-def check_certificate(home: Home, observations: Sequence[Observation]) -> None:
+def check_certificate(cluster: ClusterDirectory, observations: Sequence[Observation]) -> None:
     """Do not call a cluster dead that nobody could ask.
 
     Raises ConfigurationError if no replica answered, they run elsewhere, and no administrator's certificate is here.
     """
-    if any(o.reachable for o in observations) or home.local or _Administrator(home).directory is not None:
+    if any(o.reachable for o in observations) or cluster.local or _Administrator(cluster).directory is not None:
         return
     raise ConfigurationError(
-        f"only an administrator sees how a cluster is, and {home.directory / CLIENTS} has no administrator's "
+        f"only an administrator sees how a cluster is, and {cluster.directory / CLIENTS} has no administrator's "
         "certificate: `bft ca issue DIR NAME --admin` makes one where the CA's key is"
     )
 
@@ -109,8 +109,8 @@ def check_certificate(home: Home, observations: Sequence[Observation]) -> None:
 class _Administrator:
     """The first administrator whose certificate is in the cluster's directory."""
 
-    def __init__(self, home: Home) -> None:
-        self._home = home
+    def __init__(self, cluster: ClusterDirectory) -> None:
+        self._cluster = cluster
 
     @cached_property
     def directory(self) -> Path | None:
@@ -118,7 +118,7 @@ class _Administrator:
         from bft.client.identity import CERTIFICATE_FILE
         from crypto.certificates import Certificate, InvalidCertificate, Role
 
-        for path in sorted((self._home.directory / CLIENTS).glob(f"*/{CERTIFICATE_FILE}")):
+        for path in sorted((self._cluster.directory / CLIENTS).glob(f"*/{CERTIFICATE_FILE}")):
             with suppress(InvalidCertificate, OSError):
                 if Certificate.from_pem(path.read_bytes()).subject_identity.role is Role.ADMIN:
                     return path.parent
@@ -131,7 +131,7 @@ class _Administrator:
 
         async def ask() -> Any:
             async with asyncio.timeout(_LINK_TIMEOUT_S):
-                return await inspect(self._home.config, replica, self._identity)
+                return await inspect(self._cluster.config, replica, self._identity)
 
         try:
             return asyncio.run(ask())
@@ -148,18 +148,18 @@ class _Administrator:
 
         if self.directory is None:
             raise EnvironmentFailure("no administrator's certificate is here")
-        return load_identity(self.directory, self._home.config)
+        return load_identity(self.directory, self._cluster.config)
 
 
-def _observe_one(home: Home, replica: int, administrator: _Administrator) -> Observation:
+def _observe_one(cluster: ClusterDirectory, replica: int, administrator: _Administrator) -> Observation:
     def over_http() -> Observation:
-        address = home.admin_address(replica)
-        return _observed(home, replica, address, lambda: fetch_json(address, "/status"))
+        address = cluster.admin_address(replica)
+        return _observed(cluster, replica, address, lambda: fetch_json(address, "/status"))
 
     def as_administrator() -> Observation:
-        return _observed(home, replica, home.config.replicas[replica].client, lambda: administrator.ask(replica))
+        return _observed(cluster, replica, cluster.config.replicas[replica].client, lambda: administrator.ask(replica))
 
-    if not home.replica(replica).is_dir():
+    if not cluster.replica(replica).is_dir():
         return over_http() if administrator.directory is None else as_administrator()
     found = over_http()
     if found.trouble != _REFUSED or administrator.directory is None:
@@ -168,9 +168,9 @@ def _observe_one(home: Home, replica: int, administrator: _Administrator) -> Obs
     return there if there.reachable else found
 
 
-def _observed(home: Home, replica: int, asked: Address, ask: Callable[[], Any]) -> Observation:
+def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Callable[[], Any]) -> Observation:
     """Ask this replica at this address, and check what answers."""
-    config = home.config
+    config = cluster.config
 
     def in_vain(trouble: str) -> Observation:
         return Observation(replica, config.replicas[replica].peer, asked, None, trouble)

@@ -22,8 +22,8 @@ from bft.epochs import KNOWN_EPOCHS, Change, Epochs, load_epochs
 from bft.errors import ApplicationError, ConfigurationError, InvalidArgument, NoQuorum
 from bft.ops import launcher
 from bft.ops.approvals import submit
-from bft.ops.certificates import Register
-from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLUSTER_FILE, Home, replica_directory
+from bft.ops.certificates import CertificateRegistry
+from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLUSTER_FILE, ClusterDirectory, replica_directory
 from bft.ops.health import describe
 from bft.ops.lifecycle import start
 from bft.ops.observation import observe
@@ -60,9 +60,9 @@ async def change_members(
 ) -> None:
     """Replace one replica, or add and remove some until there are so many.  Raises BftError."""
     left = list(sites) or [Site()]
-    with Register.open(directory) as register, locked(directory / CA_DIRECTORY):
+    with CertificateRegistry.open(directory) as registry, locked(directory / CA_DIRECTORY):
         async with connect(directory, identity=identity) as client:
-            members = _Members(directory, register, client, identity, report, progress)
+            members = _Members(directory, registry, client, identity, report, progress)
             if replaced is not None:
                 if replaced >= members.count:
                     raise InvalidArgument(f"--replace {replaced}: the cluster has replicas 0 to {members.count - 1}")
@@ -93,14 +93,14 @@ class _Members:
     def __init__(
         self,
         directory: Path,
-        register: Register,
+        registry: CertificateRegistry,
         client: Client,
         identity: str,
         report: Report,
         progress: TransferProgress,
     ) -> None:
         self._directory = directory
-        self._register = register
+        self._registry = registry
         self._client = client
         self._identity = identity
         self._report = report
@@ -148,7 +148,7 @@ class _Members:
     async def _change(self, change: Change) -> None:
         """Have this epoch end; return when the next one works."""
         cluster = self._client.cluster
-        authority, client = self._register.authority, self._client
+        authority, client = self._registry.authority, self._client
 
         def sign(until_ns: int) -> bytes:
             return authority.change_replica(cluster.epoch, change.digest, until_ns=until_ns) + change.encode()
@@ -171,7 +171,7 @@ class _Members:
         """Wait until the other replicas can do without one more: a change while one is away would stop the cluster."""
         is_told = False
         while True:
-            cluster = Home.open(self._directory)
+            cluster = ClusterDirectory.open(self._directory)
             condition = await asyncio.to_thread(describe, cluster, await asyncio.to_thread(observe, cluster))
             others = [row for row in condition["replicas"] if row["id"] != changing]
             at_work = sum(bool(row["active"]) and not row["silence"] for row in others)
@@ -217,7 +217,7 @@ class _Members:
             raise ConfigurationError(f"--host: {error}") from error
         key = PrivateKey.generate()
         entry = dataclasses.replace(place, public_key=key.public.raw)
-        certificate = self._register.authority.issue_replica(entry.id, key.public, [entry.peer.host])
+        certificate = self._registry.authority.issue_replica(entry.id, key.public, [entry.peer.host])
         state = await self._recent_state()
         listen = site.listen or entry.peer.host
         settings: dict[str, str | int | bool] = {
@@ -253,7 +253,7 @@ class _Members:
 
     async def _run(self, replica_dir: Path, entry: ReplicaEntry) -> None:
         """Start the new replica if its machine is this one, and wait until it runs."""
-        here = Home.open(self._directory)
+        here = ClusterDirectory.open(self._directory)
         hosts = {here.config.replicas[each].peer.host for each in here.local if launcher.find(here.replica(each))}
         if entry.peer.host in hosts:
             await asyncio.to_thread(start, here, entry.id)

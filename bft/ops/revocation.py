@@ -8,7 +8,7 @@ from shlex import quote
 from bft.client import connect
 from bft.client.admin import Admin
 from bft.errors import BftError, ConfigurationError, ExitCode, InvalidArgument
-from bft.ops.certificates import Register
+from bft.ops.certificates import CertificateRegistry
 from crypto.revocation import RevocationList
 
 
@@ -24,20 +24,20 @@ def revoke_certificates(
 
     Returns the holder of each by serial number, and the list that the cluster has now.  Raises BftError.
     """
-    with Register.open(directory) as register:
-        if register.several_decide:
+    with CertificateRegistry.open(directory) as registry:
+        if registry.several_decide:
             raise ConfigurationError(
                 "the CA alone shuts nobody out here, because several administrators decide: `bft propose expel`"
             )
-        if not names and not serials and register.authority.revocations is None:
+        if not names and not serials and registry.authority.revocations is None:
             raise InvalidArgument("no list of revoked certificates is here: name a client, or a serial number")
-        revoked = register.find(names, serials)
-        register.check_may_tell(identity, set(revoked))
-        return revoked, _tell(directory, register, register.revoke(revoked), identity=identity, timeout=timeout_s)
+        revoked = registry.find(names, serials)
+        registry.check_may_tell(identity, set(revoked))
+        return revoked, _tell(directory, registry, registry.revoke(revoked), identity=identity, timeout=timeout_s)
 
 
 def _tell(
-    directory: Path, register: Register, revocations: RevocationList, *, identity: str, timeout: float
+    directory: Path, registry: CertificateRegistry, revocations: RevocationList, *, identity: str, timeout: float
 ) -> RevocationList:
     """Have the cluster take the list over.  Returns the list that it holds then, which has every entry of this one."""
 
@@ -45,7 +45,7 @@ def _tell(
         async with connect(directory, identity=identity, timeout=timeout) as client:
             while (held := await Admin(client).revoke(latest.der)) != latest.der:
                 # The CA's directory is an old copy, or two administrators revoke at the same time.
-                latest = register.revoke((), besides=held)
+                latest = registry.revoke((), besides=held)
             return latest
 
     try:

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from bft.errors import EnvironmentFailure
 from bft.ops import launcher
-from bft.ops.directory import Home
+from bft.ops.directory import ClusterDirectory
 from bft.ops.health import describe
 from bft.ops.lifecycle import NotReady, check_alive, check_settings, log_tail, start, still_waiting
 from bft.ops.observation import observe
@@ -17,35 +17,40 @@ _PATIENCE_S: Final = 10.0  # with replicas that are too busy to answer, or in a 
 
 
 def restart_rolling(
-    home: Home, only: int | None = None, *, grace_s: float = 20.0, timeout_s: float = 60.0, report: Report = ignore
+    cluster: ClusterDirectory,
+    only: int | None = None,
+    *,
+    grace_s: float = 20.0,
+    timeout_s: float = 60.0,
+    report: Report = ignore,
 ) -> None:
     """Stop and start each replica whose files are here, or `only` one; the primary last, each when the last votes.
 
     Stops at the first obstacle: whatever was not restarted by then goes on running.  Raises ConfigurationError,
     EnvironmentFailure, ReplicaStopped or NotReady.
     """
-    replicas = home.select(only)
-    check_settings(home, replicas)
+    replicas = cluster.select(only)
+    check_settings(cluster, replicas)
     for replica in replicas:
-        if launcher.find(home.replica(replica)) is None:
+        if launcher.find(cluster.replica(replica)) is None:
             raise EnvironmentFailure(
                 f"replica {replica} does not run, or `bft cluster up` did not start it: start it with "
-                f"`bft cluster up {quote(str(home.directory))} --replica {replica}`, or restart it as it was started"
+                f"`bft cluster up {quote(str(cluster.directory))} --replica {replica}`, or restart it as it was started"
             )
     left = list(replicas)
     while left:
-        condition = _sound_condition(home)
+        condition = _sound_condition(cluster)
         backups = [replica for replica in left if replica != condition["primary"]]
         replica = (backups or left)[0]
         left.remove(replica)
         report(f"replica {replica} {'stops' if backups else 'is the primary: it hands over and stops'}")
-        _restart_one(home, replica, condition, grace_s=grace_s, timeout_s=timeout_s, report=report)
+        _restart_one(cluster, replica, condition, grace_s=grace_s, timeout_s=timeout_s, report=report)
 
 
-def _sound_condition(home: Home) -> dict[str, Any]:
+def _sound_condition(cluster: ClusterDirectory) -> dict[str, Any]:
     """The condition of a cluster that can do without one more replica.  Raises NotReady if it cannot for a while."""
     until = time.monotonic() + _PATIENCE_S
-    while not (condition := describe(home, observe(home)))["withstands"]:
+    while not (condition := describe(cluster, observe(cluster)))["tolerates"]:
         if time.monotonic() > until:
             text = f"no further replica is restarted, because clients would wait meanwhile: {_trouble(condition)}"
             raise NotReady(text, log_tail=())
@@ -54,7 +59,7 @@ def _sound_condition(home: Home) -> dict[str, Any]:
 
 
 def _restart_one(
-    home: Home,
+    cluster: ClusterDirectory,
     replica: int,
     before: dict[str, Any],
     *,
@@ -62,27 +67,27 @@ def _restart_one(
     timeout_s: float,
     report: Report,
 ) -> None:
-    """Return when the cluster withstands as many faults as before, and nothing new is wrong with the replica."""
+    """Return when the cluster tolerates as many faults as before, and nothing new is wrong with the replica."""
     began = time.monotonic()
-    launcher.stop([home.replica(replica)], grace_s=grace_s)
-    launch = start(home, replica)
+    launcher.stop([cluster.replica(replica)], grace_s=grace_s)
+    launch = start(cluster, replica)
     deadline = time.monotonic() + timeout_s
     while True:
-        check_alive(home, replica, launch)
-        observations = observe(home)
+        check_alive(cluster, replica, launch)
+        observations = observe(cluster)
         others = sum(o.reachable for o in observations) - 1
         why = still_waiting([observations[replica]], others, {replica: launch}).get(replica, "")
-        condition = describe(home, observations)
+        condition = describe(cluster, observations)
         new = [finding for finding in condition["findings"] if finding not in before["findings"]]
         why = why or next((finding for finding in new if finding.startswith(f"replica {replica} ")), "")
-        if not why and condition["withstands"] >= before["withstands"]:
+        if not why and condition["tolerates"] >= before["tolerates"]:
             report(f"replica {replica} votes again, {time.monotonic() - began:.1f} s later")
             return
         if time.monotonic() > deadline:
             raise NotReady(
                 f"replica {replica} does not vote {timeout_s:g} s after its start, so no other one is restarted: "
                 f"{why or _trouble(condition)}",
-                log_tail=log_tail(home, replica, launch),
+                log_tail=log_tail(cluster, replica, launch),
             )
         time.sleep(_POLL_S)
 

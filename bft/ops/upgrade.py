@@ -11,7 +11,7 @@ from bft.core.messages import RequestKind
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ExitCode
 from bft.ops.approvals import submit
-from bft.ops.directory import Home
+from bft.ops.directory import ClusterDirectory
 from bft.ops.observation import Observation, observe
 from bft.ops.progress import Report, ignore
 from bft.statemachine.versions import FIRST, Versions
@@ -27,7 +27,7 @@ class NotYet(BftError):
 
 
 def upgrade_cluster(
-    home: Home,
+    cluster: ClusterDirectory,
     observations: Sequence[Observation],
     *,
     identity: str = "admin",
@@ -39,13 +39,13 @@ def upgrade_cluster(
 
     The replicas in `without` are not waited for.  Raises NotYet or another BftError.
     """
-    quorums = Quorums.of(len(home.config.replicas))
+    quorums = Quorums.of(len(cluster.config.replicas))
     wanted = next_versions(observations, quorums, without=without)
     if wanted is None:
         report("nothing to do: the replicas know no newer version")
     while wanted is not None:
-        _submit(home, identity, wanted, timeout_s=timeout_s, report=report)
-        observations = _wait(home, wanted, without=without, timeout_s=timeout_s)
+        _submit(cluster, identity, wanted, timeout_s=timeout_s, report=report)
+        observations = _wait(cluster, wanted, without=without, timeout_s=timeout_s)
         report(f"all replicas that answer execute by version {wanted}")
         wanted = next_versions(observations, quorums, without=without)
     for o in observations:
@@ -94,9 +94,9 @@ def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:
     return (FIRST, FIRST) if claimed is None else (claimed["in_force"], claimed["known"])
 
 
-def _submit(home: Home, identity: str, wanted: Versions, *, timeout_s: float, report: Report) -> None:
+def _submit(cluster: ClusterDirectory, identity: str, wanted: Versions, *, timeout_s: float, report: Report) -> None:
     async def send() -> None:
-        async with connect(home.directory, identity=identity, timeout=timeout_s) as client:
+        async with connect(cluster.directory, identity=identity, timeout=timeout_s) as client:
             versions = str(wanted)
             await submit(
                 client,
@@ -109,11 +109,13 @@ def _submit(home: Home, identity: str, wanted: Versions, *, timeout_s: float, re
     asyncio.run(send())
 
 
-def _wait(home: Home, wanted: Versions, *, without: Collection[int], timeout_s: float) -> Sequence[Observation]:
+def _wait(
+    cluster: ClusterDirectory, wanted: Versions, *, without: Collection[int], timeout_s: float
+) -> Sequence[Observation]:
     """Return when the replicas that answer have executed past the admin command."""
     until = time.monotonic() + timeout_s
     while True:
-        observations = observe(home)
+        observations = observe(cluster)
         behind = [o.id for o in observations if o.reachable and o.id not in without and claimed_versions(o)[0] < wanted]
         if not behind:
             return observations

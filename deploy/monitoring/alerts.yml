@@ -20,7 +20,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Too few replicas vote to withstand a further fault. The cluster works, but the next one stops it.
+          summary: Too few replicas vote to tolerate a further fault. The cluster works, but the next one stops it.
       - alert: BftReplicaProvenFaulty
         expr: sum(bft_evidence > bool 0) > floor((count(up{job="bft"}) - 1) / 3)
         labels: {severity: critical}

@@ -124,24 +124,24 @@ async def change_replicas(root: Path) -> None:
     cluster.bft("cluster", "init", cluster.directory, *(word for i in range(4) for word in ("--host", f"bft-{i}")))
     try:
         assert pods.apply(objects()) == [f"bft-{i}" for i in range(4)]
-        await asyncio.to_thread(wait_until, lambda: cluster.status()["withstands"] == 1)
+        await asyncio.to_thread(wait_until, lambda: cluster.status()["tolerates"] == 1)
         async with connect(cluster.directory, timeout=60.0) as client:
             async with load(client) as work:
                 await work.grows(by=50)
                 await reconfigure("--replicas", "5", "--host", "bft-4", starts="bft-4")
                 await work.grows(by=50)
-                await asyncio.to_thread(wait_until, lambda: cluster.status()["withstands"] == 1)
+                await asyncio.to_thread(wait_until, lambda: cluster.status()["tolerates"] == 1)
                 pods.delete("bft-2")
                 await reconfigure("--replace", "2", "--host", "bft-2", starts="bft-2")
                 await work.grows(by=50)
-                await asyncio.to_thread(wait_until, lambda: cluster.status()["withstands"] == 1)
+                await asyncio.to_thread(wait_until, lambda: cluster.status()["tolerates"] == 1)
                 await reconfigure("--replicas", "4", starts="")
                 pods.delete("bft-4")
                 await work.grows(by=50)
             held = await read_back(client)
             assert {key: held.get(key) for key in work.done} == work.done
             assert [str(entry.peer) for entry in client.cluster.replicas] == [f"bft-{i}:7100" for i in range(4)]
-        await asyncio.to_thread(wait_until, lambda: cluster.status()["withstands"] == 1)
+        await asyncio.to_thread(wait_until, lambda: cluster.status()["tolerates"] == 1)
     finally:
         pods.close()
 

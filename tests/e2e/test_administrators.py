@@ -150,7 +150,7 @@ def test_another_replica_takes_two_administrators(cluster: Cluster, tmp_path: Pa
         west.decides("approve", "--yes")
     assert changing.returncode == 0
     assert west.kv("get", "key") == "before"
-    wait_until(lambda: cluster.status()["withstands"] == 1)
+    wait_until(lambda: cluster.status()["tolerates"] == 1)
 
 
 def test_a_running_cluster_gets_several_administrators(tmp_path: Path) -> None:

@@ -40,7 +40,7 @@ async def test_four_replicas_become_seven_and_four_again_and_no_call_fails(runni
         held = await read_back(client)
         last = await client.call(bft.statemachine.kv.encode_put(b"last", b"1"))
     assert {key: held.get(key) for key in work.done} == work.done
-    await asyncio.to_thread(wait_until, lambda: running.status()["withstands"] == 1)
+    await asyncio.to_thread(wait_until, lambda: running.status()["tolerates"] == 1)
 
     origin, present = Epochs(load_epochs(running.directory).configs[:1]), running.directory
     assert first.receipt.verify(origin).epoch == first.receipt.verify(present).epoch == 0
@@ -68,7 +68,7 @@ async def test_a_lost_machine_is_replaced_at_another_address_and_no_call_fails(r
     assert {key: held.get(key) for key in work.done} == work.done
     after = addresses(running)
     assert [place for place in range(4) if before[place] != after[place]] == [2]
-    await asyncio.to_thread(wait_until, lambda: running.status()["withstands"] == 1)
+    await asyncio.to_thread(wait_until, lambda: running.status()["tolerates"] == 1)
 
 
 async def test_replicas_that_are_killed_while_an_epoch_ends_go_on_in_one_of_the_two(running: Cluster) -> None:
@@ -87,7 +87,7 @@ async def test_replicas_that_are_killed_while_an_epoch_ends_go_on_in_one_of_the_
                 await changing
         held = await read_back(client)
     assert {key: held.get(key) for key in work.done} == work.done
-    await asyncio.to_thread(wait_until, lambda: running.status()["withstands"] == 1)
+    await asyncio.to_thread(wait_until, lambda: running.status()["tolerates"] == 1)
 
 
 def test_a_command_that_names_no_possible_change_is_refused_with_the_reason(running: Cluster) -> None:

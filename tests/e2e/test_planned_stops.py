@@ -19,7 +19,7 @@ STOPS = 3
 
 def works(cluster: Cluster) -> bool:
     status = cluster.status()
-    return bool(status["progress"]) and status["withstands"] == 1
+    return bool(status["progress"]) and status["tolerates"] == 1
 
 
 def longest(work: Load, since: float) -> float:

@@ -46,7 +46,7 @@ async def write(cluster: Path) -> None:
 
 
 def snippets() -> list[str]:
-    pages = README + (ROOT / "docs" / "client.md").read_text()
+    pages = README + "".join((ROOT / "docs" / page).read_text() for page in ("client.md", "operate.md"))
     return re.findall(r"^```python\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)
 
 

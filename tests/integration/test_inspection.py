@@ -11,7 +11,7 @@ from bft.client.admin import UselessAnswer, inspect
 from bft.client.identity import load_identity
 from bft.errors import ExitCode
 from bft.ops import observation
-from bft.ops.directory import Home
+from bft.ops.directory import ClusterDirectory
 from tests.integration.harness import make_cluster, running_cluster
 from tests.integration.test_state_reader import administrator
 
@@ -26,7 +26,7 @@ async def test_the_status_comes_over_the_clients_port_with_an_administrators_cer
             copy = shutil.copytree if (tmp_path / name).is_dir() else shutil.copy
             copy(tmp_path / name, elsewhere / name)
         for directory in (elsewhere, tmp_path):  # in the second one the replicas' files stayed behind
-            found = await asyncio.to_thread(observation.observe, Home.open(directory))
+            found = await asyncio.to_thread(observation.observe, ClusterDirectory.open(directory))
             assert [(o.id, o.trouble, o.get("last_executed")) for o in found] == [(i, "", 0) for i in range(4)]
             assert [o.asked for o in found] == [entry.client for entry in cluster.replicas]
 

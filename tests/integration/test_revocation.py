@@ -14,7 +14,7 @@ from bft.codec import Query, Watch, encode_body, encode_frame
 from bft.errors import ExitCode, NoQuorum
 from bft.node.status import status_of
 from bft.ops import observation
-from bft.ops.certificates import Register
+from bft.ops.certificates import CertificateRegistry
 from bft.statemachine.kv import encode_get
 from bft.storage.backup import open_certificate
 from tests.integration.fake_replicas import until
@@ -32,7 +32,7 @@ from tests.integration.test_state_reader import administrator
 
 def sign(directory, *names: str) -> bytes:
     """What `bft ca revoke` tells the cluster."""
-    with Register.open(directory) as register:
+    with CertificateRegistry.open(directory) as register:
         return register.revoke(register.find(names, ())).der
 
 

@@ -79,7 +79,7 @@ function showChart() {
 const convicted = (now) => new Set(now.replicas.flatMap((replica) => replica.evidence));
 
 /** How the cluster is: it works, it works with less than its full reserve, or it does not. */
-const colourOf = (now) => (!now.progress ? "bad" : now.withstands < weak(now) - 1 ? "warn" : "good");
+const colourOf = (now) => (!now.progress ? "bad" : now.tolerates < weak(now) - 1 ? "warn" : "good");
 
 /** What a replica does, and how bad that is. */
 function roleOf(replica, now) {

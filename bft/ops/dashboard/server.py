@@ -11,7 +11,7 @@ from bft.admin.http import Document, HttpServer, Page
 from bft.config import Address
 from bft.errors import EnvironmentFailure
 from bft.net.tcp import explain
-from bft.ops.directory import Home
+from bft.ops.directory import ClusterDirectory
 from bft.ops.health import describe
 from bft.ops.observation import observe
 
@@ -25,12 +25,12 @@ _FILES: Final = {
 _POLICY: Final = {"Content-Security-Policy": "default-src 'self'; img-src data:", "Cache-Control": "no-store"}
 
 
-async def serve(home: Home, address: Address, *, ready: Callable[[Address], object]) -> None:
+async def serve(cluster: ClusterDirectory, address: Address, *, ready: Callable[[Address], object]) -> None:
     """Serve until SIGINT or SIGTERM.  Raises EnvironmentFailure when the address cannot be had."""
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    server = HttpServer(_pages(_Condition(home)), _POLICY)
+    server = HttpServer(_pages(_Condition(cluster)), _POLICY)
     try:
         port = server.start(address).port
     except OSError as error:
@@ -45,15 +45,15 @@ async def serve(home: Home, address: Address, *, ready: Callable[[Address], obje
 class _Condition:
     """The cluster's latest condition.  The replicas are asked at most once a second, however many pages are open."""
 
-    def __init__(self, home: Home) -> None:
-        self._home = home
+    def __init__(self, cluster: ClusterDirectory) -> None:
+        self._cluster = cluster
         self._asking = asyncio.Lock()
         self._latest: dict[str, Any] = {"time": float("-inf")}  # monotonic
 
     async def document(self) -> dict[str, Any]:
         async with self._asking:
             if time.monotonic() - self._latest["time"] > _FRESH_S:
-                said = describe(self._home, await asyncio.to_thread(observe, self._home))
+                said = describe(self._cluster, await asyncio.to_thread(observe, self._cluster))
                 self._latest = said | {"time": time.monotonic()}
         return self._latest
 

@@ -38,14 +38,14 @@ def test_a_fault_that_makes_no_sense_is_refused(text, says):
     ("faults", "says"),
     [
         (["4=silent"], "the replicas are 0 to 3"),
-        (["0=silent", "1=crash@1s"], "withstand 1 faulty, not 2"),
+        (["0=silent", "1=crash@1s"], "tolerate 1 faulty, not 2"),
         (["0=silent", "0=delay"], r"join behaviours as NAME\+NAME"),
         (["0=silent@10s"], "within --duration"),
         (["0=silent@3s..2s"], "within --duration"),
         (["0=silent@3s..12s"], "within --duration"),
     ],
 )
-def test_faults_that_the_cluster_does_not_withstand_are_refused(faults, says):
+def test_faults_that_the_cluster_does_not_tolerate_are_refused(faults, says):
     with pytest.raises(ConfigurationError, match=says):
         Options(duration_s=10.0, faults=tuple(map(Fault.parse, faults)))
 

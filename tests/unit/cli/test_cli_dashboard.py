@@ -17,7 +17,7 @@ import pytest
 from bft.errors import ExitCode
 from bft.ops import dashboard
 from bft.ops.dashboard import server
-from bft.ops.directory import Home
+from bft.ops.directory import ClusterDirectory
 
 PARTS = ("page.html", "page.css", "page.js")
 
@@ -78,13 +78,13 @@ def test_the_words_of_replicas_reach_the_page_as_text_only():
 async def test_replicas_are_asked_once_for_all_open_pages(cluster, monkeypatch):
     asked = []
 
-    def observe(home: Home) -> list[object]:
+    def observe(home: ClusterDirectory) -> list[object]:
         asked.append(home)
         return []
 
     monkeypatch.setattr(server, "observe", observe)
     monkeypatch.setattr(server, "describe", lambda home, observations: {"replicas": observations})
-    condition = server._Condition(Home.open(cluster))
+    condition = server._Condition(ClusterDirectory.open(cluster))
     await asyncio.gather(*[condition.document() for _ in range(5)])
     assert len(asked) == 1
 
@@ -94,7 +94,7 @@ async def test_replicas_are_asked_again_though_the_clock_was_set_back(cluster, m
     monkeypatch.setattr(server, "observe", lambda home: [])
     monkeypatch.setattr(server, "describe", lambda home, observations: {"replicas": observations})
     monkeypatch.setattr(server, "_FRESH_S", 0)
-    condition = server._Condition(Home.open(cluster))
+    condition = server._Condition(ClusterDirectory.open(cluster))
     before = await condition.document()
     monkeypatch.setattr(time, "time", lambda: 0.0)
     assert await condition.document() is not before

@@ -30,7 +30,7 @@ def replica(number: int, operations: int) -> dict[str, Any]:
 def answer(time: float, *findings: str, operations: int = 0) -> dict[str, Any]:
     """The content of `cluster.json` at that time."""
     replicas = [replica(number, operations) for number in range(N)]
-    verdict = {"progress": True, "withstands": 1, "summary": "makes progress", "findings": findings}
+    verdict = {"progress": True, "tolerates": 1, "summary": "makes progress", "findings": findings}
     return {"cluster": "demo", "epoch": 0, "n": N, "time": time, "replicas": replicas} | verdict
 
 
@@ -82,8 +82,8 @@ def test_a_replica_that_says_it_is_the_primary_is_not_shown_as_one():
 
 @pytest.mark.parametrize(
     ("condition", "colour"),
-    [({}, "good"), ({"withstands": 0}, "warn"), ({"progress": False, "withstands": 0}, "bad")],
-    ids=["works", "works, and withstands no further fault", "stands still"],
+    [({}, "good"), ({"tolerates": 0}, "warn"), ({"progress": False, "tolerates": 0}, "bad")],
+    ids=["works", "works, and tolerates no further fault", "stands still"],
 )
 def test_the_verdict_has_the_colour_of_the_clusters_condition(condition, colour):
     assert shown([answer(0) | condition])["colour"] == colour

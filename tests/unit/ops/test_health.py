@@ -37,7 +37,7 @@ def down(replica: int) -> Observation:
 def test_four_replicas_in_one_view_make_progress():
     verdict = judge([up(i) for i in range(4)], PARAMETERS)
     assert verdict.progress
-    assert verdict.withstands == 1
+    assert verdict.tolerates == 1
     assert verdict.findings == ()
 
 
@@ -198,17 +198,17 @@ def test_one_replica_that_claims_a_far_checkpoint_or_another_primary_changes_not
     ],
     ids=["dead", "silent", "without the state", "in another view", "proven faulty"],
 )
-def test_a_cluster_that_works_with_f_faulty_replicas_is_said_to_withstand_no_further_fault(fault):
+def test_a_cluster_that_works_with_f_faulty_replicas_is_said_to_tolerate_no_further_fault(fault):
     others = [up(i) for i in range(4) if i != fault.id]
     verdict = judge(sorted([*others, fault], key=lambda o: o.id), PARAMETERS)
-    assert (verdict.progress, verdict.withstands) == (True, 0)
-    assert verdict.summary.startswith("makes progress, but withstands no further fault: ")
+    assert (verdict.progress, verdict.tolerates) == (True, 0)
+    assert verdict.summary.startswith("makes progress, but tolerates no further fault: ")
 
 
-def test_of_two_faults_that_seven_replicas_withstand_one_is_left():
+def test_of_two_faults_that_seven_replicas_tolerate_one_is_left():
     verdict = judge([up(i) for i in range(6)] + [down(6)], Parameters(n=7))
-    assert verdict.withstands == 1
-    assert verdict.summary.startswith("makes progress, but withstands only 1 further fault: 6 of 7 replicas")
+    assert verdict.tolerates == 1
+    assert verdict.summary.startswith("makes progress, but tolerates only 1 further fault: 6 of 7 replicas")
 
 
 def test_the_words_of_one_replica_are_never_the_tools_own():

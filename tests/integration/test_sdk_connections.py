@@ -1,6 +1,7 @@
 """The SDK over real TLS, against replicas that lie, keep silent, garble, are somebody else, or are not there."""
 
 import asyncio
+import logging
 
 import pytest
 
@@ -50,6 +51,23 @@ async def test_one_faulty_replica_changes_no_result(tmp_path, cluster, behaviour
         results = await asyncio.gather(*(client.call(b"%d" % i) for i in range(50)))
         assert [result.value for result in results] == [b"%d" % i for i in range(50)]
         assert client.status().session == SESSION
+
+
+async def test_a_client_that_opens_promptly_logs_nothing(tmp_path, cluster, caplog, monkeypatch):
+    monkeypatch.setattr("bft.client._cluster_connection._SLOW_OPEN_S", 3600)  # however busy this machine is
+    caplog.set_level(logging.INFO, "bft.client")
+    async with FakeReplicas(tmp_path, cluster), client_of(tmp_path):
+        assert not caplog.messages
+
+
+async def test_a_client_that_gets_no_session_logs_once_what_it_tries(tmp_path, cluster, caplog, monkeypatch):
+    monkeypatch.setattr("bft.client._cluster_connection._SLOW_OPEN_S", 0)
+    caplog.set_level(logging.INFO, "bft.client")
+    async with FakeReplicas(tmp_path, cluster, [silent(replica) for replica in range(4)]):
+        with pytest.raises((bft.Timeout, bft.NoQuorum)):
+            await client_of(tmp_path, timeout=1).__aenter__()
+    (line,) = caplog.messages
+    assert all(str(replica.client) in line for replica in cluster.replicas)
 
 
 async def test_a_primary_that_takes_no_request_is_got_round(tmp_path, cluster):

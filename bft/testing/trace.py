@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
-from typing import Any
+from typing import Any, get_args
 
-from bft.core.effects import Broadcast, Effect, Persist, Send
+from bft.core.effects import Broadcast, Effect, Persist, Record, Send
 from bft.core.events import ClientRequest, Event, Received
 from bft.core.messages import (
     Authenticated,
@@ -57,11 +57,11 @@ class Trace:
         elif isinstance(event, ClientRequest):
             tokens.append(event.request.signature)
         else:
-            tokens.append(_NAMES[type(event)])
+            tokens.append(_TOKENS[type(event)])
         for effect in effects:
-            tokens.append(_NAMES[type(effect)])
+            tokens.append(_TOKENS[type(effect)])
             if isinstance(effect, Persist):
-                tokens.append(_NAMES[type(effect.record)])
+                tokens.append(_TOKENS[type(effect.record)])
             elif isinstance(effect, (Broadcast, Send)):
                 tokens.append(_message_token(effect.message))
         if len(tokens) > _HASHED_AT_ONCE:
@@ -87,19 +87,14 @@ class Trace:
         return self._hash.hexdigest()
 
 
-class _Names(dict[type, bytes]):
-    def __missing__(self, kind: type) -> bytes:
-        name = self[kind] = kind.__name__.encode()
-        return name
-
-
-_NAMES = _Names()
+# A type counts by its place in these lists and not by its name, so that renaming a class leaves every trace equal.
+_TOKENS = {kind: b"%d" % place for place, kind in enumerate(get_args(Event | Effect | Record | PeerMessage))}
 
 
 def _message_token(message: PeerMessage) -> bytes:
     if isinstance(message, Authenticated):
         return message.signature
-    return message.header.signature if isinstance(message, Proposal) else _NAMES[type(message)]
+    return message.header.signature if isinstance(message, Proposal) else _TOKENS[type(message)]
 
 
 def describe_event(event: Event) -> str:

@@ -157,8 +157,19 @@ def run(arguments: list[str]) -> int:
     return result if isinstance(result, int) else ExitCode.OK
 
 
+# The replicas' refusals are part of the replicated state, so they name no command of this program.
+_COMMAND_FOR: Final = {
+    "needs_approval": "bft propose",
+    "no_proposal": "bft proposals",
+    "no_space": "bft rights set-store-limit",
+    "one_administrator": "bft cluster administrators",
+}
+
+
 def _told(error: BftError) -> str:
     match error:
+        case ApplicationError(code=code) if code in _COMMAND_FOR:
+            return f"{code}: {error} (`{_COMMAND_FOR[code]}`)"
         case ApplicationError():
             return f"{error.code}: {error}"  # programs rely on the code
         case NoQuorum() | Timeout():

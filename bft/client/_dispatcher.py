@@ -474,7 +474,7 @@ _NO_ROOM: Final[dict[str, str]] = {
 # Reasons of a refusal that end the client when f+1 replicas give them.
 _SHUT_OUT: Final[dict[str, Callable[[bool], BftError]]] = {
     Rejection.REVOKED: _not_authorised("this client's certificate is revoked"),
-    Rejection.NOT_ADMITTED: _not_authorised(Rejection.NOT_ADMITTED),
+    Rejection.NOT_ADMITTED: _not_authorised(f"{Rejection.NOT_ADMITTED}: `bft propose admit`"),
 }
 
 

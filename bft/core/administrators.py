@@ -21,7 +21,7 @@ _KEY_BYTES: Final = 32
 _ARRAYS_MORE: Final = ADMINISTRATORS_MAX + 4  # beside one for each client: those of administrators, and around them
 _NAME_LENGTH_MAX: Final = 64
 # How deep an array may be nested depends on whether msgpack has its C part: so both get one answer.
-_NO_ORDER: Final = "this is no order about clients or administrators"
+_NO_ORDER: Final = "this is no admin command about clients or administrators"
 T = TypeVar("T")
 
 

@@ -195,9 +195,9 @@ class Rejection(StrEnum):
     NOT_OURS = "our own statement came back"
     UNANSWERABLE = "lost its disk and cannot say"
     REVOKED = "certificate revoked"
-    NOT_ADMITTED = "the administrators have not admitted this name with this key: `bft propose admit`"
+    NOT_ADMITTED = "the administrators have not admitted this name with this key"
     TOO_NEW = "this replica does not know that version of execution, or the client may not upgrade"
-    NO_RIGHT = "a backup takes the role root, because rights are on"
+    NO_RIGHT = "a backup takes the role root, because access control is enabled"
 
 
 class Rejected(Struct, frozen=True, gc=False):

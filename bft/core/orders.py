@@ -28,28 +28,26 @@ from bft.statemachine.rights import TOGETHER, encode_order
 
 _NO_LIST = encode_error("no_revocations", "this is no list of revoked certificates that the cluster's CA signed")
 _NOT_TOLD = encode_error(
-    "permission_denied", "the audit trail takes the role root, or an administrator's certificate while rights are off"
+    "permission_denied",
+    "the audit trail takes the role root, or an administrator's certificate while access control is disabled",
 )
 _RIGHTS = b"rights"  # the record that `Application.change_rights` writes
 _NO_CHANGE = encode_error(
     "no_change",
-    "this is no order of the cluster's CA to change one of the present replicas, or its time is over: is the signer's "
+    "the cluster's CA did not sign this change of a present replica, or the signature has expired: is the signer's "
     "clock right?",
 )
 _CHANGING = encode_error("changing", "another change of replicas is under way: try again in a moment")
-_PROPOSE_IT = encode_error(
-    "needs_approval", "several administrators decide together here: `bft propose` asks them to approve it"
-)
+_PROPOSE_IT = encode_error("needs_approval", "several administrators decide together here: propose the command")
 _ONE_ADMINISTRATOR = encode_error(
     "one_administrator",
-    "one administrator decides here: give the order directly, or name several with `bft cluster administrators`",
+    "one administrator decides here: give the command directly, or appoint several administrators",
 )
 _NOT_APPOINTED = encode_error(
     "not_appointed",
-    "the cluster's CA did not order that several administrators decide, or its time is over: is the signer's clock "
-    "right?",
+    "the cluster's CA did not appoint these administrators, or the signature has expired: is the signer's clock right?",
 )
-_WITHDRAWN = encode_error("withdrawn", "its proposer withdrew it")
+_WITHDRAWN = encode_error("withdrawn", "the proposer withdrew the proposal")
 # Verifying and reading a list takes as long as answering with this many bytes for each of its own.
 _COST_OF_A_LIST = 16
 _COST_OF_RIGHTS = 4  # likewise, for each byte of a change of rights or of its answer
@@ -255,7 +253,7 @@ class Orders:
             raise ApplicationError(
                 "locked_out",
                 f"it would take {after.threshold} of them, and {len(able)} have connected with these keys so far: let "
-                "more of them run `bft proposals` first",
+                "more of them connect first",
             )
 
     def _ruler(self, by: Author) -> str:

@@ -67,7 +67,9 @@ class Proposal:
     def new(cls, kind: int, order: bytes, proposer: str, *, now_ns: int, valid_ns: int) -> Proposal:
         """Raises ApplicationError for what cannot be proposed."""
         if kind not in _CAN_BE_PROPOSED or len(order) > ORDER_BYTES_MAX:
-            raise ApplicationError("bad_operation", f"a proposal is an order, and has at most {ORDER_BYTES_MAX} bytes")
+            raise ApplicationError(
+                "bad_operation", f"a proposal is an admin command of at most {ORDER_BYTES_MAX} bytes"
+            )
         if not 0 < valid_ns <= VALID_NS_MAX:
             raise ApplicationError("bad_operation", "a proposal waits for approvals for 30 days at most")
         return cls(RequestKind(kind), order, proposer, now_ns, now_ns + valid_ns)
@@ -121,7 +123,7 @@ class Proposals:
     def propose(self, proposal: Proposal, request: Authenticated[Request], application: Application) -> None:
         """Keep a new proposal, which its proposer approves.  Raises ApplicationError."""
         if proposal.digest in self._held:
-            raise ApplicationError("proposed_already", "the same order was proposed at the same time")
+            raise ApplicationError("proposed_already", "the same command was proposed at the same time")
         self._make_room(proposal, application)
         self._held[proposal.digest] = proposal
         self.approve(proposal, request, proposal.proposer, application)
@@ -130,7 +132,7 @@ class Proposals:
         """Return an open proposal.  Raises ApplicationError."""
         proposal = self._held.get(digest)
         if proposal is None:
-            raise ApplicationError("no_proposal", "there is no such proposal, or no more: `bft proposals` lists them")
+            raise ApplicationError("no_proposal", "there is no such proposal, or no longer")
         if not proposal.is_open(time_ns):
             why = "is over already" if proposal.outcome else "was not approved in time: propose it again"
             raise ApplicationError("proposal_over", f"the proposal of {proposal.proposer} {why}")

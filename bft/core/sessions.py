@@ -19,7 +19,7 @@ from bft.core.ports import Application
 from bft.messagepack import pack_strict, unpack
 
 _PREFIX = b"session/"
-_GAVE_WAY = b"gave-way/"
+_GAVE_WAY = b"evicted/"
 _OUTCOME_BYTES = 128  # what a cached outcome counts besides its results
 
 

@@ -93,7 +93,7 @@ class _Asked:
         While rights are off nobody has a role, so that a forgotten `bft rights enable` opens nothing.
         """
         if self.grants is None:
-            raise ApplicationError("permission_denied", f"this takes the role {role}, and rights are off")
+            raise ApplicationError("permission_denied", f"this takes the role {role}, and access control is disabled")
         if not self.grants.holds(role):
             raise ApplicationError("permission_denied", f"{self.client_name} does not have the role {role}")
 

@@ -25,14 +25,14 @@ _FREE_WORK: Final = 5120  # an operation
 _INTERNAL: Final = encode_error("internal", "the service failed: the log of a replica says where")
 _BUGS: Final = (Exception, SystemExit)  # of a service; argparse exits for text that it does not understand
 _NO_SPACE: Final = encode_error(
-    "no_space", "the store is full: delete something, or raise its limit with `bft rights set-store-limit`"
+    "no_space", "the store is full: delete something, or have an administrator raise its limit"
 )
-_LIMIT_KEY: Final = b"statemachine/store_bytes_max"  # system record of the initial limit; not there: the default
-_POSITION_KEY: Final = b"statemachine/position"  # system record; the core uses other names
+_LIMIT_KEY: Final = b"execution/store_bytes_max"  # system record of the initial limit; not there: the default
+_POSITION_KEY: Final = b"execution/position"  # system record; the core uses other names
 _POSITION: Final = struct.Struct(">QQQLL")  # `_Position`, then the `Versions` in force
 _POSITION_RECORD: Final = system_key(_POSITION_KEY)
 _RIGHTS_KEY: Final = b"rights"  # system record; see `Rights`
-_RESTORED_KEY: Final = b"statemachine/restored"  # system record of a cluster that began with a backup
+_RESTORED_KEY: Final = b"execution/restored"  # system record of a cluster that began with a backup
 _RESTORED: Final = struct.Struct(">QQ")  # `Context.lost_revisions`
 _KEPT_PREFIXES: Final = (system_key(b"audit/"), system_key(b"proposal/"))  # records of the core
 _RESTORED_APART: Final = 10**9  # revisions, at least

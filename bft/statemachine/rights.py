@@ -204,7 +204,7 @@ class Rights:
                 if self._permissions(role).pop((start, end), None) is None:
                     raise ApplicationError("no_permission", f"{role} has no permission on {described(start, end)}")
             case _:
-                raise ApplicationError("bad_operation", "this is no order about rights")
+                raise ApplicationError("bad_operation", "this is no admin command about access rights")
 
     def _permissions(self, role: str) -> dict[Range, str]:
         """Those of a role that can be changed."""

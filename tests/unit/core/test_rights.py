@@ -440,7 +440,9 @@ def test_a_role_is_nobodys_while_rights_are_off(authority: CertificateAuthority)
     till = Cluster(authority, Till())
     till.change("admin", "add-role", "clerk")
     till.change("admin", "grant-role", "owner", "clerk")
-    assert till.call("owner", b"open") == Error("permission_denied", "this takes the role clerk, and rights are off")
+    assert till.call("owner", b"open") == Error(
+        "permission_denied", "this takes the role clerk, and access control is disabled"
+    )
 
 
 def test_the_record_depends_on_the_content_and_not_on_the_order_of_changes(fresh: Cluster) -> None:

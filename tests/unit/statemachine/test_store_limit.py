@@ -11,9 +11,7 @@ from bft.statemachine.results import Error, Ok, decode_result
 from bft.statemachine.rights import STORE_LIMIT_MAX, encode_order
 from tests.unit.statemachine.kv_client import SECOND, Client
 
-NO_SPACE = Error(
-    "no_space", "the store is full: delete something, or raise its limit with `bft rights set-store-limit`"
-)
+NO_SPACE = Error("no_space", "the store is full: delete something, or have an administrator raise its limit")
 
 
 @pytest.fixture

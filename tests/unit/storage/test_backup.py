@@ -102,11 +102,12 @@ def test_any_flipped_bit_or_missing_end_is_detected(config, tmp_path):
 
 
 def test_a_genesis_keeps_the_services_keys_the_time_and_the_count_and_no_session(tmp_path):
-    position = (7).to_bytes(8) + (9).to_bytes(8) + (11).to_bytes(8)
+    time_and_versions = (11).to_bytes(8) + (1).to_bytes(4) + (1).to_bytes(4)
+    position = (7).to_bytes(8) + (9).to_bytes(8) + time_and_versions
     items = {
         application_key(b"k"): b"v",
         system_key(b"clock"): b"time",
-        system_key(b"statemachine/position"): position,
+        system_key(b"execution/position"): position,
         system_key(b"session/1"): b"s",
     }
     backup.write_genesis(tmp_path / "g", restored_content(items.items(), now_ns=0).items())
@@ -114,8 +115,8 @@ def test_a_genesis_keeps_the_services_keys_the_time_and_the_count_and_no_session
     assert kept == {
         application_key(b"k"): b"v",
         system_key(b"clock"): b"time",
-        system_key(b"statemachine/position"): (7 + 10**9).to_bytes(8) + bytes(8) + (11).to_bytes(8),
-        system_key(b"statemachine/restored"): (8).to_bytes(8) + (8 + 10**9).to_bytes(8),
+        system_key(b"execution/position"): (7 + 10**9).to_bytes(8) + bytes(8) + time_and_versions,
+        system_key(b"execution/restored"): (8).to_bytes(8) + (8 + 10**9).to_bytes(8),
     }
 
 

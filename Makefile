@@ -63,7 +63,7 @@ mutants: $(READY) ## Weaken the protocol in known ways; the tests must catch eac
 	@$(PY) -m tests.mutants.run
 
 twins: $(READY) ## Run one replica twice, with the two kept apart for DEPTH=2 rounds, in BUDGET=300 ways
-	@$(PY) -m bft.testing.run_twins --depth $(DEPTH) --budget $(BUDGET)
+	@$(PY) -m bft.sim.run_twins --depth $(DEPTH) --budget $(BUDGET)
 
 mutants-sim: $(READY) ## Count how many of BUDGET=300 seeds the simulator needs to find each weakness
 	@$(PY) -m tests.mutants.seeds --seeds $(BUDGET)

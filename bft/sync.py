@@ -38,7 +38,7 @@ from bft.client import (
     TxnResult,
 )
 from bft.client import connect as connect_async
-from bft.statemachine.kv import RANGE_LIMIT_MAX
+from bft.kv import RANGE_LIMIT_MAX
 
 T = TypeVar("T")
 

@@ -16,8 +16,8 @@ from bft.ops.escaping import plain
 if TYPE_CHECKING:
     from bft.client import Entry
     from bft.client.admin import Admin
-    from bft.core.messages import RequestKind
     from bft.ops.receipts import RecordingClient
+    from bft.protocol.messages import RequestKind
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -203,7 +203,7 @@ def give(
 
 def make_proposal(where: dict[str, Any], kind: "RequestKind", command: bytes) -> NoReturn:
     """Propose an admin command, show the proposal, and exit."""
-    from bft.core.proposals import encode_decision
+    from bft.governance.pending_commands import encode_decision
 
     context = click.get_current_context()
     context.exit(decided(where, encode_decision("propose", int(kind), command, context.meta[_VALID_NS])))
@@ -228,9 +228,9 @@ def decided(where: dict[str, Any], decision: bytes) -> ExitCode:
 
     Returns 1 if the admin command was approved and then refused.
     """
-    from bft.core.proposals import decode_proposals
+    from bft.governance.pending_commands import decode_proposals
     from bft.ops.descriptions import summary
-    from bft.statemachine.results import Error, decode_result
+    from bft.service.results import Error, decode_result
 
     time_ns, deciding, (proposal,) = decode_proposals(ask(where, lambda admin: admin.decide(decision)))
     click.echo(summary(proposal, time_ns, deciding))

@@ -14,7 +14,7 @@ from bft.ops.escaping import plain
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from bft.audit import Gap, Line
+    from bft.proofs.audit import Gap, Line
 
 
 @click.command(
@@ -56,15 +56,15 @@ def audit(*, since: "datetime | None", save: Path | None, check: Path | None, as
 def _is_since(line: "Line | Gap", moment: "datetime") -> bool:
     from datetime import UTC
 
-    from bft.audit import Gap
+    from bft.proofs.audit import Gap
 
     return isinstance(line, Gap) or line.time_ns >= moment.replace(tzinfo=UTC).timestamp() * 10**9
 
 
 def _row(line: "Line | Gap") -> tuple[str, str, str, str]:
-    from bft.audit import Gap
     from bft.ops.audit_trail import moment
     from bft.ops.descriptions import in_words
+    from bft.proofs.audit import Gap
 
     if isinstance(line, Gap):
         return f"{line.first}-{line.last}", "", "", "the cluster had given these up before they were asked for"
@@ -73,8 +73,8 @@ def _row(line: "Line | Gap") -> tuple[str, str, str, str]:
 
 
 def _document(line: "Line | Gap") -> dict[str, Any]:
-    from bft.audit import Gap
     from bft.ops.descriptions import in_words
+    from bft.proofs.audit import Gap
 
     if isinstance(line, Gap):
         return {"given_up": [line.first, line.last]}

@@ -62,8 +62,8 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 
     Exits with 8 when FILE is not what a quorum certified.
     """
-    from bft.epochs import public_epochs
     from bft.ops.backup import verify_backup
+    from bft.proofs.epochs import public_epochs
 
     epochs = public_epochs(cluster)
     config = epochs.current
@@ -108,9 +108,9 @@ def restore(
     Writes after the backup are lost, so revisions jump ahead: a client that goes on from an older revision is told to
     read anew.
     """
-    from bft.epochs import public_epochs
     from bft.ops.backup import restore_backup
     from bft.ops.provisioning import Plan, next_step
+    from bft.proofs.epochs import public_epochs
 
     epochs = public_epochs(cluster)
     count = replicas or len(epochs.current.replicas)

@@ -16,7 +16,7 @@ from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import EnvironmentFailure, ExitCode
 
 if TYPE_CHECKING:
-    from bench.options import Options
+    from bft_bench.options import Options
 
 F = TypeVar("F", bound=Callable[..., Any])
 _OUT: Final = click.option(
@@ -117,9 +117,9 @@ def _options_of(
     **same: Any,
 ) -> "Options":
     """The run that the options say.  Raises ConfigurationError."""
-    from bench.faults import Fault
-    from bench.links import Profile
-    from bench.options import Options
+    from bft_bench.faults import Fault
+    from bft_bench.network import Profile
+    from bft_bench.options import Options
 
     return Options(
         bundle=bundle,
@@ -161,7 +161,7 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
     Each caller has one operation under way and begins the next when that is answered. A run that was not safe shows no
     figures and exits with 8.
     """
-    from bench import show
+    from bft_bench import show
 
     options = _options_of(**load)
     with _results(out) as directory:
@@ -195,7 +195,7 @@ def suite(repeats: int, systems: tuple[str, ...], out: Path | None) -> int:
     One caller, 200 callers, bundles of 64, and an equivocating primary. All runs are interleaved; the table has their
     medians. Exits with 8 when any run was not safe.
     """
-    from bench import suite as cases
+    from bft_bench import suite as cases
 
     runs = list(cases.runs(systems, repeats))
     documents: dict[tuple[str, str], list[dict[str, Any]]] = {}
@@ -229,8 +229,8 @@ def compare(a: Path, b: Path, rounds: int, out: Path | None, load: tuple[str, ..
     bench run`. In each round both clusters are up and work in turns of 0.4 s, --duration seconds each. Of two equal
     builds "no difference" is said in 19 of 20 comparisons.
     """
-    from bench import compare as comparing
-    from bench.turns import check
+    from bft_bench import compare as comparing
+    from bft_bench.turns import check
 
     context = click.get_current_context()
     options = _options_of(**turns.make_context("run", list(load), parent=context.parent).params)
@@ -256,15 +256,15 @@ def compare(a: Path, b: Path, rounds: int, out: Path | None, load: tuple[str, ..
 @_load_options
 def turns(**load: Any) -> int:
     """Be one side of `bft bench compare`, which starts this command."""
-    from bench.turns import serve
+    from bft_bench.turns import serve
 
     return ExitCode.OK if asyncio.run(serve(_options_of(**load))) else ExitCode.VERIFICATION
 
 
 def _carry_out(options: "Options", directory: Path, *, title: str) -> dict[str, Any]:
     """Run, and write result.json and, of a safe run, run.png."""
-    from bench import plots, show
-    from bench.run import run as measure
+    from bft_bench import plots, show
+    from bft_bench.run import run as measure
 
     document = asyncio.run(measure(options, lambda text: _step(title + text)))
     (directory / "result.json").write_text(json.dumps(document, indent=2) + "\n")

@@ -57,7 +57,7 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
     from bft.ops.certificates import CertificateRegistry
     from bft.ops.directory import CLIENTS
     from bft.ops.provisioning import add_identity, certify
-    from crypto.certificates import Role, is_name
+    from bft_crypto.certificates import Role, is_name
 
     if not is_name(name):
         raise click.UsageError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
@@ -93,8 +93,8 @@ def etcd(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Pat
     They are of no use at the replicas. They cannot be revoked, so they are short-lived.
     """
     from bft.ops.certificates import CertificateRegistry
-    from crypto.certificates import is_name
-    from crypto.files import replace
+    from bft_crypto.certificates import is_name
+    from bft_crypto.files import replace
 
     if not is_name(name):
         raise click.UsageError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
@@ -135,8 +135,8 @@ def renew_ca(directory: Path) -> None:
 
     Key and name of the CA stay, so old and new certificates work together until the old CA's last day.
     """
-    from bft.epochs import load_epochs
     from bft.ops.certificates import CertificateRegistry
+    from bft.proofs.epochs import load_epochs
 
     with CertificateRegistry.open(directory, may_be_expired=True) as registry:
         click.echo(f"the CA of {registry.authority.cluster} is valid until {registry.renew_authority()}")

@@ -11,7 +11,7 @@ from bft.cli.options import PATH, REPLICAS, AfterDirectory, Real, cluster_direct
 from bft.cli.output import Group, examples, hint_at_threshold, print_table, show_transfer
 from bft.errors import ExitCode
 from bft.ops.escaping import plain
-from bft.statemachine.loader import KEY_VALUE
+from bft.service.loader import KEY_VALUE
 
 if TYPE_CHECKING:
     from bft.ops.lifecycle import NotReady, ReplicaStopped

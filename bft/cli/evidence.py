@@ -10,8 +10,8 @@ from bft.cli.options import PATH, cluster_directory, offline
 from bft.cli.output import Group, examples, print_json, print_table, short
 
 if TYPE_CHECKING:
-    from bft.core.messages import Evidence
     from bft.ops.evidence import Proof
+    from bft.protocol.messages import Evidence
 
 
 @click.group(
@@ -69,8 +69,8 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 
     Exits with 8 when FILE proves nothing.
     """
-    from bft.epochs import public_epochs
     from bft.ops.evidence import describe, verify_file
+    from bft.proofs.epochs import public_epochs
 
     epochs = public_epochs(cluster)
     config = epochs.current

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     import asyncio
 
     from bft.client import Change, Compare, Consistency, DeleteRangeResult, Entry, Event, Lock, TxnOperation
+    from bft.kv import Leases, LeaseStatus
     from bft.ops.receipts import RecordingClient
-    from bft.statemachine.kv import Leases, LeaseStatus
 
 _TTL: Final = click.option("--ttl", type=Real(1e-9, 1e9), help="Remove the key after this many seconds.")
 _LEASE: Final = click.IntRange(1, (1 << 63) - 1)
@@ -315,7 +315,7 @@ def lease() -> None:
 @common
 def grant(ttl: float, *, as_json: bool, **where: Any) -> None:
     """Begin a lease that lasts for SECONDS, and print its number."""
-    from bft.statemachine import kv
+    from bft import kv
 
     number = secrets.randbelow(kv.LEASE_MAX) + 1
     with asked(where, lambda client: client.call(kv.encode_lease_grant(number, ttl))):
@@ -330,7 +330,7 @@ def grant(ttl: float, *, as_json: bool, **where: Any) -> None:
 @common
 def renew(number: int, *, as_json: bool, **where: Any) -> None:
     """Begin the time of _LEASE anew."""
-    from bft.statemachine import kv
+    from bft import kv
 
     with asked(where, lambda client: client.call(kv.encode_lease_keep_alive(number))) as result:
         ttl = kv.decode_lease_keep_alive(result.value)
@@ -345,7 +345,7 @@ def renew(number: int, *, as_json: bool, **where: Any) -> None:
 @common
 def revoke(number: int, *, as_json: bool, **where: Any) -> None:
     """End _LEASE and remove its keys."""
-    from bft.statemachine import kv
+    from bft import kv
 
     async def ask(client: "RecordingClient") -> "DeleteRangeResult":
         return kv.decode_lease_revoke((await client.call(kv.encode_lease_revoke(number))).value)
@@ -362,7 +362,7 @@ def revoke(number: int, *, as_json: bool, **where: Any) -> None:
 @common
 def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
     """Print how long _LEASE lasts at least, and its keys, the first 1000."""
-    from bft.statemachine import kv
+    from bft import kv
 
     async def ask(client: "RecordingClient") -> "LeaseStatus":
         return kv.decode_lease_status((await client.call(kv.encode_lease_status(number))).value)
@@ -381,7 +381,7 @@ def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
 @common
 def list_(*, as_json: bool, **where: Any) -> None:
     """Print the numbers of all leases, the first 1000."""
-    from bft.statemachine import kv
+    from bft import kv
 
     async def ask(client: "RecordingClient") -> "Leases":
         return kv.decode_leases((await client.call(kv.encode_leases())).value)

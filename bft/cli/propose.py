@@ -14,9 +14,9 @@ from bft.cli.rights import rights
 from bft.errors import BftError, ConfigurationError, ExitCode
 
 if TYPE_CHECKING:
-    from bft.core.administrators import Administrators
-    from bft.core.proposals import Proposal
-    from crypto.certificates import Certificate
+    from bft.governance.administrators import Administrators
+    from bft.governance.pending_commands import Proposal
+    from bft_crypto.certificates import Certificate
 
 _DAY_NS: Final = 86_400 * 10**9
 
@@ -59,7 +59,7 @@ propose.add_command(_below_propose(rights))
 @where_to_administer
 def admit(certificate: Path, **where: Any) -> None:
     """Let the name and the key in CERTIFICATE use the cluster. A key that the name had before is shut out."""
-    from crypto.certificates import Role
+    from bft_crypto.certificates import Role
 
     found = _read(certificate)
     subject = found.subject_identity
@@ -102,7 +102,7 @@ def administrators(administrators: tuple[str, ...], threshold: int, **where: Any
 @where_to_administer
 def withdraw(identifier: str, **where: Any) -> int:
     """Take back what you proposed, while it waits for approvals."""
-    from bft.core.proposals import encode_decision
+    from bft.governance.pending_commands import encode_decision
 
     time_ns, _, found = _asked(where)
     return decided(where, encode_decision("withdraw", _find(identifier, found, time_ns).digest))
@@ -140,7 +140,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> int:
 
     Without PROPOSAL, go through all that wait for you. Your signature is for exactly what is shown.
     """
-    from bft.core.proposals import encode_decision
+    from bft.governance.pending_commands import encode_decision
     from bft.ops.descriptions import summary
 
     time_ns, deciding, found = _asked(where)
@@ -159,14 +159,14 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> int:
 
 
 def _propose_admission(where: dict[str, Any], *words: Any) -> NoReturn:
-    from bft.core.administrators import encode_admission
-    from bft.core.messages import RequestKind
+    from bft.governance.administrators import encode_admission
+    from bft.protocol.messages import RequestKind
 
     make_proposal(where, RequestKind.ADMISSION, encode_admission(*words))
 
 
 def _asked(where: dict[str, Any]) -> "tuple[int, Administrators, list[Proposal]]":
-    from bft.core.proposals import decode_proposals, encode_decision
+    from bft.governance.pending_commands import decode_proposals, encode_decision
 
     return decode_proposals(ask(where, lambda admin: admin.decide(encode_decision("show"))))
 
@@ -189,7 +189,7 @@ def _own_name(where: dict[str, Any]) -> str:
 
 def _read(path: Path) -> "Certificate":
     from bft.config import read_file
-    from crypto.certificates import Certificate, InvalidCertificate
+    from bft_crypto.certificates import Certificate, InvalidCertificate
 
     try:
         return Certificate.from_pem(read_file(path))

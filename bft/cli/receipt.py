@@ -9,11 +9,11 @@ import click
 from bft.cli.options import offline
 from bft.cli.output import Group, examples
 from bft.errors import VerificationFailed
-from bft.statemachine.loader import KEY_VALUE
+from bft.service.loader import KEY_VALUE
 
 if TYPE_CHECKING:
-    from bft.receipt import Verified
-    from bft.state_proof import Proven
+    from bft.proofs.receipt import Verified
+    from bft.proofs.state_proof import Proven
 
 _SHOWN_MAX: Final = 400
 _DEPTH_MAX: Final = 8  # of arrays within arrays
@@ -38,10 +38,10 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     Needs only the public keys in cluster.toml. Exits with 8 when FILE proves nothing.
     """
     from bft.cli.output import print_json
-    from bft.epochs import public_epochs
-    from bft.receipt import Receipt
-    from bft.state_proof import StateProof, is_state_proof
-    from bft.statemachine.results import Ok
+    from bft.proofs.epochs import public_epochs
+    from bft.proofs.receipt import Receipt
+    from bft.proofs.state_proof import StateProof, is_state_proof
+    from bft.service.results import Ok
 
     epochs = public_epochs(cluster)
     config = epochs.current
@@ -70,7 +70,7 @@ def _show_stored(proven: "Proven", service: str, *, as_json: bool) -> None:
     from datetime import UTC, datetime
 
     from bft.cli.output import print_json
-    from bft.statemachine.kv import decode_entry, stored_key
+    from bft.kv import decode_entry, stored_key
 
     key, value = proven.key, proven.value
     if service == KEY_VALUE and key.startswith(prefix := stored_key(b"")):
@@ -94,7 +94,7 @@ def _show_stored(proven: "Proven", service: str, *, as_json: bool) -> None:
 
 def document(verified: "Verified") -> dict[str, Any]:
     """The proven result as JSON; bytes are in base64."""
-    from bft.statemachine.results import Ok
+    from bft.service.results import Ok
 
     result = verified.result
     return {
@@ -114,7 +114,7 @@ def document(verified: "Verified") -> dict[str, Any]:
 
 def _asked(operation: bytes) -> str:
     """An operation of the key-value service, as a user would type it."""
-    from bft.statemachine.kv import Opcode
+    from bft.kv import Opcode
 
     match _unpacked(operation):
         case [int(opcode), *arguments] if opcode in {int(known) for known in Opcode}:

@@ -9,7 +9,7 @@ from bft.cli.options import Words
 from bft.cli.output import Group, examples, print_json, print_table
 
 if TYPE_CHECKING:
-    from bft.statemachine.rights import Rights
+    from bft.governance.access_control import Rights
 
 
 @click.group(
@@ -160,7 +160,7 @@ def set_store_limit(mib: int, **where: Any) -> None:
 def show(*, as_json: bool, **where: Any) -> None:
     """List roles and grants. A client without the role `root` sees its own."""
     from bft.cli.asking import ask
-    from bft.statemachine.rights import Rights, encode_order
+    from bft.governance.access_control import Rights, encode_order
 
     found = Rights(ask(where, lambda admin: admin.rights(encode_order("show"))))
     if as_json:
@@ -210,7 +210,7 @@ def _document(found: "Rights") -> dict[str, Any]:
 
 
 def _range(key: str, end: str | None, *, prefix: bool) -> tuple[bytes, bytes | None]:
-    from bft.statemachine.kv import prefix_end
+    from bft.kv import prefix_end
 
     start = as_bytes(key)
     if prefix:
@@ -221,21 +221,21 @@ def _range(key: str, end: str | None, *, prefix: bool) -> tuple[bytes, bytes | N
 
 
 def _under(prefix: bytes) -> str:
-    from bft.statemachine.kv import prefix_end
+    from bft.kv import prefix_end
 
     return _described((prefix, prefix_end(prefix)))
 
 
 def _described(keys: tuple[bytes, bytes | None]) -> str:
-    from bft.statemachine.rights import described
+    from bft.governance.access_control import described
 
     return described(*keys)
 
 
 def _change(where: dict[str, Any], *words: str | bytes | int | None) -> None:
     from bft.cli.asking import give
-    from bft.core.messages import RequestKind
-    from bft.statemachine.rights import encode_order
+    from bft.governance.access_control import encode_order
+    from bft.protocol.messages import RequestKind
 
     command = encode_order(*words)
     give(where, RequestKind.RIGHTS, command, lambda admin: admin.rights(command))

@@ -16,8 +16,8 @@ from bft.cli.output import examples, print_json, print_table
 from bft.errors import ConfigurationError, ExitCode
 
 if TYPE_CHECKING:
-    from bft.testing.campaign import Draw, SeedResult, Summary
-    from bft.testing.options import Options
+    from bft.sim.campaign import Draw, SeedResult, Summary
+    from bft.sim.options import Options
 
 
 @click.command(
@@ -66,7 +66,7 @@ def sim(  # noqa: PLR0917 - click passes them by name
 
     Exits with 1 when a property did not hold, and prints the command that shows it again.
     """
-    from bft.testing.campaign import Draw, Summary, run_seeds, within
+    from bft.sim.campaign import Draw, Summary, run_seeds, within
 
     if list_behaviours:
         _print_behaviours(as_json=as_json)
@@ -97,8 +97,8 @@ def sim(  # noqa: PLR0917 - click passes them by name
 
 def _print_behaviours(*, as_json: bool) -> None:
 
-    from bft.testing.behaviours.grammar import COMBINATORS
-    from bft.testing.byzantine import CATALOGUE
+    from bft.sim.behaviours.grammar import COMBINATORS
+    from bft.sim.byzantine import CATALOGUE
 
     if as_json:
         print_json(
@@ -115,7 +115,7 @@ def _print_behaviours(*, as_json: bool) -> None:
 
 def _checked_families(families: tuple[str, ...]) -> tuple[str, ...]:
 
-    from bft.testing.options import Family
+    from bft.sim.options import Family
 
     known = [str(family) for family in Family]
     for family in families:
@@ -126,7 +126,7 @@ def _checked_families(families: tuple[str, ...]) -> tuple[str, ...]:
 
 def _checked_behaviours(texts: tuple[str, ...], sizes: Sequence[int]) -> tuple[tuple[int, str], ...]:
     from bft.ops.lifecycle import parse_behaviours
-    from bft.testing.byzantine import parse
+    from bft.sim.byzantine import parse
 
     if not texts:
         return ()
@@ -141,7 +141,7 @@ def _checked_behaviours(texts: tuple[str, ...], sizes: Sequence[int]) -> tuple[t
 
 
 def _print_json(summary: Summary) -> None:
-    from bft.testing.coverage import rare_last
+    from bft.sim.coverage import rare_last
 
     results = [{key: value for key, value in asdict(r).items() if key != "coverage"} for r in summary.results]
 
@@ -167,7 +167,7 @@ def _show_options(seeds: Sequence[int], sizes: Sequence[int], draw: Draw) -> Non
 
 def _shrink_one(options: Options, *, seconds: float) -> int:
 
-    from bft.testing.shrinking import attempt, shrink, tell
+    from bft.sim.shrinking import attempt, shrink, tell
 
     failure = attempt(options)
     if failure is None:
@@ -193,8 +193,8 @@ def _shrink_one(options: Options, *, seconds: float) -> int:
 
 def _show_one(options: Options, *, quiet: bool) -> int:
 
-    from bft.testing import simulation
-    from bft.testing.violation import Violation
+    from bft.sim import simulation
+    from bft.sim.violation import Violation
 
     click.echo(options.describe())
     try:
@@ -261,7 +261,7 @@ def _print_summary(summary: Summary) -> None:
 
 def _print_coverage(summary: Summary) -> None:
     """Few lines: how much of what can happen did, and whether further seeds still find more; --json has it all."""
-    from bft.testing.coverage import rare_last
+    from bft.sim.coverage import rare_last
 
     counts = summary.coverage
     remarkable = ("view change: ", "convicted by ", "state transfer")

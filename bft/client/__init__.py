@@ -37,9 +37,7 @@ from bft.errors import (
     Timeout,
     VerificationFailed,
 )
-from bft.receipt import Receipt, Verified
-from bft.state_proof import Proven, StateProof
-from bft.statemachine.kv import (
+from bft.kv import (
     CasResult,
     Compare,
     Delete,
@@ -57,7 +55,9 @@ from bft.statemachine.kv import (
     TxnOperation,
     TxnResult,
 )
-from bft.statemachine.results import Error, Ok
+from bft.proofs.receipt import Receipt, Verified
+from bft.proofs.state_proof import Proven, StateProof
+from bft.service.results import Error, Ok
 
 __all__ = [
     "ApplicationError",

@@ -11,8 +11,8 @@ from bft.client.identity import ClientIdentity
 from bft.codec import FrameMessage, FrameSplitter, Hello, Inspect, Limits, MessageType, decode_body, encode_frame
 from bft.config import ClusterConfig
 from bft.errors import InvalidMessage
-from crypto.certificates import InvalidCertificate
-from crypto.tls import peer_certificate
+from bft_crypto.certificates import InvalidCertificate
+from bft_crypto.tls import peer_certificate
 
 ANSWER_S: Final = 10.0
 _READ_BYTES: Final = 1 << 16

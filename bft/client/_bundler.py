@@ -8,7 +8,7 @@ from typing import Final, Protocol
 from msgspec import Struct
 
 from bft.client._result import Result
-from bft.core.messages import RequestKind
+from bft.protocol.messages import RequestKind
 
 # MessagePack's share of an operation, and of the rest of a request's payload.
 OPERATION_OVERHEAD_BYTES: Final = 5

@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Self
 
+from bft import kv
 from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
 from bft.client._cluster_connection import ClusterConnection
 from bft.client._event_merger import Change
@@ -22,13 +23,12 @@ from bft.client._status import ClientStatus
 from bft.client._tracing import somebody_records, traced, tracer
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.config import ClusterConfig
-from bft.core.messages import RequestKind
-from bft.epochs import Epochs, load_epochs, store_beside
 from bft.errors import ApplicationError
-from bft.statemachine import kv
-from bft.statemachine.api import NO_QUERIES
-from bft.statemachine.kv import Entry, StoreStatus, prefix_end
-from bft.statemachine.results import Ok, decode_result
+from bft.kv import Entry, StoreStatus, prefix_end
+from bft.proofs.epochs import Epochs, load_epochs, store_beside
+from bft.protocol.messages import RequestKind
+from bft.service.results import Ok, decode_result
+from bft.service.state_machine import NO_QUERIES
 
 _LEAST_S: Final = 0.001
 _REVISION_MAX: Final = (1 << 64) - 1
@@ -79,7 +79,7 @@ class Client(KeyValueClient):
         session: bool = True,
         store: Path | None = None,
     ) -> None:
-        """`store`: the file in which to remember how the replicas changed; see `bft.epochs`."""
+        """`store`: the file in which to remember how the replicas changed; see `bft.proofs.epochs`."""
         epochs = cluster if isinstance(cluster, Epochs) else Epochs((cluster,))
         self._cluster = cluster = epochs.current
         self._identity = identity
@@ -122,7 +122,7 @@ class Client(KeyValueClient):
     async def call(self, operation: bytes, *, timeout: float | None = None) -> Result:
         """Submit one operation of the cluster's service; return the result that f+1 replicas agree on.
 
-        >>> from bft.statemachine import kv
+        >>> from bft.service import kv
         >>> result = await client.call(kv.encode_put(b"greeting", b"hello"))
         >>> kv.decode_put(result.value) > 0, result.seq > 0
         (True, True)
@@ -174,7 +174,7 @@ class Client(KeyValueClient):
         ``fast_reads`` and a quorum agrees in time; the result's ``consistency`` says which it was.  So the service must
         accept the operation both in ``apply`` and in ``query``.
 
-        >>> from bft.statemachine import kv
+        >>> from bft.service import kv
         >>> revision = await client.put(b"greeting", b"hello")
         >>> read = await client.query(kv.encode_get(b"greeting"))
         >>> kv.decode_get(read.value).value, read.consistency
@@ -227,7 +227,7 @@ class Client(KeyValueClient):
         One replica answers, and another one if the proof does not hold, is older than ``max_age`` seconds or does not
         come.  Raises NoProof when no replica helps, as before the first checkpoint.
 
-        >>> from bft.statemachine import kv
+        >>> from bft.service import kv
         >>> for _ in range(20):  # a checkpoint is taken every 4 batches here
         ...     revision = await client.put(b"greeting", b"hello")
         >>> stored = await client.prove_stored(kv.stored_key(b"greeting"))

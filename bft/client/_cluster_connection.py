@@ -7,7 +7,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from bft.auth import Authenticator, KeySigner
 from bft.client._alarm import Alarm
 from bft.client._dispatcher import Dispatcher
 from bft.client._errors import ClientClosed, by_reason
@@ -21,11 +20,12 @@ from bft.client._watch import ClientWatches
 from bft.client.identity import ClientIdentity
 from bft.client.protocol.collector import replies_needed
 from bft.codec import Limits, MessageType, decode_body
+from bft.codec.auth import Authenticator, KeySigner
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
-from bft.epochs import Epochs
 from bft.errors import BftError, InvalidMessage, NoQuorum, Timeout, VerificationFailed
-from bft.net.link import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, LinkSettings
+from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, LinkSettings
+from bft.proofs.epochs import Epochs
 
 # Reasons of a replica that has no room for this connection, and advice for the user.
 _FULL: Final = {

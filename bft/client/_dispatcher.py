@@ -25,7 +25,10 @@ from bft.client.protocol.session import SessionWindow
 from bft.codec import encode_frame
 from bft.config import ClusterConfig
 from bft.core.effects import Rejection
-from bft.core.messages import (
+from bft.core.ports import Signer
+from bft.core.quorum import Quorums
+from bft.errors import ApplicationError, BftError, Overloaded, SessionLost, Timeout
+from bft.protocol.messages import (
     ClientKey,
     Outcome,
     Refusal,
@@ -35,10 +38,7 @@ from bft.core.messages import (
     Request,
     RequestKind,
 )
-from bft.core.ports import Signer
-from bft.core.quorum import Quorums
-from bft.errors import ApplicationError, BftError, Overloaded, SessionLost, Timeout
-from bft.statemachine.results import Ok, decode_result
+from bft.service.results import Ok, decode_result
 
 _SESSION_ID_BYTES: Final = 8
 _TO_ALL: Final = 2  # the second sending goes to every replica

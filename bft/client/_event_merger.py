@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from itertools import groupby
 from typing import NamedTuple
 
-from bft.core.messages import ReplicaId
 from bft.core.quorum import Quorums
-from bft.statemachine.kv import Event, Events
+from bft.kv import Event, Events
+from bft.protocol.messages import ReplicaId
 
 
 class Change(NamedTuple):

@@ -5,7 +5,7 @@ import math
 from bft.client._bundler import PendingCall
 from bft.client._retry import Backoff
 from bft.client.protocol.collector import ReplyCollector
-from bft.core.messages import Authenticated, ReplicaId, Request
+from bft.protocol.messages import Authenticated, ReplicaId, Request
 
 
 class Exchange:

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 
 from bft.client._ports import Connections
 from bft.codec import Query, QueryAnswer, encode_frame
-from bft.core.messages import ReplicaId, Seq
 from bft.core.quorum import Quorums
+from bft.protocol.messages import ReplicaId, Seq
 
 ROUNDS_MAX: Final = 4  # questions to one replica for one read
 PATIENCE_MIN_S: Final = 0.1  # after `patience` a read is ordered instead

@@ -4,12 +4,11 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import NamedTuple, TypeVar
 
+from bft import kv
 from bft.client._result import Consistency, Read, Result
 from bft.client._stale_reads import Stored
 from bft.errors import ApplicationError, VerificationFailed
-from bft.state_proof import Proven, StateProof
-from bft.statemachine import kv
-from bft.statemachine.kv import (
+from bft.kv import (
     CasResult,
     Compare,
     DeleteRangeResult,
@@ -20,6 +19,7 @@ from bft.statemachine.kv import (
     TxnOperation,
     TxnResult,
 )
+from bft.proofs.state_proof import Proven, StateProof
 
 T = TypeVar("T")
 
@@ -42,7 +42,7 @@ def entry_of(stored: Proven) -> Entry | None:
 
 
 class KeyValueClient(ABC):
-    """The operations of a cluster with ``service = "bft.statemachine.kv:KeyValue"``.
+    """The operations of a cluster with ``service = "bft.kv:KeyValue"``.
 
     All are ordered and therefore linearizable, reads too, unless you choose another ``consistency``.  They raise the
     errors of `call`.  Keys have 1 to 2048 bytes, values up to 1.5 MiB.

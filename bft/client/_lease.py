@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
+from bft import kv
 from bft.client._errors import LeaseLost
 from bft.client._kv import KeyValueClient
 from bft.errors import ApplicationError, BftError
-from bft.statemachine import kv
 
 RENEWALS: Final = 3  # in the time of a lease
 RETRY_S: Final = 0.1  # after a renewal that failed

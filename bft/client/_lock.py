@@ -15,7 +15,7 @@ from bft.client._event_merger import Change
 from bft.client._kv import KeyValueClient
 from bft.client._lease import Lease, held_lease
 from bft.errors import Compacted
-from bft.statemachine.kv import Compare, Entry
+from bft.kv import Compare, Entry
 
 WatchKey = Callable[[bytes, int], AsyncGenerator[Change, None]]  # the changes of one key, since a revision
 

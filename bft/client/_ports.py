@@ -2,7 +2,7 @@
 
 from typing import Protocol
 
-from bft.core.messages import ReplicaId
+from bft.protocol.messages import ReplicaId
 
 
 class Connections(Protocol):

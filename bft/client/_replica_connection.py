@@ -10,9 +10,9 @@ from typing import Final, Protocol
 from bft.client._retry import Backoff
 from bft.config import ReplicaEntry
 from bft.errors import InvalidMessage
-from bft.net.link import SHUTDOWN_TIMEOUT_S, Link, LinkRefused, LinkSettings
+from bft.net.connection import SHUTDOWN_TIMEOUT_S, Link, LinkRefused, LinkSettings
 from bft.net.tcp import dial, explain, keep_alive
-from crypto.certificates import Role
+from bft_crypto.certificates import Role
 
 PAUSE_MIN_S: Final = 0.05
 PAUSE_MAX_S: Final = 2.0

@@ -4,7 +4,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 from bft.client._errors import NoReceipt
 from bft.client._vouchers import Vouchers
-from bft.receipt import Receipt
+from bft.proofs.receipt import Receipt
 
 Consistency: TypeAlias = Literal["linearizable", "ordered", "stale"]
 

@@ -10,9 +10,9 @@ from bft.client._errors import NoProof, by_reason
 from bft.client._ports import Connections
 from bft.codec import Proof, Prove, encode_frame
 from bft.config import ClusterConfig
-from bft.core.messages import ReplicaId
 from bft.errors import VerificationFailed
-from bft.state_proof import Proven, StateProof
+from bft.proofs.state_proof import Proven, StateProof
+from bft.protocol.messages import ReplicaId
 
 ANSWER_S: Final = 1.0  # after that the next replica is asked; likewise for a connection that does not come up
 

@@ -9,11 +9,11 @@ from bft.client._errors import by_reason
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.config import ClusterConfig
-from bft.core.messages import CheckpointCertificate, FetchState, Seq, StableCheckpoint
 from bft.errors import InvalidMessage, NoQuorum, VerificationFailed
 from bft.net.tcp import explain
-from bft.statemachine.sync import StateSync
-from bft.statemachine.trie import MerkleTrie
+from bft.protocol.messages import CheckpointCertificate, FetchState, Seq, StableCheckpoint
+from bft.state.transfer import StateSync
+from bft.state.trie import MerkleTrie
 
 _SHARE_S: Final = 30.0  # after that the next replica takes over, so that one that sends little cannot delay the backup
 _TRIES: Final = 3  # failures of one replica until it is given up

@@ -3,9 +3,9 @@
 from bft.client._errors import NoReceipt
 from bft.client.protocol.collector import AcceptedOutcome
 from bft.config import ClusterConfig
-from bft.core.messages import Authenticated, ReplicaId, Reply, Request, RequestKind
 from bft.core.quorum import Quorums
-from bft.receipt import Receipt, SignedPath, make_receipt
+from bft.proofs.receipt import Receipt, SignedPath, make_receipt
+from bft.protocol.messages import Authenticated, ReplicaId, Reply, Request, RequestKind
 
 
 class Vouchers:

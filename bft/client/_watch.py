@@ -6,14 +6,14 @@ from functools import partial
 from itertools import count
 from typing import Final
 
+from bft import kv
 from bft.client._event_merger import Change, EventMerger
 from bft.client._ports import Connections
 from bft.codec import QueryAnswer, Watch, encode_frame
-from bft.core.messages import ReplicaId
 from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, BftError, Compacted, Overloaded
-from bft.statemachine import kv
-from bft.statemachine.results import Error, Ok, decode_result
+from bft.protocol.messages import ReplicaId
+from bft.service.results import Error, Ok, decode_result
 
 WAIT_S: Final = 5.0  # a replica that has no news answers after this time
 OVERDUE_S: Final = WAIT_S + 5.0  # a replica that has not answered by then is asked again

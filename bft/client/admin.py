@@ -11,7 +11,7 @@ from bft.client._admin_connection import UselessAnswer, connected, inspect
 from bft.client._client import Client
 from bft.client._result import Result
 from bft.client._state_reader import StateReader
-from bft.core.messages import RequestKind
+from bft.protocol.messages import RequestKind
 
 __all__ = ["Admin", "StateReader", "UselessAnswer", "connected", "inspect"]
 
@@ -69,7 +69,7 @@ class Admin:
     async def rights(self, order: bytes, *, timeout: float | None = None) -> bytes:
         """Ask or change who may do what, as `bft rights` does; see docs/rights.md.
 
-        >>> from bft.statemachine.rights import Rights, encode_order
+        >>> from bft.governance.access_control import Rights, encode_order
         >>> Rights(await admin.rights(encode_order("show"))).enabled
         False
         >>> try:
@@ -98,9 +98,9 @@ class Admin:
     async def audit(self, after: int = 0, *, timeout: float | None = None) -> Result:
         """Ask who changed which right, quota or member, as `bft audit` does: the lines after this one.
 
-        `bft.audit` reads the answer; its receipt is a proof for others.
+        `bft.proofs.audit` reads the answer; its receipt is a proof for others.
 
-        >>> from bft.audit import Answer
+        >>> from bft.proofs.audit import Answer
         >>> try:
         ...     Answer.decode((await admin.audit()).value)
         ... except bft.ApplicationError as error:
@@ -114,9 +114,9 @@ class Admin:
     async def decide(self, decision: bytes, *, timeout: float | None = None) -> bytes:
         """Propose, approve or list orders where several administrators decide, as `bft propose` does.
 
-        See docs/rights.md, and `bft.core.proposals` for the encoding.
+        See docs/rights.md, and `bft.governance.pending_commands` for the encoding.
 
-        >>> from bft.core.proposals import encode_decision
+        >>> from bft.governance.pending_commands import encode_decision
         >>> try:
         ...     await admin.decide(encode_decision("approve", bytes(32)))
         ... except bft.ApplicationError as error:

@@ -9,8 +9,8 @@ from typing import Final
 
 from bft.config import ClusterConfig, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure
-from crypto import tls
-from crypto.certificates import (
+from bft_crypto import tls
+from bft_crypto.certificates import (
     ExpiredCertificate,
     InvalidCertificate,
     Role,
@@ -20,7 +20,7 @@ from crypto.certificates import (
     is_name,
     verify_certificate,
 )
-from crypto.keys import InvalidKey, PrivateKey
+from bft_crypto.keys import InvalidKey, PrivateKey
 
 CLIENTS: Final = "clients"  # directory beside cluster.toml, which has one directory for each client
 CERTIFICATE_FILE: Final = "client.crt"

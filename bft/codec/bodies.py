@@ -30,7 +30,8 @@ from bft.codec.wire import (
     text,
     unpack,
 )
-from bft.core.messages import (
+from bft.errors import InvalidMessage
+from bft.protocol.messages import (
     EVIDENCE_IN_BATCH_MAX,
     Authenticated,
     Batch,
@@ -53,9 +54,8 @@ from bft.core.messages import (
     Statement,
     Status,
 )
-from bft.errors import InvalidMessage
-from crypto.certificates import Role, is_name
-from crypto.digests import DIGEST_SIZE
+from bft_crypto.certificates import Role, is_name
+from bft_crypto.digests import DIGEST_SIZE
 
 _ROLES: Final = {str(role): role for role in Role}
 _IN_EVIDENCE: Final = (  # statements in which a replica can contradict itself

@@ -7,7 +7,8 @@ from typing import Any, Final, TypeAlias
 from bft.codec.outside import EpochLinks, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
 from bft.codec.statements import message_type, signed_fields, stable_fields
 from bft.codec.wire import MessageType
-from bft.core.messages import (
+from bft.messagepack import pack
+from bft.protocol.messages import (
     Authenticated,
     Batch,
     Batches,
@@ -25,7 +26,6 @@ from bft.core.messages import (
     StateChunk,
     Status,
 )
-from bft.messagepack import pack
 
 PROTOCOL_VERSION: Final = 2
 _HEAD_BYTES: Final = 2  # version and type, which the length counts

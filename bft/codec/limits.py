@@ -10,10 +10,10 @@ from types import MappingProxyType
 from typing import Final, Self
 
 from bft.codec.wire import ARRAYS_MIN, MessageType
-from bft.core.messages import EVIDENCE_IN_BATCH_MAX
-from bft.core.parameters import Parameters
 from bft.messagepack import pack
-from bft.statemachine.keyspace import VALUE_BYTES_MAX
+from bft.protocol.messages import EVIDENCE_IN_BATCH_MAX
+from bft.protocol.parameters import Parameters
+from bft.state.keyspace import VALUE_BYTES_MAX
 
 INTEGER: Final = 9  # the longest unsigned integer
 HEAD: Final = 5  # the longest head of an array or of bytes

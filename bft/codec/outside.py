@@ -2,8 +2,8 @@
 
 from msgspec import Struct
 
-from bft.core.messages import Reply
-from crypto.certificates import Role
+from bft.protocol.messages import Reply
+from bft_crypto.certificates import Role
 
 
 class Hello(Struct, frozen=True):
@@ -20,7 +20,7 @@ class Hello(Struct, frozen=True):
 
 
 class EpochLinks(Struct, frozen=True):
-    """LINKS: what leads to a later epoch; see `bft.epochs`.
+    """LINKS: what leads to a later epoch; see `bft.proofs.epochs`.
 
     It answers a HELLO that names an earlier epoch, and a replica sends it to its clients before it goes on.
     """
@@ -69,7 +69,7 @@ class Prove(Struct, frozen=True):
 
 
 class Proof(Struct, frozen=True):
-    """PROOF: answers PROVE by the bytes of a `bft.state_proof.StateProof`; empty if the sender has none to give."""
+    """PROOF: answers PROVE by the bytes of a `StateProof`; empty if the sender has none to give."""
 
     nonce: int
     proof: bytes

@@ -1,8 +1,8 @@
 """Signed statements: the payload of each, and how nested ones are read.
 
 `Decoder` checks everything that needs no protocol state: types, sizes, counts, that signers exist, and that a header
-names the primary of its view.  It verifies no signature.  Each signed statement becomes a `Claim`, which `bft.auth`
-verifies before anybody else sees the message.
+names the primary of its view.  It verifies no signature.  Each signed statement becomes a `Claim`, which
+`bft.codec.auth` verifies before anybody else sees the message.
 """
 
 from collections.abc import Callable
@@ -14,7 +14,9 @@ from msgspec import Struct
 from bft.codec.limits import CHECKPOINT, COMMIT, PRE_PREPARE, PREPARE, Limits
 from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
 from bft.codec.wire import MessageType, array, blob, fields_of, natural, unpack
-from bft.core.messages import (
+from bft.errors import InvalidMessage
+from bft.messagepack import pack
+from bft.protocol.messages import (
     Authenticated,
     BatchResult,
     Checkpoint,
@@ -29,8 +31,6 @@ from bft.core.messages import (
     SignedMessage,
     ViewChange,
 )
-from bft.errors import InvalidMessage
-from bft.messagepack import pack
 
 T = TypeVar("T")
 S = TypeVar("S", bound=SignedMessage)
@@ -63,8 +63,8 @@ Claim: TypeAlias = tuple[MessageType, Authenticated[SignedMessage]]
 class Decoded(Struct, Generic[T], frozen=True):
     """A well-formed message of which nothing is proven: believe it only after every claim was verified.
 
-    The statements inside are typed `Authenticated` already, so that they need not be built twice.  Only `bft.auth`, and
-    recovery from a log that is our own, take `unverified` out.
+    The statements inside are typed `Authenticated` already, so that they need not be built twice.  Only
+    `bft.codec.auth`, and recovery from a log that is our own, take `unverified` out.
     """
 
     unverified: T

@@ -1,7 +1,7 @@
 """`cluster.toml`: what all replicas and clients of a cluster share.  It holds no secret.
 
 cluster = "demo-3f9a2c1b"
-service = "bft.statemachine.kv:KeyValue"
+service = "bft.kv:KeyValue"
 ca = "ca.crt"                      # relative to this file
 execution = "1.2"                  # the versions of execution that it begins with, if not the first: docs/consensus.md
 store_bytes_max = 4294967296       # the initial limit of the store's size: see docs/key-value.md
@@ -21,7 +21,7 @@ north = "..."
 [service_options]                  # what the service is made with, if it takes something
 history_revisions = 50000
 
-[protocol]                         # deviations from the defaults of `bft.core.parameters`, times in ms
+[protocol]                         # deviations from the defaults of `bft.protocol.parameters`, times in ms
 request_timeout_ms = 2000
 fast_reads = true                  # docs/reads.md
 """
@@ -35,14 +35,14 @@ import tomli_w
 
 from bft.config.addresses import Address
 from bft.config.table import Table, read_toml
-from bft.core.administrators import CA_DECIDES, Administrators
-from bft.core.parameters import MS, Parameters
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.statemachine.api import STORE_BYTES_MAX, ApplicationError
-from bft.statemachine.versions import FIRST, Versions
-from crypto.certificates import is_name
-from crypto.keys import InvalidKey, PublicKey
-from crypto.signatures import Domain
+from bft.governance.administrators import CA_DECIDES, Administrators
+from bft.governance.versions import FIRST, Versions
+from bft.protocol.parameters import MS, Parameters
+from bft.service.state_machine import STORE_BYTES_MAX, ApplicationError
+from bft_crypto.certificates import is_name
+from bft_crypto.keys import InvalidKey, PublicKey
+from bft_crypto.signatures import Domain
 
 FILE_NAME: Final = "cluster.toml"
 _ROOT_BYTES: Final = 32
@@ -93,7 +93,7 @@ class ClusterConfig:
     """A cluster as its replicas and clients know it."""
 
     cluster: str
-    epoch: int  # 0 in cluster.toml; each change of a replica begins the next one (`bft.epochs`)
+    epoch: int  # 0 in cluster.toml; each change of a replica begins the next one (`bft.proofs.epochs`)
     service: str  # "package.module:Class"
     ca: Path
     replicas: tuple[ReplicaEntry, ...]  # by id: 0, 1, 2, ...

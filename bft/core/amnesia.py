@@ -23,8 +23,9 @@ from bft.core.checkpoints import Checkpoints
 from bft.core.context import Context, CurrentView
 from bft.core.effects import Rejection
 from bft.core.equivocation import EquivocationDetector
-from bft.core.execution import Execution
-from bft.core.messages import (
+from bft.core.ordering import Ordering
+from bft.execution.executor import Execution
+from bft.protocol.messages import (
     Authenticated,
     Checkpoint,
     Commit,
@@ -38,7 +39,6 @@ from bft.core.messages import (
     View,
     ViewChange,
 )
-from bft.core.ordering import Ordering
 
 _GRACE_INTERVALS = 2  # status intervals for which even the last peers are waited for
 _VIEW_MAX = (1 << 64) - 1  # what a message or record can hold

@@ -8,7 +8,7 @@ from bft.core import effects
 from bft.core.context import Context
 from bft.core.effects import Rejection
 from bft.core.evidence import evidence_of
-from bft.core.messages import (
+from bft.protocol.messages import (
     Authenticated,
     Checkpoint,
     CheckpointCertificate,

@@ -24,9 +24,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from bft.core.context import Context
-from bft.core.execution import Execution
-from bft.core.log import Log
-from bft.core.messages import NULL_DIGEST, Batch, CertifiedBatch, ReplicaId, Seq, Status
+from bft.core.message_log import Log
+from bft.execution.executor import Execution
+from bft.protocol.messages import NULL_DIGEST, Batch, CertifiedBatch, ReplicaId, Seq, Status
 
 _HELD_BACK_MAX_NS = 30_000_000_000  # a primary may lose this much, and three quarters of its time as primary
 

@@ -20,7 +20,9 @@ from bft.core.effects import (
 from bft.core.events import Instant
 from bft.core.evidence import EvidenceBook, proves
 from bft.core.invariants import invariant
-from bft.core.messages import (
+from bft.core.ports import Signer
+from bft.core.quorum import Quorums
+from bft.protocol.messages import (
     Authenticated,
     ClientKey,
     Evidence,
@@ -32,9 +34,7 @@ from bft.core.messages import (
     SignedMessage,
     View,
 )
-from bft.core.parameters import Parameters
-from bft.core.ports import Signer
-from bft.core.quorum import Quorums
+from bft.protocol.parameters import Parameters
 
 S = TypeVar("S", bound=SignedMessage)
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 
-from bft.core.messages import PeerMessage, Proposal, ReplicaId
-from bft.core.parameters import Parameters
+from bft.protocol.messages import PeerMessage, Proposal, ReplicaId
+from bft.protocol.parameters import Parameters
 
 
 class EarlyMessages:

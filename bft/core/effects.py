@@ -11,7 +11,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from bft.core.messages import (
+from bft.protocol.messages import (
     Authenticated,
     Batch,
     CertifiedBatch,

@@ -14,7 +14,9 @@ from typing import Any
 from bft.core.context import Context
 from bft.core.effects import EnteredView, Record
 from bft.core.evidence import conflict
-from bft.core.messages import (
+from bft.core.new_view import valid_view_change
+from bft.core.statements import statements_in
+from bft.protocol.messages import (
     Authenticated,
     Checkpoint,
     Commit,
@@ -26,8 +28,6 @@ from bft.core.messages import (
     ReplicaId,
     ViewChange,
 )
-from bft.core.new_view import valid_view_change
-from bft.core.statements import statements_in
 
 _VIEW_CHANGES_MAX = 2  # how many are remembered of each replica: they are large
 _NEW_VIEWS_MAX = 4  # of the last views that we entered, the VIEW-CHANGEs are remembered whatever the senders send later

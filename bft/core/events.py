@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from bft.core.messages import Authenticated, PeerMessage, ReplicaId, Request, Seq
+from bft.protocol.messages import Authenticated, PeerMessage, ReplicaId, Request, Seq
 
 
 class Instant(Struct, frozen=True, gc=False):

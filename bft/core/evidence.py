@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from bft.core.convictions import Convictions
 from bft.core.effects import Record
-from bft.core.messages import (
+from bft.core.new_view import valid_view_change
+from bft.core.quorum import Quorums
+from bft.core.statements import statements_in
+from bft.execution.convictions import Convictions
+from bft.protocol.messages import (
     Authenticated,
     Checkpoint,
     Commit,
@@ -18,10 +21,7 @@ from bft.core.messages import (
     Statement,
     ViewChange,
 )
-from bft.core.new_view import valid_view_change
-from bft.core.parameters import Parameters
-from bft.core.quorum import Quorums
-from bft.core.statements import statements_in
+from bft.protocol.parameters import Parameters
 
 
 def _position(statement: Statement) -> tuple[object, ...]:

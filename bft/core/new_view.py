@@ -9,7 +9,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from bft.core.messages import (
+from bft.core.quorum import Quorums
+from bft.protocol.messages import (
     NULL_DIGEST,
     Authenticated,
     CheckpointCertificate,
@@ -21,8 +22,7 @@ from bft.core.messages import (
     View,
     ViewChange,
 )
-from bft.core.parameters import Parameters
-from bft.core.quorum import Quorums
+from bft.protocol.parameters import Parameters
 
 
 def valid_view_change(view_change: ViewChange, quorums: Quorums, parameters: Parameters) -> bool:

@@ -11,12 +11,12 @@ from typing import Any
 from bft.core import effects
 from bft.core.clock import AgreedClock
 from bft.core.context import Context, CurrentView
-from bft.core.convictions import Convictions
 from bft.core.effects import Rejection
 from bft.core.evidence import evidence_of, proves
 from bft.core.invariants import invariant
-from bft.core.log import Log, Slot
-from bft.core.messages import (
+from bft.core.message_log import Log, Slot
+from bft.execution.convictions import Convictions
+from bft.protocol.messages import (
     EVIDENCE_IN_BATCH_MAX,
     NULL_DIGEST,
     Authenticated,

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple, Protocol, TypeVar
 
-from bft.core.messages import Authenticated, ClientKey, Digest, Seq, SignedMessage
-from bft.statemachine.versions import Versions
+from bft.governance.versions import Versions
+from bft.protocol.messages import Authenticated, ClientKey, Digest, Seq, SignedMessage
 
 S = TypeVar("S", bound=SignedMessage)
 

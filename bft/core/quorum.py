@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from bft.core.messages import (
+from bft.protocol.messages import (
     CertifiedBatch,
     CheckpointCertificate,
     PreparedCertificate,

@@ -9,10 +9,10 @@ from bft.core.amnesia import AmnesiaGuard
 from bft.core.checkpoints import Checkpoints
 from bft.core.context import Context
 from bft.core.effects import Record
-from bft.core.execution import Execution
-from bft.core.messages import Batch, CertifiedBatch, CheckpointCertificate, Digest, Seq
 from bft.core.ordering import Ordering
 from bft.core.view_change import ViewChanges
+from bft.execution.executor import Execution
+from bft.protocol.messages import Batch, CertifiedBatch, CheckpointCertificate, Digest, Seq
 
 
 def executed_at_most(records: Iterable[Record], snapshot: CheckpointCertificate) -> Seq:

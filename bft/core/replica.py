@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from bft.core import effects, replay
-from bft.core.administrators import Administrators
 from bft.core.amnesia import AmnesiaGuard
 from bft.core.checkpoints import Checkpoints
 from bft.core.clock import AgreedClock
@@ -31,11 +30,24 @@ from bft.core.events import (
     Tick,
 )
 from bft.core.evidence import proves
-from bft.core.execution import Execution
-from bft.core.fair_share import FairShare, Party
-from bft.core.helping import AmnesiacHelper, Favour, StragglerHelper
 from bft.core.invariants import invariant
-from bft.core.messages import (
+from bft.core.leadership_transfer import Resignation
+from bft.core.new_view import starting_checkpoint
+from bft.core.ordering import Ordering
+from bft.core.ports import Admission, Application, Signer
+from bft.core.quorum import Quorums
+from bft.core.rejoin_help import AmnesiacHelper, Favour, StragglerHelper
+from bft.core.retransmission import Retransmission
+from bft.core.slow_primary import SlowPrimaryDetector
+from bft.core.state_transfer import CatchUp, Repair, StateServer
+from bft.core.suspicion import Suspicion
+from bft.core.timers import Deadlines, Timer
+from bft.core.view_change import ViewChanges
+from bft.execution.executor import Execution
+from bft.execution.sessions import Disposition
+from bft.governance.administrators import Administrators
+from bft.governance.versions import Versions
+from bft.protocol.messages import (
     NULL_DIGEST,
     Authenticated,
     Batch,
@@ -66,21 +78,9 @@ from bft.core.messages import (
     View,
     ViewChange,
 )
-from bft.core.new_view import starting_checkpoint
-from bft.core.ordering import Ordering
-from bft.core.parameters import Parameters
-from bft.core.pending import PendingRequests
-from bft.core.ports import Admission, Application, Signer
-from bft.core.quorum import Quorums
-from bft.core.resignation import Resignation
-from bft.core.retransmission import Retransmission
-from bft.core.sessions import Disposition
-from bft.core.slow_primary import SlowPrimaryDetector
-from bft.core.state_transfer import CatchUp, Repair, StateServer
-from bft.core.suspicion import Suspicion
-from bft.core.timers import Deadlines, Timer
-from bft.core.view_change import ViewChanges
-from bft.statemachine.versions import Versions
+from bft.protocol.parameters import Parameters
+from bft.scheduling.fair_share import FairShare, Party
+from bft.scheduling.request_pool import PendingRequests
 
 _DIFFERENCES_TOLD = 4  # how many keys of a repaired state are named
 # So many changed keys are hashed before the checkpoint, because otherwise every client would wait for all its work at

@@ -10,9 +10,12 @@ from dataclasses import dataclass
 
 from bft.core.checkpoints import Checkpoints
 from bft.core.context import Context, CurrentView
-from bft.core.execution import Execution
-from bft.core.log import Slot
-from bft.core.messages import (
+from bft.core.message_log import Slot
+from bft.core.ordering import Ordering
+from bft.core.suspicion import Suspicion
+from bft.core.view_change import ViewChanges
+from bft.execution.executor import Execution
+from bft.protocol.messages import (
     Authenticated,
     Batch,
     Batches,
@@ -27,11 +30,8 @@ from bft.core.messages import (
     Status,
     View,
 )
-from bft.core.ordering import Ordering
-from bft.core.parameters import SECOND
-from bft.core.pending import PendingRequests
-from bft.core.suspicion import Suspicion
-from bft.core.view_change import ViewChanges
+from bft.protocol.parameters import SECOND
+from bft.scheduling.request_pool import PendingRequests
 
 _RESENT_SLOTS = 16  # how many unfinished slots a stalled replica repeats itself about
 _RESENT_PROPOSALS = 4

@@ -41,8 +41,8 @@ from collections import deque
 from collections.abc import Sequence
 
 from bft.core.context import Context
-from bft.core.messages import Authenticated, Request, Seq
-from bft.core.pending import PendingRequests
+from bft.protocol.messages import Authenticated, Request, Seq
+from bft.scheduling.request_pool import PendingRequests
 
 _COMMITS_KEPT = 16
 _LATE_TO_CONVINCE = 8  # long turn-arounds, less two for each short one

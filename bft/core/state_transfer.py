@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from bft.core import effects
 from bft.core.context import Context
 from bft.core.effects import Rejection
-from bft.core.messages import (
+from bft.core.ports import Application
+from bft.protocol.messages import (
     Batches,
     CertifiedBatch,
     CheckpointCertificate,
@@ -24,8 +25,7 @@ from bft.core.messages import (
     StateChunk,
     Status,
 )
-from bft.core.parameters import SECOND, Parameters
-from bft.core.ports import Application
+from bft.protocol.parameters import SECOND, Parameters
 
 _SERVE_LEASE_NS = 30 * SECOND  # a checkpoint that a peer is reading is kept this long after its last question
 _BACKUP = -1  # stands for all administrators who read a backup, in the place of a replica's id

@@ -7,7 +7,7 @@ from typing import Any
 
 from bft.core import effects
 from bft.core.effects import Record
-from bft.core.messages import (
+from bft.protocol.messages import (
     Authenticated,
     Batches,
     Bodies,

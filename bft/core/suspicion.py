@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from bft.core.context import Context, CurrentView
 from bft.core.effects import ViewChangeCause
-from bft.core.messages import RequestId, Seq, View
-from bft.core.pending import PendingRequests
+from bft.protocol.messages import RequestId, Seq, View
+from bft.scheduling.request_pool import PendingRequests
 
 _ARRIVAL_TIMEOUTS = 4  # so many more the primary gets while what it sends is still coming in
 _HELD_BACK_TIMEOUTS = 4  # for a request of a client that the primary may let wait for others

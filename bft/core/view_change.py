@@ -8,7 +8,7 @@ from bft.core import effects, new_view
 from bft.core.context import Context, CurrentView
 from bft.core.effects import Rejection, ViewChangeCause
 from bft.core.evidence import evidence_of
-from bft.core.messages import (
+from bft.protocol.messages import (
     Authenticated,
     Batch,
     CheckpointCertificate,

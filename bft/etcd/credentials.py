@@ -7,9 +7,9 @@ import grpc
 
 from bft.config import load_cluster
 from bft.errors import ConfigurationError
-from crypto import tls
-from crypto.certificates import InvalidCertificate, authority_of_pem
-from crypto.keys import InvalidKey
+from bft_crypto import tls
+from bft_crypto.certificates import InvalidCertificate, authority_of_pem
+from bft_crypto.keys import InvalidKey
 
 
 def server_credentials(directory: Path, certificate: Path, key: Path) -> grpc.ServerCredentials:

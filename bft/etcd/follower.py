@@ -5,10 +5,10 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Final, Protocol
 
+from bft import kv
 from bft.client import Change, Consistency, Read, Result
 from bft.errors import ApplicationError, Compacted, EnvironmentFailure, NoQuorum, Overloaded, SessionLost, Timeout
 from bft.etcd.mirror import INCOMPLETE, Mirror, Pair
-from bft.statemachine import kv
 
 _PATIENCE_S: Final = 30.0  # as the SDK has for a call
 _CHANGES_UNASKED_MAX: Final = 1000  # then we ask what the store has forgotten, even if no client reads

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from bft import kv
 from bft.errors import ApplicationError, Timeout
 from bft.etcd.checks import check_delete, check_put, check_range, check_transaction, keys_of
 from bft.etcd.errors import COMPACTED, FUTURE, TOO_MANY_OPERATIONS, Refused
@@ -20,7 +21,6 @@ from bft.etcd.messages import (
     TxnResponse,
 )
 from bft.etcd.transactions import Outcome, Plan, fill_range, read
-from bft.statemachine import kv
 
 
 class KV:

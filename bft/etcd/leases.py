@@ -4,6 +4,7 @@ import secrets
 from collections.abc import AsyncIterator
 from typing import Final
 
+from bft import kv
 from bft.errors import ApplicationError
 from bft.etcd.descriptors import added
 from bft.etcd.errors import LEASE_NOT_FOUND, LEASE_TOO_LONG
@@ -19,8 +20,7 @@ from bft.etcd.messages import (
     LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 )
-from bft.statemachine import kv
-from bft.statemachine.kv.types import LEASE_MAX, TTL_NS_MAX
+from bft.kv.types import LEASE_MAX, TTL_NS_MAX
 
 TTL_MIN_S: Final = 2
 TTL_MAX_S: Final = 9_000_000_000

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from sortedcontainers import SortedDict
 
-from bft.statemachine.kv import Entry, Event, EventKind
+from bft.kv import Entry, Event, EventKind
 
 Pair = tuple[bytes, Entry]
 INCOMPLETE: Final = -1  # in place of a revision; no condition of a transaction holds since then

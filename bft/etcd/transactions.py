@@ -10,6 +10,7 @@ from collections.abc import Callable
 from operator import eq, gt, itemgetter, lt, ne
 from typing import Any, Final
 
+from bft import kv
 from bft.etcd.checks import Keys, keys_of
 from bft.etcd.descriptors import added
 from bft.etcd.errors import COMPACTED, FUTURE, KEY_NOT_FOUND, LEASE_NOT_FOUND
@@ -30,8 +31,7 @@ from bft.etcd.messages import (
     TxnResponse,
 )
 from bft.etcd.mirror import Mirror, Pair, View
-from bft.statemachine import kv
-from bft.statemachine.kv import Entry
+from bft.kv import Entry
 
 _RELATIONS: Final = {
     CompareResult.EQUAL: eq,

@@ -7,14 +7,14 @@ from typing import Final
 
 from bft.codec import encode_frame
 from bft.config import Address
-from bft.core.administrators import CA_DECIDES, Administrators
 from bft.core.effects import Rejection
-from bft.core.messages import Refusal
+from bft.governance.administrators import CA_DECIDES, Administrators
+from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Link, LinkRefused, LinkSettings
 from bft.net.inbox import Inbox, Source
-from bft.net.link import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Link, LinkRefused, LinkSettings
 from bft.net.listener import Listener
 from bft.net.notices import Notices
-from crypto.certificates import Certificate, Role
+from bft.protocol.messages import Refusal
+from bft_crypto.certificates import Certificate, Role
 
 LINKS_MAX: Final = 512
 LINKS_PER_CLIENT_MAX: Final = 64  # as many as it may have sessions, by default: one each for a pool of processes

@@ -12,7 +12,7 @@ from typing import Final
 import structlog
 
 from bft.config import Address
-from bft.net.link import Link
+from bft.net.connection import Link
 from bft.net.notices import Notices
 from bft.net.tcp import dial, explain, keep_alive
 

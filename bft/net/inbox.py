@@ -16,8 +16,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from bft.core.fair_share import FairShare
-from bft.net.link import Link
+from bft.net.connection import Link
+from bft.scheduling.fair_share import FairShare
 
 TURNS_NS: Final = 2_000_000  # of one replica in a round; the last turn may go past it
 CLIENT_TURNS_NS: Final = 10_000_000  # of one client: long enough for what it sends at once to become one batch

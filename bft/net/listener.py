@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from bft.config import Address
-from bft.net.link import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Link
+from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Link
 from bft.net.notices import Notices
 from bft.net.tcp import cannot_listen, explain, keep_alive, listen
 

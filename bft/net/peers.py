@@ -11,12 +11,12 @@ from typing import Final
 
 from bft.codec import MessageType
 from bft.config import Address, ClusterConfig
+from bft.net.connection import Link, LinkRefused, LinkSettings
 from bft.net.dialer import Dialer
 from bft.net.inbox import Inbox, Source
-from bft.net.link import Link, LinkRefused, LinkSettings
 from bft.net.listener import Listener
 from bft.net.notices import Notices
-from crypto.certificates import Role
+from bft_crypto.certificates import Role
 
 INBOUND_ITEMS_MAX: Final = 4096
 INBOUND_BYTES_MAX: Final = 16 << 20

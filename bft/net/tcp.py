@@ -11,7 +11,7 @@ from typing import Final
 
 from bft.config import Address
 from bft.errors import EnvironmentFailure
-from bft.net.link import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Link
+from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Link
 
 _CONNECT_TIMEOUT_S: Final = 10.0
 _BACKLOG: Final = 256

@@ -1,6 +1,6 @@
 """The asyncio shell round the core: one replica as a process."""
 
-import bft.telemetry  # noqa: F401 (before the others, because it says what structlog loads)
+import bft.node.logs  # noqa: F401 (before the others, because it says what structlog loads)
 from bft.node.node import Node, ReplicaFactory, StateFactory
 from bft.node.run import run
 

@@ -9,17 +9,17 @@ from bft.codec import Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Wat
 from bft.config import ClusterConfig
 from bft.core.effects import Rejection
 from bft.core.events import Instant
-from bft.core.fair_share import FairShare
-from bft.core.messages import FetchState, Refusal, Seq
 from bft.core.replica import Replica
+from bft.execution.replicated_state import ReplicatedState
 from bft.net.clients import ClientPort
-from bft.net.link import Link
+from bft.net.connection import Link
 from bft.node.gate import ClientQuery, StateQuestion
 from bft.node.outgoing import Round
 from bft.node.watches import Watches
-from bft.state_proof import StateProof
-from bft.statemachine.api import Poll
-from bft.statemachine.replicated import ReplicatedState
+from bft.proofs.state_proof import StateProof
+from bft.protocol.messages import FetchState, Refusal, Seq
+from bft.scheduling.fair_share import FairShare
+from bft.service.state_machine import Poll
 
 _NO_RIGHT: Final = encode_frame(Refusal(0, 0, Rejection.NO_RIGHT))
 _EARLY_BYTES_MAX: Final = 256 << 10  # of one link's questions that wait

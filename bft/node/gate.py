@@ -9,10 +9,14 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
-from bft.auth import Authenticator
 from bft.codec import Inspect, MessageType, Prove, Query, Watch, decode_body
+from bft.codec.auth import Authenticator
 from bft.core.events import ClientRequest, Event, Received
-from bft.core.messages import (
+from bft.errors import InvalidMessage
+from bft.net.clients import ClientPort
+from bft.net.connection import Link
+from bft.net.inbox import Frame
+from bft.protocol.messages import (
     Authenticated,
     Batches,
     Bodies,
@@ -25,11 +29,7 @@ from bft.core.messages import (
     RequestKind,
     StateChunk,
 )
-from bft.errors import InvalidMessage
-from bft.net.clients import ClientPort
-from bft.net.inbox import Frame
-from bft.net.link import Link
-from crypto.certificates import Role
+from bft_crypto.certificates import Role
 
 _VOTES: Final = frozenset({MessageType.PREPARE, MessageType.COMMIT})
 _ANSWERS: Final[dict[int, type]] = {  # large, and useful only as an answer to our question

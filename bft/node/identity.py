@@ -7,12 +7,13 @@ from datetime import UTC, datetime
 from shlex import quote
 
 from bft.config import ClusterConfig, ReplicaConfig, read_file
-from bft.core.messages import ClientKey
 from bft.core.ports import Admitted, RevokedCertificates
-from bft.epochs import ordered_change
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage
-from crypto import tls
-from crypto.certificates import (
+from bft.proofs.epochs import ordered_change
+from bft.protocol.messages import ClientKey
+from bft_crypto import tls
+from bft_crypto.ca_commands import ORDER_SIZE, Order, is_given, named_in
+from bft_crypto.certificates import (
     Certificate,
     ExpiredCertificate,
     InvalidCertificate,
@@ -23,11 +24,10 @@ from crypto.certificates import (
     read_authority,
     verify_certificate,
 )
-from crypto.digests import sha256
-from crypto.keys import InvalidKey, PrivateKey
-from crypto.revocation import verify_revocations
-from crypto.signatures import Domain
-from crypto.succession import ORDER_SIZE, Order, is_given, named_in
+from bft_crypto.digests import sha256
+from bft_crypto.keys import InvalidKey, PrivateKey
+from bft_crypto.revocation import verify_revocations
+from bft_crypto.signatures import Domain
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,11 +11,10 @@ from typing import Any, Final, TypeAlias
 
 import structlog
 
-from bft.auth import Authenticator, KeySigner, VerifiedStatements
 from bft.codec import EpochLinks, Limits, encode_frame
+from bft.codec.auth import Authenticator, KeySigner, VerifiedStatements
 from bft.config import Address, ClusterConfig, ReplicaConfig
 from bft.core import effects as fx
-from bft.core.administrators import ADMINISTRATORS_KEY
 from bft.core.effects import Effect, Rejection
 from bft.core.events import (
     ClientRequest,
@@ -29,24 +28,15 @@ from bft.core.events import (
     StateDamaged,
     Tick,
 )
-from bft.core.messages import (
-    Authenticated,
-    Batch,
-    ClientKey,
-    Refusal,
-    Reply,
-    Request,
-    RequestKind,
-    Seq,
-    StableCheckpoint,
-)
 from bft.core.replica import Replica
-from bft.epochs import Epochs, certificate_in, make_link
 from bft.errors import ConfigurationError, InvalidMessage, VerificationFailed
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.administrators import ADMINISTRATORS_KEY
+from bft.governance.versions import Versions
 from bft.net.clients import OUTBOUND_BYTES_MAX as CLIENT_OUTBOUND_BYTES_MAX
 from bft.net.clients import ClientPort
+from bft.net.connection import Link, LinkSettings
 from bft.net.inbox import Frame, Inbox
-from bft.net.link import Link, LinkSettings
 from bft.net.notices import Notices
 from bft.net.peers import OUTBOUND_BYTES_MAX as PEER_OUTBOUND_BYTES_MAX
 from bft.net.peers import PeerNetwork
@@ -66,12 +56,22 @@ from bft.node.spare_time import SpareTime
 from bft.node.status import status_of
 from bft.node.useless_frames import UselessFrames
 from bft.node.watches import Watches
-from bft.statemachine.api import StateMachine
-from bft.statemachine.loader import ServiceNotFound, load_service
-from bft.statemachine.replicated import ReplicatedState
-from bft.statemachine.versions import Versions
+from bft.proofs.epochs import Epochs, certificate_in, make_link
+from bft.protocol.messages import (
+    Authenticated,
+    Batch,
+    ClientKey,
+    Refusal,
+    Reply,
+    Request,
+    RequestKind,
+    Seq,
+    StableCheckpoint,
+)
+from bft.service.loader import ServiceNotFound, load_service
+from bft.service.state_machine import StateMachine
 from bft.storage.directory import DataDirectory, Recovered
-from bft.storage.logfile import Identity
+from bft.storage.wal_format import Identity
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,10 +8,10 @@ import structlog
 
 from bft.core import effects as fx
 from bft.core.effects import Effect
-from bft.core.messages import Seq, View
 from bft.errors import DivergedError
 from bft.node.counters import Counters
 from bft.node.transfer import TransferProgress
+from bft.protocol.messages import Seq, View
 
 _log = structlog.get_logger()
 

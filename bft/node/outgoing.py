@@ -13,14 +13,14 @@ from msgspec import Struct, field
 
 from bft.codec import Replies, encode_frame
 from bft.core.effects import SendReply
-from bft.core.messages import Outcome, PeerMessage, Refusal, ReplicaId, Reply, ReplyStatus, Seq
 from bft.errors import StorageFailure
 from bft.net.clients import ClientPort
-from bft.net.link import Link
+from bft.net.connection import Link
 from bft.net.peers import PeerNetwork
 from bft.node.phases import Phase, Phases
-from bft.storage.log import RecordLog
+from bft.protocol.messages import Outcome, PeerMessage, Refusal, ReplicaId, Reply, ReplyStatus, Seq
 from bft.storage.records import Entry, RecordType
+from bft.storage.wal import RecordLog
 
 ROUNDS_MAX: Final = 4  # more rounds than these do not wait for the disk: the core waits too
 WAITING_BYTES_MAX: Final = 32 << 20  # of frames in these rounds

@@ -14,16 +14,16 @@ from typing import Any, Final, NoReturn
 import structlog
 
 from bft import __version__
-from bft.admin.server import AdminServer
 from bft.codec import Limits
 from bft.config import Address, ReplicaConfig
-from bft.epochs import Epochs
 from bft.errors import InvalidMessage, Removed, VerificationFailed
+from bft.net.connection import Link, LinkRefused, LinkSettings
 from bft.net.dialer import Dialer
-from bft.net.link import Link, LinkRefused, LinkSettings
 from bft.net.listener import Listener
 from bft.net.notices import Notices
 from bft.node.identity import OwnIdentity
+from bft.node.monitoring_port import AdminServer
+from bft.proofs.epochs import Epochs
 
 FAREWELL_S: Final = 600.0
 WAITS: Final = "waits until it is taken in"  # in its status; `bft cluster reconfigure` looks for it

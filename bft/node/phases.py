@@ -9,7 +9,7 @@ from enum import IntEnum
 from typing import Final
 
 from bft.core.effects import Accepted, Committed, Prepared, Record
-from bft.core.messages import Seq
+from bft.protocol.messages import Seq
 
 TIMED_EVERY_NS: Final = 50_000_000
 _LATEST: Final = 100

@@ -3,13 +3,13 @@
 import structlog
 
 from bft.config import ReplicaConfig
-from bft.core.messages import CheckpointCertificate
-from bft.core.parameters import Beginning
 from bft.core.replica import Replica
 from bft.errors import DataDirectoryError, ForeignDataError
+from bft.execution.replicated_state import ReplicatedState
 from bft.node.snapshots import SnapshotWriter
-from bft.statemachine.replicated import ReplicatedState
-from bft.statemachine.trie import MerkleTrie
+from bft.protocol.messages import CheckpointCertificate
+from bft.protocol.parameters import Beginning
+from bft.state.trie import MerkleTrie
 from bft.storage.backup import read_genesis
 from bft.storage.directory import DataDirectory, Recovered
 

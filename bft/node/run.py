@@ -14,18 +14,18 @@ from typing import Any, Final
 import structlog
 import uvloop
 
-from bft import telemetry
-from bft.admin.server import AdminServer
 from bft.config import ReplicaConfig, load_replica
 from bft.core.replica import Replica
-from bft.epochs import KNOWN_EPOCHS, Epochs, known_epochs
 from bft.errors import BftError, ExitCode, Outdated
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.versions import UnknownVersion
+from bft.node import logs as telemetry
 from bft.node.allocator import keep_large_blocks, return_free_pages
 from bft.node.identity import load_identity
+from bft.node.monitoring_port import AdminServer
 from bft.node.node import Estate, NextEpoch, Node, ReplicaFactory, StateFactory
 from bft.node.outside import Outside, is_inside
-from bft.statemachine.replicated import ReplicatedState
-from bft.statemachine.versions import UnknownVersion
+from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
 from bft.storage.directory import note_lost
 
 # The log's writer thread needs the interpreter after each system call.  With the default of 5 ms it would wait that

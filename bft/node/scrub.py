@@ -6,7 +6,7 @@ from typing import Final
 
 import structlog
 
-from bft.statemachine.scrub import Scrub
+from bft.state.scrub import Scrub
 
 _SLICE_BYTES: Final = 256 << 10  # about a millisecond, between two rounds of the protocol
 _SLICE_EVERY_S: Final = 0.05  # so at most about a fiftieth of one core, and 5 MB a second

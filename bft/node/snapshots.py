@@ -9,10 +9,10 @@ from typing import Final
 
 import structlog
 
-from bft.core.messages import GENESIS, CheckpointCertificate, Seq
 from bft.errors import StorageFailure
-from bft.statemachine.trie import MerkleTrie
-from bft.storage.room import NoRoom
+from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq
+from bft.state.trie import MerkleTrie
+from bft.storage.disk_space import NoRoom
 from bft.storage.snapshot import SnapshotStore
 
 # After a save the writer rests this many times as long as the save took, so that it needs at most a fifth of one core.

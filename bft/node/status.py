@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from bft import __version__
 from bft.codec import encode_body
-from crypto.digests import sha256
+from bft_crypto.digests import sha256
 
 if TYPE_CHECKING:
     from bft.node.node import Node

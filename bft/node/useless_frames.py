@@ -9,8 +9,8 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from bft.core.messages import ReplicaId
 from bft.net.inbox import Source
+from bft.protocol.messages import ReplicaId
 
 _CHARGED_EVERY_NS: Final = 10_000_000
 

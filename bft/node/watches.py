@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from bft.codec import QueryAnswer, Watch, encode_frame
-from bft.core.fair_share import FairShare
-from bft.core.messages import Seq
 from bft.net.clients import ClientPort
-from bft.net.link import Link
-from bft.statemachine.api import Poll
-from bft.statemachine.results import encode_error
+from bft.net.connection import Link
+from bft.protocol.messages import Seq
+from bft.scheduling.fair_share import FairShare
+from bft.service.results import encode_error
+from bft.service.state_machine import Poll
 
 WAIT_MAX_S: Final = 30.0
 WATCHES_MAX: Final = 4096

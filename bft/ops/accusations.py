@@ -7,13 +7,13 @@ from bft.errors import InvalidMessage, VerificationFailed
 
 if TYPE_CHECKING:
     from bft.config import ClusterConfig
-    from bft.core.messages import Evidence
+    from bft.protocol.messages import Evidence
 
 
 def open_evidence(body: bytes, config: "ClusterConfig") -> "Evidence":
     """The evidence in a frame's body, if it proves the accused faulty.  Raises VerificationFailed."""
-    from bft.auth import Authenticator
     from bft.codec import Limits, MessageType
+    from bft.codec.auth import Authenticator
     from bft.core.evidence import proves
     from bft.core.quorum import Quorums
 

@@ -8,13 +8,13 @@ from typing import NamedTuple
 
 from bft.client import connect
 from bft.client.admin import Admin
-from bft.core.administrators import Administrators, encode_admission
 from bft.errors import ConfigurationError
+from bft.governance.administrators import Administrators, encode_admission
 from bft.ops.approvals import COMMAND_VALID_NS
 from bft.ops.certificates import CertificateRegistry
-from bft.statemachine.api import ApplicationError
-from crypto.ca import CertificateAuthority
-from crypto.certificates import Certificate, Role
+from bft.service.state_machine import ApplicationError
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import Certificate, Role
 
 
 class Appointment(NamedTuple):

@@ -7,12 +7,12 @@ from typing import Final
 
 from bft.client import Client
 from bft.client.admin import Admin
-from bft.core.messages import RequestKind
-from bft.core.proposals import VALID_NS_MAX, decode_proposals, encode_decision
 from bft.errors import ApplicationError, BftError
+from bft.governance.pending_commands import VALID_NS_MAX, decode_proposals, encode_decision
 from bft.ops.descriptions import identifier, state, summary
 from bft.ops.progress import Report, ignore
-from bft.statemachine.results import Error, decode_result
+from bft.protocol.messages import RequestKind
+from bft.service.results import Error, decode_result
 
 COMMAND_VALID_NS: Final = 600 * 10**9  # afterwards a command that seemed to have failed is void
 _POLL_S: Final = 1.0

@@ -5,13 +5,13 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from bft.audit import Answer, Gap, Line, follows, last_line, verified
 from bft.client import connect
 from bft.client.admin import Admin
-from bft.epochs import public_epochs
 from bft.errors import EnvironmentFailure
 from bft.ops.receipts import save_receipt
-from bft.receipt import Receipt
+from bft.proofs.audit import Answer, Gap, Line, follows, last_line, verified
+from bft.proofs.epochs import public_epochs
+from bft.proofs.receipt import Receipt
 
 _SUFFIX: Final = ".receipt"
 

@@ -10,16 +10,16 @@ from bft.client import connect
 from bft.client.admin import StateReader
 from bft.client.identity import identity_directory, load_identity
 from bft.config import ClusterConfig
-from bft.epochs import Epochs, load_epochs
 from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.execution.replicated_state import restored_content
+from bft.kv import encode_status
 from bft.ops.progress import TransferProgress, ignore
 from bft.ops.provisioning import Genesis, Plan, create_cluster
-from bft.statemachine.kv import encode_status
-from bft.statemachine.loader import KEY_VALUE
-from bft.statemachine.replicated import restored_content
-from bft.statemachine.trie import MerkleTrie
+from bft.proofs.epochs import Epochs, load_epochs
+from bft.service.loader import KEY_VALUE
+from bft.state.trie import MerkleTrie
 from bft.storage import backup as files
-from crypto.certificates import Role
+from bft_crypto.certificates import Role
 
 
 class SavedBackup(NamedTuple):

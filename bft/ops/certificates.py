@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from bft.client.identity import CERTIFICATE_FILE, identity_directory, load_identity
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
 from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, ClusterDirectory
-from crypto.ca import AUTHORITY_DAYS, LEAF_DAYS, CertificateAuthority, read_issued, read_revocations
-from crypto.certificates import (
+from bft_crypto.ca import AUTHORITY_DAYS, LEAF_DAYS, CertificateAuthority, read_issued, read_revocations
+from bft_crypto.certificates import (
     Certificate,
     InvalidCertificate,
     Role,
@@ -24,9 +24,9 @@ from crypto.certificates import (
     read_authority,
     verify_certificate,
 )
-from crypto.files import replace
-from crypto.keys import InvalidKey
-from crypto.revocation import RevocationList, verify_revocations
+from bft_crypto.files import replace
+from bft_crypto.keys import InvalidKey
+from bft_crypto.revocation import RevocationList, verify_revocations
 
 REPLICA_CERTIFICATE: Final = "replica.crt"
 _SOON_NS: Final = 30 * 86_400 * 10**9

@@ -4,17 +4,17 @@ import re
 from contextlib import suppress
 from typing import Any, Final
 
-from bft.core.administrators import Administrators
-from bft.core.messages import RequestKind
-from bft.core.proposals import Proposal
-from bft.epochs import Change
+from bft.governance.access_control import described
+from bft.governance.administrators import Administrators
+from bft.governance.pending_commands import Proposal
+from bft.kv import prefix_end
 from bft.messagepack import unpack
 from bft.ops.escaping import plain
-from bft.statemachine.api import ApplicationError
-from bft.statemachine.kv import prefix_end
-from bft.statemachine.results import Error, decode_result
-from bft.statemachine.rights import described
-from crypto.succession import ORDER_SIZE
+from bft.proofs.epochs import Change
+from bft.protocol.messages import RequestKind
+from bft.service.results import Error, decode_result
+from bft.service.state_machine import ApplicationError
+from bft_crypto.ca_commands import ORDER_SIZE
 
 _ID_LENGTH: Final = 12
 _SECOND_NS: Final = 10**9

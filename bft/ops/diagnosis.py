@@ -19,8 +19,8 @@ from bft.ops.health import Verdict, judge, stands_still, stuck
 from bft.ops.lifecycle import last_words
 from bft.ops.observation import Observation, check_certificate, observe
 from bft.ops.upgrade import NotYet, next_versions
-from crypto.ca import KEY_FILE, REVOCATIONS_FILE
-from crypto.digests import sha256
+from bft_crypto.ca import KEY_FILE, REVOCATIONS_FILE
+from bft_crypto.digests import sha256
 
 
 def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from bft.config import Address, ClusterConfig, load_replica
-from bft.epochs import load_epochs
 from bft.errors import BftError, EnvironmentFailure
+from bft.proofs.epochs import load_epochs
 
 CLUSTER_FILE: Final = "cluster.toml"
 CA_FILE: Final = "ca.crt"

@@ -9,22 +9,22 @@ from pathlib import Path
 from shlex import quote
 from typing import Any, NamedTuple
 
-from bft.auth import Authenticator
 from bft.codec import FrameSplitter, Limits, MessageType, encode_frame
+from bft.codec.auth import Authenticator
 from bft.config import ClusterConfig, load_replica
 from bft.core.evidence import proofs_in
-from bft.core.messages import Checkpoint, Evidence, ViewChange
 from bft.core.quorum import Quorums
-from bft.epochs import Epochs, in_present_epoch
 from bft.errors import ConfigurationError, InvalidMessage, NoQuorum, VerificationFailed
 from bft.ops.accusations import open_evidence
 from bft.ops.directory import ClusterDirectory
 from bft.ops.launcher import replica_environment
 from bft.ops.observation import Observation, check_certificate, observe
 from bft.ops.progress import Report, ignore
-from bft.storage.logfile import Identity
+from bft.proofs.epochs import Epochs, in_present_epoch
+from bft.protocol.messages import Checkpoint, Evidence, ViewChange
 from bft.storage.records import decode_records, of_epoch
-from bft.storage.segments import read
+from bft.storage.wal_format import Identity
+from bft.storage.wal_segments import read
 
 
 class Proof(NamedTuple):

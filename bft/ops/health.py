@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from bft.core.parameters import Parameters
 from bft.core.quorum import Quorums
 from bft.ops.directory import ClusterDirectory
 from bft.ops.observation import Observation, check_certificate, observe
+from bft.protocol.parameters import Parameters
 
 _CLOCKS_APART_S: Final = 10  # replicas refuse proposals from 30 s away; all are asked within a few seconds
 _MANY_REJECTIONS: Final = 100  # a second; every view change causes a few

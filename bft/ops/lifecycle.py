@@ -9,7 +9,6 @@ from shlex import quote
 from typing import Final, NamedTuple
 
 from bft.config import ClusterConfig, load_replica
-from bft.core.parameters import ORIGIN
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode
 from bft.ops import launcher
@@ -17,8 +16,9 @@ from bft.ops.directory import CLUSTER_FILE, ClusterDirectory
 from bft.ops.health import Verdict, judge
 from bft.ops.observation import Observation, observe
 from bft.ops.progress import Report, ignore
+from bft.protocol.parameters import ORIGIN
 
-BYZANTINE_MODULE: Final = "bft.testing.run_byzantine"  # by name only: no product module imports it
+BYZANTINE_MODULE: Final = "bft.sim.run_byzantine"  # by name only: no product module imports it
 _POLL_S: Final = 0.1
 _TAIL_LINES: Final = 12
 

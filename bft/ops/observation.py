@@ -26,7 +26,7 @@ from bft.ops.replica_status import read_identity, read_status
 
 if TYPE_CHECKING:
     from bft.client.identity import ClientIdentity
-    from bft.core.messages import Evidence
+    from bft.protocol.messages import Evidence
 
 TIMEOUT_S: Final = 2.0
 _LINK_TIMEOUT_S: Final = 4.0  # with the TLS handshake, and behind what other clients ask
@@ -116,7 +116,7 @@ class _Administrator:
     def directory(self) -> Path | None:
         """Where key and certificate are; None if no administrator's are here."""
         from bft.client.identity import CERTIFICATE_FILE
-        from crypto.certificates import Certificate, InvalidCertificate, Role
+        from bft_crypto.certificates import Certificate, InvalidCertificate, Role
 
         for path in sorted((self._cluster.directory / CLIENTS).glob(f"*/{CERTIFICATE_FILE}")):
             with suppress(InvalidCertificate, OSError):

@@ -14,22 +14,22 @@ from typing import Final, TypeVar
 
 from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, read_file
 from bft.config.cluster import Option
-from bft.core.administrators import ADMINISTRATORS_KEY, CA_DECIDES, Administrators
-from bft.core.parameters import ORIGIN, Parameters
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
+from bft.governance.administrators import ADMINISTRATORS_KEY, CA_DECIDES, Administrators
+from bft.governance.versions import FIRST, NEWEST, Versions
 from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, CLUSTER_FILE, replica_directory
-from bft.statemachine.api import STORE_BYTES_MAX, ApplicationError
-from bft.statemachine.loader import KEY_VALUE, ServiceNotFound, load_service, parts_of
-from bft.statemachine.store import system_key
-from bft.statemachine.versions import FIRST, NEWEST, Versions
+from bft.protocol.parameters import ORIGIN, Parameters
+from bft.service.loader import KEY_VALUE, ServiceNotFound, load_service, parts_of
+from bft.service.state_machine import STORE_BYTES_MAX, ApplicationError
+from bft.state.store import system_key
 from bft.storage.backup import write_genesis
 from bft.storage.directory import begin
 from bft.storage.files import sync_directory, sync_tree
-from crypto.ca import LEAF_DAYS, CertificateAuthority, host_name
-from crypto.certificates import Certificate, Role, is_name
-from crypto.digests import sha256
-from crypto.files import replace as replace_file
-from crypto.keys import InvalidKey, PrivateKey, PublicKey
+from bft_crypto.ca import LEAF_DAYS, CertificateAuthority, host_name
+from bft_crypto.certificates import Certificate, Role, is_name
+from bft_crypto.digests import sha256
+from bft_crypto.files import replace as replace_file
+from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
 
 PORTS_APART: Final = 100  # peers at the base port and up, clients 100 above, administrators 200 above
 _UNFINISHED: Final = ".unfinished"

@@ -16,9 +16,7 @@ from bft.client import Client, connect
 from bft.client.admin import Admin, StateReader, UselessAnswer, connected
 from bft.client.identity import identity_directory, load_identity
 from bft.config import Address, ReplicaEntry, dump_replica, read_file
-from bft.core.messages import RequestKind
 from bft.core.quorum import Quorums
-from bft.epochs import KNOWN_EPOCHS, Change, Epochs, load_epochs
 from bft.errors import ApplicationError, ConfigurationError, InvalidArgument, NoQuorum
 from bft.ops import launcher
 from bft.ops.approvals import submit
@@ -29,11 +27,13 @@ from bft.ops.lifecycle import start
 from bft.ops.observation import observe
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.provisioning import PORTS_APART, make_whole
+from bft.proofs.epochs import KNOWN_EPOCHS, Change, Epochs, load_epochs
+from bft.protocol.messages import RequestKind
 from bft.storage.backup import open_certificate, write_genesis
 from bft.storage.directory import begin
-from crypto.ca import host_name
-from crypto.files import locked
-from crypto.keys import PrivateKey
+from bft_crypto.ca import host_name
+from bft_crypto.files import locked
+from bft_crypto.keys import PrivateKey
 
 _POLL_S: Final = 0.1
 _LEFT: Final = "left"  # the files of replicas that were replaced or removed

@@ -5,12 +5,12 @@ from typing import NamedTuple
 
 from bft.codec import Limits
 from bft.config import load_replica
-from bft.epochs import in_present_epoch
 from bft.errors import ForeignDataError
 from bft.ops.launcher import replica_environment
+from bft.proofs.epochs import in_present_epoch
 from bft.storage import repair
 from bft.storage.directory import Lock
-from bft.storage.logfile import Identity
+from bft.storage.wal_format import Identity
 
 
 class RepairResult(NamedTuple):

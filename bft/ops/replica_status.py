@@ -7,8 +7,8 @@ import re
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
+from bft.governance.versions import Versions
 from bft.ops.escaping import plain
-from bft.statemachine.versions import Versions
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _NATURAL_END: Final = 1 << 64

@@ -9,7 +9,7 @@ from bft.client import connect
 from bft.client.admin import Admin
 from bft.errors import BftError, ConfigurationError, ExitCode, InvalidArgument
 from bft.ops.certificates import CertificateRegistry
-from crypto.revocation import RevocationList
+from bft_crypto.revocation import RevocationList
 
 
 def revoke_certificates(

@@ -7,14 +7,14 @@ from typing import Final, TypeVar
 
 from bft.client import connect
 from bft.client.admin import Admin
-from bft.core.messages import RequestKind
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ExitCode
+from bft.governance.versions import FIRST, Versions
 from bft.ops.approvals import submit
 from bft.ops.directory import ClusterDirectory
 from bft.ops.observation import Observation, observe
 from bft.ops.progress import Report, ignore
-from bft.statemachine.versions import FIRST, Versions
+from bft.protocol.messages import RequestKind
 
 _POLL_S: Final = 0.2
 T = TypeVar("T", int, Versions)

@@ -17,15 +17,15 @@ from pathlib import Path
 from typing import BinaryIO, Final
 from zlib import crc32
 
-from bft.auth import Authenticator
 from bft.codec import Limits, MessageType
+from bft.codec.auth import Authenticator
 from bft.config import ClusterConfig
-from bft.core.messages import CheckpointCertificate, StableCheckpoint
 from bft.core.quorum import Quorums
 from bft.errors import DataDirectoryError, EnvironmentFailure, InvalidMessage, VerificationFailed
-from bft.statemachine.trie import MerkleTrie
+from bft.protocol.messages import CheckpointCertificate, StableCheckpoint
+from bft.state.trie import MerkleTrie
 from bft.storage.files import sync_directory
-from bft.storage.logfile import other_format
+from bft.storage.wal_format import other_format
 
 FORMAT_VERSION: Final = 2
 _MAGIC: Final = b"bft-back"

@@ -24,16 +24,16 @@ from bft.codec import Limits
 from bft.config import Durability
 from bft.config.replica import FIRST_START
 from bft.core.effects import Record
-from bft.core.messages import GENESIS as GENESIS_CERTIFICATE
-from bft.core.messages import CheckpointCertificate, Seq
 from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
+from bft.protocol.messages import GENESIS as GENESIS_CERTIFICATE
+from bft.protocol.messages import CheckpointCertificate, Seq
+from bft.storage.disk_space import Room
 from bft.storage.fetched import FetchedNodes
 from bft.storage.files import remove, rename, sync_directory, touch
-from bft.storage.log import SEGMENT_BYTES, FileLog, MemoryLog, RecordLog
-from bft.storage.logfile import Identity
 from bft.storage.records import Entry, RecordEncoder, RecordType, decode_records, epoch_begins, of_epoch, retained
-from bft.storage.room import Room
 from bft.storage.snapshot import SnapshotStore
+from bft.storage.wal import SEGMENT_BYTES, FileLog, MemoryLog, RecordLog
+from bft.storage.wal_format import Identity
 
 LOCK: Final = "LOCK"
 LOST: Final = "LOST"

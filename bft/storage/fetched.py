@@ -14,7 +14,7 @@ from typing import BinaryIO, Final
 
 import structlog
 
-from bft.statemachine.trie import DEPTH_MAX, HASH_BYTES
+from bft.state.trie import DEPTH_MAX, HASH_BYTES
 
 FETCHED: Final = "fetched"
 _HEAD: Final = struct.Struct(">BI")

@@ -24,7 +24,7 @@ from itertools import chain, pairwise
 from typing import Any, Final
 
 from bft.messagepack import pack, unpack_stream
-from bft.statemachine.trie import MerkleTrie
+from bft.state.trie import MerkleTrie
 
 _TURN: Final = 1 << 32
 _SWEPT: Final = 2  # the list of changes is then half as large as the table

@@ -27,7 +27,9 @@ from bft.core.effects import (
     Spoke,
     Stable,
 )
-from bft.core.messages import (
+from bft.errors import DataDirectoryError, ForeignDataError, InvalidMessage
+from bft.messagepack import pack
+from bft.protocol.messages import (
     Authenticated,
     Batch,
     Batches,
@@ -38,8 +40,6 @@ from bft.core.messages import (
     Seq,
     StableCheckpoint,
 )
-from bft.errors import DataDirectoryError, ForeignDataError, InvalidMessage
-from bft.messagepack import pack
 
 
 class RecordType(IntEnum):

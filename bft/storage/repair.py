@@ -10,14 +10,14 @@ from typing import Final, NamedTuple
 
 from bft.codec import Limits
 from bft.errors import DataDirectoryError, EnvironmentFailure, ForeignDataError, StorageFailure
-from bft.statemachine.trie import MerkleTrie
-from bft.storage import segments
+from bft.state.trie import MerkleTrie
+from bft.storage import wal_segments as segments
 from bft.storage.directory import LOCK
 from bft.storage.files import sync_directory
-from bft.storage.log import FileLog
-from bft.storage.logfile import Identity
 from bft.storage.records import decode_records, of_epoch
 from bft.storage.snapshot import STATE, SnapshotStore
+from bft.storage.wal import FileLog
+from bft.storage.wal_format import Identity
 
 ASIDE: Final = "discarded-"
 

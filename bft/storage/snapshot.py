@@ -25,17 +25,17 @@ import lmdb
 from bft.codec import Limits
 from bft.core.effects import Stable
 from bft.core.invariants import invariant
-from bft.core.messages import CheckpointCertificate
-from bft.core.parameters import Beginning
 from bft.errors import BftError, DataDirectoryError, EnvironmentFailure, ForeignDataError, StorageFailure
-from bft.statemachine.trie import MerkleTrie
-from bft.storage import rot
+from bft.protocol.messages import CheckpointCertificate
+from bft.protocol.parameters import Beginning
+from bft.state.trie import MerkleTrie
+from bft.storage import disk_scrub
 from bft.storage.damage import find_damage
+from bft.storage.disk_space import AMPLE_BYTES, NoRoom, Room
 from bft.storage.files import sync_directory
-from bft.storage.logfile import Identity, other_format
 from bft.storage.overlay import Items
 from bft.storage.records import Entry, RecordType, decode_record, encode_record
-from bft.storage.room import AMPLE_BYTES, NoRoom, Room
+from bft.storage.wal_format import Identity, other_format
 
 FORMAT_VERSION: Final = 3
 STATE: Final = "state"
@@ -198,8 +198,8 @@ class SnapshotStore:
             return None
         self._env.close()  # pages that a process maps stay in memory, and the disk would not be asked
         try:
-            self._reader = rot.begin(self.path, self._root, self._head)
-            what = rot.outcome(self._reader)
+            self._reader = disk_scrub.begin(self.path, self._root, self._head)
+            what = disk_scrub.outcome(self._reader)
         except OSError as error:
             raise StorageFailure.of_file(self.path, error) from error
         finally:

@@ -1,9 +1,6 @@
-"""The deterministic simulator, its faults and checkers, and the Byzantine behaviours.
+"""Tools with which the author of a service tests the service without a cluster."""
 
-Nothing in production needs this package.  `Desk` and `check_determinism` are for authors of services.
-"""
-
-from bft.testing.desk import Desk
 from bft.testing.determinism import NotDeterministic, check_determinism
+from bft.testing.harness import Desk
 
 __all__ = ["Desk", "NotDeterministic", "check_determinism"]

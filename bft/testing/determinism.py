@@ -16,11 +16,11 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any
 
+from bft.execution.replicated_state import ReplicatedState
 from bft.messagepack import pack_strict, unpack
-from bft.statemachine.api import StateMachine
-from bft.statemachine.loader import load_service, parts_of
-from bft.statemachine.replicated import ReplicatedState
-from bft.testing.desk import grant
+from bft.service.loader import load_service, parts_of
+from bft.service.state_machine import StateMachine
+from bft.testing.harness import grant
 
 _CLIENTS = 3  # operations come from these in turn
 _EPOCH_NS = 1_800_000_000 * 10**9
@@ -60,7 +60,7 @@ def check_determinism(
     "package.module:Class".  Its callers have these ``roles``.  Raises NotDeterministic, and ValueError when the service
     cannot be found or run.
 
-    >>> from bft.statemachine.kv import KeyValue, encode_put
+    >>> from bft.kv import KeyValue, encode_put
     >>> len(check_determinism(KeyValue, [encode_put(b"key", b"value")]))
     32
     """

@@ -1,7 +1,7 @@
 """A replicated counter: the whole service, and a client of it."""
 
 import bft
-from bft.statemachine import Context, StateMachine
+from bft.service import Context, StateMachine
 
 
 class Counter(StateMachine):

@@ -10,7 +10,7 @@ the highest that it has seen (`Guarded`).
 
 from dataclasses import dataclass
 
-from bft.statemachine import ApplicationError, Context, StateMachine
+from bft.service import ApplicationError, Context, StateMachine
 
 _SECOND_NS = 1_000_000_000
 _SECONDS_MAX = 86_400

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from bft.core.effects import Broadcast, Effect
-from bft.core.messages import FetchBatches, FetchState
-from bft.testing.byzantine import MS, Behaviour, BehaviourContext
+from bft.protocol.messages import FetchBatches, FetchState
+from bft.sim.byzantine import MS, Behaviour, BehaviourContext
 
 QUESTIONS = 20  # each time
 EVERY_NS = 2 * MS

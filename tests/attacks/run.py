@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import IO, Final, cast
 
 import bft
-from bft.core.parameters import Parameters
+from bft.kv.service import HISTORY_BYTES
 from bft.ops import launcher
-from bft.statemachine.kv.service import HISTORY_BYTES
+from bft.protocol.parameters import Parameters
 from tests.integration.harness import add_client, make_cluster
 
 CLIENTS: Final = (
@@ -107,7 +107,7 @@ def attack(kind: str, directory: Path) -> tuple[float, int, float]:
         launcher.start(replica)
     behaviour = f"on_signal({GREEDY}({BACKUPS[kind]}))" if kind in BACKUPS else ""
     if behaviour:
-        launcher.start(replicas[3], "bft.testing.run_byzantine", ["--behaviour", behaviour])
+        launcher.start(replicas[3], "bft.sim.run_byzantine", ["--behaviour", behaviour])
     else:
         launcher.start(replicas[3])
     try:

@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any, Final
 
 import bft
+from bft import kv
 from bft.codec import Prove, Query, Watch, encode_frame
 from bft.config import load_cluster
-from bft.core.messages import Outcome, Request, RequestKind
-from bft.statemachine import kv
+from bft.protocol.messages import Outcome, Request, RequestKind
 from tests.integration.harness import RawClient
 
 CALLERS: Final = 32  # of an ordinary client

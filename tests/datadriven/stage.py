@@ -7,7 +7,12 @@ from typing import Any
 
 from bft.core import effects
 from bft.core.events import ClientRequest, Event, Instant, Received, Resign, SnapshotSaved, Start, Tick
-from bft.core.messages import (
+from bft.core.new_view import headers
+from bft.core.quorum import Quorums
+from bft.core.replica import Replica
+from bft.execution.replicated_state import ReplicatedState
+from bft.kv import KeyValue, encode_put
+from bft.protocol.messages import (
     GENESIS,
     NULL_BATCH,
     Authenticated,
@@ -35,13 +40,8 @@ from bft.core.messages import (
     Status,
     ViewChange,
 )
-from bft.core.new_view import headers
-from bft.core.parameters import MS, Parameters
-from bft.core.quorum import Quorums
-from bft.core.replica import Replica
-from bft.statemachine.kv import KeyValue, encode_put
-from bft.statemachine.replicated import ReplicatedState
-from bft.testing.symbolic import ClientSigner, Registry, SymbolicAdmission, SymbolicSigner, symbolic_certificate
+from bft.protocol.parameters import MS, Parameters
+from bft.sim.symbolic import ClientSigner, Registry, SymbolicAdmission, SymbolicSigner, symbolic_certificate
 from tests.datadriven.words import Words
 
 _WALL_NS = 1_800_000_000_000_000_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from bft.core import effects
-from bft.core.messages import (
+from bft.protocol.messages import (
     NULL_DIGEST,
     Authenticated,
     Batch,

@@ -13,10 +13,10 @@ from typing import Final
 
 from bft.codec import Limits, MessageType, decode_body
 from bft.core.evidence import conflict
-from bft.core.messages import Proposal, Statement
 from bft.net.inbox import Frame
 from bft.node import run
 from bft.node.gate import Gate, Opened
+from bft.protocol.messages import Proposal, Statement
 
 FRAMES: Final = "frames"
 _HEAD: Final = struct.Struct(">IIB")

@@ -15,9 +15,9 @@ import bft
 from bft.client.admin import Admin
 from bft.errors import ExitCode
 from bft.ops.ports import free_base_port
-from crypto.ca import CertificateAuthority
-from crypto.certificates import Certificate
-from crypto.keys import PrivateKey
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import Certificate
+from bft_crypto.keys import PrivateKey
 from tests.e2e.harness import ENVIRONMENT, Cluster, stop, wait_until
 
 pytestmark = pytest.mark.e2e

@@ -8,9 +8,9 @@ import pytest
 
 from bft.config import load_cluster
 from bft.errors import ExitCode
+from bft.kv import stored_key
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
-from bft.statemachine.kv import stored_key
 from bft.storage.backup import verify
 from tests.e2e.harness import Cluster, make, stop
 

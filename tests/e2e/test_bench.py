@@ -85,7 +85,7 @@ FORGETFUL = """
 import sys
 if "bft.node" in sys.orig_argv:
     import msgpack
-    from bft.statemachine.kv import KeyValue
+    from bft.kv import KeyValue
     honest = KeyValue.apply
     def apply(self, ctx, operation):
         return msgpack.packb(ctx.revision) if ctx.revision % 10 == 0 else honest(self, ctx, operation)
@@ -120,7 +120,7 @@ async def test_two_benchmarks_at_once_find_one_cluster_safe_and_leave_no_key_in_
 STORE = """
 import asyncio
 from contextlib import asynccontextmanager
-from bench.systems import System
+from bft_bench.systems import System
 
 class Files(System):
     @asynccontextmanager

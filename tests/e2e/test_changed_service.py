@@ -11,7 +11,7 @@ from tests.e2e.harness import Cluster
 pytestmark = pytest.mark.e2e
 
 SERVICE = """
-from bft.statemachine import StateMachine
+from bft.service import StateMachine
 
 class Steps(StateMachine):
     def apply(self, ctx, operation):
@@ -45,7 +45,7 @@ def test_a_cluster_that_agreed_on_no_checkpoint_of_a_window_goes_on_with_a_large
     def call(*, code: int = 0) -> None:
         cluster.bft("call", "x", "--timeout", "60" if code == 0 else "2", "--cluster", cluster.directory, code=code)
 
-    configure(cluster, "bft.statemachine.kv:KeyValue", "steps:Steps")
+    configure(cluster, "bft.kv:KeyValue", "steps:Steps")
     first = "[[replica]]\nid = 0"
     configure(cluster, first, f"[protocol]\ncheckpoint_interval = 4\nwindow = {WINDOW}\n\n{first}")
     install(1)

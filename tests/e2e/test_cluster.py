@@ -21,8 +21,8 @@ from bft.codec import Hello, encode_frame
 from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft.ops import launcher
-from crypto import tls
-from crypto.certificates import Role
+from bft_crypto import tls
+from bft_crypto.certificates import Role
 from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, kill, load, read_back, wait_until
 
 pytestmark = pytest.mark.e2e

@@ -18,12 +18,12 @@ from bft.client import Client, connect
 from bft.codec import Limits
 from bft.config import load_cluster
 from bft.core.effects import Accepted, CheckpointTaken, Prepared
-from bft.core.messages import Commit, Statement
 from bft.errors import ExitCode
 from bft.ops import launcher
-from bft.storage import segments
-from bft.storage.logfile import PAGE, Identity, entries_of, read_content
+from bft.protocol.messages import Commit, Statement
+from bft.storage import wal_segments as segments
 from bft.storage.records import RecordType, decode_record, read_accepted_again
+from bft.storage.wal_format import PAGE, Identity, entries_of, read_content
 from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, load, read_back, wait_until
 from tests.e2e.recording_replica import FRAMES, contradictions, statements
 

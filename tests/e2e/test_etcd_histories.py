@@ -10,8 +10,8 @@ import grpc
 import pytest
 
 from bft.etcd import messages as m
-from bft.testing.history import Action, Cas, Delete, Get, Listing, Observed, Operation, Put, Range, Swap, Witness
-from bft.testing.linearizability import check, check_by_witness
+from bft.sim.history import Action, Cas, Delete, Get, Listing, Observed, Operation, Put, Range, Swap, Witness
+from bft.sim.linearizability import check, check_by_witness
 from tests.e2e.etcd import gateway
 from tests.e2e.harness import Cluster
 from tests.e2e.test_histories import CORRECT, prepare, running, until

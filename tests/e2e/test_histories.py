@@ -14,16 +14,16 @@ from typing import Any, Final
 
 import pytest
 
-from bench.links import Links, Profile, proxied
-from bench.proxy import Line
+from bft import kv
 from bft.client import Client, ClientSettings, connect
 from bft.config import Address, ClusterConfig, load_cluster
 from bft.errors import BftError, Overloaded, Timeout
 from bft.ops import launcher
-from bft.statemachine import kv
-from bft.testing.history import Action, Cas, Delete, Get, Listing, Operation, Put, Range
-from bft.testing.linearizability import check, check_by_witness
-from bft.testing.recorder import Recorder
+from bft.sim.history import Action, Cas, Delete, Get, Listing, Operation, Put, Range
+from bft.sim.linearizability import check, check_by_witness
+from bft.sim.recorder import Recorder
+from bft_bench.network import Links, Profile, proxied
+from bft_bench.proxy import Line
 from tests.e2e.harness import Cluster, kill, wait_until
 
 pytestmark = pytest.mark.e2e
@@ -66,7 +66,7 @@ class Processes:
         for replica in replicas:
             home = self.cluster.replica(replica)
             if replica == LIAR:
-                launcher.start(home, "bft.testing.run_byzantine", ["--behaviour", self.behaviour])
+                launcher.start(home, "bft.sim.run_byzantine", ["--behaviour", self.behaviour])
             else:
                 launcher.start(home)
 

@@ -9,9 +9,9 @@ import pytest
 
 import bft
 from bft.client import connect
-from bft.epochs import Epochs, load_epochs
 from bft.errors import ExitCode, VerificationFailed
 from bft.ops import launcher
+from bft.proofs.epochs import Epochs, load_epochs
 from tests.e2e.harness import Cluster, kill, load, read_back, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
@@ -30,7 +30,7 @@ def addresses(cluster: Cluster) -> list[str]:
 async def test_four_replicas_become_seven_and_four_again_and_no_call_fails(running: Cluster, tmp_path: Path) -> None:
     """Somebody who has only the first cluster.toml finds the present replicas, and old and new receipts verify."""
     async with connect(running.directory, timeout=60.0) as client:
-        first = await client.call(bft.statemachine.kv.encode_put(b"first", b"1"))
+        first = await client.call(bft.kv.encode_put(b"first", b"1"))
         async with load(client, callers=CALLERS) as work:
             await work.grows(by=500)
             for count in ("7", "4"):
@@ -38,7 +38,7 @@ async def test_four_replicas_become_seven_and_four_again_and_no_call_fails(runni
                 await work.grows(by=500)
                 assert len(client.cluster.replicas) == int(count)
         held = await read_back(client)
-        last = await client.call(bft.statemachine.kv.encode_put(b"last", b"1"))
+        last = await client.call(bft.kv.encode_put(b"last", b"1"))
     assert {key: held.get(key) for key in work.done} == work.done
     await asyncio.to_thread(wait_until, lambda: running.status()["tolerates"] == 1)
 

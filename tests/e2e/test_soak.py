@@ -15,8 +15,8 @@ from typing import Final
 import pytest
 
 from bft.client import Client, connect
+from bft.kv import Event, EventKind
 from bft.ops import launcher
-from bft.statemachine.kv import Event, EventKind
 from tests.e2e.harness import Cluster, kill, wait_until
 
 pytestmark = pytest.mark.e2e

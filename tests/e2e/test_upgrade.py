@@ -13,7 +13,7 @@ from tests.e2e.test_changed_service import configure
 pytestmark = pytest.mark.e2e
 
 SERVICE = """
-from bft.statemachine import StateMachine
+from bft.service import StateMachine
 
 class Teller(StateMachine):
     version = {version}
@@ -37,7 +37,7 @@ def test_a_replica_without_the_new_version_stops_after_the_upgrade_and_goes_on_w
     def call() -> str:
         return cluster.bft("call", "x", "--timeout", "60", "--cluster", cluster.directory)
 
-    configure(cluster, "bft.statemachine.kv:KeyValue", "teller:Teller")
+    configure(cluster, "bft.kv:KeyValue", "teller:Teller")
     install(1)
     cluster.up()
     install(2)

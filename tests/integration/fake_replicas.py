@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from bft.codec import Limits, MessageType, Replies, decode_body, encode_frame, encode_payload
 from bft.config import ClusterConfig
-from bft.core.messages import (
+from bft.net.connection import Link, LinkSettings
+from bft.protocol.messages import (
     Authenticated,
     BatchResult,
     Outcome,
@@ -19,10 +20,9 @@ from bft.core.messages import (
     Request,
     RequestKind,
 )
-from bft.net.link import Link, LinkSettings
-from bft.statemachine.results import encode_ok
-from crypto import tls
-from crypto.certificates import Role, Subject
+from bft.service.results import encode_ok
+from bft_crypto import tls
+from bft_crypto.certificates import Role, Subject
 
 SESSION = 77
 

@@ -10,23 +10,23 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
-from bft.auth import KeySigner
 from bft.codec import FrameSplitter, Hello, Limits, MessageType, QueryAnswer, decode_body, encode_frame
+from bft.codec.auth import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaConfig, ReplicaEntry, dump_replica, load_replica
 from bft.core.effects import Effect
 from bft.core.events import Event, Instant
-from bft.core.messages import Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
-from bft.core.parameters import Parameters
 from bft.core.replica import Replica
 from bft.node import Node
 from bft.ops.ports import free_base_port
+from bft.protocol.messages import Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
+from bft.protocol.parameters import Parameters
 from bft.storage.directory import begin
-from crypto import tls
-from crypto.ca import CertificateAuthority
-from crypto.certificates import Role, der_of_pem
-from crypto.keys import PrivateKey
+from bft_crypto import tls
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import Role, der_of_pem
+from bft_crypto.keys import PrivateKey
 
-KEY_VALUE = "bft.statemachine.kv:KeyValue"
+KEY_VALUE = "bft.kv:KeyValue"
 
 
 def make_cluster(

@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from bft.codec import encode_frame
-from bft.core.messages import Authenticated, Request
-from bft.statemachine.kv import encode_put
-from bft.testing.byzantine_clients import NAMES, ClientContext, parse
-from crypto.ca import CertificateAuthority
+from bft.kv import encode_put
+from bft.protocol.messages import Authenticated, Request
+from bft.sim.byzantine_clients import NAMES, ClientContext, parse
+from bft_crypto.ca import CertificateAuthority
 from tests.integration.harness import RawClient, add_client, make_cluster, running_cluster
 
 STRIKES = 3

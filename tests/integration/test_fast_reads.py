@@ -11,15 +11,15 @@ import pytest
 
 import bft
 import bft.client
-from bft.state_proof import StateProof
-from bft.statemachine import kv
-from bft.statemachine.replicated import ReplicatedState
-from bft.statemachine.results import encode_ok
-from bft.statemachine.store import application_key
-from bft.statemachine.trie import MerkleTrie
-from bft.testing.history import Action, Cas, Delete, Get, Operation, Put, Range
-from bft.testing.linearizability import check
-from bft.testing.recorder import Recorder
+from bft import kv
+from bft.execution.replicated_state import ReplicatedState
+from bft.proofs.state_proof import StateProof
+from bft.service.results import encode_ok
+from bft.sim.history import Action, Cas, Delete, Get, Operation, Put, Range
+from bft.sim.linearizability import check
+from bft.sim.recorder import Recorder
+from bft.state.store import application_key
+from bft.state.trie import MerkleTrie
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     add_client,

@@ -3,9 +3,10 @@
 from contextlib import AsyncExitStack, aclosing
 
 import bft
-from bft.statemachine import StateMachine, kv
-from bft.statemachine.replicated import ReplicatedState
-from bft.statemachine.results import Ok, decode_result
+from bft import kv
+from bft.execution.replicated_state import ReplicatedState
+from bft.service import StateMachine
+from bft.service.results import Ok, decode_result
 from tests.integration.fake_replicas import until
 from tests.integration.harness import make_cluster, replica_config, running
 from tests.integration.test_sdk_nodes import client_of

@@ -6,9 +6,9 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import bft
-from bft.testing.history import Action, Cas, Delete, Get, Listing, Put, Range
-from bft.testing.linearizability import check, check_by_witness
-from bft.testing.recorder import Recorder
+from bft.sim.history import Action, Cas, Delete, Get, Listing, Put, Range
+from bft.sim.linearizability import check, check_by_witness
+from bft.sim.recorder import Recorder
 from tests.integration.fake_replicas import until
 from tests.integration.harness import add_client, make_cluster, replica_config, running
 

@@ -14,15 +14,15 @@ from bft.config import ReplicaConfig
 from bft.core import effects as fx
 from bft.core.effects import Effect
 from bft.core.events import Instant
-from bft.core.messages import Checkpoint, Request, RequestKind, StableCheckpoint
-from bft.epochs import Change, Epochs, make_link
 from bft.messagepack import pack
 from bft.node import Node
 from bft.node.node import NextEpoch
 from bft.node.run import serve
+from bft.proofs.epochs import Change, Epochs, make_link
+from bft.protocol.messages import Checkpoint, Request, RequestKind, StableCheckpoint
 from bft.storage.directory import LOST
 from bft.storage.snapshot import SnapshotStore
-from crypto.ca import CertificateAuthority
+from bft_crypto.ca import CertificateAuthority
 from tests.integration.harness import Filtered, RawClient, make_cluster, replica_config, running
 from tests.integration.test_node import until
 

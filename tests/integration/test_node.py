@@ -8,19 +8,19 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from bft.auth import KeySigner
 from bft.codec import MessageType, Query, encode_frame
+from bft.codec.auth import KeySigner
 from bft.core import effects as fx
 from bft.core.effects import Effect, Rejection
 from bft.core.events import Event, Instant, Received
-from bft.core.messages import Batch, FetchBatches, PrePrepare, Proposal
 from bft.core.replica import Replica
 from bft.errors import StorageFailure
+from bft.execution.replicated_state import ReplicatedState
+from bft.kv import decode_get, encode_get, encode_put
 from bft.node import Node, snapshots
-from bft.statemachine.kv import decode_get, encode_get, encode_put
-from bft.statemachine.replicated import ReplicatedState
+from bft.protocol.messages import Batch, FetchBatches, PrePrepare, Proposal
 from bft.storage.directory import DataDirectory, Recovered
-from crypto.keys import PrivateKey
+from bft_crypto.keys import PrivateKey
 from tests.integration.harness import (
     RawClient,
     add_client,

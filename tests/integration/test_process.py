@@ -16,7 +16,7 @@ import pytest
 
 from bft.config import ClusterConfig
 from bft.errors import ExitCode
-from bft.statemachine.kv import encode_get, encode_put
+from bft.kv import encode_get, encode_put
 from tests.integration.harness import RawClient, make_cluster
 
 REPOSITORY = Path(__file__).parents[2]

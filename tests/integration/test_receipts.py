@@ -11,12 +11,12 @@ import pytest
 from msgspec.structs import replace
 
 import bft
+from bft import kv
 from bft.cli import main
 from bft.core import effects as fx
-from bft.core.messages import Reply
 from bft.errors import ExitCode
-from bft.statemachine import kv
-from bft.statemachine.results import Ok
+from bft.protocol.messages import Reply
+from bft.service.results import Ok
 from tests.integration.harness import EffectsFilter, add_client, make_cluster, replica_config, running, running_cluster
 
 

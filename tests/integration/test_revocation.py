@@ -12,10 +12,10 @@ from bft.client.admin import Admin, StateReader
 from bft.client.identity import load_identity
 from bft.codec import Query, Watch, encode_body, encode_frame
 from bft.errors import ExitCode, NoQuorum
+from bft.kv import encode_get
 from bft.node.status import status_of
 from bft.ops import observation
 from bft.ops.certificates import CertificateRegistry
-from bft.statemachine.kv import encode_get
 from bft.storage.backup import open_certificate
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (

@@ -9,7 +9,7 @@ from bft.cli import main
 from bft.client.admin import Admin, StateReader
 from bft.client.identity import load_identity
 from bft.errors import ExitCode, NoQuorum
-from bft.statemachine.rights import encode_order
+from bft.governance.access_control import encode_order
 from bft.storage.backup import open_certificate
 from tests.integration.harness import add_client, make_cluster, running_cluster, until_all_executed
 from tests.integration.test_state_reader import administrator

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 import bft
 from bft.client import ClientSettings
 from bft.core.events import ClientRequest
-from bft.core.messages import RequestKind
+from bft.protocol.messages import RequestKind
 from tests.integration.harness import make_cluster, replica_config, running
 
 

@@ -7,7 +7,7 @@ from collections import Counter
 from pathlib import Path
 
 from bft.client import Client
-from bft.statemachine.kv import encode_put
+from bft.kv import encode_put
 from tests.integration.fake_replicas import FakeReplicas, until
 from tests.integration.harness import make_cluster, running_cluster
 from tests.integration.test_sdk_nodes import client_of

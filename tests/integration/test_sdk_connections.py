@@ -8,11 +8,11 @@ import pytest
 import bft
 from bft.client import ClientSettings, RetryPolicy
 from bft.codec import Replies, encode_frame
-from bft.core.messages import Outcome
 from bft.errors import ConfigurationError, EnvironmentFailure
-from crypto import tls
-from crypto.ca import CertificateAuthority
-from crypto.keys import PrivateKey
+from bft.protocol.messages import Outcome
+from bft_crypto import tls
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.keys import PrivateKey
 from tests.integration.fake_replicas import (
     SESSION,
     Answer,

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, aclosing
 import pytest
 
 import bft
-from bft.statemachine.kv import encode_lease_revoke
+from bft.kv import encode_lease_revoke
 from bft.sync import SyncClient
 from tests.integration.harness import make_cluster, running_cluster
 from tests.integration.test_sdk_nodes import client_of, cluster_on_a_thread

@@ -7,9 +7,9 @@ import pytest
 import structlog
 
 from bft.errors import DivergedError
+from bft.kv import KeyValue, encode_get, encode_put, stored_key
 from bft.node import Node, scrub, snapshots
-from bft.statemachine.kv import KeyValue, encode_get, encode_put, stored_key
-from bft.statemachine.store import application_key
+from bft.state.store import application_key
 from tests.integration.harness import RawClient, make_cluster, replica_config, running, running_cluster
 
 TIMEOUT_S = 30

@@ -9,10 +9,10 @@ from bft.client import _state_reader as state_reader
 from bft.client.admin import StateReader
 from bft.client.identity import load_identity
 from bft.errors import NoQuorum
-from bft.statemachine.kv import encode_put
+from bft.kv import encode_put
 from bft.storage.backup import open_certificate
-from crypto.ca import CertificateAuthority
-from crypto.keys import PrivateKey
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.keys import PrivateKey
 from tests.integration.harness import RawClient, make_cluster, running_cluster
 from tests.integration.test_node import until
 

@@ -22,27 +22,27 @@ _QUORUM = "bft/core/quorum.py"
 _CONTEXT = "bft/core/context.py"
 _REPLICA = "bft/core/replica.py"
 _CHECKPOINTS = "bft/core/checkpoints.py"
-_SESSIONS = "bft/core/sessions.py"
-_EXECUTION = "bft/core/execution.py"
-_ORDERS = "bft/core/orders.py"
-_ADMINISTRATORS = "bft/core/administrators.py"
-_PROPOSALS = "bft/core/proposals.py"
-_REVOCATIONS = "bft/core/revocations.py"
-_SUCCESSION = "bft/core/succession.py"
+_SESSIONS = "bft/execution/sessions.py"
+_EXECUTION = "bft/execution/executor.py"
+_ORDERS = "bft/governance/admin_commands.py"
+_ADMINISTRATORS = "bft/governance/administrators.py"
+_PROPOSALS = "bft/governance/pending_commands.py"
+_REVOCATIONS = "bft/governance/revocations.py"
+_SUCCESSION = "bft/governance/reconfiguration.py"
 _VIEW_CHANGE = "bft/core/view_change.py"
 _TRANSFER = "bft/core/state_transfer.py"
-_RESIGNATION = "bft/core/resignation.py"
+_RESIGNATION = "bft/core/leadership_transfer.py"
 _RETRANSMISSION = "bft/core/retransmission.py"
-_PENDING = "bft/core/pending.py"
+_PENDING = "bft/scheduling/request_pool.py"
 _SUSPICION = "bft/core/suspicion.py"
-_HELPING = "bft/core/helping.py"
+_HELPING = "bft/core/rejoin_help.py"
 _SLOW_PRIMARY = "bft/core/slow_primary.py"
-_RIGHTS = "bft/statemachine/rights.py"
-_STATE = "bft/statemachine/replicated.py"
-_KEY_VALUE = "bft/statemachine/kv/service.py"
-_KEY_SPACE = "bft/statemachine/keyspace.py"
-_QUOTAS = "bft/statemachine/quotas.py"
-_PERMISSIONS = "bft/statemachine/kv/permissions.py"
+_RIGHTS = "bft/governance/access_control.py"
+_STATE = "bft/execution/replicated_state.py"
+_KEY_VALUE = "bft/kv/service.py"
+_KEY_SPACE = "bft/state/keyspace.py"
+_QUOTAS = "bft/state/quotas.py"
+_PERMISSIONS = "bft/kv/permissions.py"
 
 MUTANTS = (
     Mutant("a quorum is f + 1", _QUORUM, "quorum=(n + f + 2) // 2", "quorum=f + 1"),
@@ -157,7 +157,7 @@ MUTANTS = (
     ),
     Mutant(
         "the body of a prepared batch is forgotten",
-        "bft/core/log.py",
+        "bft/core/message_log.py",
         "for batch in (self.batch, self.prepared_batch, self.earlier)",
         "for batch in (self.batch, self.earlier)",
     ),
@@ -357,7 +357,7 @@ MUTANTS = (
     ),
     Mutant(
         "state nodes are believed",
-        "bft/statemachine/replicated.py",
+        "bft/execution/replicated_state.py",
         "accepted = self._sync is not None and self._sync[1].accept(path, encoding)",
         "accepted = self._sync is not None and (self._sync[1].accept(path, encoding) or True)",
     ),
@@ -393,7 +393,7 @@ MUTANTS = (
     ),
     Mutant(
         "the digest of a batch does not bind its evidence",
-        "bft/core/messages.py",
+        "bft/protocol/messages.py",
         '            parts.append(b"evidence" + b"".join(e.digest for e in self.evidence))\n',
         "            pass\n",
     ),
@@ -904,25 +904,25 @@ MUTANTS = (
     ),
     Mutant(
         "names: a lease that is over stays counted",
-        "bft/statemachine/kv/table.py",
+        "bft/kv/table.py",
         "_leases_of(self._writable, holder) - 1",
         "_leases_of(self._writable, holder)",
     ),
     Mutant(
         "audit: a line does not vouch for the one before",
-        "bft/audit.py",
+        "bft/proofs/audit.py",
         "return later.number == earlier.number + 1 and later.before == sha256(earlier.record)",
         "return later.number == earlier.number + 1",
     ),
     Mutant(
         "audit: a receipt in the middle may be missing",
-        "bft/audit.py",
+        "bft/proofs/audit.py",
         "if earlier.number != after or first.number <= after + 1:",
         "if first.number <= earlier.number:",
     ),
     Mutant(
         "audit: everybody sees who changed what",
-        "bft/core/orders.py",
+        "bft/governance/admin_commands.py",
         "if not self._application.may_change_rights(self._ruler(by), is_administrator=by.is_administrator):",
         "if not by.name:",
     ),

@@ -21,12 +21,12 @@ from rich.table import Table
 from tests.mutants.catalogue import MUTANTS, Mutant
 
 _ROOT = Path(__file__).resolve().parents[2]
-_UNIT_TESTS = "tests/unit/core"
+_UNIT_TESTS = ("tests/unit/core", "tests/unit/governance", "tests/unit/scheduling", "tests/unit/execution")
 _QUICK_TESTS = ("tests/paper", "tests/datadriven")
 _SEEDS = """
 import sys
-from bft.testing.options import Options
-from bft.testing.simulation import simulate
+from bft.sim.options import Options
+from bft.sim.simulation import simulate
 for seed in range(int(sys.argv[1])):
     for n in (4, 7):
         try:
@@ -70,9 +70,10 @@ def weakened_copy(mutant: Mutant, tree: Path) -> None:
 
 def _failing_test(tree: Path, weakened: str = "") -> str | None:
     """The first test that fails, looked for among a few quick ones first: to collect all of them takes longer."""
-    part = "rights" if "statemachine" in weakened else Path(weakened).stem
-    own = sorted((tree / _UNIT_TESTS).glob(f"test_{part}*.py")) if weakened else []
-    for tests in ([*own, *_QUICK_TESTS], [_UNIT_TESTS]):
+    is_below_execution = weakened.startswith(("bft/kv/", "bft/service/", "bft/state/", "bft/execution/replicated"))
+    part = "access_control" if is_below_execution else Path(weakened).stem
+    own = [path for tests in _UNIT_TESTS for path in sorted((tree / tests).glob(f"test_{part}*.py"))] if part else []
+    for tests in ([*own, *_QUICK_TESTS], _UNIT_TESTS):
         command = (sys.executable, "-m", "pytest", "-x", "-q", "-p", "no:cacheprovider", "--no-header", *tests)
         done = subprocess.run(command, cwd=tree, capture_output=True, text=True, check=False)
         if done.returncode != 0:

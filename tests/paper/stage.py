@@ -6,7 +6,11 @@ from typing import Any
 
 from bft.core import effects
 from bft.core.events import ClientRequest, Instant, Received, Start, Tick
-from bft.core.messages import (
+from bft.core.new_view import headers
+from bft.core.replica import Replica
+from bft.execution.replicated_state import ReplicatedState
+from bft.kv import KeyValue
+from bft.protocol.messages import (
     Authenticated,
     Batch,
     Checkpoint,
@@ -24,13 +28,9 @@ from bft.core.messages import (
     RequestKind,
     ViewChange,
 )
-from bft.core.new_view import headers
-from bft.core.parameters import Parameters
-from bft.core.replica import Replica
-from bft.statemachine import StateMachine
-from bft.statemachine.kv import KeyValue
-from bft.statemachine.replicated import ReplicatedState
-from bft.testing.symbolic import ClientSigner, Registry, SymbolicAdmission, SymbolicSigner, symbolic_certificate
+from bft.protocol.parameters import Parameters
+from bft.service import StateMachine
+from bft.sim.symbolic import ClientSigner, Registry, SymbolicAdmission, SymbolicSigner, symbolic_certificate
 
 CLIENT = b"c" * 32
 

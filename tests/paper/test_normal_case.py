@@ -5,9 +5,9 @@ import pytest
 from bft.core import effects
 from bft.core.effects import Rejection
 from bft.core.events import ClientRequest
-from bft.core.messages import NULL_BATCH, Batch, Commit, Evidence, Prepare, Proposal, Reply
-from bft.core.parameters import SECOND
-from bft.statemachine import Context, StateMachine
+from bft.protocol.messages import NULL_BATCH, Batch, Commit, Evidence, Prepare, Proposal, Reply
+from bft.protocol.parameters import SECOND
+from bft.service import Context, StateMachine
 from tests.paper.stage import Stage, executed, rejections, sent
 
 

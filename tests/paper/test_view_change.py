@@ -5,7 +5,7 @@ import pytest
 from bft.core import effects
 from bft.core.effects import Rejection, ViewChangeCause
 from bft.core.events import ClientRequest, SnapshotSaved
-from bft.core.messages import (
+from bft.protocol.messages import (
     NULL_DIGEST,
     Batches,
     Bodies,
@@ -20,7 +20,7 @@ from bft.core.messages import (
     Status,
     ViewChange,
 )
-from bft.core.parameters import SECOND
+from bft.protocol.parameters import SECOND
 from tests.paper.stage import Stage, rejections, sent
 
 

@@ -28,7 +28,9 @@ from bft.codec import (
     encode_payload,
     message_type,
 )
-from bft.core.messages import (
+from bft.errors import InvalidMessage
+from bft.messagepack import pack
+from bft.protocol.messages import (
     Authenticated,
     Batch,
     Batches,
@@ -60,10 +62,8 @@ from bft.core.messages import (
     Status,
     ViewChange,
 )
-from bft.core.parameters import Parameters
-from bft.errors import InvalidMessage
-from bft.messagepack import pack
-from crypto.certificates import Role
+from bft.protocol.parameters import Parameters
+from bft_crypto.certificates import Role
 
 N = 4
 LIMITS = Limits.of(Parameters(n=N, checkpoint_interval=2, window=4, pipeline_depth=2))

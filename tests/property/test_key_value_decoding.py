@@ -8,8 +8,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from msgpack import fallback
 
-from bft.statemachine import kv
-from bft.statemachine.replicated import ReplicatedState
+from bft import kv
+from bft.execution.replicated_state import ReplicatedState
 
 OPERATIONS = [
     kv.encode_put(b"k", b"v", 5),

@@ -7,11 +7,11 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from bft.statemachine import kv
-from bft.statemachine.api import CLOCK_ERROR_NS
-from bft.statemachine.kv import Compare, Delete, DeleteRange, Get, Put, Range
-from bft.statemachine.results import Error, Ok
-from tests.unit.statemachine.kv_client import SECOND, Client
+from bft import kv
+from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range
+from bft.service.results import Error, Ok
+from bft.service.state_machine import CLOCK_ERROR_NS
+from tests.unit.kv.kv_client import SECOND, Client
 
 HISTORY = 150
 KEYS = st.sampled_from([b"a", b"b", b"b\xff", b"c", b"\xff"])

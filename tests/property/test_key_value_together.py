@@ -5,8 +5,9 @@ from collections.abc import Callable
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.statemachine import Context, kv
-from bft.statemachine.replicated import ReplicatedState
+from bft import kv
+from bft.execution.replicated_state import ReplicatedState
+from bft.service import Context
 
 SECOND = 10**9
 KEYS = st.sampled_from([b"a", b"b", b"c"])

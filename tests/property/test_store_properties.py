@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from bft.statemachine.keyspace import KeySpace
-from bft.statemachine.sync import StateSync
-from bft.statemachine.trie import Inner, Leaf, MerkleTrie, Node, path_of, verify_proof
+from bft.state.keyspace import KeySpace
+from bft.state.transfer import StateSync
+from bft.state.trie import Inner, Leaf, MerkleTrie, Node, path_of, verify_proof
 
 # Few enough keys to collide often; some share several nibbles of their paths.
 KEYS = st.integers(0, 400).map(lambda i: b"%d" % i)

@@ -2,12 +2,12 @@
 
 import pytest
 
-from bft.core.messages import Authenticated, Batch, Request, RequestKind
-from bft.core.proposals import Proposals
-from bft.testing.administrators import Decisions
-from bft.testing.options import Options
-from bft.testing.simulation import scenario, simulate
-from bft.testing.violation import Violation
+from bft.governance.pending_commands import Proposals
+from bft.protocol.messages import Authenticated, Batch, Request, RequestKind
+from bft.sim.administrators import Decisions
+from bft.sim.options import Options
+from bft.sim.simulation import scenario, simulate
+from bft.sim.violation import Violation
 
 pytestmark = pytest.mark.sim
 SETTINGS = {"clients": 4, "administrators": 3, "byzantine_clients": ("replay", "two_faced"), "restarts": 3}

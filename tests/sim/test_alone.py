@@ -3,13 +3,13 @@
 import pytest
 
 from bft.core.effects import Broadcast, Effect, Send, ViewChangeCause
-from bft.core.messages import GENESIS, Authenticated, Status, View, ViewChange
-from bft.testing.behaviours.base import Behaviour
-from bft.testing.behaviours.context import BehaviourContext
-from bft.testing.hosts import Host
-from bft.testing.options import Options
-from bft.testing.scheduler import MS, SECOND
-from bft.testing.simulation import Simulation
+from bft.protocol.messages import GENESIS, Authenticated, Status, View, ViewChange
+from bft.sim.behaviours.base import Behaviour
+from bft.sim.behaviours.context import BehaviourContext
+from bft.sim.hosts import Host
+from bft.sim.options import Options
+from bft.sim.scheduler import MS, SECOND
+from bft.sim.simulation import Simulation
 from tests.seeds import some_of
 
 pytestmark = pytest.mark.sim

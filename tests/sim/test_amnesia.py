@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from bft.testing.options import Family, Options
-from bft.testing.simulation import Simulation, scenario
+from bft.sim.options import Family, Options
+from bft.sim.simulation import Simulation, scenario
 
 pytestmark = pytest.mark.sim
 

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from bft.testing.behaviours.catalogue import Guilt
-from bft.testing.byzantine import CATALOGUE, Entry, draw, parse
-from bft.testing.measure import SEEDS, measure
-from bft.testing.options import Options
-from bft.testing.simulation import scenario
+from bft.sim.behaviours.catalogue import Guilt
+from bft.sim.byzantine import CATALOGUE, Entry, draw, parse
+from bft.sim.measure import SEEDS, measure
+from bft.sim.options import Options
+from bft.sim.simulation import scenario
 
 pytestmark = pytest.mark.sim
 
@@ -61,7 +61,7 @@ def test_a_seed_prints_its_composition_for_replay():
 
 
 def test_the_documentation_lists_each_behaviour_with_what_must_hold():
-    """docs/behaviours.md; `python -m bft.testing.measure` prints its table."""
+    """docs/behaviours.md; `python -m bft.sim.measure` prints its table."""
     text = (Path(__file__).parents[2] / "docs" / "behaviours.md").read_text()
     rows = [line for line in text.splitlines() if line.startswith("| `") and line.count(" | ") == 5]
     assert len(rows) == len(CATALOGUE)

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from bft.core.effects import Broadcast, Persist, Send, Stable
-from bft.core.messages import GENESIS, Batch, Commit, FetchBatches, PrePrepare, Proposal, Request, RequestKind
-from bft.testing.byzantine import MS, NAMES, SWARM, BehaviourContext, parse
-from bft.testing.symbolic import ClientSigner, Registry, SymbolicSigner
+from bft.protocol.messages import GENESIS, Batch, Commit, FetchBatches, PrePrepare, Proposal, Request, RequestKind
+from bft.sim.byzantine import MS, NAMES, SWARM, BehaviourContext, parse
+from bft.sim.symbolic import ClientSigner, Registry, SymbolicSigner
 
 CLIENT = b"c" * 32
 

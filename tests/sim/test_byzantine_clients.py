@@ -2,10 +2,10 @@
 
 import pytest
 
-from bft.testing.byzantine_clients import DESCRIPTIONS, NAMES, SWARM, parse
-from bft.testing.options import Family, Options
-from bft.testing.scheduler import MS, SECOND
-from bft.testing.simulation import scenario, simulate
+from bft.sim.byzantine_clients import DESCRIPTIONS, NAMES, SWARM, parse
+from bft.sim.options import Family, Options
+from bft.sim.scheduler import MS, SECOND
+from bft.sim.simulation import scenario, simulate
 
 pytestmark = pytest.mark.sim
 

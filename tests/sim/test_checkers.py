@@ -21,7 +21,7 @@ from bft.core.effects import (
     ViewChangeStarted,
 )
 from bft.core.events import Received, Tick
-from bft.core.messages import (
+from bft.protocol.messages import (
     GENESIS,
     NULL_DIGEST,
     Authenticated,
@@ -41,12 +41,12 @@ from bft.core.messages import (
     RequestKind,
     ViewChange,
 )
-from bft.testing.checkers import Checker
-from bft.testing.options import Options
-from bft.testing.scheduler import SECOND, Scheduler
-from bft.testing.symbolic import ClientSigner, Registry, SymbolicSigner
-from bft.testing.trace import Trace
-from bft.testing.violation import Violation
+from bft.sim.checkers import Checker
+from bft.sim.options import Options
+from bft.sim.scheduler import SECOND, Scheduler
+from bft.sim.symbolic import ClientSigner, Registry, SymbolicSigner
+from bft.sim.trace import Trace
+from bft.sim.violation import Violation
 
 A, B = b"a" * 32, b"b" * 32
 

@@ -3,11 +3,11 @@
 import pytest
 
 from bft.core.evidence import proofs_in
-from bft.core.messages import ViewChange
-from bft.testing.bystander import Bystander
-from bft.testing.options import Options
-from bft.testing.scheduler import MS, SECOND
-from bft.testing.simulation import Simulation, scenario
+from bft.protocol.messages import ViewChange
+from bft.sim.bystander import Bystander
+from bft.sim.options import Options
+from bft.sim.scheduler import MS, SECOND
+from bft.sim.simulation import Simulation, scenario
 
 pytestmark = pytest.mark.sim
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from bft.testing.byzantine import NAMES
-from bft.testing.options import Options
-from bft.testing.simulation import scenario, simulate
+from bft.sim.byzantine import NAMES
+from bft.sim.options import Options
+from bft.sim.simulation import scenario, simulate
 
 
 def test_one_seed_in_a_hundred_has_real_signatures():

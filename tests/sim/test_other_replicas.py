@@ -2,8 +2,8 @@
 
 import pytest
 
-from bft.testing.options import Options
-from bft.testing.simulation import scenario, simulate
+from bft.sim.options import Options
+from bft.sim.simulation import scenario, simulate
 
 
 @pytest.mark.parametrize("n", [4, 5, 6, 7])

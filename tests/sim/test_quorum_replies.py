@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from bft.testing.options import Options
-from bft.testing.simulation import simulate
+from bft.sim.options import Options
+from bft.sim.simulation import simulate
 
 pytestmark = pytest.mark.sim
 

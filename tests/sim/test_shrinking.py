@@ -5,10 +5,10 @@ import math
 import pytest
 
 from bft.core.quorum import Quorums
-from bft.testing.checkers import Checker
-from bft.testing.options import Family, Options
-from bft.testing.shrinking import attempt, shrink, tell
-from bft.testing.simulation import simulate
+from bft.sim.checkers import Checker
+from bft.sim.options import Family, Options
+from bft.sim.shrinking import attempt, shrink, tell
+from bft.sim.simulation import simulate
 
 
 @pytest.fixture

@@ -7,18 +7,18 @@ import sys
 import pytest
 
 from bft.core.replica import Replica
-from bft.testing.byzantine import CATALOGUE, Role
-from bft.testing.options import Options
-from bft.testing.scheduler import MS, SECOND
-from bft.testing.simulation import scenario, simulate
+from bft.sim.byzantine import CATALOGUE, Role
+from bft.sim.options import Options
+from bft.sim.scheduler import MS, SECOND
+from bft.sim.simulation import scenario, simulate
 from tests.seeds import some_of
 
 pytestmark = pytest.mark.sim
 
 _PRINT_HASH = """
 import sys
-from bft.testing.options import Options
-from bft.testing.simulation import simulate
+from bft.sim.options import Options
+from bft.sim.simulation import simulate
 print(simulate(Options.draw(int(sys.argv[1]), int(sys.argv[2]))).trace_hash)
 """
 

@@ -3,9 +3,9 @@
 import pytest
 
 from bft.core.effects import ViewChangeCause
-from bft.testing.options import Options
-from bft.testing.scheduler import MS, SECOND
-from bft.testing.simulation import Simulation
+from bft.sim.options import Options
+from bft.sim.scheduler import MS, SECOND
+from bft.sim.simulation import Simulation
 
 pytestmark = pytest.mark.sim
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from bft.core.sessions import Sessions
-from bft.statemachine.api import STORE_BYTES_MAX
-from bft.testing.options import Options
-from bft.testing.simulation import Run, scenario
-from bft.testing.violation import Violation
+from bft.execution.sessions import Sessions
+from bft.service.state_machine import STORE_BYTES_MAX
+from bft.sim.options import Options
+from bft.sim.simulation import Run, scenario
+from bft.sim.violation import Violation
 
 pytestmark = pytest.mark.sim
 

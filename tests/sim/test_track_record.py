@@ -7,8 +7,8 @@ and demands that the scenario fails.
 import pytest
 
 from bft.core.effects import Executed
-from bft.testing.scheduler import MS, SECOND
-from bft.testing.simulation import scenario
+from bft.sim.scheduler import MS, SECOND
+from bft.sim.simulation import scenario
 from tests.paper.stage import Stage
 
 pytestmark = pytest.mark.sim

@@ -2,11 +2,11 @@
 
 import pytest
 
-from bft.testing.options import Family, Options
-from bft.testing.run_twins import main, options_of
-from bft.testing.scheduler import MS
-from bft.testing.simulation import scenario, simulate
-from bft.testing.twins import LONG_NS, SHORT_NS, enumerate_scenarios, partitions, sample
+from bft.sim.options import Family, Options
+from bft.sim.run_twins import main, options_of
+from bft.sim.scheduler import MS
+from bft.sim.simulation import scenario, simulate
+from bft.sim.twins import LONG_NS, SHORT_NS, enumerate_scenarios, partitions, sample
 
 pytestmark = pytest.mark.sim
 

@@ -1,7 +1,7 @@
 """Replicas get new code in the midst of requests and faults, and all end with the same version of execution."""
 
-from bft.testing.options import Options
-from bft.testing.simulation import scenario, simulate
+from bft.sim.options import Options
+from bft.sim.simulation import scenario, simulate
 
 
 def test_replicas_that_crash_while_they_get_new_code_all_end_with_the_next_version():

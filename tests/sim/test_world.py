@@ -6,17 +6,17 @@ from collections import Counter
 import pytest
 
 from bft.core.effects import CheckpointTaken, LeftView, Stable
-from bft.core.messages import GENESIS, Checkpoint, CheckpointCertificate, ViewChange
 from bft.core.ordering import Ordering
 from bft.core.suspicion import Suspicion
-from bft.statemachine.trie import MerkleTrie
-from bft.testing.clock import Clock
-from bft.testing.disk import Disk
-from bft.testing.network import Network
-from bft.testing.options import Family, Options
-from bft.testing.scheduler import MS, SECOND, Scheduler
-from bft.testing.simulation import simulate
-from bft.testing.symbolic import Registry, SymbolicSigner
+from bft.protocol.messages import GENESIS, Checkpoint, CheckpointCertificate, ViewChange
+from bft.sim.clock import Clock
+from bft.sim.disk import Disk
+from bft.sim.network import Network
+from bft.sim.options import Family, Options
+from bft.sim.scheduler import MS, SECOND, Scheduler
+from bft.sim.simulation import simulate
+from bft.sim.symbolic import Registry, SymbolicSigner
+from bft.state.trie import MerkleTrie
 
 
 def stable(seq):

@@ -8,8 +8,8 @@ from collections.abc import Collection
 
 from msgspec import Struct
 
-from bft.core.messages import Authenticated, Outcome, ReplicaId, Reply, ReplyStatus, Request, View
 from bft.core.quorum import Quorums
+from bft.protocol.messages import Authenticated, Outcome, ReplicaId, Reply, ReplyStatus, Request, View
 
 
 class AcceptedOutcome(Struct, frozen=True):

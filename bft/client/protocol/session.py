@@ -1,6 +1,6 @@
 """The client's half of a session: the request numbers that it used, and those with an outcome."""
 
-from bft.core.messages import SessionId
+from bft.protocol.messages import SessionId
 
 
 class SessionWindow:

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from bft.admin.http import Document, HttpServer, Page
 from bft.config import Address
 from bft.errors import EnvironmentFailure
+from bft.net.http import Document, HttpServer, Page
 from bft.net.tcp import explain
 from bft.ops.directory import ClusterDirectory
 from bft.ops.health import describe

@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from bench import compare
-from bench.ratios import ratio, student
 from bft.errors import ConfigurationError
+from bft_bench import compare
+from bft_bench.ratios import ratio, student
 
 
 def rounds_of(chance: random.Random, *, slower: float = 0.0) -> list[list[tuple[float, float]]]:

@@ -2,9 +2,9 @@
 
 from collections import Counter
 
-from bench.cluster import ViewChange, view_changes
-from bench.figures import latency_ms, longest_pause_s, notes, percentile, speed, timeline
-from bench.load import Work
+from bft_bench.cluster import ViewChange, view_changes
+from bft_bench.figures import latency_ms, longest_pause_s, notes, percentile, speed, timeline
+from bft_bench.load import Work
 
 
 def test_a_percentile_is_the_smallest_value_that_so_many_do_not_exceed():

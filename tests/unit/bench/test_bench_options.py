@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from bench import suite
-from bench.faults import Fault
-from bench.links import Profile
-from bench.options import Options
-from bench.turns import check
 from bft.errors import ConfigurationError
+from bft_bench import suite
+from bft_bench.faults import Fault
+from bft_bench.network import Profile
+from bft_bench.options import Options
+from bft_bench.turns import check
 
 
 @pytest.mark.parametrize("text", ["0=silent", "0=equivocate_split@8s", "2=delay(ms=20)@0.5s..3s", "1=crash@1s..2s"])
@@ -60,7 +60,7 @@ def test_faults_that_the_cluster_does_not_tolerate_are_refused(faults, says):
         ({"system": "etcd", "durability": "os"}, "runs as it is"),
         ({"system": "ectd"}, "write pbft, etcd, gateway, or module:Class"),
         ({"system": "no.such:Thing"}, "No module named"),
-        ({"system": "bench.options:Options"}, "is no subclass"),
+        ({"system": "bft_bench.options:Options"}, "is no subclass"),
     ],
 )
 def test_options_that_exclude_each_other_are_refused(options: dict[str, Any], says: str):

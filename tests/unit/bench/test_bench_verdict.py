@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from bench.faults import Fault
-from bench.history import History, Row, judge, name_of, value_of
-from bench.load import Record
-from bench.options import Options
-from bench.verdict import of_replicas
+from bft_bench.faults import Fault
+from bft_bench.history import History, Row, judge, name_of, value_of
+from bft_bench.load import Record
+from bft_bench.options import Options
+from bft_bench.verdict import of_replicas
 
 SIZE = 32
 

@@ -7,15 +7,15 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from bft.auth import KeySigner
+from bft.codec.auth import KeySigner
 from bft.config import load_cluster, load_replica
 from bft.core.effects import Committed
-from bft.core.messages import Authenticated, Commit
 from bft.errors import ExitCode
-from bft.storage.log import FileLog
-from bft.storage.logfile import Identity
+from bft.protocol.messages import Authenticated, Commit
 from bft.storage.records import encode_record, retained
-from crypto.keys import PrivateKey
+from bft.storage.wal import FileLog
+from bft.storage.wal_format import Identity
+from bft_crypto.keys import PrivateKey
 
 
 def commit(cluster: Path, replica: int, digest: bytes) -> Authenticated[Commit]:

@@ -2,15 +2,15 @@
 
 from pathlib import Path
 
-from bft.auth import KeySigner
 from bft.codec import encode_body
+from bft.codec.auth import KeySigner
 from bft.config import load_cluster
-from bft.core.messages import Checkpoint, CheckpointCertificate, StableCheckpoint
 from bft.errors import ExitCode
-from bft.statemachine.store import application_key
-from bft.statemachine.trie import MerkleTrie
+from bft.protocol.messages import Checkpoint, CheckpointCertificate, StableCheckpoint
+from bft.state.store import application_key
+from bft.state.trie import MerkleTrie
 from bft.storage import backup
-from crypto.keys import PrivateKey
+from bft_crypto.keys import PrivateKey
 
 
 def write_backup(cluster: Path, out: Path) -> None:

@@ -13,9 +13,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 from bft.config import load_replica
 from bft.errors import ConfigurationError, ExitCode
 from bft.node.identity import load_identity
-from crypto.ca import AUTHORITY_DAYS, CertificateAuthority
-from crypto.certificates import Certificate
-from crypto.keys import PrivateKey
+from bft_crypto.ca import AUTHORITY_DAYS, CertificateAuthority
+from bft_crypto.certificates import Certificate
+from bft_crypto.keys import PrivateKey
 
 
 def certificate(cluster: Path, name: str) -> Certificate:
@@ -141,7 +141,7 @@ def test_a_ca_that_expired_signs_nothing_and_says_so(bft, cluster, monkeypatch, 
         def now(cls, tz=None):
             return datetime.now(tz) + timedelta(days=AUTHORITY_DAYS + 1)
 
-    monkeypatch.setattr("crypto.ca.datetime", Later)
+    monkeypatch.setattr("bft_crypto.ca.datetime", Later)
     result = bft("ca", command[0], cluster, *command[1:])
     assert result.code == ExitCode.CONFIGURATION
     assert f"the CA's certificate has expired: `bft ca renew-ca {cluster}`" in result.err
@@ -154,7 +154,7 @@ def test_a_ca_on_a_machine_whose_clock_was_not_set_says_so(bft, cluster, monkeyp
         def now(cls, tz=None):
             return datetime.now(tz) - timedelta(days=900)
 
-    monkeypatch.setattr("crypto.ca.datetime", Earlier)
+    monkeypatch.setattr("bft_crypto.ca.datetime", Earlier)
     result = bft("ca", command[0], cluster, *command[1:])
     assert result.code == ExitCode.CONFIGURATION
     assert "the clock is wrong" in result.err
@@ -181,7 +181,7 @@ def test_a_ca_that_expired_is_renewed_and_everything_that_it_signed_works_again(
         def now(cls, tz=None):
             return datetime.fromtimestamp(later / 1e9, tz)
 
-    monkeypatch.setattr("crypto.ca.datetime", Later)
+    monkeypatch.setattr("bft_crypto.ca.datetime", Later)
     monkeypatch.setattr(time, "time_ns", lambda: later)
     with pytest.raises(ConfigurationError, match="the CA's certificate has expired: `bft ca renew-ca`"):
         load_identity(replica)

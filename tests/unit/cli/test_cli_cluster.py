@@ -24,7 +24,7 @@ from bft.config import Address, load_cluster, load_replica
 from bft.errors import EnvironmentFailure, ExitCode
 from bft.node.identity import load_identity
 from bft.ops import launcher, observation
-from crypto.certificates import Certificate, Role
+from bft_crypto.certificates import Certificate, Role
 
 
 class Outcome(NamedTuple):

@@ -8,7 +8,7 @@ import pytest
 
 from bft.cli import main
 from bft.errors import ExitCode
-from crypto import ca
+from bft_crypto import ca
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:2379", "[::]:2379", "10.0.0.5:2379", "example.org:2379"])

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from bft.auth import KeySigner
 from bft.codec import encode_frame
+from bft.codec.auth import KeySigner
 from bft.config import load_cluster
-from bft.core.messages import Authenticated, Evidence, PrePrepare
 from bft.errors import ExitCode
-from crypto.certificates import Certificate, Role
-from crypto.keys import PrivateKey
+from bft.protocol.messages import Authenticated, Evidence, PrePrepare
+from bft_crypto.certificates import Certificate, Role
+from bft_crypto.keys import PrivateKey
 
 
 def header(cluster: Path, digest: bytes, *, signer: int = 0, seq: int = 7) -> Authenticated[PrePrepare]:

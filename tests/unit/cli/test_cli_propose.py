@@ -2,12 +2,12 @@
 
 import pytest
 
-from bft.core.administrators import Administrators, Admitted, encode_admission
-from bft.core.messages import RequestKind
-from bft.core.proposals import Proposal
 from bft.errors import ExitCode
+from bft.governance.access_control import encode_order
+from bft.governance.administrators import Administrators, Admitted, encode_admission
+from bft.governance.pending_commands import Proposal
 from bft.ops.descriptions import changes, exactly, state, what
-from bft.statemachine.rights import encode_order
+from bft.protocol.messages import RequestKind
 
 HOUR_NS = 3600 * 10**9
 

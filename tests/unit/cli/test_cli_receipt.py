@@ -6,18 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from bft.auth import KeySigner
+from bft import kv
+from bft.codec.auth import KeySigner
 from bft.config import load_cluster
-from bft.core.messages import BatchResult, Checkpoint, CheckpointCertificate
 from bft.errors import ExitCode
-from bft.receipt import Receipt, make_receipt
-from bft.state_proof import StateProof
-from bft.statemachine import kv
-from bft.statemachine.results import encode_error, encode_ok
-from bft.statemachine.store import application_key, system_key
-from bft.statemachine.trie import MerkleTrie
-from crypto import merkle
-from crypto.keys import PrivateKey
+from bft.proofs.receipt import Receipt, make_receipt
+from bft.proofs.state_proof import StateProof
+from bft.protocol.messages import BatchResult, Checkpoint, CheckpointCertificate
+from bft.service.results import encode_error, encode_ok
+from bft.state.store import application_key, system_key
+from bft.state.trie import MerkleTrie
+from bft_crypto import merkle
+from bft_crypto.keys import PrivateKey
 from tests.unit.client.world import KEY, outcome_of, signed_request
 
 

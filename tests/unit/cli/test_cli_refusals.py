@@ -11,20 +11,21 @@ from typing import Any, Final
 import lmdb
 import pytest
 
-from bft.auth import KeySigner
 from bft.codec import Limits
+from bft.codec.auth import KeySigner
 from bft.config import Durability, load_replica
 from bft.core import effects as fx
-from bft.core import messages as m
 from bft.errors import ExitCode
-from bft.statemachine.trie import MerkleTrie
-from bft.storage import logfile, segments, snapshot
+from bft.protocol import messages as m
+from bft.state.trie import MerkleTrie
+from bft.storage import snapshot, wal_format
+from bft.storage import wal_segments as segments
 from bft.storage.directory import LOCK, DataDirectory
-from bft.storage.log import FileLog
-from bft.storage.logfile import PAGE, Identity
 from bft.storage.records import encode_record, retained
-from crypto.keys import PrivateKey
-from crypto.signatures import Domain
+from bft.storage.wal import FileLog
+from bft.storage.wal_format import PAGE, Identity
+from bft_crypto.keys import PrivateKey
+from bft_crypto.signatures import Domain
 
 SEGMENT_BYTES: Final = 16 * PAGE
 VALUE: Final = b"a value that is easily found" * 20
@@ -87,7 +88,7 @@ def in_the_oldest_segment(home: Path) -> None:
 
 
 def in_a_record_header(home: Path) -> None:
-    flip(log_file(home), 2 * PAGE + logfile._GROUP.size + 4)
+    flip(log_file(home), 2 * PAGE + wal_format._GROUP.size + 4)
 
 
 def in_a_group_header(home: Path) -> None:
@@ -158,7 +159,7 @@ def as_another_cluster(home: Path, _: pytest.MonkeyPatch) -> None:
 
 def as_a_newer_version(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as newer:
-        newer.setattr(logfile, "FORMAT_VERSION", logfile.FORMAT_VERSION + 1)
+        newer.setattr(wal_format, "FORMAT_VERSION", wal_format.FORMAT_VERSION + 1)
         write(home)
 
 
@@ -167,7 +168,7 @@ def test_a_replica_says_in_one_line_that_its_data_has_an_older_format_and_change
 ) -> None:
     home = cluster / "replica-1"
     with monkeypatch.context() as older:
-        older.setattr(logfile, "FORMAT_VERSION", logfile.FORMAT_VERSION - 1)
+        older.setattr(wal_format, "FORMAT_VERSION", wal_format.FORMAT_VERSION - 1)
         write(home)
     (home / "data" / f"{segments.BASE}unfinished{segments._TEMPORARY}").touch()
     config = home / "cluster.toml"

@@ -11,9 +11,9 @@ from bft.codec import Limits
 from bft.config import Durability, load_replica
 from bft.errors import DataDirectoryError, ExitCode
 from bft.storage.directory import DataDirectory, Lock
-from bft.storage.log import FileLog
-from bft.storage.logfile import Identity
 from bft.storage.records import Entry, RecordType, retained
+from bft.storage.wal import FileLog
+from bft.storage.wal_format import Identity
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from bft.errors import ExitCode
-from bft.testing import simulation
-from bft.testing.violation import Violation
+from bft.sim import simulation
+from bft.sim.violation import Violation
 
 
 @pytest.fixture

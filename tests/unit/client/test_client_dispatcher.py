@@ -4,14 +4,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.auth import KeySigner
 from bft.client._dispatcher import IDLE_S
 from bft.client._errors import ClientClosed, NotAuthorised, ResultLost, UpgradeNeeded
+from bft.codec.auth import KeySigner
 from bft.core.effects import Rejection
-from bft.core.messages import Authenticated, ReplyStatus, Request, RequestKind
-from bft.core.parameters import Parameters
 from bft.errors import ApplicationError, Overloaded, SessionLost, Timeout
-from bft.statemachine.results import encode_error, encode_ok
+from bft.protocol.messages import Authenticated, ReplyStatus, Request, RequestKind
+from bft.protocol.parameters import Parameters
+from bft.service.results import encode_error, encode_ok
 from tests.unit.client.world import CERTIFICATE, KEY, SESSION, Waiter, World, cluster_of, signed_request
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from bft.client._event_merger import Change, EventMerger
 from bft.core.quorum import Quorums
-from bft.statemachine.kv import Entry, Event, EventKind, Events
+from bft.kv import Entry, Event, EventKind, Events
 
 
 def put(revision: int, key: bytes = b"k", value: bytes = b"v") -> Event:

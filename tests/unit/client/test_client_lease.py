@@ -6,16 +6,16 @@ from functools import partial
 
 import pytest
 
+from bft import kv
 from bft.client import _lease as module
 from bft.client._errors import LeaseLost
 from bft.client._kv import KeyValueClient
 from bft.client._lease import Lease, held_lease
 from bft.client._result import Result
 from bft.errors import ApplicationError, BftError, Timeout
-from bft.statemachine import kv
-from bft.statemachine.results import Ok
-from tests.unit.statemachine.kv_client import SECOND
-from tests.unit.statemachine.kv_client import Client as Service
+from bft.service.results import Ok
+from tests.unit.kv.kv_client import SECOND
+from tests.unit.kv.kv_client import Client as Service
 
 turn = partial(asyncio.sleep, 0)
 

@@ -7,11 +7,11 @@ import pytest
 from bft.client._bundler import PendingCall
 from bft.client._errors import NoReceipt
 from bft.client._result import Result
-from bft.core.messages import Authenticated, Request, RequestKind
 from bft.errors import ExitCode
-from bft.statemachine.results import Ok
+from bft.protocol.messages import Authenticated, Request, RequestKind
+from bft.service.results import Ok
 from tests.unit.client.world import Waiter, World, outcome_of
-from tests.unit.receipts import CLUSTER, badly_signed, signed_reply
+from tests.unit.proofs.receipts import CLUSTER, badly_signed, signed_reply
 
 
 def asked(*operations: bytes) -> tuple[World, list[Waiter], Authenticated[Request]]:

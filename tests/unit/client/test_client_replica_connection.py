@@ -4,7 +4,7 @@ import asyncio
 from typing import cast
 
 from bft.client._replica_connection import TURN_BYTES, TURN_FRAMES, FairReader, Frames
-from bft.net.link import Link
+from bft.net.connection import Link
 
 
 class FakeConnection:

@@ -3,7 +3,7 @@
 from bft.client._bundler import PendingCall
 from bft.client._errors import NotAuthorised
 from bft.core.effects import Rejection
-from bft.core.messages import Refusal, RequestKind
+from bft.protocol.messages import Refusal, RequestKind
 from tests.unit.client.world import Waiter, World
 
 

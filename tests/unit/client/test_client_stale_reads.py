@@ -10,7 +10,7 @@ from bft.client._errors import NoProof
 from bft.client._stale_reads import StaleReader
 from bft.codec import Limits, MessageType, Proof, decode_body
 from tests.unit.client.world import FRAME_HEAD_BYTES
-from tests.unit.test_state_proof import CLUSTER, PROOF, TIME_NS, proof_of
+from tests.unit.proofs.test_state_proof import CLUSTER, PROOF, TIME_NS, proof_of
 
 AGE_S = 2.0
 GOOD = PROOF.encode()

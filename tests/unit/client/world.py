@@ -3,20 +3,20 @@
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from bft.auth import KeySigner
 from bft.client._bundler import PendingCall
 from bft.client._dispatcher import Dispatcher
 from bft.client._errors import ClientClosed
 from bft.client._result import Result
 from bft.client._settings import ClientSettings
 from bft.codec import Limits, MessageType, decode_body
+from bft.codec.auth import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaEntry
-from bft.core.messages import Authenticated, BatchResult, Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
-from bft.core.parameters import Parameters
 from bft.errors import Timeout
-from bft.statemachine.results import encode_ok
-from crypto.keys import PrivateKey
-from crypto.signatures import Domain
+from bft.protocol.messages import Authenticated, BatchResult, Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
+from bft.protocol.parameters import Parameters
+from bft.service.results import encode_ok
+from bft_crypto.keys import PrivateKey
+from bft_crypto.signatures import Domain
 
 KEY = PrivateKey.from_seed(b"c" * 32)
 REPLICA_KEYS = [PrivateKey.from_seed(bytes([replica]) * 32) for replica in range(13)]
@@ -85,7 +85,7 @@ def cluster_of(parameters: Parameters, name: str = "test", *, epoch: int = 0) ->
     nowhere = Address("127.0.0.1", 1)
     keys = [key.public.raw for key in REPLICA_KEYS[: parameters.n]]
     replicas = tuple(ReplicaEntry(replica, key, nowhere, nowhere, nowhere) for replica, key in enumerate(keys))
-    return ClusterConfig(name, epoch, "bft.statemachine.kv:KeyValue", Path("ca.crt"), replicas, parameters)
+    return ClusterConfig(name, epoch, "bft.kv:KeyValue", Path("ca.crt"), replicas, parameters)
 
 
 class World:

@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from bft.config import Address, ClusterConfig, Durability, ReplicaEntry, dump_replica, load_cluster, load_replica
-from bft.core.administrators import Administrators
-from bft.core.parameters import MS, Parameters
 from bft.errors import ConfigurationError, EnvironmentFailure
-from crypto.keys import PrivateKey
+from bft.governance.administrators import Administrators
+from bft.protocol.parameters import MS, Parameters
+from bft_crypto.keys import PrivateKey
 
 
 def entry(replica: int) -> ReplicaEntry:

@@ -4,8 +4,8 @@ from typing import Any
 
 from bft.core import effects as fx
 from bft.core.events import ClientRequest, Event, Received, Start
-from bft.core.messages import Authenticated, CheckpointCertificate
-from bft.core.parameters import MS
+from bft.protocol.messages import Authenticated, CheckpointCertificate
+from bft.protocol.parameters import MS
 from tests.paper.stage import Stage
 
 

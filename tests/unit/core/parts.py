@@ -5,8 +5,8 @@ from typing import Any
 from bft.core.context import Context
 from bft.core.effects import Rejected, Rejection
 from bft.core.events import Instant
-from bft.core.parameters import Parameters
-from bft.testing.symbolic import Registry, SymbolicSigner
+from bft.protocol.parameters import Parameters
+from bft.sim.symbolic import Registry, SymbolicSigner
 
 
 def new_context(me: int = 0, *, n: int = 4, registry: Registry | None = None, **overrides: Any) -> Context:

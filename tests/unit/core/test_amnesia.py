@@ -8,7 +8,7 @@ from bft.codec.frames import encode_frame
 from bft.core import effects as fx
 from bft.core.effects import Rejection
 from bft.core.events import Instant, Start, Tick
-from bft.core.messages import (
+from bft.protocol.messages import (
     GENESIS,
     NULL_DIGEST,
     Authenticated,
@@ -21,7 +21,7 @@ from bft.core.messages import (
     StableCheckpoint,
     ViewChange,
 )
-from bft.core.parameters import MS
+from bft.protocol.parameters import MS
 from bft.storage.records import encode_record
 from tests.paper.stage import Stage
 

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from bft.core import effects as fx
-from bft.core.messages import QueryStable
-from bft.core.parameters import SECOND
+from bft.protocol.messages import QueryStable
+from bft.protocol.parameters import SECOND
 from tests.unit.core.cluster import Cluster
 
 

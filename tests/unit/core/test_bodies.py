@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from bft.core.messages import (
+from bft.protocol.messages import (
     Batch,
     Batches,
     Bodies,

@@ -4,10 +4,10 @@ import pytest
 
 from bft.core.effects import Rejection, SendReply
 from bft.core.events import ClientRequest, Instant, Received
-from bft.core.messages import Batch, Batches, Bodies, CertifiedBatch, Prepare, Proposal, Reply, Status
-from bft.core.parameters import SECOND
-from bft.statemachine import Context, StateMachine
-from bft.statemachine.api import CLOCK_ERROR_NS, ReadStore
+from bft.protocol.messages import Batch, Batches, Bodies, CertifiedBatch, Prepare, Proposal, Reply, Status
+from bft.protocol.parameters import SECOND
+from bft.service import Context, StateMachine
+from bft.service.state_machine import CLOCK_ERROR_NS, ReadStore
 from tests.paper.stage import Stage, executed, rejections, sent
 from tests.unit.core.cluster import Cluster
 

@@ -3,7 +3,7 @@
 import pytest
 
 from bft.core import effects as fx
-from bft.core.messages import QueryStable, ReplyStable
+from bft.protocol.messages import QueryStable, ReplyStable
 from tests.paper.stage import Stage
 
 

@@ -7,9 +7,9 @@ import pytest
 from bft.core.context import Context, CurrentView
 from bft.core.effects import ViewChangeCause
 from bft.core.events import Received
-from bft.core.helping import AmnesiacHelper, Favour
-from bft.core.messages import Batch, Checkpoint, Prepare, Proposal, QueryStable, Seq, View
-from bft.core.parameters import SECOND
+from bft.core.rejoin_help import AmnesiacHelper, Favour
+from bft.protocol.messages import Batch, Checkpoint, Prepare, Proposal, QueryStable, Seq, View
+from bft.protocol.parameters import SECOND
 from tests.paper.stage import Stage, sent
 from tests.unit.core.cluster import Cluster
 from tests.unit.core.parts import new_context, set_time

@@ -6,11 +6,11 @@ from itertools import pairwise
 import pytest
 
 from bft.core.context import CurrentView
-from bft.core.helping import StragglerHelper
-from bft.core.messages import GENESIS, Batch, Evidence, PrePrepare, ReplicaId, Status, View, ViewChange
-from bft.core.parameters import SECOND
+from bft.core.rejoin_help import StragglerHelper
 from bft.core.view_change import ViewChanges
-from bft.testing.symbolic import Registry, SymbolicSigner
+from bft.protocol.messages import GENESIS, Batch, Evidence, PrePrepare, ReplicaId, Status, View, ViewChange
+from bft.protocol.parameters import SECOND
+from bft.sim.symbolic import Registry, SymbolicSigner
 from tests.unit.core.parts import new_context, set_time
 
 HOUR = 3600

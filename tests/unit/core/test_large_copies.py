@@ -4,9 +4,9 @@ import pytest
 
 from bft.core.effects import Send
 from bft.core.events import ClientRequest
-from bft.core.messages import Authenticated, Proposal, Request, RequestKind
-from bft.core.parameters import MS, SECOND
 from bft.core.retransmission import LargeCopies
+from bft.protocol.messages import Authenticated, Proposal, Request, RequestKind
+from bft.protocol.parameters import MS, SECOND
 from tests.paper.stage import CLIENT, Stage
 from tests.unit.core.parts import new_context, set_time
 from tests.unit.core.requests import operation

@@ -4,11 +4,11 @@ from copy import copy
 
 import pytest
 
-from bft.auth import Authenticator, KeySigner
 from bft.codec import Limits
+from bft.codec.auth import Authenticator, KeySigner
 from bft.codec.frames import encode_body
 from bft.core.events import Received
-from bft.core.messages import (
+from bft.protocol.messages import (
     Authenticated,
     Batch,
     Batches,
@@ -21,11 +21,11 @@ from bft.core.messages import (
     Request,
     RequestKind,
 )
-from bft.core.parameters import Parameters
-from crypto.digests import tagged
-from crypto.keys import PrivateKey
-from crypto.signatures import Domain
-from crypto.verifier import verify
+from bft.protocol.parameters import Parameters
+from bft_crypto.digests import tagged
+from bft_crypto.keys import PrivateKey
+from bft_crypto.signatures import Domain
+from bft_crypto.verifier import verify
 from tests.paper.stage import Stage, sent
 
 PARAMETERS = Parameters(n=4)
@@ -50,7 +50,7 @@ def verifications(message: Bodies | Batches, monkeypatch: pytest.MonkeyPatch) ->
         count += 1
         return genuine(key, data, signature)
 
-    monkeypatch.setattr("bft.auth.verify", counting)
+    monkeypatch.setattr("bft.codec.auth.verify", counting)
     kind, body = encode_body(message)
     keys = [key.public.raw for key in REPLICAS]
     Authenticator(DOMAIN, keys, Limits.of(PARAMETERS)).open_peer(3, kind, body)

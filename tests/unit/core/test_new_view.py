@@ -6,8 +6,8 @@ from itertools import combinations
 
 import pytest
 
-from bft.core.messages import NULL_DIGEST
 from bft.core.new_view import reproposals
+from bft.protocol.messages import NULL_DIGEST
 from tests.paper.stage import Stage
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from bft.core.messages import CertifiedBatch, CheckpointCertificate, PreparedCertificate
 from bft.core.quorum import Quorums
+from bft.protocol.messages import CertifiedBatch, CheckpointCertificate, PreparedCertificate
 from tests.paper.stage import Stage
 
 

@@ -2,7 +2,7 @@
 
 from bft.core import effects
 from bft.core.events import Start
-from bft.core.messages import CheckpointCertificate, StableCheckpoint
+from bft.protocol.messages import CheckpointCertificate, StableCheckpoint
 from tests.paper.stage import Stage
 
 

@@ -11,10 +11,15 @@ import random
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from bft.auth import KeySigner
+from bft import kv
+from bft.codec.auth import KeySigner
 from bft.core.context import Context
-from bft.core.execution import Execution
-from bft.core.messages import (
+from bft.core.ports import Admitted, RevokedCertificates
+from bft.execution.executor import Execution
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.access_control import encode_order
+from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range
+from bft.protocol.messages import (
     Batch,
     CertifiedBatch,
     ClientKey,
@@ -23,15 +28,10 @@ from bft.core.messages import (
     Request,
     RequestKind,
 )
-from bft.core.parameters import SECOND, Parameters
-from bft.core.ports import Admitted, RevokedCertificates
-from bft.statemachine import kv
-from bft.statemachine.kv import Compare, Delete, DeleteRange, Get, Put, Range
-from bft.statemachine.replicated import ReplicatedState
-from bft.statemachine.rights import encode_order
-from crypto.digests import sha256
-from crypto.keys import PrivateKey
-from crypto.signatures import Domain
+from bft.protocol.parameters import SECOND, Parameters
+from bft_crypto.digests import sha256
+from bft_crypto.keys import PrivateKey
+from bft_crypto.signatures import Domain
 
 RECORDED = Path(__file__).with_name("recorded_execution.txt")
 DOMAIN = Domain("recorded", 0)

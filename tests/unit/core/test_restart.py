@@ -2,8 +2,8 @@
 
 from bft.core import effects
 from bft.core.events import ClientRequest, SnapshotSaved, Start
-from bft.core.messages import Checkpoint, CheckpointCertificate, Prepare, Proposal, StableCheckpoint, ViewChange
-from bft.statemachine.replicated import ReplicatedState
+from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.messages import Checkpoint, CheckpointCertificate, Prepare, Proposal, StableCheckpoint, ViewChange
 from tests.paper.stage import Stage, sent
 
 

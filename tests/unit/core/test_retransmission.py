@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from bft.core.events import ClientRequest
-from bft.core.messages import Batch, Request, Status
-from bft.core.parameters import MS, SECOND
 from bft.core.retransmission import Reminders
+from bft.protocol.messages import Batch, Request, Status
+from bft.protocol.parameters import MS, SECOND
 from tests.paper.stage import Stage, sent
 from tests.unit.core.parts import new_context, set_time
 from tests.unit.core.requests import operation, register

@@ -2,7 +2,7 @@
 
 from bft.core.effects import Broadcast, Effect, Executed
 from bft.core.events import ClientRequest, Received
-from bft.core.messages import Batch, PeerMessage, Proposal
+from bft.protocol.messages import Batch, PeerMessage, Proposal
 from tests.paper.stage import Stage
 from tests.unit.core.requests import operation, register
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from bft.core.messages import Authenticated, Request, RequestKind
-from bft.core.parameters import MS, SECOND
-from bft.core.pending import PendingRequests
 from bft.core.slow_primary import SlowPrimaryDetector
-from bft.testing.symbolic import ClientSigner, Registry
+from bft.protocol.messages import Authenticated, Request, RequestKind
+from bft.protocol.parameters import MS, SECOND
+from bft.scheduling.request_pool import PendingRequests
+from bft.sim.symbolic import ClientSigner, Registry
 from tests.unit.core.parts import new_context, set_time
 
 REGISTRY = Registry(4)

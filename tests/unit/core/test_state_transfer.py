@@ -6,7 +6,8 @@ import pytest
 
 from bft.core import effects
 from bft.core.events import Instant, SnapshotSaved
-from bft.core.messages import (
+from bft.kv import encode_put
+from bft.protocol.messages import (
     Batches,
     CertifiedBatch,
     Checkpoint,
@@ -17,8 +18,7 @@ from bft.core.messages import (
     StateChunk,
     Status,
 )
-from bft.core.parameters import MS, SECOND
-from bft.statemachine.kv import encode_put
+from bft.protocol.parameters import MS, SECOND
 from tests.paper.stage import Stage, sent
 from tests.unit.core.requests import operation, register
 

@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 
 from bft.core import effects
-from bft.core.messages import (
+from bft.kv import encode_put
+from bft.protocol.messages import (
     Checkpoint,
     CheckpointCertificate,
     FetchState,
@@ -13,8 +14,7 @@ from bft.core.messages import (
     StateChunk,
     Status,
 )
-from bft.core.parameters import MS, SECOND
-from bft.statemachine.kv import encode_put
+from bft.protocol.parameters import MS, SECOND
 from tests.paper.stage import Stage, sent
 from tests.unit.core.requests import operation, register
 

@@ -6,7 +6,7 @@ import pytest
 
 from bft.core.effects import ViewChangeStarted
 from bft.core.events import ClientRequest, Instant, Received, Tick
-from bft.core.messages import (
+from bft.protocol.messages import (
     Batch,
     CheckpointCertificate,
     PreparedCertificate,
@@ -15,7 +15,7 @@ from bft.core.messages import (
     RequestKind,
     Status,
 )
-from bft.core.parameters import MS, SECOND
+from bft.protocol.parameters import MS, SECOND
 from tests.paper.stage import CLIENT, Stage
 from tests.unit.core.requests import operation, register
 
@@ -113,7 +113,7 @@ def test_a_primary_that_leaves_a_request_out_cannot_make_the_time_outs_shorter()
 
 
 def test_an_idle_view_that_ends_doubles_no_time_out() -> None:
-    """A liar that asks for view changes (``bft.core.helping``) could make it 64 times as long before its own view."""
+    """A liar that asks for view changes (``rejoin_help``) could make it 64 times as long before its own view."""
     stage = Stage(n=4, me=3)
     for view in (1, 2):
         begin_view(stage, view)

@@ -4,7 +4,7 @@ from typing import Any
 
 from bft.core import effects
 from bft.core.events import StateDamaged
-from bft.core.messages import (
+from bft.protocol.messages import (
     GENESIS,
     Batch,
     Batches,
@@ -21,7 +21,7 @@ from bft.core.messages import (
     StateChunk,
     Status,
 )
-from bft.statemachine import StateMachine
+from bft.service import StateMachine
 from tests.paper.stage import Stage, executed, sent
 
 HONEST, WRONG = 1, 2

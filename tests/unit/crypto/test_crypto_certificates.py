@@ -15,9 +15,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crypto import ca
-from crypto.ca import CertificateAuthority
-from crypto.certificates import (
+from bft_crypto import ca
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import (
     CERTIFICATE_BYTES_MAX,
     Certificate,
     ExpiredCertificate,
@@ -29,7 +29,7 @@ from crypto.certificates import (
     read_authority,
     verify_certificate,
 )
-from crypto.keys import InvalidKey, PrivateKey
+from bft_crypto.keys import InvalidKey, PrivateKey
 
 CLUSTER = "demo-3f9a2c1b"
 KEY = PrivateKey.from_seed(b"\x0b" * 32)

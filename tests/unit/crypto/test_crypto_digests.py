@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crypto.digests import DIGEST_SIZE, sha256, tagged
+from bft_crypto.digests import DIGEST_SIZE, sha256, tagged
 
 tags = st.binary(min_size=1, max_size=3).filter(lambda tag: b"\0" not in tag)
 parts = st.lists(st.binary(max_size=10), max_size=3)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from crypto.keys import InvalidKey, PrivateKey, PublicKey
-from crypto.verifier import verify
+from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
+from bft_crypto.verifier import verify
 
 P = 2**255 - 19
 L = 2**252 + 27742317777372353535851937790883648493

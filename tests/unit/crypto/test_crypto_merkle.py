@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crypto.merkle import all_proofs, root, verify_inclusion
+from bft_crypto.merkle import all_proofs, root, verify_inclusion
 
 SIZES = range(1, 34)
 

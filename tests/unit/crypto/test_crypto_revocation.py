@@ -13,10 +13,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crypto.ca import CertificateAuthority, read_issued
-from crypto.certificates import InvalidCertificate
-from crypto.keys import PrivateKey
-from crypto.revocation import REVOCATIONS_BYTES_MAX, verify_revocations
+from bft_crypto.ca import CertificateAuthority, read_issued
+from bft_crypto.certificates import InvalidCertificate
+from bft_crypto.keys import PrivateKey
+from bft_crypto.revocation import REVOCATIONS_BYTES_MAX, verify_revocations
 
 CLUSTER = "demo-0badcafe"
 NOW = datetime.now(UTC)
@@ -160,8 +160,8 @@ def test_the_ca_keeps_every_certificate_that_it_issued(empty):
 def test_who_is_killed_while_it_issues_leaves_no_half_certificate(empty):
     """One that cannot be read would stand in the way of every revocation."""
     code = (
-        "import os, sys; from pathlib import Path; from crypto.ca import CertificateAuthority; "
-        "from crypto.keys import PrivateKey; authority = CertificateAuthority.load(Path(sys.argv[1])); "
+        "import os, sys; from pathlib import Path; from bft_crypto.ca import CertificateAuthority; "
+        "from bft_crypto.keys import PrivateKey; authority = CertificateAuthority.load(Path(sys.argv[1])); "
         "os.fchmod = lambda *_: os.kill(os.getpid(), 9); authority.issue_client('alice', PrivateKey.generate().public)"
     )
     killed = subprocess.run([sys.executable, "-c", code, empty._directory], check=False)

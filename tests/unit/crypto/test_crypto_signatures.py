@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crypto.keys import PrivateKey
-from crypto.signatures import Domain, sign, verify
+from bft_crypto.keys import PrivateKey
+from bft_crypto.signatures import Domain, sign, verify
 
 KEY = PrivateKey.from_seed(b"\x05" * 32)
 DOMAIN = Domain("demo-3f9a2c1b", 7)

@@ -13,10 +13,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from crypto.ca import CertificateAuthority
-from crypto.certificates import Certificate, InvalidCertificate, Role, Subject
-from crypto.keys import InvalidKey, PrivateKey
-from crypto.tls import client_context, peer_certificate, server_context
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import Certificate, InvalidCertificate, Role, Subject
+from bft_crypto.keys import InvalidKey, PrivateKey
+from bft_crypto.tls import client_context, peer_certificate, server_context
 
 CLUSTER = "demo-3f9a2c1b"
 X25519, X25519MLKEM768 = 0x001D, 0x11EC  # the numbers of these groups in TLS

@@ -6,8 +6,8 @@ from hashlib import sha512
 import pytest
 from nacl.bindings import crypto_core_ed25519_add, crypto_scalarmult_ed25519_base_noclamp
 
-from crypto import keys, verifier
-from crypto.verifier import verify
+from bft_crypto import keys, verifier
+from bft_crypto.verifier import verify
 
 ORDER = 2**252 + 27742317777372353535851937790883648493
 NEUTRAL = (1).to_bytes(32, "little")

@@ -6,11 +6,11 @@ from contextlib import asynccontextmanager
 from itertools import groupby
 from operator import attrgetter
 
+from bft import kv
 from bft.client import Change, Read, Result
 from bft.errors import ApplicationError, Compacted
 from bft.etcd.gateway import Gateway
-from bft.statemachine import kv
-from bft.statemachine.api import ApplicationError as Refusal
+from bft.service.state_machine import ApplicationError as Refusal
 from bft.testing import Desk
 
 

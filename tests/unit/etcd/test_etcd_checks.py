@@ -17,7 +17,7 @@ from bft.etcd.messages import (
 )
 from bft.etcd.mirror import Mirror
 from bft.etcd.transactions import Outcome, Plan
-from bft.statemachine.kv import Entry, Event, EventKind
+from bft.kv import Entry, Event, EventKind
 
 KEYS = st.sampled_from([b"", b"\0", b"a", b"b", b"c"])
 NUMBERS = st.sampled_from([-1, 0, 1, 2, 3, 99])

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from bft import kv
 from bft.etcd.errors import COMPACTED, Refused
 from bft.etcd.kv import KV
 from bft.etcd.messages import (
@@ -17,7 +18,6 @@ from bft.etcd.messages import (
     SortTarget,
     TxnRequest,
 )
-from bft.statemachine import kv
 from tests.unit.etcd.cluster import DeskCluster, gateway_on
 
 

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from bft.errors import ApplicationError, EnvironmentFailure
 from bft.etcd.follower import Follower
 from bft.etcd.mirror import Mirror
-from bft.statemachine.kv import Entry, Event, EventKind
+from bft.kv import Entry, Event, EventKind
 from tests.unit.etcd.cluster import DeskCluster
 
 KEYS = st.sampled_from([b"a", b"aa", b"b", b"c"])

@@ -6,13 +6,13 @@ from pathlib import Path
 import grpc
 import pytest
 
+from bft import kv
 from bft.etcd import messages as m
 from bft.etcd.port import listening
 from bft.etcd.server import serving
 from bft.ops.ports import free_base_port
-from bft.statemachine import kv
-from crypto.ca import CertificateAuthority
-from crypto.keys import PrivateKey
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.keys import PrivateKey
 from tests.unit.etcd.cluster import DeskCluster, gateway_on
 
 

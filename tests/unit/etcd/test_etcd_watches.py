@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import asynccontextmanager
 
+from bft import kv
 from bft.etcd.kv import KV
 from bft.etcd.messages import (
     CompactionRequest,
@@ -15,7 +16,6 @@ from bft.etcd.messages import (
     WatchResponse,
 )
 from bft.etcd.watches import Watches
-from bft.statemachine import kv
 from tests.unit.etcd.cluster import DeskCluster, gateway_on
 
 

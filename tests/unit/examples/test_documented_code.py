@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from bft.statemachine import ApplicationError
+from bft.service import ApplicationError
+from bft.sim.byzantine import parse
+from bft.sim.simulation import scenario
 from bft.testing import Desk
-from bft.testing.byzantine import parse
-from bft.testing.simulation import scenario
 
 DOCS = Path(__file__).parents[3] / "docs"
 

@@ -8,9 +8,9 @@ from bank import CENTRAL_BANK, Bank
 from counter import Counter
 from locks import Guarded, Locks
 
-from bft.statemachine import ApplicationError
+from bft.service import ApplicationError
 from bft.testing import Desk, check_determinism
-from bft.testing.desk import SECOND
+from bft.testing.harness import SECOND
 
 
 def refusal(desk: Desk, operation: bytes, *, client: str = "alice") -> str:

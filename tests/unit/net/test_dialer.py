@@ -6,11 +6,11 @@ from bft.codec import Hello, encode_frame
 from bft.config import load_replica
 from bft.net.dialer import PAUSE_MIN_S
 from bft.net.inbox import Inbox
-from crypto import tls
-from crypto.certificates import Role
+from bft_crypto import tls
+from bft_crypto.certificates import Role
 from tests.integration.harness import make_cluster
 from tests.integration.rude_server import rude_server
-from tests.unit.net.test_link import peer_network
+from tests.unit.net.test_connection import peer_network
 
 
 async def test_a_peer_that_resets_after_its_handshake_does_not_end_the_dialling(tmp_path):

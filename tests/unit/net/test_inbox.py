@@ -6,10 +6,10 @@ from typing import cast
 import pytest
 
 from bft.codec import MessageType
-from bft.core.fair_share import FairShare
 from bft.net import inbox as module
+from bft.net.connection import Link
 from bft.net.inbox import REST_MAX_NS, Inbox, Source
-from bft.net.link import Link
+from bft.scheduling.fair_share import FairShare
 
 
 class FakeLink:

@@ -9,13 +9,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from bft.admin.server import AdminServer
 from bft.config import Address
 from bft.errors import EnvironmentFailure
-from bft.net.link import Link
+from bft.net.connection import Link
 from bft.net.listener import Listener
 from bft.net.notices import Notices
 from bft.net.tcp import explain
+from bft.node.monitoring_port import AdminServer
 
 
 @pytest.mark.parametrize("turns", range(6))

@@ -8,11 +8,11 @@ import pytest
 
 from bft.config import Address
 from bft.core.amnesia import LOST
-from bft.core.parameters import Parameters
 from bft.core.quorum import Quorums
 from bft.ops.health import judge, stands_still, stuck
 from bft.ops.lifecycle import last_words
 from bft.ops.observation import Observation
+from bft.protocol.parameters import Parameters
 
 PARAMETERS = Parameters(n=4)
 FOUR = Quorums.of(4)

@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
+from bft import kv
 from bft.config import load_cluster, load_replica
-from bft.epochs import Change
 from bft.errors import ConfigurationError
 from bft.ops import kubernetes
 from bft.ops.provisioning import Plan, create_cluster
 from bft.ops.reconfiguration import replica_directories
-from bft.statemachine import kv
-from crypto.keys import PrivateKey
+from bft.proofs.epochs import Change
+from bft_crypto.keys import PrivateKey
 
 NAMES = ("bft-0", "bft-1", "bft-2", "bft-3")
 

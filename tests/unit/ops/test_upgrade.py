@@ -7,9 +7,9 @@ import pytest
 
 from bft.config import Address
 from bft.core.quorum import Quorums
+from bft.governance.versions import Versions
 from bft.ops.observation import Observation
 from bft.ops.upgrade import NotYet, next_versions
-from bft.statemachine.versions import Versions
 
 FOUR = Quorums.of(4)
 ADDRESS = Address("127.0.0.1", 1)

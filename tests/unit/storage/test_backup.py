@@ -5,18 +5,18 @@ import os
 
 import pytest
 
-from bft.auth import KeySigner
 from bft.codec import encode_body
+from bft.codec.auth import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaEntry
-from bft.core import messages as m
-from bft.core.parameters import Parameters
 from bft.errors import EnvironmentFailure, VerificationFailed
-from bft.statemachine.replicated import restored_content
-from bft.statemachine.store import application_key, system_key
-from bft.statemachine.trie import MerkleTrie
+from bft.execution.replicated_state import restored_content
+from bft.protocol import messages as m
+from bft.protocol.parameters import Parameters
+from bft.state.store import application_key, system_key
+from bft.state.trie import MerkleTrie
 from bft.storage import backup
-from crypto.keys import PrivateKey
-from crypto.signatures import Domain
+from bft_crypto.keys import PrivateKey
+from bft_crypto.signatures import Domain
 
 KEYS = [PrivateKey.from_seed(bytes(31) + bytes([i + 1])) for i in range(4)]
 DOMAIN = Domain("c", 0)

@@ -10,24 +10,24 @@ from pathlib import Path
 
 import pytest
 
-from bft.auth import KeySigner
 from bft.codec import Limits
+from bft.codec.auth import KeySigner
 from bft.config import Durability
 from bft.config.replica import FIRST_START
 from bft.core import effects as fx
-from bft.core import messages as m
-from bft.core.parameters import Parameters
 from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
-from bft.statemachine.trie import MerkleTrie
-from bft.storage import segments
+from bft.protocol import messages as m
+from bft.protocol.parameters import Parameters
+from bft.state.trie import MerkleTrie
+from bft.storage import wal_segments as segments
 from bft.storage.directory import LOST, DataDirectory, Lock, begin
-from bft.storage.log import FileLog
-from bft.storage.logfile import PAGE, Identity
 from bft.storage.records import encode_record, retained
 from bft.storage.repair import set_aside
 from bft.storage.snapshot import SnapshotStore
-from crypto.keys import PrivateKey
-from crypto.signatures import Domain
+from bft.storage.wal import FileLog
+from bft.storage.wal_format import PAGE, Identity
+from bft_crypto.keys import PrivateKey
+from bft_crypto.signatures import Domain
 from tests.unit.storage.test_records import accepted_in
 
 LIMITS = Limits.of(Parameters(n=4))

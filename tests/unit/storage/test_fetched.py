@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from bft.statemachine.kv import KeyValue
-from bft.statemachine.replicated import ReplicatedState
+from bft.execution.replicated_state import ReplicatedState
+from bft.kv import KeyValue
 from bft.storage import fetched
 from bft.storage.fetched import FetchedNodes
 

@@ -2,15 +2,15 @@
 
 import pytest
 
-from bft.auth import KeySigner
 from bft.codec import Limits
+from bft.codec.auth import KeySigner
 from bft.core import effects as fx
-from bft.core import messages as m
-from bft.core.parameters import Parameters
 from bft.errors import DataDirectoryError, ForeignDataError
+from bft.protocol import messages as m
+from bft.protocol.parameters import Parameters
 from bft.storage.records import Entry, RecordEncoder, RecordType, decode_record, decode_records, encode_record
-from crypto.keys import PrivateKey
-from crypto.signatures import Domain
+from bft_crypto.keys import PrivateKey
+from bft_crypto.signatures import Domain
 
 N = 4
 LIMITS = Limits.of(Parameters(n=N))

@@ -16,19 +16,19 @@ import lmdb
 import msgpack
 import pytest
 
-from bft.auth import KeySigner
 from bft.codec import Limits
-from bft.core import messages as m
+from bft.codec.auth import KeySigner
 from bft.core.invariants import InvariantViolated
-from bft.core.parameters import Parameters
 from bft.errors import DataDirectoryError, StorageFailure
-from bft.statemachine.trie import MerkleTrie
+from bft.protocol import messages as m
+from bft.protocol.parameters import Parameters
+from bft.state.trie import MerkleTrie
 from bft.storage import overlay, snapshot
-from bft.storage.logfile import Identity
 from bft.storage.overlay import Items
 from bft.storage.snapshot import SnapshotStore
-from crypto.keys import PrivateKey
-from crypto.signatures import Domain
+from bft.storage.wal_format import Identity
+from bft_crypto.keys import PrivateKey
+from bft_crypto.signatures import Domain
 from tests.seeds import some_of
 
 LIMITS = Limits.of(Parameters(n=4))

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bft.statemachine.kv import KeyValue, encode_cas, encode_delete, encode_put
+from bft.kv import KeyValue, encode_cas, encode_delete, encode_put
 from bft.testing import NotDeterministic, check_determinism, determinism
 
 
@@ -17,7 +17,7 @@ def services(tmp_path, monkeypatch) -> Iterator[str]:
         textwrap.dedent(
             """
             import os, time
-            from bft.statemachine import StateMachine
+            from bft.service import StateMachine
             class Clock(StateMachine):
                 def apply(self, ctx, operation):
                     ctx.store.put(b"when", str(time.time_ns()).encode())

@@ -1,0 +1,158 @@
+"""The cluster that is made for one run, as it is seen from outside: processes, status, log."""
+
+import asyncio
+import contextlib
+import http.client
+import json
+import os
+import signal
+import sys
+from collections.abc import AsyncIterator, Collection, Iterable
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+from bft.config import load_cluster
+from bft.errors import BftError
+from bft.ops import launcher
+from bft.ops.ports import free_base_port
+from bft_bench.faults import CRASH, Fault
+from bft_bench.helper import ProcessFailed
+from bft_bench.network import Links, proxied
+from bft_bench.options import Options
+
+_STATUS_TIMEOUT_S: Final = 5.0
+_GONE_S: Final = 0.01
+_VIEW_EVENTS: Final = {"view change started": False, "view entered": True}
+
+
+ViewEvent: TypeAlias = tuple[float, int, int, bool]  # at, replica, view, whether it was entered
+
+
+@dataclass(frozen=True, slots=True)
+class ViewChange:
+    """It lasts from the first replica that left its view to the last correct one that entered the next."""
+
+    view: int  # the new one
+    begin_s: float  # since 1970, as for the end
+    end_s: float
+
+
+def view_changes(events: Iterable[ViewEvent], correct: Collection[int]) -> list[ViewChange]:
+    """Every view that all correct replicas entered after one of them had left the view before."""
+    changes: list[ViewChange] = []
+    left_s: float | None = None
+    entered: dict[int, set[int]] = {}
+    for at_s, replica, view, is_entered in sorted(events):
+        if not is_entered:
+            left_s = at_s if left_s is None else left_s
+        elif left_s is not None:
+            entered.setdefault(view, set()).add(replica)
+            if entered[view] >= set(correct):
+                changes.append(ViewChange(view, left_s, at_s))
+                left_s = None
+    return changes
+
+
+class Cluster:
+    """The running replicas."""
+
+    def __init__(self, directory: Path, *, durability: str, links: Links | None = None) -> None:
+        self.directory = directory
+        self.links = links
+        self._durability = durability
+        self._addresses = [replica.admin for replica in load_cluster(directory).replicas]
+        self.replicas: Final = range(len(self._addresses))
+
+    def pid(self, replica: int) -> int | None:
+        """The process of a replica; None when it does not run."""
+        process = launcher.find(self._home(replica))
+        return None if process is None else process.pid
+
+    def pids(self) -> list[int | None]:
+        """The process of each replica."""
+        return [self.pid(replica) for replica in self.replicas]
+
+    async def statuses(self) -> list[dict[str, Any] | None]:
+        """The status of each replica; None for one that does not answer."""
+        return await asyncio.gather(*(asyncio.to_thread(self._status, replica) for replica in self.replicas))
+
+    async def begin(self, fault: Fault) -> None:
+        """Let a replica crash or misbehave from now on."""
+        pid = self.pid(fault.replica)
+        if pid is None:
+            raise BftError(f"replica {fault.replica} ended before it was to {fault.behaviour}")
+        os.kill(pid, signal.SIGKILL if fault.behaviour == CRASH else signal.SIGUSR1)
+        while fault.behaviour == CRASH and self.pid(fault.replica) is not None:  # noqa: ASYNC110 - nothing tells of it
+            await asyncio.sleep(_GONE_S)
+
+    async def end(self, fault: Fault) -> None:
+        """Start a crashed replica again, or let one behave again.  Raises ProcessFailed."""
+        if fault.behaviour == CRASH:
+            await _bft("cluster", "up", self.directory, "--replica", fault.replica, durability=self._durability)
+        elif (pid := self.pid(fault.replica)) is not None:
+            os.kill(pid, signal.SIGUSR1)
+
+    def view_changes(self, correct: Collection[int]) -> list[ViewChange]:
+        """The view changes of these replicas, as their logs tell them."""
+        return view_changes((event for replica in correct for event in self._view_events(replica)), correct)
+
+    def _view_events(self, replica: int) -> list[ViewEvent]:
+        found = []
+        for line in (self._home(replica) / launcher.LOG_FILE).read_bytes().splitlines():
+            if b"view" in line:
+                with contextlib.suppress(ValueError, KeyError, TypeError):
+                    entry = json.loads(line)
+                    at_s = datetime.fromisoformat(entry["timestamp"]).timestamp()
+                    found.append((at_s, replica, entry["view"], _VIEW_EVENTS[entry["event"]]))
+        return found
+
+    def _status(self, replica: int) -> dict[str, Any] | None:
+        address = self._addresses[replica]
+        connection = http.client.HTTPConnection(address.host, address.port, timeout=_STATUS_TIMEOUT_S)
+        try:
+            connection.request("GET", "/status")
+            document: dict[str, Any] = json.loads(connection.getresponse().read())
+        except (OSError, http.client.HTTPException, ValueError):
+            return None
+        finally:
+            connection.close()
+        return document
+
+    def _home(self, replica: int) -> Path:
+        return self.directory / f"replica-{replica}"
+
+
+@contextlib.asynccontextmanager
+async def made(options: Options, directory: Path) -> AsyncIterator[Cluster]:
+    """Make a cluster and start it. Its replicas end with `bft_bench.janitor.workplace`. Raises BftError or OSError."""
+    base_port = free_base_port(options.replicas)
+    await _bft("cluster", "init", directory, "--replicas", options.replicas, "--base-port", base_port)
+    async with contextlib.AsyncExitStack() as stack:
+        links = None
+        if options.network is not None:
+            links = await stack.enter_async_context(proxied(directory, options.network))
+        behaviours: list[str] = []
+        for fault in options.faults:
+            if fault.behaviour != CRASH:
+                # The first signal begins a behaviour that is to begin later, the second one ends it.
+                timed = "" if fault.at_s is None else "@signal"
+                behaviours += ["--behaviour", f"{fault.replica}={fault.behaviour}{timed}"]
+        await _bft("cluster", "up", directory, *behaviours, durability=options.durability)
+        yield Cluster(directory, durability=options.durability, links=links)
+
+
+async def _bft(*arguments: object, durability: str = "fsync") -> None:
+    """Carry out a `bft` command in a process of its own.  Raises ProcessFailed."""
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-P", "-m", "bft.cli.main", *map(str, arguments)),
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.DEVNULL,
+        stderr=asyncio.subprocess.PIPE,
+        env=launcher.replica_environment() | {"BFT_DURABILITY": durability},
+        start_new_session=True,  # Ctrl-C reaches only the run, whose janitor then ends this
+    )
+    _, err = await process.communicate()
+    if process.returncode:
+        raise ProcessFailed(err, process.returncode)

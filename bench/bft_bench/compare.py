@@ -1,0 +1,152 @@
+"""`bft bench compare A B`: two builds take short turns under the same load, to find out whether they differ."""
+
+import statistics
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+from bft.errors import ConfigurationError, VerificationFailed
+from bft.ops import launcher
+from bft_bench import helper, machine
+from bft_bench.figures import BUSY_CORES
+from bft_bench.helper import Helper, together
+from bft_bench.janitor import workplace
+from bft_bench.ratios import CONFIDENCE, Ratio, ratio
+from bft_bench.subject import Step
+
+_TURN_S: Final = 0.4  # shorter than what disturbs a machine, longer than an operation
+_TURNS_MIN: Final = 4  # of each build in a round
+_WHOLE: Final = 0.75  # of a round's pairs must have figures, otherwise the round does not count
+
+Turn: TypeAlias = Mapping[str, float]  # the figures of one
+Pairs: TypeAlias = Sequence[tuple[Turn, Turn]]  # turns of A and B next to each other
+
+# These two decide, and share the confidence.  In a closed loop latency only follows from throughput.
+_DECIDING: Final = {
+    "operations a second": "operations_per_s",
+    "CPU an operation": "replicas_cpu_us_per_operation",
+}
+_BESIDE: Final = {"p50": "p50_ms", "p99": "p99_ms", "memory after start": "start_mb", "memory under load": "replica_mb"}
+
+
+def python_of(build: Path) -> Path:
+    """The interpreter of a checkout of this project.  Raises ConfigurationError when it is none."""
+    if not any((build / "bench").rglob("turns.py")):
+        raise ConfigurationError(f"{build} is no checkout of this project that has `bft bench turns`")
+    own = build / ".venv" / "bin" / "python"
+    return own.absolute() if own.exists() else Path(sys.executable)
+
+
+async def compare(
+    builds: tuple[Path, Path], rounds: int, load: Sequence[str], step: Step, *, warmup_s: float
+) -> dict[str, Any]:
+    """Compare the builds and give what compare.json holds; `load` are options of `bft bench run`.
+
+    Raises BftError, also when a build is not safe.
+    """
+    pythons = [python_of(build) for build in builds]
+    command = ("bft.cli.main", "bench", "turns", *load, "--warmup", "0")  # memory is read before any load
+    found: list[Pairs] = []
+    ready: list[dict[str, Any]] = []
+    for number in range(1, rounds + 1):
+        step(f"round {number} of {rounds}")
+        async with AsyncExitStack() as stack:
+            places = [stack.enter_context(workplace()) for _ in builds]
+            sides = [
+                await stack.enter_async_context(
+                    helper.started(*command, python=str(python), build=build, scratch=place)
+                )
+                for build, python, place in zip(builds, pythons, places, strict=True)
+            ]
+            ready = await together(*(side.hear() for side in sides))
+            start_a, start_b = map(_after_start, places)
+            if warmup_s:
+                await together(*(side.ask(warmup_s) for side in sides))
+            if pairs := await _round(sides, ready[0]["duration_s"]):
+                found.append([({**a, **start_a}, {**b, **start_b}) for a, b in pairs])
+            else:
+                step("too few operations in its turns: this round does not count")
+    ratios = ratios_of(found)
+    alarms = alarms_of(found, ratios)
+    if len({python.resolve() for python in pythons}) > 1:
+        alarms.append("the builds run on different interpreters, which may be all that differs")
+    return {
+        "schema": "bft-bench-compare/3",
+        "conclusion": conclusion(ratios),
+        "ratios": {
+            metric: {"b_to_a": result.estimate, "low": result.low, "high": result.high, "noise": result.noise}
+            for metric, result in ratios.items()
+        },
+        "alarms": alarms,
+        "machine": ready[0]["machine"],
+        "turns": found,
+    }
+
+
+def _after_start(scratch: Path) -> Turn:
+    """The mean memory of the replicas that run in this directory.  It is read here, because older builds tell none."""
+    processes = [launcher.find(file.parent) for file in scratch.rglob(launcher.PID_FILE)]
+    sizes = [machine.proportional_mb(process.pid) for process in processes if process is not None]
+    return {"start_mb": statistics.fmean(sizes)} if sizes else {}
+
+
+async def _round(sides: Sequence[Helper], duration_s: float) -> Pairs:
+    """One round as pairs of turns; none if too few of them are of use.  Raises BftError."""
+    wanted = max(_TURNS_MIN, round(duration_s / _TURN_S))
+    pairs = []
+    for number in range(wanted):
+        order = (0, 1) if number % 2 == 0 else (1, 0)
+        told = {side: await sides[side].ask(_TURN_S) for side in order}
+        pairs.append((told[0], told[1]))
+    for name, side in zip("AB", sides, strict=True):
+        verdict = (await side.finish())["verdict"]
+        if not verdict["safe"]:
+            broken = [f"{check['claim']}: {check['found']}" for check in verdict["checks"] if not check["holds"]]
+            raise VerificationFailed(f"build {name} is not safe, so it has no figures: {'; '.join(broken)}")
+    return usable(pairs)
+
+
+def usable(pairs: Pairs) -> Pairs:
+    """The pairs in which both builds have all their figures; none if they are too few to stand for the round."""
+    names = (_DECIDING | _BESIDE).values()
+    found = [pair for pair in pairs if all(turn[name] > 0 for turn in pair for name in names if name in turn)]
+    return found if len(found) >= _WHOLE * len(pairs) else []
+
+
+def ratios_of(rounds: Sequence[Pairs]) -> dict[str, Ratio]:
+    """For each metric the ratio of B to A.  Raises ConfigurationError.
+
+    With one confidence for both metrics that decide, equal builds are called different as seldom as with one metric.
+    """
+    try:
+        return {
+            metric: ratio(
+                [[(a[name], b[name]) for a, b in pairs] for pairs in rounds],
+                confidence=1 - (1 - CONFIDENCE) / (len(_DECIDING) if metric in _DECIDING else 1),
+            )
+            for metric, name in (_DECIDING | _BESIDE).items()
+            if all(name in turn for pairs in rounds for pair in pairs for turn in pair)  # a build may be older
+        }
+    except ValueError as error:
+        raise ConfigurationError(
+            f"nothing can be compared: {error}; if answers take longer than a turn of {_TURN_S} s, have fewer callers"
+        ) from error
+
+
+def conclusion(ratios: Mapping[str, Ratio]) -> str:
+    """The result in one line."""
+    found = [f"{metric} x {ratios[metric]}" for metric in _DECIDING if ratios[metric].differs]
+    return f"B differs from A: {', '.join(found)}" if found else "no difference"
+
+
+def alarms_of(rounds: Sequence[Pairs], ratios: Mapping[str, Ratio]) -> list[str]:
+    """Reasons to doubt the figures."""
+    others = [statistics.fmean(turn["others_cores"] for pair in pairs for turn in pair) for pairs in rounds]
+    found = []
+    if busy := sum(cores > BUSY_CORES for cores in others):
+        found.append(f"other processes used more than {BUSY_CORES:g} cores during {busy} of {len(others)} rounds")
+    if noisy := [metric for metric in _DECIDING if ratios[metric].noisy]:
+        found.append(f"the rounds differ much in {', '.join(noisy)}: have more --rounds, or a quieter machine")
+    return found

@@ -1,0 +1,163 @@
+"""Systems that speak etcd's interface: `--system etcd`, and `--system gateway`, which is `bft etcd`.
+
+The same load goes over gRPC to both: to three members of etcd with mutual TLS everywhere, and to a gateway on loopback
+that speaks TLS to four replicas.  Both sync every write.
+"""
+
+import asyncio
+import contextlib
+import shutil
+import signal
+import sys
+import time
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
+
+import grpc
+import grpc.aio
+
+from bft.errors import EnvironmentFailure, Timeout
+from bft.etcd.messages import PutRequest, RangeRequest, RangeResponse
+from bft.ops import launcher
+from bft.ops.ports import free_base_port
+from bft_bench.cluster import made
+from bft_bench.options import Options
+from bft_bench.systems import Session, System
+from bft_crypto.ca import CERTIFICATE_FILE, CertificateAuthority
+from bft_crypto.keys import PrivateKey
+
+_MEMBERS: Final = 3
+_APART: Final = 100
+_TIMEOUT_S: Final = 30.0  # as the SDK has it
+_START_S: Final = 30.0
+_POLL_S: Final = 0.1
+
+
+class _Server(System):
+    """Processes that serve etcd's interface."""
+
+    @contextlib.asynccontextmanager
+    async def _serving(self, commands: Sequence[Sequence[str]]) -> AsyncIterator[list[int]]:
+        """Run the commands, and wait until the first client is answered.  Raises EnvironmentFailure."""
+        servers: list[asyncio.subprocess.Process] = []
+        try:
+            with (self.directory / "server.log").open("ab") as log:
+                for command in commands:
+                    server = await asyncio.create_subprocess_exec(
+                        *command, stdout=log, stderr=log, env=launcher.replica_environment(), start_new_session=True
+                    )
+                    servers.append(server)
+            await self._until_it_answers(servers)
+            yield [server.pid for server in servers]
+        finally:
+            for server in servers:
+                with contextlib.suppress(ProcessLookupError):
+                    server.send_signal(signal.SIGKILL)
+                await server.wait()
+
+    async def _until_it_answers(self, servers: list[asyncio.subprocess.Process]) -> None:
+        deadline = time.monotonic() + _START_S
+        async with self.session(0) as session:
+            while True:
+                with contextlib.suppress(Timeout):
+                    await session.get(b"bench")
+                    return
+                if time.monotonic() > deadline or any(server.returncode is not None for server in servers):
+                    log = await asyncio.to_thread((self.directory / "server.log").read_text, errors="replace")
+                    raise EnvironmentFailure(f"it does not start: {(log.splitlines() or ['it said nothing'])[-1]}")
+                await asyncio.sleep(_POLL_S)
+
+
+class Etcd(_Server):
+    """Debian's package etcd-server, with its defaults."""
+
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[list[int]]:
+        """Start three members.  Raises EnvironmentFailure."""
+        if shutil.which("etcd") is None:
+            raise EnvironmentFailure("etcd is not installed: apt install etcd-server")
+        base = free_base_port(_MEMBERS, kinds=2, apart=_APART)
+        self._write_files(base)
+        async with self._serving([self._command(number, base) for number in range(_MEMBERS)]) as members:
+            yield members
+
+    @contextlib.asynccontextmanager
+    async def session(self, client: int) -> AsyncIterator[Session]:
+        """Connect to one of the three members; clients are spread over all of them."""
+        files = [self.directory / name for name in (CERTIFICATE_FILE, "client.key", "client.crt", "port")]
+        ca, key, certificate, base = [await asyncio.to_thread(file.read_bytes) for file in files]
+        credentials = grpc.ssl_channel_credentials(ca, key, certificate)
+        async with grpc.aio.secure_channel(f"127.0.0.1:{int(base) + client % _MEMBERS}", credentials) as channel:
+            yield _Session(channel)
+
+    def _write_files(self, base: int) -> None:
+        authority, key = CertificateAuthority.create(self.directory, "bench"), PrivateKey.generate()
+        key.save(self.directory / "peer.key")
+        (self.directory / "peer.crt").write_bytes(authority.issue_replica(0, key.public, ["127.0.0.1"]))
+        for name, hosts in (("server", ["127.0.0.1"]), ("client", [])):
+            private, certificate = authority.issue_etcd(name, hosts, days=1)
+            (self.directory / f"{name}.key").write_bytes(private)
+            (self.directory / f"{name}.crt").write_bytes(certificate)
+        (self.directory / "port").write_text(str(base))
+
+    def _command(self, number: int, base: int) -> list[str]:
+        peers = [f"https://127.0.0.1:{base + _APART + member}" for member in range(_MEMBERS)]
+        url = f"https://127.0.0.1:{base + number}"
+        options = {
+            "name": f"m{number}",
+            "data-dir": self.directory / f"m{number}",
+            "listen-client-urls": url,
+            "advertise-client-urls": url,
+            "listen-peer-urls": peers[number],
+            "initial-advertise-peer-urls": peers[number],
+            "initial-cluster": ",".join(f"m{member}={peer}" for member, peer in enumerate(peers)),
+        }
+        for kind, name in (("", "server"), ("peer-", "peer")):
+            options[f"{kind}cert-file"] = self.directory / f"{name}.crt"
+            options[f"{kind}key-file"] = self.directory / f"{name}.key"
+            options[f"{kind}trusted-ca-file"] = self.directory / CERTIFICATE_FILE
+            options[f"{kind}client-cert-auth"] = "true"
+        return ["etcd", *(f"--{name}={value}" for name, value in options.items())]
+
+
+class Gateway(_Server):
+    """`bft etcd` before four replicas."""
+
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[list[int]]:
+        """Start the replicas and one gateway for all clients, because they are on one machine."""
+        async with made(Options(), self.directory / "cluster") as cluster:
+            address = f"127.0.0.1:{free_base_port(1)}"
+            (self.directory / "address").write_text(address)
+            command = [sys.executable, "-P", "-m", "bft.cli.main", "etcd", str(cluster.directory), "--listen", address]
+            async with self._serving([command]) as gateway:
+                yield [*(pid for pid in cluster.pids() if pid is not None), *gateway]
+
+    @contextlib.asynccontextmanager
+    async def session(self, client: int) -> AsyncIterator[Session]:
+        """Connect to the gateway."""
+        address = await asyncio.to_thread((self.directory / "address").read_text)
+        async with grpc.aio.insecure_channel(address) as channel:
+            yield _Session(channel)
+
+
+class _Session:
+    """One client's connection."""
+
+    def __init__(self, channel: grpc.aio.Channel) -> None:
+        self._put = channel.unary_unary("/etcdserverpb.KV/Put")
+        self._range = channel.unary_unary("/etcdserverpb.KV/Range")
+
+    async def put(self, key: bytes, value: bytes) -> None:
+        await self._call(self._put, PutRequest(key=key, value=value).SerializeToString())
+
+    async def get(self, key: bytes) -> bytes | None:
+        answer = RangeResponse.FromString(await self._call(self._range, RangeRequest(key=key).SerializeToString()))
+        return answer.kvs[0].value if answer.kvs else None
+
+    async def _call(self, method: grpc.aio.UnaryUnaryMultiCallable, request: bytes) -> bytes:
+        try:
+            answer: bytes = await method(request, timeout=_TIMEOUT_S)
+        except grpc.aio.AioRpcError as error:
+            raise Timeout(f"etcd: {error.details()}", ambiguous=True) from error
+        return answer

@@ -1,0 +1,162 @@
+"""The figures of a report, computed from the record of a run.  Pure functions."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import reduce
+from itertools import pairwise
+from typing import Any, Final
+
+from bft_bench.load import Work
+
+INTERVAL_S: Final = 0.1
+BUSY_CORES: Final = 0.25  # that other processes used: with more, figures are too low to be quoted
+_LOADED: Final = 0.85  # of a core: a process of the load that uses more may be what limits the run
+_PERCENTILES: Final = (50.0, 90.0, 99.0, 99.9)
+# Counters of a replica that are reported for each operation, with their places in `/status`.
+_COUNTERS: Final = {
+    "batches": ("executed_batches",),
+    "log_syncs": ("log", "syncs"),
+    "log_bytes": ("log", "bytes"),
+    "signatures_made": ("signatures", "made"),
+    "signatures_verified": ("signatures", "verified"),
+    "bytes_to_peers": ("traffic", "peer", "sent"),
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Moment:
+    """The counters of all processes at one end of the measurement."""
+
+    at_s: float
+    busy_s: float  # processor seconds of the whole machine
+    cpu_s: Sequence[float | None]  # by replica; None: it does not run
+    load_cpu_s: Sequence[float]
+    resident_mb: Sequence[float | None]
+    statuses: Sequence[Mapping[str, Any] | None]  # None: it has none, or does not answer
+
+
+def percentile(ordered: Sequence[float], percent: float) -> float:
+    """The smallest value that so many percent do not exceed.  Every percentile of a report is this one."""
+    return ordered[max(0, -int(-len(ordered) * percent // 100) - 1)]
+
+
+def latency_ms(latencies: Sequence[float]) -> dict[str, float]:
+    """The percentiles that a report shows; empty without latencies."""
+    if not latencies:
+        return {}
+    ordered = sorted(latencies)
+    told = {f"p{percent:g}": percentile(ordered, percent) for percent in _PERCENTILES}
+    return {name: round(ms, 3) for name, ms in (told | {"max": ordered[-1]}).items()}
+
+
+def timeline(ended_s: Sequence[float], latencies: Sequence[float], *, begin_s: float, end_s: float) -> list[Any]:
+    """For each 100 ms: how many operations were answered, their median latency and the slowest; None without any."""
+    answered: list[list[float]] = [[] for _ in range(round((end_s - begin_s) / INTERVAL_S))]
+    for at_s, ms in zip(ended_s, latencies, strict=True):
+        if begin_s <= at_s < end_s:
+            answered[min(int((at_s - begin_s) / INTERVAL_S), len(answered) - 1)].append(ms)
+    return [
+        {
+            "begin_s": round(number * INTERVAL_S, 1),
+            "operations": len(ms),
+            "p50_ms": round(percentile(sorted(ms), 50), 3) if ms else None,
+            "max_ms": round(max(ms), 3) if ms else None,
+        }
+        for number, ms in enumerate(answered)
+    ]
+
+
+def speed(work: Work, begin_s: float, end_s: float, *, is_last: bool = True) -> dict[str, Any]:
+    """Throughput and latency in a part of the measurement.
+
+    Throughput counts what was answered in it.  The latencies of the last part are also those of operations that were
+    begun in it and answered later: without them a run that ends while nothing moves would look as quick as before.
+    """
+    answers = [(at_s, ms) for at_s, ms in zip(work.ended_s, work.latency_ms, strict=True) if at_s >= begin_s]
+    inside = [ms for at_s, ms in answers if at_s < end_s]
+    return {
+        "operations_per_s": round(len(inside) / (end_s - begin_s), 1),
+        "latency_ms": latency_ms([ms for _, ms in answers] if is_last else inside),
+    }
+
+
+def longest_pause_s(ended_s: Sequence[float], *, begin_s: float, end_s: float) -> float:
+    """The longest time without an answer."""
+    moments = [begin_s, *sorted(at_s for at_s in ended_s if begin_s <= at_s < end_s), end_s]
+    return round(max(later - earlier for earlier, later in pairwise(moments)), 3)
+
+
+def of(
+    work: Work,
+    first: Moment,
+    last: Moment,
+    *,
+    begin_s: float,
+    end_s: float,
+    changes: Sequence[Mapping[str, Any]],
+    faults: Sequence[Mapping[str, Any]],
+) -> dict[str, Any]:
+    """The figures of a run."""
+    seconds, elapsed_s = end_s - begin_s, last.at_s - first.at_s
+    lines = timeline(work.ended_s, work.latency_ms, begin_s=begin_s, end_s=end_s)
+    operations = sum(line["operations"] for line in lines)
+    fault_s = begin_s + min((fault["begin_s"] for fault in faults), default=0.0)  # the first one
+    replicas = [_replica(first, last, number, operations) for number in range(len(first.cpu_s))]
+    cores = [replica["cores"] for replica in replicas]
+    known = bool(cores) and None not in cores and operations > 0
+    load_cores = [(b - a) / elapsed_s for a, b in zip(first.load_cpu_s, last.load_cpu_s, strict=True)]
+    others = (last.busy_s - first.busy_s) / elapsed_s - sum(load_cores) - sum(core or 0.0 for core in cores)
+    # Replicas can be in different views: the latest one counts.
+    primaries = sorted((s for s in last.statuses if s and s["id"] == s["primary"]), key=lambda status: status["view"])
+    return {
+        "seconds": seconds,
+        "operations": operations,
+        **speed(work, begin_s, end_s),
+        "errors": dict(work.errors),
+        "longest_pause_s": longest_pause_s(work.ended_s, begin_s=begin_s, end_s=end_s),
+        "view_changes": list(changes),
+        "faults": list(faults),
+        "before_fault": speed(work, begin_s, fault_s, is_last=False) if fault_s > begin_s else None,
+        "since_fault": speed(work, fault_s, end_s) if fault_s > begin_s else None,
+        "cpu_us_per_operation": round(sum(cores) * seconds * 1e6 / operations, 1) if known else None,
+        "phase_us": primaries[-1]["phase_us"] if primaries else {},
+        "replicas": replicas,
+        "load_cores": [round(core, 2) for core in load_cores],
+        "others_cores": round(max(0.0, others), 2) if replicas else None,
+        "timeline": lines,
+    }
+
+
+def _replica(first: Moment, last: Moment, number: int, operations: int) -> dict[str, Any]:
+    """One replica or member; None for what is not known, as after a crash."""
+    cores, per_operation = None, None
+    used_s, used_then_s, resident_mb = first.cpu_s[number], last.cpu_s[number], last.resident_mb[number]
+    if used_s is not None and used_then_s is not None and used_then_s >= used_s:  # a new process begins at 0
+        cores = round((used_then_s - used_s) / (last.at_s - first.at_s), 3)
+    status, status_then = first.statuses[number], last.statuses[number]
+    if status and status_then and status["pid"] == status_then["pid"] and operations:
+        grown = {name: _at(status_then, path) - _at(status, path) for name, path in _COUNTERS.items()}
+        per_operation = {name: round(count / operations, 4) for name, count in grown.items()}
+    return {
+        "cores": cores,
+        "resident_mb": None if resident_mb is None else round(resident_mb, 1),
+        "per_operation": per_operation,
+    }
+
+
+def _at(status: Mapping[str, Any], path: Sequence[str]) -> float:
+    found: Any = reduce(lambda inner, name: inner[name], path, status)
+    return float(found)
+
+
+def notes(document: Mapping[str, Any]) -> list[str]:
+    """Warnings for the reader of the figures."""
+    figures, found = document["figures"], []
+    if (figures["others_cores"] or 0.0) > BUSY_CORES:
+        found.append(f"other processes used {figures['others_cores']:g} cores: the figures are too low")
+    if max(figures["load_cores"]) > _LOADED:
+        found.append("a process of the load used most of a core and may be what limits the run: have more --clients")
+    if figures["view_changes"] and not figures["faults"]:
+        found.append("the view changed without a fault: operations waited too long; lower --inflight or --clients")
+    found += [f"{count} operations failed: {text}" for text, count in figures["errors"].items()]
+    return found

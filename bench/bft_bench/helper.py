@@ -1,0 +1,121 @@
+"""Processes that help with a run: they answer each line of JSON with a line of JSON, and end when their input does."""
+
+import asyncio
+import contextlib
+import json
+import os
+import stat
+import sys
+from collections.abc import AsyncIterator, Coroutine
+from pathlib import Path
+from typing import Any, Final
+
+from bft.errors import BftError, ConfigurationError, ExitCode
+from bft.ops import launcher
+
+_LINE_BYTES_MAX: Final = 1 << 30  # a history comes in one line
+_END_S: Final = 10.0
+
+
+class ProcessFailed(BftError):
+    """A process of the run ended too early; the text is the last line that it wrote to its error stream."""
+
+    def __init__(self, err: bytes, code: int) -> None:
+        lines = err.decode(errors="replace").splitlines() or [f"a process of the run ended with exit code {code}"]
+        super().__init__(lines[-1].removeprefix("error: "))
+        self.exit_code = ExitCode(code) if code in set(ExitCode) - {ExitCode.OK} else ExitCode.FAILED
+
+
+class Helper:
+    """A running helper, for the process that started it."""
+
+    def __init__(self, process: asyncio.subprocess.Process, orders: asyncio.StreamWriter) -> None:
+        self._process = process
+        self._orders = orders
+        self.pid: Final = process.pid
+
+    async def ask(self, order: object) -> Any:
+        """Send one line and return the answer.  Raises ProcessFailed."""
+        self._orders.write(json.dumps(order).encode() + b"\n")
+        return await self.hear()
+
+    async def finish(self) -> Any:
+        """End its input and return its last line.  Raises ProcessFailed."""
+        self._orders.close()
+        return await self.hear()
+
+    async def hear(self) -> Any:
+        """Wait for its next line.  Raises ProcessFailed."""
+        if self._process.stdout is not None and (line := await self._process.stdout.readline()):
+            return json.loads(line)
+        _, err = await self._process.communicate()
+        raise ProcessFailed(err, self._process.returncode or 0)
+
+
+@contextlib.asynccontextmanager
+async def started(
+    *arguments: str, python: str = sys.executable, build: Path | None = None, scratch: Path | None = None
+) -> AsyncIterator[Helper]:
+    """Run `python -m ARGUMENTS` until the block ends; its temporary files go to `scratch`.
+
+    With `build`, the process and its children run the code of that checkout.
+    """
+    environment = launcher.replica_environment() | ({} if scratch is None else {"TMPDIR": str(scratch)})
+    if build is not None:
+        root = Path.cwd() / build
+        paths = (str(root), *(str(package.parent) for package in root.glob("*/bft_*")), environment.get("PYTHONPATH"))
+        environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+    process = await asyncio.create_subprocess_exec(
+        python,
+        "-P",
+        "-m",
+        *arguments,
+        cwd=build,
+        stdin=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.PIPE,
+        limit=_LINE_BYTES_MAX,
+        env=environment,
+        start_new_session=True,  # Ctrl-C reaches only the run, which then ends the others
+    )
+    if process.stdin is None:
+        raise RuntimeError("the process was started without its streams")
+    try:
+        yield Helper(process, process.stdin)
+    except BaseException:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()  # it may be in the middle of something long
+        raise
+    finally:
+        process.stdin.close()
+        try:
+            await asyncio.wait_for(process.communicate(), _END_S)
+        except TimeoutError:
+            process.kill()
+            await process.wait()
+
+
+async def together(*calls: Coroutine[Any, Any, Any]) -> list[Any]:
+    """Run all calls at the same time and return their results.  The first failure ends the others and is raised."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(call) for call in calls]
+    except BaseExceptionGroup as failures:
+        raise failures.exceptions[0] from None
+    return [task.result() for task in tasks]
+
+
+async def orders() -> asyncio.StreamReader:
+    """Called by the helper: its standard input, for lines of JSON.  Raises ConfigurationError if that is no pipe."""
+    mode = os.fstat(sys.stdin.fileno()).st_mode
+    if not (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)):  # asyncio would never see the end of /dev/null
+        raise ConfigurationError("this command takes its orders from a pipe: `bft bench` starts it by itself")
+    reader = asyncio.StreamReader(limit=_LINE_BYTES_MAX)
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
+    return reader
+
+
+def say(document: object) -> None:
+    """Called by the helper: answer with one line."""
+    sys.stdout.write(json.dumps(document) + "\n")
+    sys.stdout.flush()

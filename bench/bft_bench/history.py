@@ -1,0 +1,61 @@
+"""The history of a run, and whether one order of its operations explains every answer (linearizability).
+
+All callers write and read the same keys, and every written value is unique.  So a lost write, a write that happened
+twice and a stale read are all seen, without trusting anything that the measured system says of itself.
+"""
+
+from collections.abc import Iterable
+from typing import Any, Final, TypeAlias
+
+from bft.sim.history import Get, Operation, Put
+from bft.sim.linearizability import Verdict, check
+
+OPERATIONS_MAX: Final = 100_000  # that are judged: some seconds of one core
+
+# key, caller, name of the write (None: a read), of the write that was read, invoked, returned (None: unknown outcome)
+Row: TypeAlias = tuple[int, int, str | None, str | None, int, int | None]
+
+
+def value_of(name: str, size: int) -> bytes:
+    """The name of a write, filled up to the size of a value."""
+    return name.encode().ljust(size, b".")
+
+
+def name_of(value: bytes | None, size: int) -> str | None:
+    """The name of the write that made a value.  A value of which any byte changed has none: all of it is returned."""
+    if value is None:
+        return None
+    stripped = value.rstrip(b".")
+    return (stripped if stripped.ljust(size, b".") == value else value).decode(errors="replace")
+
+
+class History:
+    """The operations of one process of the load.
+
+    When they become too many, the upper half of the keys is left out, again and again: a long run is judged by some of
+    its keys, each of them from its first operation to its last.
+    """
+
+    def __init__(self, keys: int, operations_max: int) -> None:
+        self.keys = keys  # numbers below this one are judged
+        self.rows: list[Row] = []
+        self._operations_max = operations_max
+
+    def add(self, row: Row) -> None:
+        if row[0] < self.keys:
+            self.rows.append(row)
+            if len(self.rows) > self._operations_max:
+                self.keys //= 2
+                self.rows = [kept for kept in self.rows if kept[0] < self.keys]
+
+
+def judge(rows: Iterable[Row]) -> Verdict:
+    """Whether the operations have an order that explains them and agrees with real time."""
+    return check(map(_operation, rows))
+
+
+def _operation(row: Any) -> Operation:
+    key, caller, written, found, invoked_ns, returned_ns = row
+    name = b"%d" % key
+    action = Get(name) if written is None else Put(name, written.encode())
+    return Operation(f"caller {caller}", action, invoked_ns, returned_ns, None if found is None else found.encode())

@@ -1,0 +1,117 @@
+"""The load of a run: one process a core at most, each with its share of the clients."""
+
+import contextlib
+import os
+import secrets
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Final
+
+from bft.client import connect
+from bft_bench import helper
+from bft_bench.helper import Helper
+from bft_bench.history import OPERATIONS_MAX, Row
+from bft_bench.options import Options
+from bft_bench.systems import for_each
+from bft_bench.worker import Plan
+
+_START_S: Final = 0.02  # until every process knows that it is to begin
+
+
+@dataclass(frozen=True, slots=True)
+class Work:
+    """The answers that all callers got in a stretch of time."""
+
+    ended_s: Sequence[float]  # when each operation was answered, CLOCK_MONOTONIC
+    latency_ms: Sequence[float]
+    errors: Counter[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """All operations of the load, from the first to the last."""
+
+    acknowledged: int
+    failed: int  # operations whose outcome is not known
+    keys: int  # numbers below this one have a whole history
+    rows: list[Row]
+
+
+class Load:
+    """The running processes."""
+
+    def __init__(self, prefix: str, workers: Sequence[Helper]) -> None:
+        self.prefix = prefix
+        self._workers = workers
+
+    @property
+    def pids(self) -> list[int]:
+        return [worker.pid for worker in self._workers]
+
+    @staticmethod
+    def soon() -> float:
+        """The next moment at which all processes can begin together, CLOCK_MONOTONIC."""
+        return time.monotonic() + _START_S
+
+    async def work(self, begin_s: float, end_s: float) -> Work:
+        """Let all callers work during that time; returns when the last operation is answered.  Raises BftError."""
+        order = (int(begin_s * 1e9), int(end_s * 1e9))
+        told = await helper.together(*(worker.ask(order) for worker in self._workers))
+        return Work(
+            [ended_ns / 1e9 for part in told for ended_ns in part["ended_ns"]],
+            [latency_ns / 1e6 for part in told for latency_ns in part["latency_ns"]],
+            sum((Counter(part["errors"]) for part in told), Counter()),
+        )
+
+    async def finish(self) -> Record:
+        """End the load and return its record.  Raises BftError."""
+        told = await helper.together(*(worker.finish() for worker in self._workers))
+        keys = min(part["keys"] for part in told)
+        return Record(
+            acknowledged=sum(part["acknowledged"] for part in told),
+            failed=sum(part["failed"] for part in told),
+            keys=keys,
+            rows=[tuple(row) for part in told for row in part["rows"] if row[0] < keys],
+        )
+
+
+@contextlib.asynccontextmanager
+async def connected(options: Options, directory: Path, scratch: Path) -> AsyncIterator[Load]:
+    """Processes whose clients all have their sessions with the system in `directory`.  Raises BftError."""
+    count = min(options.clients, len(os.sched_getaffinity(0)))
+    prefix = f"bench/{secrets.token_hex(4)}/"  # another benchmark of the same cluster has other keys
+    async with contextlib.AsyncExitStack() as stack:
+        # The argument tells `bft_bench.janitor` to which run the process belongs.
+        processes = [helper.started("bft_bench.worker", str(scratch)) for _ in range(count)]
+        workers = [await stack.enter_async_context(process) for process in processes]
+        plans = [
+            Plan(
+                system=options.system,
+                directory=str(directory),
+                prefix=prefix,
+                clients=list(range(number, options.clients, count)),
+                callers_per_client=options.callers_per_client,
+                bundles_max=None if options.bundle is None else options.inflight,
+                bundle_operations_max=options.bundle,
+                keys=options.keys,
+                value_size=options.value_size,
+                reads=options.reads,
+                history_max=OPERATIONS_MAX // count,
+            )
+            for number in range(count)
+        ]
+        await helper.together(*(worker.ask(asdict(plan)) for worker, plan in zip(workers, plans, strict=True)))
+        try:
+            yield Load(prefix, workers)
+        finally:
+            if options.cluster is not None:
+                await _remove(options.cluster, [f"{prefix}{key}".encode() for key in range(options.keys)])
+
+
+async def _remove(cluster: Path, keys: Iterable[bytes]) -> None:
+    """Remove the keys of the run from a cluster that others use.  Raises BftError."""
+    async with connect(cluster) as client:
+        await for_each(keys, client.delete)

@@ -1,0 +1,98 @@
+"""The picture of a run.  matplotlib is loaded here and nowhere else."""
+
+import io
+from collections.abc import Mapping
+from typing import Any, Final
+
+from matplotlib.axes import Axes
+from matplotlib.backends.backend_agg import FigureCanvasAgg
+from matplotlib.figure import Figure
+from matplotlib.ticker import FuncFormatter
+
+from bft_bench.figures import INTERVAL_S
+
+_BLUE, _GREEN, _GREY, _RED, _INK = "#2563eb", "#059669", "#94a3b8", "#dc2626", "#334155"
+_PAPER: Final = {"facecolor": "white", "edgecolor": "none", "alpha": 0.8, "pad": 1.5}  # behind words on lines
+
+
+def png(document: Mapping[str, Any], headline: str) -> bytes:
+    """Throughput above latency on one time axis, with faults and view changes; `document` is result.json."""
+    figures = document["figures"]
+    lines = figures["timeline"]
+    edges = [line["begin_s"] for line in lines] + [figures["seconds"]]
+    middles = [line["begin_s"] + INTERVAL_S / 2 for line in lines]
+    figure = Figure(figsize=(10, 5.6), dpi=110, layout="constrained")
+    top, bottom = figure.subplots(2, 1, sharex=True)
+    top.set_title(headline, loc="left", color=_INK, fontsize=10)
+    rates = [line["operations"] / INTERVAL_S for line in lines]
+    top.stairs(rates, edges, color=_BLUE, alpha=0.15, fill=True)
+    top.stairs(rates, edges, color=_BLUE, linewidth=1.2)
+    mean = figures["operations_per_s"]
+    top.axhline(mean, color=_INK, linewidth=1.0, linestyle=":", label=f"mean: {mean:,.0f}")
+    top.legend(loc="lower right", bbox_to_anchor=(1, 1), frameon=False, borderaxespad=0.2, fontsize=9)
+    top.set_ylim(0, 1.2 * max(rates))
+    top.set_ylabel("operations a second")
+    top.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.0f}"))
+    for name, color, label in (("max_ms", _GREY, "slowest of each 100 ms"), ("p50_ms", _GREEN, "median")):
+        values = [line[name] if line[name] is not None else float("nan") for line in lines]
+        bottom.plot(middles, values, color=color, linewidth=1.2, marker=".", markersize=3, label=label)
+    p99 = figures["latency_ms"]["p99"]
+    bottom.axhline(p99, color=_INK, linewidth=1.0, linestyle=":", label=f"p99 of the whole run: {p99:,.1f} ms")
+    bottom.set_yscale("log")
+    low, high = bottom.get_ylim()
+    digits = "123456789" if high < 10 * low else "125"  # that are written in each decade
+    bottom.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,g}"))
+    bottom.yaxis.set_minor_formatter(FuncFormatter(lambda value, _: f"{value:,g}" if f"{value:e}"[0] in digits else ""))
+    bottom.set_ylabel("latency, ms")
+    bottom.set_xlabel("seconds of the measurement")
+    bottom.legend(loc="lower right", bbox_to_anchor=(1, 1), ncols=3, frameon=False, borderaxespad=0.2, fontsize=9)
+    for axes in (top, bottom):
+        _style(axes)
+        _mark(axes, figures, words=axes is top)
+        axes.set_xlim(0, figures["seconds"])
+    stream = io.BytesIO()
+    FigureCanvasAgg(figure).print_png(stream)  # type: ignore[no-untyped-call]
+    return stream.getvalue()
+
+
+def _style(axes: Axes) -> None:
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.spines[["left", "bottom"]].set_color(_GREY)
+    axes.tick_params(colors=_INK, which="both")
+    axes.grid(visible=True, color="#e2e8f0", linewidth=0.8)
+    axes.set_axisbelow(True)
+
+
+def _mark(axes: Axes, figures: Mapping[str, Any], *, words: bool) -> None:
+    """A dashed line where a fault begins or ends, a red band for each view change."""
+    seconds = figures["seconds"]
+    for fault in figures["faults"]:
+        for at_s, text in ((fault["begin_s"], fault["name"]), (fault["end_s"], "ends")):
+            if at_s and at_s < seconds:
+                axes.axvline(at_s, color=_RED, linewidth=1.2, linestyle="--")
+                if words:
+                    _say(axes, text, at_s, height=0.93, left=at_s > 0.3 * seconds)
+    for change in figures["view_changes"]:
+        begin_s, end_s = change["begin_s"], min(change["end_s"], seconds)
+        # A view change of a few milliseconds is still to be seen.
+        axes.axvspan(begin_s, max(end_s, begin_s + INTERVAL_S / 4), color=_RED, alpha=0.25, linewidth=0)
+        if words:
+            text = f"view {change['view']} after {(change['end_s'] - begin_s) * 1000:,.0f} ms"
+            late = end_s > 0.8 * seconds
+            _say(axes, text, begin_s if late else end_s, height=0.08, left=late)
+
+
+def _say(axes: Axes, text: str, at_s: float, *, height: float, left: bool) -> None:
+    """Words beside a line."""
+    axes.annotate(
+        text,
+        (at_s, height),
+        xycoords=("data", "axes fraction"),
+        xytext=(-5 if left else 5, 0),
+        textcoords="offset points",
+        ha="right" if left else "left",
+        va="center",
+        color=_RED,
+        fontsize=9,
+        bbox=_PAPER,
+    )

@@ -1,0 +1,92 @@
+"""`python -m bft_bench.proxy DIR`: the proxies of `bft_bench.network`, all in one process; both speak in lines of JSON.
+
+in:   {"delay_ms", "mbit", "links": [[from, to, host, port], ...]}; then {"cut": [[from, to], ...]} or {"mend": ...}
+out:  [[from, to, port], ...], on which each proxy listens; then [] for each order
+"""
+
+import asyncio
+import contextlib
+import json
+import time
+from typing import Final
+
+from bft_bench import helper
+
+_READ_BYTES: Final = 65_536
+_CHUNKS_MAX: Final = 256  # under way in one direction of a connection, 16 MiB at most; then the sender waits
+
+
+class Line:
+    """One directed link, for all connections over it."""
+
+    def __init__(self, host: str, port: int, *, delay_ms: float = 0.0, mbit: float = 0.0) -> None:
+        self.whole: Final = asyncio.Event()  # not set: the link is cut
+        self.whole.set()
+        self._host, self._port = host, port
+        self._delay_s = delay_ms / 1000
+        self._bytes_per_s = mbit * 125_000  # 0: no limit
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Carry one connection until one of its ends closes it."""
+        try:
+            await self.whole.wait()
+            onward = await asyncio.open_connection(self._host, self._port)
+        except OSError:  # nobody listens there
+            writer.close()
+            return
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                for source, sink in ((reader, onward[1]), (onward[0], writer)):
+                    under_way: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_CHUNKS_MAX)
+                    tasks.create_task(self._take(source, under_way))
+                    tasks.create_task(self._deliver(under_way, sink))
+        except* OSError:
+            pass
+        finally:
+            for each in (writer, onward[1]):
+                each.close()
+
+    async def _take(self, source: asyncio.StreamReader, under_way: "asyncio.Queue[tuple[float, bytes]]") -> None:
+        """Take what comes, and note when it is due at the other end."""
+        free_s = 0.0  # when the link has sent what it took
+        while data := await source.read(_READ_BYTES):
+            free_s = max(time.monotonic(), free_s) + (len(data) / self._bytes_per_s if self._bytes_per_s else 0.0)
+            await under_way.put((free_s + self._delay_s, data))
+        await under_way.put((0.0, b""))
+
+    async def _deliver(self, under_way: "asyncio.Queue[tuple[float, bytes]]", sink: asyncio.StreamWriter) -> None:
+        """Raises ConnectionError at the end of the connection, which ends the other direction as well."""
+        while True:
+            due_s, data = await under_way.get()
+            if not data:
+                raise ConnectionError
+            if (left := due_s - time.monotonic()) > 0:
+                await asyncio.sleep(left)
+            await self.whole.wait()
+            sink.write(data)
+            await sink.drain()
+
+
+async def _main() -> None:
+    orders = await helper.orders()
+    first = json.loads(await orders.readline())
+    lines: dict[tuple[int, int], Line] = {}
+    ports = []
+    async with contextlib.AsyncExitStack() as stack:
+        for sender, receiver, host, port in first["links"]:
+            line = lines[sender, receiver] = Line(host, port, delay_ms=first["delay_ms"], mbit=first["mbit"])
+            server = await asyncio.start_server(line.serve, "127.0.0.1", 0)
+            stack.callback(server.close)
+            ports.append([sender, receiver, server.sockets[0].getsockname()[1]])
+        helper.say(ports)
+        while order := await orders.readline():
+            for verb, links in json.loads(order).items():
+                for sender, receiver in links:
+                    whole = lines[sender, receiver].whole
+                    whole.clear() if verb == "cut" else whole.set()
+            helper.say([])
+        asyncio.get_running_loop().set_exception_handler(lambda *_: None)  # the end breaks connections off
+
+
+if __name__ == "__main__":
+    asyncio.run(_main())

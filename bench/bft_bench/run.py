@@ -1,0 +1,97 @@
+"""One run: it puts load on a system, lets faults happen, and gives figures and a verdict."""
+
+import asyncio
+import time
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from bft_bench import figures, machine
+from bft_bench.cluster import Cluster
+from bft_bench.faults import Fault
+from bft_bench.figures import Moment
+from bft_bench.helper import together
+from bft_bench.janitor import workplace
+from bft_bench.load import Load, connected
+from bft_bench.options import Options
+from bft_bench.subject import Step, Subject, started
+from bft_bench.verdict import checks
+
+SCHEMA: Final = "bft-bench-run/3"
+
+
+async def run(options: Options, step: Step) -> dict[str, Any]:
+    """Carry out a run and give what result.json holds; `figures` is None if it was not safe.
+
+    Raises BftError or OSError when the run cannot be carried out.
+    """
+    began = datetime.now(UTC)
+    with workplace() as scratch:
+        async with started(options, scratch, step) as subject, connected(options, subject.directory, scratch) as load:
+            callers = f"{options.callers} caller{'s' * (options.callers > 1)}"
+            step(f"{callers}: {options.warmup_s:g} s of warm-up, then {options.duration_s:g} s measured")
+            found = await _measure(options, subject, load, step)
+            record = await load.finish()
+            step("reading every key back and comparing the replicas")
+            verdict = await checks(options, subject, load.prefix, record)
+    safe = all(check.holds for check in verdict)
+    return {
+        "schema": SCHEMA,
+        "began": began.isoformat(timespec="seconds"),
+        "options": options.document(),
+        "machine": machine.describe(),
+        "safe": safe,
+        "checks": [check._asdict() for check in verdict],
+        "figures": found if safe else None,
+    }
+
+
+async def _measure(options: Options, subject: Subject, load: Load, step: Step) -> dict[str, Any]:
+    begin_s = load.soon() + options.warmup_s
+    end_s = begin_s + options.duration_s
+
+    async def moment(at_s: float) -> Moment:
+        await asyncio.sleep(max(0.0, at_s - time.monotonic()))
+        return await _moment(subject, load)
+
+    async def fault(one: Fault) -> dict[str, Any]:
+        return await _inject(one, subject.cluster, begin_s, step)
+
+    work, first, last, *faults = await together(
+        load.work(begin_s - options.warmup_s, end_s), moment(begin_s), moment(end_s), *map(fault, options.faults)
+    )
+    changes = []
+    if subject.cluster is not None:
+        correct = [i for i in subject.cluster.replicas if i not in {one.replica for one in options.faults}]
+        epoch_s = time.time() - time.monotonic() + begin_s  # when the measurement began, by the clock of the logs
+        for change in subject.cluster.view_changes(correct):
+            if epoch_s < change.end_s and change.begin_s < epoch_s + options.duration_s:
+                times = {"begin_s": round(change.begin_s - epoch_s, 3), "end_s": round(change.end_s - epoch_s, 3)}
+                changes.append({"view": change.view, **times})
+    return figures.of(work, first, last, begin_s=begin_s, end_s=end_s, changes=changes, faults=faults)
+
+
+async def _moment(subject: Subject, load: Load) -> Moment:
+    pids, links = subject.pids(), None if subject.cluster is None else subject.cluster.links
+    return Moment(
+        at_s=time.monotonic(),
+        busy_s=machine.busy_s() - (0.0 if links is None else machine.cpu_s(links.pid) or 0.0),
+        cpu_s=[machine.cpu_s(pid) for pid in pids],
+        load_cpu_s=[machine.cpu_s(pid) or 0.0 for pid in load.pids],
+        resident_mb=[machine.resident_mb(pid) for pid in pids],
+        statuses=[None] * len(pids) if subject.cluster is None else await subject.cluster.statuses(),
+    )
+
+
+async def _inject(fault: Fault, cluster: Cluster | None, begin_s: float, step: Step) -> dict[str, Any]:
+    """Let a fault begin and end; the result says when it really did, in seconds of the measurement."""
+    name = f"replica {fault.replica}: {fault.behaviour}"
+    mark: dict[str, Any] = {"name": name, "begin_s": 0.0, "end_s": None}
+    if cluster is None or fault.at_s is None:
+        return mark
+    for at_s, edge, act in ((fault.at_s, "begin_s", cluster.begin), (fault.until_s, "end_s", cluster.end)):
+        if at_s is not None:
+            await asyncio.sleep(max(0.0, begin_s + at_s - time.monotonic()))
+            step(name if edge == "begin_s" else f"{name} ends")
+            await act(fault)
+            mark[edge] = round(time.monotonic() - begin_s, 3)
+    return mark

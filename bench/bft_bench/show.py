@@ -1,0 +1,56 @@
+"""The result of a run in words."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from bft_bench.figures import notes
+
+
+def rate(per_s: float) -> str:
+    """A rate, with a decimal if it is small."""
+    return f"{per_s:,.0f}" if per_s >= 100 else f"{per_s:.1f}"
+
+
+def headline(document: Mapping[str, Any]) -> str:
+    """The title of the picture."""
+    options, figures = document["options"], document["figures"]
+    callers = options["clients"] * options["inflight"] * (1 if options["bundle"] == "auto" else options["bundle"])
+    return (
+        f"{options['system']}, {callers:,} callers: {rate(figures['operations_per_s'])} operations a second, "
+        f"p50 {figures['latency_ms']['p50']:,.1f} ms, p99 {figures['latency_ms']['p99']:,.1f} ms"
+    )
+
+
+def summary(document: Mapping[str, Any]) -> str:
+    """The verdict and, of a safe run, the figures."""
+    lines = [
+        f"{'yes' if check['holds'] else 'NO '}  {check['claim']}: {check['found']}" for check in document["checks"]
+    ]
+    if not document["safe"]:
+        return "\n".join([*lines, "", "this run was not safe, so it has no figures"])
+    figures = document["figures"]
+    count = f"{figures['operations']:,} in {figures['seconds']:g} s"
+    latencies = "  ".join(f"{name} {ms:,.1f}" for name, ms in figures["latency_ms"].items())
+    lines += [
+        "",
+        f"{rate(figures['operations_per_s'])} operations a second ({count})",
+        f"latency  {latencies} ms",
+        f"pause    {figures['longest_pause_s'] * 1000:,.0f} ms without an answer at most",
+    ]
+    if figures["phase_us"]:
+        phases = "  ".join(f"{name} {us / 1000:,.1f}" for name, us in figures["phase_us"].items())
+        lines.append(f"phases   {phases} ms, each after the one before, at the primary")
+    if figures["cpu_us_per_operation"] is not None:
+        cores = ", ".join(f"{replica['cores']:.2f}" for replica in figures["replicas"])
+        lines.append(f"CPU      {figures['cpu_us_per_operation']:,.0f} us an operation; by replica {cores} cores")
+    for fault in figures["faults"]:
+        until = "the end" if fault["end_s"] is None else f"{fault['end_s']:.1f} s"
+        lines.append(f"fault    {fault['name']}, from {fault['begin_s']:.1f} s to {until}")
+    for name, title in (("before_fault", "before"), ("since_fault", "since")):
+        if (speed := figures[name]) and speed["latency_ms"]:
+            latency = "  ".join(f"{percentile} {speed['latency_ms'][percentile]:,.1f}" for percentile in ("p50", "p99"))
+            lines.append(f"  {title:7}{rate(speed['operations_per_s'])} operations a second, {latency} ms")
+    for change in figures["view_changes"]:
+        took_ms = (change["end_s"] - change["begin_s"]) * 1000
+        lines.append(f"view     {change['view']} entered after {took_ms:,.0f} ms, at {change['end_s']:.1f} s")
+    return "\n".join([*lines, *(f"note     {note}" for note in notes(document))])

@@ -1,0 +1,45 @@
+"""The measured system: a cluster that is made for the run, one that runs already, or another system."""
+
+import contextlib
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeAlias
+
+from bft.ops import launcher
+from bft_bench import systems
+from bft_bench.cluster import Cluster, made
+from bft_bench.options import Options
+
+Step: TypeAlias = Callable[[str], None]  # tells a person what happens now
+
+
+@dataclass(frozen=True, slots=True)
+class Subject:
+    """A running system."""
+
+    directory: Path  # of its files
+    cluster: Cluster | None = None  # if it was made for the run: only then can replicas be asked and faults begun
+    members: Sequence[int] = ()  # otherwise the processes of the system that run on this machine
+
+    def pids(self) -> Sequence[int | None]:
+        """The process of each replica or member; None for one that does not run."""
+        return self.members if self.cluster is None else self.cluster.pids()
+
+
+@contextlib.asynccontextmanager
+async def started(options: Options, scratch: Path, step: Step) -> AsyncIterator[Subject]:
+    """Start the system that the options name, unless it runs already.  Raises BftError or OSError."""
+    if options.cluster is not None:
+        here = [launcher.find(home) for home in options.cluster.glob("replica-*")]
+        yield Subject(options.cluster, members=[replica.pid for replica in here if replica is not None])
+    elif options.system != systems.PBFT:
+        step(f"starting {options.system}")
+        directory = scratch / "system"
+        directory.mkdir()
+        async with systems.find(options.system)(directory).running() as members:
+            yield Subject(directory, members=members)
+    else:
+        step(f"starting {options.replicas} replicas")
+        async with made(options, scratch / "cluster") as cluster:
+            yield Subject(cluster.directory, cluster)

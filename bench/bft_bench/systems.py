@@ -1,0 +1,106 @@
+"""The systems that can be measured: this project's and, behind one small interface, others."""
+
+import asyncio
+import contextlib
+import importlib
+import sys
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Final, Protocol, TypeVar
+
+from bft.client import Client, ClientSettings, connect
+from bft.errors import ConfigurationError
+
+T = TypeVar("T")
+
+PBFT: Final = "pbft"  # this project's
+_OTHERS: Final = {"etcd": "bft_bench.etcd:Etcd", "gateway": "bft_bench.etcd:Gateway"}
+_OPEN_S: Final = 30.0
+_AT_ONCE: Final = 64
+
+
+class Session(Protocol):
+    """One client's connection, which many callers use at the same time.
+
+    Both operations are linearizable.  They raise BftError when there is no answer: a write may then have happened, or
+    may still happen.
+    """
+
+    async def put(self, key: bytes, value: bytes) -> object: ...
+
+    async def get(self, key: bytes) -> bytes | None: ...
+
+
+class System(ABC):
+    """A key-value store on this machine.
+
+    `--system your.module:Class` measures a subclass; `bft_bench.etcd` is an example.
+
+    Each process of a run makes an object of its own for the same directory.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory  # exists; everything that the system writes belongs here
+
+    @abstractmethod
+    def running(self) -> AbstractAsyncContextManager[list[int]]:
+        """Start the system and give the process ids of its members.  Nothing of it runs after the block.
+
+        A member whose command line names the directory ends even if the run is killed.
+        """
+
+    @abstractmethod
+    def session(self, client: int) -> AbstractAsyncContextManager[Session]:
+        """Connect client number `client` to the running system."""
+
+
+def find(name: str) -> type[System]:
+    """The class for a system that is not ours.  Modules in the current directory count.  Raises ConfigurationError."""
+    module, colon, attribute = _OTHERS.get(name, name).partition(":")
+    if not colon:
+        raise ConfigurationError(f'--system "{name}": write {PBFT}, {", ".join(_OTHERS)}, or module:Class of your own')
+    if (here := str(Path.cwd())) not in sys.path:
+        sys.path.append(here)
+    try:
+        found = getattr(importlib.import_module(module), attribute)
+    except (ImportError, AttributeError) as error:
+        raise ConfigurationError(f'--system "{name}": {error}') from error
+    if not (isinstance(found, type) and issubclass(found, System)):
+        raise ConfigurationError(f'--system "{name}" is no subclass of bft_bench.systems.System')
+    return found
+
+
+@contextlib.asynccontextmanager
+async def session(name: str, directory: Path, *, client: int, settings: ClientSettings) -> AsyncIterator[Session]:
+    """Connect a client to the system whose files are in this directory.  Raises BftError."""
+    if name == PBFT:
+        async with connect(directory, timeout=_OPEN_S, settings=settings) as own:
+            yield _Own(own)
+    else:
+        async with find(name)(directory).session(client) as other:
+            yield other
+
+
+async def for_each(items: Iterable[T], call: Callable[[T], Awaitable[object]]) -> None:
+    """Call the function with every item, many at the same time.  Raises what a call raises."""
+    left = iter(items)
+
+    async def work() -> None:
+        for item in left:
+            await call(item)
+
+    await asyncio.gather(*(work() for _ in range(_AT_ONCE)))
+
+
+class _Own:
+    """The SDK of this project as a `Session`."""
+
+    def __init__(self, client: Client) -> None:
+        self.put = client.put
+        self._client = client
+
+    async def get(self, key: bytes) -> bytes | None:
+        entry = await self._client.get(key)
+        return None if entry is None else entry.value

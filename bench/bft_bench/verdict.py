@@ -1,0 +1,116 @@
+"""Whether a run was safe.  The figures of one that was not are never shown."""
+
+import asyncio
+import time
+from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from bft.client import ClientSettings
+from bft.errors import BftError
+from bft_bench import systems
+from bft_bench.cluster import Cluster
+from bft_bench.faults import CRASH
+from bft_bench.history import Row, judge, name_of
+from bft_bench.load import Record
+from bft_bench.options import Options
+from bft_bench.subject import Subject
+
+_SETTLE_S: Final = 30.0
+_POLL_S: Final = 0.1
+
+
+Status: TypeAlias = dict[str, Any] | None  # None: the replica did not answer
+
+
+class Check(NamedTuple):
+    """A promise, whether it holds, and what was found."""
+
+    claim: str
+    holds: bool
+    found: str
+
+
+async def checks(options: Options, subject: Subject, prefix: str, record: Record) -> list[Check]:
+    """Everything that can be checked after the load; `prefix` is that of the run's keys.
+
+    Only the replicas of a cluster that was made for the run are asked.  A cluster that runs already may have other
+    users, and any of its replicas may lie about itself: there only the answers count.
+    """
+    found = []
+    if subject.cluster is not None:
+        found = of_replicas(options, await _settled(options, subject.cluster), record)
+    return [await _history(options, subject.directory, prefix, record), *found]
+
+
+async def _history(options: Options, directory: Path, prefix: str, record: Record) -> Check:
+    claim = "no acknowledged write is lost, and one order explains every answer"
+    rows: list[Row] = list(record.rows)
+    try:
+        async with systems.session(options.system, directory, client=0, settings=ClientSettings()) as session:
+
+            async def read(key: int) -> None:
+                invoked_ns = time.monotonic_ns()
+                found = name_of(await session.get(f"{prefix}{key}".encode()), options.value_size)
+                rows.append((key, -1, None, found, invoked_ns, time.monotonic_ns()))
+
+            await systems.for_each(sorted({row[0] for row in record.rows}), read)
+    except BftError as error:
+        return Check(claim, holds=False, found=f"the keys could not be read back: {error}")
+    if not record.rows:
+        return Check(claim, holds=False, found="no key has a whole history: have more --keys or a shorter --duration")
+    verdict = judge(rows)
+    return Check(claim, bool(verdict), f"{len(rows)} operations on {record.keys} keys" if verdict else str(verdict))
+
+
+async def _settled(options: Options, cluster: Cluster) -> list[Status]:
+    """The replicas' statuses as soon as the correct ones have caught up, or after a while as they are."""
+    deadline = time.monotonic() + _SETTLE_S
+    while True:
+        statuses = await cluster.statuses()
+        if _agree(_correct(options, statuses).values()) or time.monotonic() > deadline:
+            return statuses
+        await asyncio.sleep(_POLL_S)
+
+
+def of_replicas(options: Options, statuses: Sequence[Status], record: Record) -> list[Check]:
+    """Judge what the replicas say of themselves."""
+    correct = _correct(options, statuses)
+    disturbed = {fault.replica for fault in options.faults}
+    undisturbed = [status for replica, status in correct.items() if replica not in disturbed]
+    lying = {fault.replica for fault in options.faults if fault.behaviour != CRASH}
+    return [_roots(correct), _once(options, undisturbed, record), _accused(correct, lying)]
+
+
+def _correct(options: Options, statuses: Sequence[Status]) -> dict[int, Status]:
+    """The statuses of the replicas that must agree; one that crashed and was started again is among them."""
+    faulty = {fault.replica for fault in options.faults if fault.behaviour != CRASH or fault.until_s is None}
+    return {replica: status for replica, status in enumerate(statuses) if replica not in faulty}
+
+
+def _agree(statuses: Collection[Status]) -> bool:
+    """Whether all answer, and have executed as much with the same result."""
+    return None not in statuses and len({(s["last_executed"], s["state_root"]) for s in statuses if s}) == 1
+
+
+def _roots(correct: Mapping[int, Status]) -> Check:
+    found = "; ".join(
+        f"replica {replica}: " + (f"{status['state_root'][:12]} at {status['last_executed']}" if status else "silent")
+        for replica, status in correct.items()
+    )
+    return Check("all correct replicas have the same state", _agree(correct.values()), found)
+
+
+def _once(options: Options, undisturbed: Collection[Status], record: Record) -> Check:
+    # Each session's registration counts as an operation, also that of the one that wrote the keys before the load.
+    sessions = options.clients + (options.reads > 0)
+    executed = max((s["executed_operations"] for s in undisturbed if s), default=0) - sessions
+    holds = record.acknowledged <= executed <= record.acknowledged + record.failed
+    found = f"{record.acknowledged} acknowledged, {record.failed} of unknown outcome, {executed} executed"
+    return Check("every operation was executed once", holds, found)
+
+
+def _accused(correct: Mapping[int, Status], lying: Collection[int]) -> Check:
+    accused = {proof["accused"] for status in correct.values() if status for proof in status["evidence"]}
+    found = f"proven faulty: {', '.join(map(str, sorted(accused)))}" if accused else "nobody is accused"
+    return Check("no correct replica is accused", accused <= set(lying), found)

@@ -1,0 +1,170 @@
+"""`python -m bft_bench.worker DIR`: one process of the load.  `bft_bench.load` starts it; both speak in lines of JSON.
+
+in:   a plan; then [begin, end] of each stretch of work, in nanoseconds of CLOCK_MONOTONIC; end of input: finish
+out:  {} as soon as every client has its session; after each stretch {"ended_ns", "latency_ns", "errors"}; at last
+      {"acknowledged", "failed", "keys", "rows"}
+"""
+
+import asyncio
+import gc
+import random
+import sys
+import time
+from array import array
+from collections import Counter
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from json import loads
+from pathlib import Path
+from typing import Any, Final
+
+import uvloop
+
+from bft.client import ClientSettings
+from bft.errors import BftError
+from bft_bench import helper, systems
+from bft_bench.history import History, name_of, value_of
+from bft_bench.systems import Session
+
+_BACK_OFF_S: Final = 0.05
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The share of one process in the load."""
+
+    system: str
+    directory: str  # of the system's files
+    prefix: str  # of all keys of the run
+    clients: list[int]
+    callers_per_client: int
+    bundles_max: int | None  # None: the SDK decides, as for the next
+    bundle_operations_max: int | None
+    keys: int
+    value_size: int
+    reads: float
+    history_max: int
+
+    def settings(self) -> ClientSettings:
+        """The settings with which calls that wait together become bundles of the wanted size."""
+        if self.bundles_max is None or self.bundle_operations_max is None:
+            return ClientSettings()
+        return ClientSettings(
+            bundles_max=self.bundles_max,
+            bundle_operations_max=self.bundle_operations_max,
+            bundle_bytes_max=(self.value_size + 100) * self.bundle_operations_max + 1024,
+        )
+
+
+class Load:
+    """The callers of this process: each has one operation under way, and begins the next when that is answered."""
+
+    def __init__(self, plan: Plan, sessions: list[Session]) -> None:
+        self._plan = plan
+        self._callers = [
+            (client * plan.callers_per_client + number, session)
+            for client, session in zip(plan.clients, sessions, strict=True)
+            for number in range(plan.callers_per_client)
+        ]
+        self._random = random.Random(plan.clients[0])
+        self._writes = 0
+        self._acknowledged = 0
+        self._failed = 0
+        self._errors: Counter[str] = Counter()
+        self._ended_ns, self._latency_ns = array("q"), array("q")
+        self._history = History(plan.keys, plan.history_max)
+
+    async def fill(self, session: Session) -> None:
+        """Write every key, so that reads find something."""
+        caller, _ = self._callers[0]
+
+        async def write(key: int) -> None:
+            await self._put(key, caller, session, time.monotonic_ns())
+            self._acknowledged += 1
+
+        await systems.for_each(range(self._plan.keys), write)
+
+    async def work(self, begin_ns: int, end_ns: int) -> dict[str, Any]:
+        """Let all callers begin operations during that time, and wait for the last answer."""
+        await asyncio.sleep(max(0, begin_ns - time.monotonic_ns()) / 1e9)
+        self._errors, self._ended_ns, self._latency_ns = Counter(), array("q"), array("q")
+        await asyncio.gather(*(self._call(caller, session, end_ns) for caller, session in self._callers))
+        return {
+            "ended_ns": self._ended_ns.tolist(),
+            "latency_ns": self._latency_ns.tolist(),
+            "errors": self._errors,
+        }
+
+    def record(self) -> dict[str, Any]:
+        """Everything that the callers asked and were told, for the verdict."""
+        history = self._history
+        counts = {"acknowledged": self._acknowledged, "failed": self._failed}
+        return counts | {"keys": history.keys, "rows": history.rows}
+
+    async def _call(self, caller: int, session: Session, end_ns: int) -> None:
+        plan, chance = self._plan, self._random.random
+        while (begin_ns := time.monotonic_ns()) < end_ns:
+            key = int(chance() * plan.keys)
+            operate = self._get if chance() < plan.reads else self._put
+            try:
+                ended_ns = await operate(key, caller, session, begin_ns)
+            except BftError as error:
+                self._failed += 1
+                self._errors[f"{type(error).__name__}: {error}"] += 1
+                await asyncio.sleep(_BACK_OFF_S)  # a refusal comes at once: callers must not turn it into a busy loop
+                continue
+            self._acknowledged += 1
+            self._ended_ns.append(ended_ns)
+            self._latency_ns.append(ended_ns - begin_ns)
+
+    async def _get(self, key: int, caller: int, session: Session, begin_ns: int) -> int:
+        """Read a key and return the time of the answer."""
+        found = await session.get(self._name(key))
+        ended_ns = time.monotonic_ns()
+        self._history.add((key, caller, None, name_of(found, self._plan.value_size), begin_ns, ended_ns))
+        return ended_ns
+
+    async def _put(self, key: int, caller: int, session: Session, begin_ns: int) -> int:
+        """Write a new value and return the time of the answer."""
+        self._writes += 1
+        name, ended_ns = f"{caller}.{self._writes}", None
+        try:
+            await session.put(self._name(key), value_of(name, self._plan.value_size))
+            ended_ns = time.monotonic_ns()
+        finally:
+            self._history.add((key, caller, name, None, begin_ns, ended_ns))
+        return ended_ns
+
+    def _name(self, key: int) -> bytes:
+        return f"{self._plan.prefix}{key}".encode()
+
+
+async def _main() -> None:
+    orders = await helper.orders()
+    plan = Plan(**loads(await orders.readline()))
+    async with AsyncExitStack() as stack:
+        sessions = [
+            await stack.enter_async_context(
+                systems.session(plan.system, Path(plan.directory), client=client, settings=plan.settings())
+            )
+            for client in plan.clients
+        ]
+        load = Load(plan, sessions)
+        if plan.reads and 0 in plan.clients:
+            async with systems.session(
+                plan.system, Path(plan.directory), client=0, settings=ClientSettings()
+            ) as session:
+                await load.fill(session)
+        helper.say({})
+        while line := await orders.readline():
+            helper.say(await load.work(*loads(line)))
+        helper.say(load.record())
+
+
+if __name__ == "__main__":
+    gc.set_threshold(50_000, 20, 50)  # the history only grows: looking through it would take a quarter of the time
+    try:
+        uvloop.run(_main())
+    except BftError as error:
+        sys.stderr.write(f"error: {error}\n")
+        sys.exit(error.exit_code)

@@ -1,1 +1,0 @@
-"""The administrators' port: health, status and metrics over HTTP."""

@@ -1,0 +1,311 @@
+"""The one gate for signed messages: nobody sees a message before all of its signatures are verified.
+
+`bft.codec` first reads the message and checks its shape, which is cheap.  The signatures in it, nested ones included,
+then form one list, which is verified here.  Verified statements are remembered, and so are our own: the
+header in every PREPARE costs one verification, and so does a request that came from its client and from a backup.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeAlias, TypeVar
+
+from bft.codec import (
+    Claim,
+    Decoded,
+    Limits,
+    MessageType,
+    Replies,
+    decode_body,
+    encode_payload,
+    message_type,
+)
+from bft.core.evidence import proves
+from bft.core.new_view import valid_new_view, valid_view_change
+from bft.core.quorum import Quorums
+from bft.errors import InvalidMessage
+from bft.protocol.messages import (
+    Authenticated,
+    Batches,
+    BatchResult,
+    Bodies,
+    ClientKey,
+    Commit,
+    Evidence,
+    NewView,
+    PeerMessage,
+    Prepare,
+    Proposal,
+    Refusal,
+    ReplicaId,
+    Reply,
+    ReplyStable,
+    Request,
+    SignedMessage,
+    StableCheckpoint,
+    ViewChange,
+)
+from bft_crypto import merkle
+from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
+from bft_crypto.signatures import Domain
+from bft_crypto.verifier import verify
+
+S = TypeVar("S", bound=SignedMessage)
+_Unknown: TypeAlias = dict[bytes, tuple[int, Authenticated[Any]]]  # claims that are not verified yet, by their keys
+
+VERIFIED_MAX: Final = 65_536  # statements; half as many are enough for a full table of pending requests, and votes
+_KINDS: Final = tuple(bytes((kind,)) for kind in range(max(MessageType) + 1))
+_SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
+_NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a link and is no message of it
+    {
+        MessageType.HELLO,
+        MessageType.LINKS,
+        MessageType.REPLIES,
+        MessageType.REFUSAL,
+        MessageType.QUERY,
+        MessageType.QUERY_ANSWER,
+        MessageType.WATCH,
+        MessageType.PROVE,
+        MessageType.PROOF,
+    }
+)
+
+
+class VerifiedStatements:
+    """Remembers at most `most` verified statements, and always the `most // 2` that were used last.
+
+    Two sets, a young and an old one, are quicker than a list by latest use.  A statement inside another one has its
+    own entry.  An entry holds in one (cluster, epoch) only.
+    """
+
+    __slots__ = ("_generation", "_old", "_young")
+
+    def __init__(self, most: int = VERIFIED_MAX) -> None:
+        self._generation = most // 2
+        self._young: set[bytes] = set()
+        self._old: set[bytes] = set()
+
+    def __len__(self) -> int:
+        return len(self._young | self._old)
+
+    @staticmethod
+    def key(kind: int, statement: Authenticated[Any]) -> bytes:
+        """Covers kind, payload (which names the signer) and signature.  Only the key of a request has 32 bytes."""
+        if kind == MessageType.REQUEST:
+            return statement.digest  # the request holds these bytes anyway
+        return _KINDS[kind] + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
+
+    def add(self, key: bytes) -> None:
+        """Remember a statement whose own signature holds."""
+        if len(self._young) >= self._generation:
+            self._old, self._young = self._young, set()
+        self._young.add(key)
+
+    def knows(self, key: bytes) -> bool:
+        """Whether exactly this signature over these bytes was verified; marks the entry as used."""
+        if key in self._young:
+            return True
+        if key not in self._old:
+            return False
+        self.add(key)
+        return True
+
+
+class KeySigner:
+    """Signs this replica's, or this client's, own statements; the core's `Signer`."""
+
+    def __init__(self, key: PrivateKey, domain: Domain, verified: VerifiedStatements | None = None) -> None:
+        self._key = key
+        self._prefixes = _prefixes(domain)
+        self._verified = verified
+        self.made = 0  # signatures
+
+    def sign(self, message: S) -> Authenticated[S]:
+        """Encode and sign a message; the replica's own gate need not verify it later."""
+        kind = message_type(message)
+        payload = encode_payload(message)
+        self.made += 1
+        statement = Authenticated(message, payload, self._key.sign(self._prefixes[kind] + payload))
+        if self._verified is not None and not isinstance(message, BatchResult):  # nobody sends us that
+            self._verified.add(VerifiedStatements.key(kind, statement))
+        return statement
+
+
+class Authenticator:
+    """Opens the frames of one cluster and epoch.  Raises InvalidMessage for everything unacceptable.
+
+    `replica_keys[i]` is replica i's pinned raw public key.  `verified` is shared with the replica's own `KeySigner`.
+    Use an authenticator from one thread.
+    """
+
+    def __init__(
+        self,
+        domain: Domain,
+        replica_keys: Sequence[bytes],
+        limits: Limits,
+        *,
+        verified: VerifiedStatements | None = None,
+    ) -> None:
+        if len(replica_keys) != limits.n:
+            raise ValueError(f"{len(replica_keys)} keys for {limits.n} replicas")
+        self._keys = tuple(PublicKey(key).raw for key in replica_keys)
+        self._prefixes = _prefixes(domain)
+        self.limits = limits
+        self._quorums = Quorums.of(limits.n)
+        self._verified = VerifiedStatements() if verified is None else verified
+        self.verifications = 0  # of signatures; known ones are not counted
+
+    # --- between replicas
+
+    def open_peer(self, sender: ReplicaId, frame_type: int, body: bytes) -> PeerMessage:
+        """The message in a frame that came on the link of replica `sender`.
+
+        The core decides whether `sender` may bring a statement of another signer: some statements are relayed.
+        """
+        decoded = self._decode_peer(sender, frame_type, body)
+        self._verify(self._unknown(decoded.claims))
+        return decoded.unverified
+
+    def open_vote(
+        self, sender: ReplicaId, frame_type: int, body: bytes, is_redundant: Callable[[Prepare | Commit], bool]
+    ) -> PeerMessage | None:
+        """As `open_peer`, for a PREPARE or COMMIT.  Returns None, and verifies nothing, if the vote is redundant.
+
+        `is_redundant` sees the vote before its signatures are verified, and must not act on it.
+        """
+        decoded = self._decode_peer(sender, frame_type, body)
+        message = decoded.unverified
+        if not isinstance(message, Authenticated) or not isinstance(message.message, (Prepare, Commit)):
+            raise InvalidMessage(f"a frame of type {frame_type} is no vote")
+        if is_redundant(message.message):
+            return None
+        self._verify(self._unknown(decoded.claims))
+        return message
+
+    # --- the client port of a replica
+
+    def open_request(self, client_key: ClientKey, body: bytes) -> Authenticated[Request]:
+        """The request in a REQUEST frame that came on the link of the client that TLS knows by `client_key`."""
+        decoded: Decoded[Authenticated[Request]] = decode_body(MessageType.REQUEST, body, self.limits)
+        if decoded.unverified.message.client != client_key:
+            raise InvalidMessage("a request of another client than the link's")
+        self._verify(self._unknown(decoded.claims))
+        return decoded.unverified
+
+    # --- the SDK
+
+    def open_replies(self, sender: ReplicaId, body: bytes) -> tuple[Reply, ...]:
+        """The replies in a REPLIES frame from replica `sender`; its own, but `result`'s signature is not verified.
+
+        The link proves the sender, and f + 1 equal outcomes from distinct links prove the outcome.  For a receipt, call
+        `verify_reply` too.
+        """
+        decoded: Decoded[Replies] = decode_body(MessageType.REPLIES, body, self.limits)
+        replies = decoded.unverified.replies
+        signer = replies[0].result.message.replica
+        if signer != sender:
+            raise InvalidMessage(f"replica {sender} sent a reply of replica {signer}")
+        return replies
+
+    def open_refusal(self, body: bytes) -> Refusal:
+        """The refusal in a REFUSAL frame; unsigned, so only as good as the link."""
+        refusal: Refusal = decode_body(MessageType.REFUSAL, body, self.limits).unverified
+        return refusal
+
+    def verify_reply(self, reply: Reply) -> bool:
+        """Whether the replica's signature covers the root, and the root the outcome, as a receipt needs."""
+        result = reply.result
+        if not self.is_genuine(result):
+            return False
+        return merkle.verify_inclusion(result.message.root, reply.outcome.leaf, reply.index, reply.count, reply.path)
+
+    # --- signatures
+
+    def is_genuine(self, statement: Authenticated[Any]) -> bool:
+        """Whether the replica that the statement names signed it.  Nested statements are not checked."""
+        message = statement.message
+        return 0 <= message.replica < self.limits.n and self._is_signed(message_type(message), statement)
+
+    def _unknown(self, claims: Sequence[Claim]) -> _Unknown:
+        """The claims that are not verified yet, each once and in their order."""
+        by_key = {VerifiedStatements.key(*claim): claim for claim in claims}
+        return {key: claim for key, claim in by_key.items() if not self._verified.knows(key)}
+
+    def _verify(self, unknown: _Unknown) -> None:
+        """Verify up to the first that fails."""
+        for key, (kind, statement) in unknown.items():
+            self.verifications += 1
+            if not self._is_signed(kind, statement):
+                raise _forged(statement.message)
+            self._verified.add(key)
+
+    def _is_signed(self, kind: int, statement: Authenticated[Any]) -> bool:
+        """Whether the signer that the statement names signed it.  The codec checked that a named replica exists."""
+        message = statement.message
+        signer = message.client if isinstance(message, Request) else self._keys[message.replica]
+        return verify(signer, self._prefixes[kind] + statement.payload, statement.signature)
+
+    # --- shape
+
+    def _unfounded(self, sender: ReplicaId, message: PeerMessage) -> str | None:  # noqa: PLR0911 (one a reason)
+        """Why this message would be bad even if all signatures were good; None if it could be good.
+
+        Asked before any signature is verified, because a liar makes signed statements faster than we verify them.
+        """
+        quorums, parameters = self._quorums, self.limits.parameters
+        match message:
+            case Proposal(header, batch):
+                if header.message.replica != sender:
+                    return "a proposal that is not the sender's own"
+                if not batch.evidence:
+                    return None
+            case Authenticated(ViewChange() as view_change) if not valid_view_change(view_change, quorums, parameters):
+                return "a VIEW-CHANGE whose certificates prove nothing"
+            case Authenticated(NewView() as new_view) if not valid_new_view(new_view, quorums, parameters):
+                return "a NEW-VIEW that does not follow from its VIEW-CHANGEs"
+            case StableCheckpoint(certificate) if not quorums.proves_stable(certificate):
+                return "a checkpoint certificate without a quorum"
+            case ReplyStable(_, _, stable) if not quorums.proves_stable(stable):
+                return "a checkpoint certificate without a quorum"
+            case Batches(batches) if not all(quorums.proves_committed(certified) for certified in batches):
+                return "a batch without a quorum of COMMITs"
+        if not all(proves(evidence, quorums, parameters) for evidence in _evidence_in(message)):
+            return "evidence of no conflict"
+        return None
+
+    def _decode_peer(self, sender: ReplicaId, frame_type: int, body: bytes) -> Decoded[PeerMessage]:
+        if not 0 <= sender < self.limits.n:
+            raise InvalidMessage(f"there is no replica {sender}")
+        if frame_type in _NOT_BETWEEN_REPLICAS:
+            raise InvalidMessage(f"a frame of type {frame_type} has no place between replicas")
+        decoded: Decoded[PeerMessage] = decode_body(frame_type, body, self.limits)
+        if reason := self._unfounded(sender, decoded.unverified):
+            raise InvalidMessage(reason)
+        return decoded
+
+
+def _prefixes(domain: Domain) -> list[bytes]:
+    """For each kind of message, the signed bytes before its payload."""
+    return [domain.signing_input(kind, b"") for kind in range(len(_KINDS))]
+
+
+def _evidence_in(message: PeerMessage) -> Sequence[Evidence]:
+    match message:
+        case Evidence():
+            return (message,)
+        case Proposal(_, batch):
+            return batch.evidence
+        case Batches(batches):
+            return [evidence for certified in batches for evidence in certified.batch.evidence]
+        case Bodies(batches):
+            return [evidence for batch in batches for evidence in batch.evidence]
+    return ()
+
+
+def _forged(message: SignedMessage) -> InvalidMessage:
+    """The error for a statement whose signature does not verify."""
+    if not isinstance(message, Request):
+        return InvalidMessage(f"a {type(message).__name__} that replica {message.replica} did not sign")
+    try:
+        PublicKey(message.client)
+    except InvalidKey as error:
+        return InvalidMessage(f"a request's client key: {error}")
+    return InvalidMessage("a Request that its client did not sign")

@@ -1,0 +1,682 @@
+"""The replicated state, as the protocol core uses it: execute, take checkpoints, send nodes, adopt another state."""
+
+import struct
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from hashlib import sha256
+from itertools import accumulate, islice
+from typing import Final, NamedTuple, Protocol
+
+from bft.governance.access_control import ROOT, Rights, shown
+from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
+from bft.service.results import encode_all_ok, encode_error, encode_ok
+from bft.service.state_machine import STORE_BYTES_MAX, ApplicationError, Context, Poll, ReadContext, StateMachine
+from bft.state.keyspace import ReadView
+from bft.state.quotas import Limits, Usage
+from bft.state.scrub import Scrub
+from bft.state.store import Store, application_key, is_application_key, system_key
+from bft.state.transfer import StateSync
+from bft.state.trie import MerkleTrie
+
+RESULT_BYTES_MAX: Final = 2 << 20
+_NEARLY_FULL_MAX: Final = 100
+_ONLY_BYTES: Final = frozenset({bytes})
+_FREE_WORK: Final = 5120  # an operation
+# Without the exception's class: which one a mistake raises depends on libraries and on Python's version.
+_INTERNAL: Final = encode_error("internal", "the service failed: the log of a replica says where")
+_BUGS: Final = (Exception, SystemExit)  # of a service; argparse exits for text that it does not understand
+_NO_SPACE: Final = encode_error(
+    "no_space", "the store is full: delete something, or have an administrator raise its limit"
+)
+_LIMIT_KEY: Final = b"execution/store_bytes_max"  # system record of the initial limit; not there: the default
+_POSITION_KEY: Final = b"execution/position"  # system record; the core uses other names
+_POSITION: Final = struct.Struct(">QQQLL")  # `_Position`, then the `Versions` in force
+_POSITION_RECORD: Final = system_key(_POSITION_KEY)
+_RIGHTS_KEY: Final = b"rights"  # system record; see `Rights`
+_RESTORED_KEY: Final = b"execution/restored"  # system record of a cluster that began with a backup
+_RESTORED: Final = struct.Struct(">QQ")  # `Context.lost_revisions`
+_KEPT_PREFIXES: Final = (system_key(b"audit/"), system_key(b"proposal/"))  # records of the core
+_RESTORED_APART: Final = 10**9  # revisions, at least
+_KEPT_AT_GENESIS: Final = (
+    _POSITION_RECORD,
+    system_key(_LIMIT_KEY),
+    system_key(_RIGHTS_KEY),
+    system_key(_RESTORED_KEY),
+    system_key(b"clock"),  # the core's two times
+    system_key(b"agreed-clock"),
+    system_key(b"administrators"),
+)
+
+
+def restored_content(items: Iterable[tuple[bytes, bytes]], *, now_ns: int) -> dict[bytes, bytes]:
+    """Return what a new cluster begins with when it gets a backup: the service's keys, the rights, the time, the count.
+
+    Not the sessions: a session's id is its place in the order of the old cluster, and the new cluster counts from 1.
+
+    Clients may remember revisions that the old cluster gave out after the backup.  So that no revision gets a second
+    meaning, the new cluster begins to count at the present time in microseconds: no cluster executes a million
+    operations a second, so its parent, and an earlier restored one, never got so far.
+    """
+    content = {
+        key: value
+        for key, value in items
+        if is_application_key(key) or key in _KEPT_AT_GENESIS or key.startswith(_KEPT_PREFIXES)
+    }
+    position, versions = _read_position(content.get(_POSITION_RECORD))
+    last = max(now_ns // 1000, position.operations + _RESTORED_APART)
+    content[_POSITION_RECORD] = _position_record(position._replace(operations=last, seq=0), versions)
+    content[system_key(_RESTORED_KEY)] = _RESTORED.pack(position.operations + 1, last + 1)
+    return content
+
+
+class _Position(NamedTuple):
+    """How far a state has come."""
+
+    operations: int  # executed
+    seq: int  # of the last of them
+    time_ns: int  # likewise, on the agreed clock
+
+
+def _position_record(position: _Position, versions: Versions) -> bytes:
+    return _POSITION.pack(*position, *versions)
+
+
+def _read_position(record: bytes | None) -> tuple[_Position, Versions]:
+    """Return what the record says; a state without one is at the beginning.  Raises ValueError."""
+    if not record:
+        return _Position(0, 0, 0), FIRST
+    if len(record) != _POSITION.size:
+        raise ValueError("the state's position record is malformed")
+    operations, seq, time_ns, bft, service = _POSITION.unpack(record)
+    return _Position(operations, seq, time_ns), Versions(bft, service)
+
+
+class Fetched(Protocol):
+    """Stores the nodes that a sync received, so that the next process can go on if this one ends before."""
+
+    def held(self) -> Iterator[tuple[bytes | None, bytes]]:
+        """Yield, in order, (None, root) for each target that was stored and (path, encoding) for each node."""
+        ...
+
+    def target(self, root: bytes) -> None: ...
+
+    def node(self, path: bytes, encoding: bytes) -> None: ...
+
+    def forget(self) -> None: ...
+
+
+class ReplicatedState:
+    """A service, its store, the checkpoints that peers may still ask for, and at most one state being fetched.
+
+    Everything that can influence a later result is in the store, hence under its root.  So a replica that restarted, or
+    adopted a peer's state, goes on exactly as the others do.
+    """
+
+    def __init__(self, service: StateMachine) -> None:
+        self.on_bug: Callable[[BaseException], None] = (
+            _ignore  # gets the exceptions of the service, which clients are not told
+        )
+        self._service: Final = service
+        self._store: Final = Store(service.uncounted)
+        self.initial_store_bytes_max = STORE_BYTES_MAX  # as configured; once a state is adopted, as agreed
+        self.known_versions = Versions(NEWEST, service.version)  # by this code
+        self.versions = self.known_versions  # in force; as configured until a state is adopted
+        self._ordered_versions: Versions | None = None  # in force after this batch
+        self._read_view: Final = ReadView(self._store.application)
+        self._operations = 0
+        self._lost_revisions = range(0)
+        self._rights = Rights()
+        self._last_seq = 0
+        self._last_time_ns = 0
+        self._due_ns: int | None = None
+        self._due_is_stale = True
+        self._pinned: dict[int, MerkleTrie] = {}  # checkpoint by seq; bounded by `release_below`
+        self._sync: tuple[int, StateSync] | None = None
+        self._suspect: MerkleTrie | None = None  # the damaged state, during a repair
+        self._fetched: Fetched | None = None
+        self._unfinished: StateSync | None = None  # nodes of an earlier process, until a sync uses them
+
+    # --- execution ------------------------------------------------------------------------------------------------
+
+    def apply(self, operation: bytes, *, client: bytes, client_name: str, seq: int, time_ns: int) -> bytes:
+        """Execute one ordered operation; see `apply_all`."""
+        results, _ = self.apply_all(
+            (operation,), client=client, client_name=client_name, seq=seq, time_ns=time_ns, room=1
+        )
+        return results[0]
+
+    def apply_all(
+        self, operations: Sequence[bytes], *, client: bytes, client_name: str, seq: int, time_ns: int, room: int
+    ) -> tuple[list[bytes], int]:
+        """Execute operations of one request in order, at least one, until their results or their work fill `room`.
+
+        Returns the encoded results, error results where the service refused or failed, and the work.  Each operation
+        has a little work free, so that only the dear ones count.
+
+        Raises nothing that an operation can cause.  MemoryError and RecursionError come from the host's condition:
+        other replicas may have gone on, so this one has to stop, because it would diverge.
+        """
+        self._last_seq = seq
+        self._last_time_ns = time_ns
+        self._due_is_stale = True
+        store = self._store.application
+        grants = self._rights.of(client_name)
+        results: list[bytes] = []
+        work = 0
+        together = True
+        while room > 0 and len(results) < len(operations):
+            context = Context(
+                store,
+                time_ns,
+                client,
+                client_name,
+                seq,
+                self._operations + 1,
+                lost_revisions=self._lost_revisions,
+                grants=grants,
+                version=self.versions.service,
+            )
+            if together:
+                done = self._apply_many(context, operations, len(results), room)
+                # Not after a failure: otherwise a client could have its operations executed and undone many times.
+                together = done is not None
+                if done:
+                    self._operations += len(done)
+                    results += done
+                    room -= sum(map(len, done))
+                    continue
+            operation = operations[len(results)]
+            result = self._apply_one(context, operation)
+            counted = max(0, store.work - _free_work(operation))
+            self._operations += 1
+            results.append(result)
+            work += counted
+            room -= max(len(result), counted)
+        return results, work
+
+    @property
+    def due_ns(self) -> int | None:
+        """When time alone changes the state, on the agreed clock."""
+        if self._due_is_stale:
+            self._store.application.work = (
+                0  # otherwise the answer would depend on queries, which replicas do not share
+            )
+            try:
+                self._due_ns = self._service.due_ns(self._read_view)
+            except _BUGS as bug:
+                self.on_bug(bug)
+                self._due_ns = None
+            self._due_is_stale = False
+        return self._due_ns
+
+    def pass_time(self, *, seq: int, time_ns: int) -> None:
+        """Execute a batch without operations: readers see the new time, and the service does what is due."""
+        self._last_seq, self._last_time_ns = seq, time_ns
+        if self.due_ns is None or self.due_ns > time_ns:
+            return
+        store = self._store.application
+        self._operations += 1
+        context = Context(
+            store,
+            time_ns,
+            b"",
+            "",
+            seq,
+            self._operations,
+            lost_revisions=self._lost_revisions,
+            version=self.versions.service,
+        )
+        self._due_is_stale = True
+        store.begin()
+        try:
+            self._service.on_due(context)
+        except (MemoryError, RecursionError):
+            raise
+        except _BUGS as bug:  # the same on every replica
+            store.rollback()
+            self.on_bug(bug)
+            return
+        store.commit()
+
+    def _apply_many(self, context: Context, operations: Sequence[bytes], start: int, room: int) -> list[bytes] | None:
+        """Let the service execute several operations together, no more than would fit one by one.
+
+        Returns None, and changes nothing, if that fails: then the caller has to execute them one by one.
+        """
+        store = self._store.application
+        store.begin()
+        try:
+            results = _all_checked(self._service.apply_many(context, operations, start))
+        except (MemoryError, RecursionError):
+            raise
+        except _BUGS:  # the same on every replica
+            store.rollback()
+            return None
+        if not results and store.work <= _FREE_WORK:  # the usual answer for what is no plain write
+            store.rollback()
+            return results
+        end = start + len(results)
+        is_dear = store.work > _FREE_WORK * (1 + len(results)) and (
+            store.work > _FREE_WORK + sum(map(_free_work, operations[start:end]))
+        )
+        if self._is_full() or store.excess or end > len(operations) or is_dear:
+            store.rollback()
+            return None
+        if sum(map(len, results)) >= room:
+            sizes = accumulate(map(len, results))
+            fitting = next((count for count, size in enumerate(sizes, start=1) if size >= room), len(results))
+            if fitting < len(results):
+                store.rollback()
+                return self._apply_many(context, operations[: start + fitting], start, room)
+        store.commit()
+        return results
+
+    def _apply_one(self, context: Context, operation: bytes) -> bytes:
+        store = self._store.application
+        store.begin()
+        try:
+            result = _checked(self._service.apply(context, operation))
+        except ApplicationError as error:
+            store.rollback()
+            return encode_error(error.code, error.message)
+        except (MemoryError, RecursionError):
+            raise
+        except _BUGS as bug:  # the service's own bug, the same on every replica
+            store.rollback()
+            return self._failed(bug)
+        if self._is_full():
+            store.rollback()
+            return _NO_SPACE
+        if excess := store.excess:
+            store.rollback()
+            prefix, unit, most, used = excess
+            keys = shown(prefix[len(application_key(self._service.quota_prefix)) :])
+            text = f"the quota of {keys} is {most} {unit}, and this would make it {used}"
+            return encode_error("quota_exceeded", text)
+        store.commit()
+        return result
+
+    def _is_full(self) -> bool:
+        """Whether the current operation makes the store larger, and larger than it may be."""
+        store = self._store.application
+        return store.size > self.store_bytes_max and store.growth > 0
+
+    def _failed(self, bug: BaseException) -> bytes:
+        self.on_bug(bug)
+        return _INTERNAL
+
+    def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
+        """Return the encoded answer to a read of the state after the last executed operation.  Never raises."""
+        context = self._read_context(client, client_name)
+        try:
+            return _checked(self._service.query(context, operation))
+        except ApplicationError as error:
+            return encode_error(error.code, error.message)
+        except _BUGS as bug:  # a query changes nothing, so no replica has to stop
+            return self._failed(bug)
+
+    def poll(self, operation: bytes, *, client: bytes, client_name: str) -> Poll:
+        """As `query`, for a client that is willing to wait: see `StateMachine.poll`."""
+        context = self._read_context(client, client_name)
+        try:
+            answer, later = self._service.poll(context, operation)
+            return Poll(_checked(answer), later)
+        except ApplicationError as error:
+            return Poll(encode_error(error.code, error.message))
+        except _BUGS as bug:  # as above
+            return Poll(self._failed(bug))
+
+    def _read_context(self, client: bytes, client_name: str) -> ReadContext:
+        self._store.application.work = 0
+        return ReadContext(
+            self._read_view,
+            self._last_time_ns,
+            client,
+            client_name,
+            self._last_seq,
+            lost_revisions=self._lost_revisions,
+            grants=self._rights.of(client_name),
+            version=self.versions.service,
+        )
+
+    @property
+    def store_bytes(self) -> int:
+        """Return the size of what the service holds, as it counts against `store_bytes_max`."""
+        return self._store.application.size
+
+    @property
+    def store_bytes_max(self) -> int:
+        """Return the limit of the store's size: the one that an administrator set last, otherwise the initial one."""
+        return self._rights.store_bytes_max or self.initial_store_bytes_max
+
+    def change_rights(self, order: bytes, *, client_name: str, is_administrator: bool) -> bytes:
+        """Execute an ordered change of who may do what; see `Rights.execute`.  Returns the encoded result."""
+        try:
+            answer, rights = self._rights.execute(order, name=client_name, is_administrator=is_administrator)
+        except ApplicationError as error:
+            return encode_error(error.code, error.message)
+        except (MemoryError, RecursionError):
+            raise
+        except _BUGS as bug:  # ours, the same on every replica; the rights are as they were
+            return self._failed(bug)
+        if rights is not self._rights:
+            self._store.system.set(_RIGHTS_KEY, rights.record)
+            self._enforce(rights)
+        return encode_ok(answer)
+
+    def begin_by(self, versions: Versions) -> None:
+        """Execute by these versions until a state is adopted, which has its own.  Raises UnknownVersion."""
+        self.versions = versions
+        self._require_known_versions()
+
+    def upgrade(self, order: bytes, *, client_name: str, is_administrator: bool) -> bytes:
+        """Execute an order to switch to the next versions, as `Versions` writes them.  Returns the encoded result.
+
+        They are in force after this batch, so that code that does not know them can still finish it.
+        """
+        if not self.may_change_rights(client_name, is_administrator=is_administrator):
+            return encode_error("permission_denied", "an upgrade takes the right to change rights")
+        try:
+            wanted = Versions.parse(order.decode("ascii"))
+        except ValueError:
+            return encode_error("bad_version", 'an upgrade names two versions, such as "1.2"')
+        if wanted != self.versions:
+            if not wanted.is_next_after(self.versions):
+                return encode_error("wrong_version", f"from {self.versions} there is no step to {wanted}")
+            self._ordered_versions = wanted
+        return encode_ok(str(wanted).encode())
+
+    def knows(self, order: bytes) -> bool:
+        """Whether this code could go on after this order; what is no order changes nothing."""
+        try:
+            return self.known_versions.includes(Versions.parse(order.decode("ascii")))
+        except ValueError:
+            return True
+
+    def finish_batch(self) -> None:
+        """Let the versions count that the batch ordered.  Raises UnknownVersion."""
+        if self._ordered_versions is not None:
+            self.versions, self._ordered_versions = self._ordered_versions, None
+            self._require_known_versions()
+
+    def _require_known_versions(self) -> None:
+        if not self.known_versions.includes(self.versions):
+            raise UnknownVersion(self.versions, self.known_versions)
+
+    def may_change_rights(self, client_name: str, *, is_administrator: bool) -> bool:
+        """See `Rights.may_change`."""
+        return self._rights.may_change(client_name, is_administrator=is_administrator)
+
+    def _enforce(self, rights: Rights) -> None:
+        """Let these rights and quotas count from now on."""
+        self._rights = rights
+        base = self._service.quota_prefix
+        self._store.application.set_quotas({base + prefix: limits for prefix, limits in rights.quotas.items()})
+
+    @property
+    def quotas(self) -> list[tuple[bytes, Usage, Limits]]:
+        """Return prefix, usage and limits of each quota."""
+        used = self._store.application.usage()
+        base = self._service.quota_prefix
+        return [(prefix, used[base + prefix], limits) for prefix, limits in self._rights.quotas.items()]
+
+    @property
+    def nearly_full(self) -> list[tuple[str, str, int, int]]:
+        """See `StateMachine.nearly_full`; the first hundred."""
+        self._store.application.work = 0
+        try:
+            return list(islice(self._service.nearly_full(self._read_view), _NEARLY_FULL_MAX))
+        except _BUGS as bug:  # an operator who asks changes nothing, so no replica has to stop
+            self.on_bug(bug)
+            return []
+
+    def shows_everything(self, client_name: str) -> bool:
+        """Whether the name may see the whole state, as in a backup."""
+        grants = self._rights.of(client_name)
+        return grants is None or grants.holds(ROOT)
+
+    def provable(self, key: bytes, *, client_name: str) -> bool:
+        """Whether a client may have proofs about `key`, which may be any bytes.
+
+        A proof has hashes of other records, from which a short value can be guessed, and one of absence may have a
+        whole record.  So it takes the right to read every key.
+        """
+        grants = self._rights.of(client_name)
+        if grants is not None and not grants.may("read", b"", None):
+            return False
+        try:
+            return self._service.provable(key)
+        except _BUGS:  # as above
+            return False
+
+    # --- records of the framework -----------------------------------------------------------------------------------
+
+    def put_system(self, key: bytes, value: bytes | None) -> None:
+        """Write (None: remove) a record that is part of the replicated state but out of the service's reach."""
+        self._store.system.set(key, value)
+
+    def get_system(self, key: bytes) -> bytes | None:
+        return self._store.system.get(key)
+
+    def range_system(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the records whose key starts with `prefix`, in key order."""
+        for key, value in self._store.system.range(prefix):
+            if not key.startswith(prefix):
+                return
+            yield key, value
+
+    # --- checkpoints ------------------------------------------------------------------------------------------------
+
+    def checkpoint(self, seq: int) -> bytes:
+        """Return the root of the state now, which stays readable as checkpoint `seq` until released."""
+        root = self.root()
+        self._pinned[seq] = self._store.trie
+        if self._unfinished is not None:  # a replica that executes needs no state transfer
+            self._forget_fetched()
+        return root
+
+    def hash_cold(self, *, at_least: int) -> None:
+        """Fold the changed keys into the tree that have not changed again since the last call, if they are so many."""
+        self._store.hash_cold(at_least)
+
+    def root(self) -> bytes:
+        """Return the root of the state now.  It depends on the content alone, not on earlier calls."""
+        position = _Position(self._operations, self._last_seq, self._last_time_ns)
+        self._store.system.set(_POSITION_KEY, _position_record(position, self.versions))
+        if self.initial_store_bytes_max != STORE_BYTES_MAX:
+            self._store.system.set(_LIMIT_KEY, self.initial_store_bytes_max.to_bytes(8))
+        return self._store.checkpoint()
+
+    def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:
+        """Forget the checkpoints before `seq`, except those in `keep`."""
+        self._pinned = {held: trie for held, trie in self._pinned.items() if held >= seq or held in keep}
+
+    def root_at(self, seq: int) -> bytes | None:
+        trie = self._pinned.get(seq)
+        return None if trie is None else trie.root
+
+    def trie_at(self, seq: int) -> MerkleTrie | None:
+        """Return the held checkpoint `seq`, to prove keys against its root (`store.application_key`)."""
+        return self._pinned.get(seq)
+
+    def read_nodes(self, seq: int, paths: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
+        """Return (path, encoding) of nodes of checkpoint `seq`, in the order asked, up to about `bytes_max` in all.
+
+        At least one node if any of `paths` exists; paths without a node are left out; None if the checkpoint is not
+        held.  A peer chooses `paths`, so any bytes may be in them.  The caller limits their number.
+        """
+        trie = self._pinned.get(seq)
+        if trie is None:
+            return None
+        nodes: list[tuple[bytes, bytes]] = []
+        size = 0
+        for path in paths:
+            encoding = trie.read_node(path)
+            if encoding is None:
+                continue
+            size += len(path) + len(encoding)
+            if nodes and size > bytes_max:
+                break
+            nodes.append((path, encoding))
+        return nodes
+
+    def snapshot_items(self, seq: int) -> Iterator[tuple[bytes, bytes]]:
+        """Return the content of checkpoint `seq` for `restore`; KeyError if it is not held.
+
+        The iterator stays valid whatever is executed or released meanwhile.
+        """
+        return self._pinned[seq].items()
+
+    def restore(self, seq: int, items: Iterable[tuple[bytes, bytes]]) -> bytes:
+        """Adopt the content of a snapshot as checkpoint `seq`, and return its root for the caller to compare.
+
+        Raises ValueError, and changes nothing, if `items` are not of a snapshot.
+        """
+        self._adopt(seq, MerkleTrie().update(dict(items)))
+        return self._store.trie.root
+
+    def scrub(self) -> Scrub:
+        """Begin to look for values that changed by themselves since the last checkpoint was taken."""
+        return self._store.scrub()
+
+    # --- fetching another state ---------------------------------------------------------------------------------------
+
+    def keep_fetched(self, fetched: Fetched) -> int:
+        """Store what syncs receive in `fetched`; return how many nodes an earlier process left there that are valid.
+
+        The next sync uses those nodes.  To be called once the state is recovered, before any sync.
+        """
+        self._fetched = fetched
+        sync: StateSync | None = None
+        nodes = 0
+        for path, content in fetched.held():
+            if path is None:
+                sync = StateSync(content, self._store.trie) if sync is None else sync.towards(content)
+            elif sync is not None:
+                nodes += sync.accept(path, content)
+        self._unfinished = sync
+        return nodes
+
+    def begin_sync(self, seq: int, root: bytes) -> None:
+        """Start to fetch checkpoint `seq` with the certified `root`; the own state stays as it is meanwhile.
+
+        During a sync this changes the target and keeps the nodes that were received.
+        """
+        earlier, self._unfinished = self._unfinished, None
+        if self._sync is not None:
+            earlier = self._sync[1]
+        sync = StateSync(root, self._store.trie) if earlier is None else earlier.towards(root)
+        self._sync = seq, sync
+        if self._fetched is not None and self._suspect is None and not sync.complete:
+            self._fetched.target(root)
+
+    def begin_repair(self, seq: int, root: bytes) -> bytes:
+        """As `begin_sync`, if the own state is damaged; return the root of what it really holds.
+
+        Hashes all values again, so that no damaged value is reused because of its old hash: O(state).  Forgets the
+        checkpoints from `seq` on, because they may be damaged too.
+        """
+        self._forget_fetched()
+        held = self._pinned.get(seq, self._store.trie)
+        self._suspect = MerkleTrie().update(dict(held.items()))
+        self._pinned = {at: trie for at, trie in self._pinned.items() if at < seq}
+        self._sync = seq, StateSync(root, self._suspect)
+        return self._suspect.root
+
+    def differences(self, limit: int) -> list[tuple[bytes, bytes | None, bytes | None]]:
+        """After a repair, return the first keys whose value was wrong, with SHA-256 of the wrong and the right value.
+
+        A second call returns nothing.
+        """
+        suspect, self._suspect = self._suspect, None
+        if suspect is None:
+            return []
+        changes = islice(self._store.trie.changes_since(suspect), limit)
+        return [(key, _digest(suspect.get(key)), _digest(value)) for key, value in changes]
+
+    def missing_nodes(self, limit: int) -> list[bytes]:
+        """Return at most `limit` paths to ask peers for, each only once unless it is requeued."""
+        return [] if self._sync is None else self._sync[1].missing(limit)
+
+    def accept_node(self, path: bytes, encoding: bytes) -> bool:
+        """Take a node from a peer; False, and nothing changed, if its hash is not the one that the root demands."""
+        accepted = self._sync is not None and self._sync[1].accept(path, encoding)
+        if accepted and self._fetched is not None and self._suspect is None:  # a repair begins anew after a restart
+            self._fetched.node(path, encoding)
+        return accepted
+
+    def requeue_nodes(self, paths: Iterable[bytes]) -> None:
+        if self._sync is not None:
+            self._sync[1].requeue(paths)
+
+    def sync_complete(self) -> bool:
+        return self._sync is not None and self._sync[1].complete
+
+    def sync_progress(self) -> tuple[int, int]:
+        """Return how many nodes were received and how many are known to be missing; (0, 0) without a sync."""
+        return (0, 0) if self._sync is None else self._sync[1].progress
+
+    def finish_sync(self) -> None:
+        """Adopt the fetched state, pinned as its checkpoint; RuntimeError unless `sync_complete`."""
+        if self._sync is None:
+            raise RuntimeError("no state is being fetched")
+        seq, sync = self._sync
+        self._adopt(seq, sync.result())
+        self._sync = None
+        self._forget_fetched()
+
+    def abort_sync(self) -> None:
+        """Forget the sync and what it received."""
+        self._sync = None
+        self._forget_fetched()
+
+    def _forget_fetched(self) -> None:
+        self._unfinished = None
+        if self._fetched is not None:
+            self._fetched.forget()
+
+    def _adopt(self, seq: int, trie: MerkleTrie) -> None:
+        record = self._store.system_record_in(trie, _POSITION_KEY)
+        position, versions = _read_position(record)
+        limit = self._store.system_record_in(trie, _LIMIT_KEY)
+        restored = self._store.system_record_in(trie, _RESTORED_KEY)
+        rights = self._store.system_record_in(trie, _RIGHTS_KEY)
+        self._store.load(trie)
+        self._enforce(Rights(rights or b""))
+        if limit is not None:
+            self.initial_store_bytes_max = int.from_bytes(limit)
+        elif record:  # without it the state does not have the limit yet, which is as configured
+            self.initial_store_bytes_max = STORE_BYTES_MAX
+        self._lost_revisions = range(*_RESTORED.unpack(restored)) if restored else range(0)
+        self._operations, self._last_seq, self._last_time_ns = position
+        self.versions, self._ordered_versions = versions, None
+        self._due_is_stale = True
+        self._pinned[seq] = trie
+        self._require_known_versions()
+
+
+def _ignore(bug: BaseException) -> None:
+    pass
+
+
+def _free_work(operation: bytes) -> int:
+    """Return the work of an operation that does not count against its request: enough for a plain write."""
+    return _FREE_WORK + (len(operation) >> 1)
+
+
+def _digest(value: bytes | None) -> bytes | None:
+    return None if value is None else sha256(value).digest()
+
+
+def _all_checked(values: list[bytes]) -> list[bytes]:
+    """As `_checked` for each, which takes most of these calls away where the results are short."""
+    if not _ONLY_BYTES.issuperset(map(type, values)) or sum(map(len, values)) > RESULT_BYTES_MAX:
+        return [_checked(value) for value in values]
+    return encode_all_ok(values)
+
+
+def _checked(value: bytes) -> bytes:
+    if type(value) is not bytes:
+        raise TypeError("a service returns bytes")
+    if len(value) > RESULT_BYTES_MAX:
+        raise ApplicationError("result_too_large", f"a result is at most {RESULT_BYTES_MAX} bytes")
+    return encode_ok(value)

@@ -1,0 +1,337 @@
+"""The client table: the requests that were executed, and their results (OSDI'99 §4.1).
+
+It is part of the replicated state.  Every change happens while a batch executes, so it is the same at every correct
+replica, and ``flush`` writes it under the state's Merkle root before each checkpoint.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+from bft.core.ports import Application
+from bft.governance.administrators import Administrators
+from bft.messagepack import pack_strict, unpack
+from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
+from bft.protocol.parameters import Parameters
+from bft.scheduling.fair_share import NAMELESS, Party
+
+_PREFIX = b"session/"
+_GAVE_WAY = b"evicted/"
+_OUTCOME_BYTES = 128  # what a cached outcome counts besides its results
+
+
+class Disposition(Enum):
+    """The outcome that executing a request would have."""
+
+    FRESH = auto()
+    EXECUTED = auto()
+    OUTSIDE_WINDOW = auto()
+    UNKNOWN_SESSION = auto()
+
+
+@dataclass(slots=True)
+class Session:
+    """One client's session.  Executed: every number <= contiguous, and contiguous + 1 + i for each bit i of window."""
+
+    id: SessionId
+    client: ClientKey
+    name: str
+    serial: int  # of the certificate that opened it
+    is_administrator: bool  # as that certificate says
+    nonce: int  # number of the REGISTER that did
+    contiguous: int = 0
+    window: int = 0  # bitmap, fewer than session_window bits
+    last_used: int = 0  # position of its last executed request in the total order: the eviction order
+    outcomes: dict[int, Outcome] = field(default_factory=dict)  # cached, by number; 0 is the registration
+    none_up_to: int = field(default=-1, compare=False)  # no outcome has a number up to here, nor perhaps beyond
+    outcome_bytes: int = 0
+
+    def prefix_given(self, request: Request) -> int:
+        """``contiguous`` after the request's ``acked``, because the client gives up every number up to there."""
+        return max(self.contiguous, min(request.acked, request.number - 1))
+
+    def mark(self, number: int, acked: int) -> None:
+        """Number, not executed and inside the window, is executed; results up to ``acked`` are no longer needed."""
+        # Skip first: ``number`` may be any 64-bit value whose distance is small only from the new prefix.
+        if acked > self.contiguous:
+            skipped = min(acked, number - 1) - self.contiguous
+            self.window >>= min(skipped, self.window.bit_length())
+            self.contiguous += skipped
+        self.window |= 1 << (number - self.contiguous - 1)
+        while self.window & 1:
+            self.window >>= 1
+            self.contiguous += 1
+        if acked > self.none_up_to:
+            self._forget_up_to(acked)
+
+    def keep(self, number: int, outcome: Outcome, *, most: int, bytes_max: int) -> None:
+        """Cache a result; the lowest numbers give way when the session's results grow too many or too large."""
+        self.outcomes[number] = outcome
+        if number <= self.none_up_to:
+            self.none_up_to = number - 1
+        self.outcome_bytes += _size(outcome)
+        while len(self.outcomes) > most or self.outcome_bytes > bytes_max:
+            self._forget(min(self.outcomes))
+
+    def forget_all(self) -> None:
+        """Drop every cached result."""
+        self.outcomes.clear()
+        self.outcome_bytes = 0
+
+    def _forget_up_to(self, acked: int) -> None:
+        """Drop these results.  Numbers mostly rise by one, but a client may skip 2**63 of them."""
+        few = acked - self.none_up_to <= len(self.outcomes)
+        for number in range(self.none_up_to + 1, acked + 1) if few else list(self.outcomes):
+            if number <= acked and number in self.outcomes:
+                self._forget(number)
+        self.none_up_to = acked
+
+    def _forget(self, number: int) -> None:
+        self.outcome_bytes -= _size(self.outcomes.pop(number))
+
+
+class Sessions:
+    """All sessions, least recently used first, bounded in all and for each client.
+
+    When all places are taken, the certified name with most gives one up, whatever keys it has.
+    """
+
+    def __init__(self, parameters: Parameters) -> None:
+        self._parameters = parameters
+        self._by_id: OrderedDict[SessionId, Session] = OrderedDict()  # in order of last_used
+        self._of_client: dict[ClientKey, list[SessionId]] = {}
+        # For each client that has a session: the nonces of its closed sessions, the highest ones, ascending.
+        self._gave_way: dict[ClientKey, tuple[int, ...]] = {}
+        self._dirty: dict[SessionId, None] = {}  # changed or evicted since the last flush
+        self._dirty_clients: dict[ClientKey, None] = {}  # likewise, of `_gave_way`
+        self.outcome_bytes = 0  # cached results of all sessions
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    def find(self, request: Request) -> Session | None:
+        """The request's session, if it is the client's own."""
+        session = self._by_id.get(request.session)
+        return session if session is not None and session.client == request.client else None
+
+    def party_of(self, client: ClientKey) -> Party:
+        """The client's certified name; without a session it is one of the nameless."""
+        own = self._of_client.get(client)
+        return self._by_id[own[0]].name if own else NAMELESS
+
+    def registered(self, request: Request) -> Session | None:
+        """The session that this very REGISTER opened before."""
+        for session_id in self._of_client.get(request.client, ()):
+            if self._by_id[session_id].nonce == request.number:
+                return self._by_id[session_id]
+        return None
+
+    def gave_way(self, request: Request) -> bool:
+        """Whether this very REGISTER opened a session that is closed, as far as we remember."""
+        return request.number in self._gave_way.get(request.client, ())
+
+    def judge(self, request: Request) -> Disposition:
+        """The outcome that executing the request (not a REGISTER) would have now; changes nothing."""
+        session = self.find(request)
+        if session is None:
+            return Disposition.UNKNOWN_SESSION
+        number, contiguous = request.number, session.contiguous
+        if number <= contiguous or session.window >> (number - contiguous - 1) & 1:
+            return Disposition.EXECUTED
+        if number > session.prefix_given(request) + self._parameters.session_window:
+            return Disposition.OUTSIDE_WINDOW
+        return Disposition.FRESH
+
+    def open(
+        self,
+        request: Request,
+        *,
+        name: str,
+        serial: int,
+        position: int,
+        time_ns: int,
+        is_administrator: bool = False,
+    ) -> Session | None:
+        """A session for a REGISTER at this place of the total order; another one gives way if the table is full.
+
+        None if the REGISTER is refused.  Anybody who saw a REGISTER can replay it.  So no REGISTER opens a closed
+        session again, and an old one takes no place from another client or from a newer session of the same client.
+        The nonce is the client's clock, ``time_ns`` that of the latest primary.  A client with too many sessions loses
+        its least recently used one, because short-lived programs leave theirs behind.
+        """
+        nonce, limits = request.number, self._parameters
+        if nonce > time_ns + limits.registration_age_max_ns:
+            return None  # would outlive all honest ones
+        gone = self._gave_way.get(request.client, ())
+        if nonce in gone or (len(gone) >= limits.sessions_per_client_max and nonce < gone[0]):
+            return None
+        is_recent = nonce >= time_ns - limits.registration_age_max_ns
+        own = self._of_client.get(request.client, ())
+        gives_way: Session | None = None
+        if len(own) >= limits.sessions_per_client_max:
+            gives_way = min([self._by_id[session_id] for session_id in own], key=lambda session: session.last_used)
+            if not is_recent and nonce < gives_way.nonce:
+                return None
+        elif len(self._by_id) >= limits.sessions_max:
+            gives_way = self._least_deserving()
+            if not is_recent:
+                return None
+        session = Session(position, request.client, name, serial, is_administrator, nonce, last_used=position)
+        self._insert(session)
+        self._dirty[session.id] = None
+        if gives_way is not None:
+            self._evict(gives_way)
+        return session
+
+    def record(self, session: Session, number: int, outcome: Outcome, *, acked: int, position: int) -> None:
+        """Request ``number`` was executed at this place of the total order; 0 stands for the registration itself."""
+        before = session.outcome_bytes
+        limits = self._parameters
+        if number:
+            session.mark(number, acked)
+        # A client that sends no number beyond `acked` + session_window misses none of the results that give way.
+        session.keep(number, outcome, most=limits.session_window, bytes_max=limits.session_reply_bytes_max)
+        session.last_used = position
+        self._by_id.move_to_end(session.id)
+        self._dirty[session.id] = None
+        self.outcome_bytes += session.outcome_bytes - before
+        if self.outcome_bytes > limits.client_reply_bytes_max:  # otherwise no client has too many
+            # Each checkpoint writes the results of the sessions in use anew: 64 full sessions would be 256 MB of them.
+            own = [self._by_id[session_id] for session_id in self._of_client[session.client]]
+            self._forget_outcomes(sorted(own, key=lambda s: s.last_used), most=limits.client_reply_bytes_max)
+        excess = self.outcome_bytes - limits.reply_bytes_max
+        if excess > 0:
+            held = Counter[str]()
+            for each in self._by_id.values():
+                held[each.name] += each.outcome_bytes
+            greediest, most = held.most_common(1)[0]
+            self._forget_outcomes([s for s in self._by_id.values() if s.name == greediest], most=most - excess)
+
+    def close(self, revoked: frozenset[int]) -> None:
+        """End every session that was opened with one of these certificates."""
+        for session in [s for s in self._by_id.values() if s.serial in revoked]:
+            self._evict(session)
+
+    def has_administrator(self, name: str, key: ClientKey) -> bool:
+        """Whether somebody with an administrator's certificate for this name and key has a session."""
+        sessions = [self._by_id[session_id] for session_id in self._of_client.get(key, ())]
+        return any(session.is_administrator and session.name == name for session in sessions)
+
+    def keep_admitted(self, administrators: Administrators) -> None:
+        """End every session of a client that the administrators do not admit."""
+        for session in list(self._by_id.values()):
+            if not administrators.admits(session.name, session.client, is_administrator=session.is_administrator):
+                self._evict(session)
+
+    def flush(self, application: Application) -> None:
+        """Write the changes into the replicated state."""
+        for session_id in self._dirty:
+            session = self._by_id.get(session_id)
+            application.put_system(_key(session_id), None if session is None else _encode(session))
+        for client in self._dirty_clients:
+            known = self._gave_way.get(client)
+            application.put_system(_GAVE_WAY + client, None if known is None else pack_strict(known))
+        self._dirty.clear()
+        self._dirty_clients.clear()
+
+    def load(self, application: Application) -> None:
+        """Take the table over from the replicated state."""
+        self._by_id.clear()
+        self._of_client.clear()
+        self._dirty.clear()
+        self._dirty_clients.clear()
+        self.outcome_bytes = 0
+        sessions = [_decode(value) for _, value in application.range_system(_PREFIX)]
+        for session in sorted(sessions, key=lambda s: s.last_used):
+            self._insert(session)
+        self._gave_way = {
+            key.removeprefix(_GAVE_WAY): tuple(unpack(known)) for key, known in application.range_system(_GAVE_WAY)
+        }
+
+    def _forget_outcomes(self, sessions: Collection[Session], *, most: int) -> None:
+        """Forget the results of the first of these sessions, least recently used first, until they fit."""
+        held = sum([session.outcome_bytes for session in sessions])
+        for session in sessions:
+            if held <= most:
+                return
+            if session.outcomes:
+                held -= session.outcome_bytes
+                self.outcome_bytes -= session.outcome_bytes
+                session.forget_all()
+                self._dirty[session.id] = None
+
+    def _insert(self, session: Session) -> None:
+        self._by_id[session.id] = session
+        self.outcome_bytes += session.outcome_bytes
+        self._of_client.setdefault(session.client, []).append(session.id)
+
+    def _least_deserving(self) -> Session:
+        """The least recently used session of the names that hold most, and of their keys that hold most."""
+        of_name = Counter([session.name for session in self._by_id.values()])
+        return max(self._by_id.values(), key=lambda s: (of_name[s.name], len(self._of_client[s.client])))
+
+    def _evict(self, session: Session) -> None:
+        del self._by_id[session.id]
+        self._dirty[session.id] = None
+        self.outcome_bytes -= session.outcome_bytes
+        client = session.client
+        own = self._of_client[client]
+        own.remove(session.id)
+        if own:
+            known = sorted((*self._gave_way.get(client, ()), session.nonce))
+            self._gave_way[client] = tuple(known[-self._parameters.sessions_per_client_max :])
+        else:
+            del self._of_client[client]
+            self._gave_way.pop(client, None)
+        self._dirty_clients[client] = None
+
+
+def _size(outcome: Outcome) -> int:
+    return _OUTCOME_BYTES + outcome.result_bytes
+
+
+def _key(session_id: SessionId) -> bytes:
+    return _PREFIX + session_id.to_bytes(8, "big")
+
+
+def _encode(session: Session) -> bytes:
+    outcomes = [
+        [number, o.session, o.number, o.request_digest, o.seq, int(o.status), list(o.results)]
+        for number, o in sorted(session.outcomes.items())
+    ]
+    s = session
+    fields = [s.id, s.client, s.name, s.nonce, s.contiguous, bytes_of(s.window), s.last_used]
+    return pack_strict([*fields, outcomes, bytes_of(s.serial), s.is_administrator])
+
+
+def bytes_of(number: int) -> bytes:
+    """A number of more than 64 bits, as MessagePack has none."""
+    return number.to_bytes((number.bit_length() + 7) // 8, "big")
+
+
+def _decode(value: bytes) -> Session:
+    session_id, client, name, nonce, contiguous, window, last_used, outcomes, serial, is_administrator = unpack(value)
+    session = Session(
+        session_id,
+        client,
+        name,
+        int.from_bytes(serial, "big"),
+        is_administrator,
+        nonce,
+        contiguous,
+        int.from_bytes(window, "big"),
+        last_used,
+    )
+    for key, in_session, number, digest, seq, status, results in outcomes:
+        outcome = Outcome(client, in_session, number, digest, seq, ReplyStatus(status), tuple(results))
+        session.outcomes[key] = outcome
+        session.outcome_bytes += _size(outcome)
+    return session
+
+
+def seq_position(seq: Seq, index: int) -> int:
+    """The place of a batch's ``index``-th request (< 2**16) in the total order; also names sessions uniquely."""
+    return (seq << 16) | index

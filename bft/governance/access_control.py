@@ -1,0 +1,283 @@
+"""Roles, permissions on keys, quotas, and the store's limit.  For operators: docs/rights.md.
+
+The words are those of etcd's role-based access control.  All of this is one record of the replicated state, and changes
+only while a batch executes, so every correct replica refuses the same operations.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterable
+from operator import itemgetter
+from typing import Any, Final, Literal, TypeAlias
+
+from bft.messagepack import pack_strict, unpack, unpack_bounded
+from bft.service.state_machine import ApplicationError
+from bft.state.quotas import QUOTAS_MAX, Limits
+
+ROOT: Final = "root"  # the role that may do everything, and alone may change rights
+TOGETHER: Final = ""  # the name for what several administrators have approved; no certificate has it
+RECORD_BYTES_MAX: Final = 1 << 20
+NAME_LENGTH_MAX: Final = 64
+KEY_BYTES_MAX: Final = 4096
+STORE_LIMIT_MAX: Final = 1 << 40  # bytes
+DENIED: Final = "permission_denied"
+_GRANTS_MAX: Final = 4096  # names whose grants are kept ready
+
+Access: TypeAlias = Literal["read", "write"]
+Range: TypeAlias = tuple[bytes, bytes | None]  # start <= key < end; None: to the last key
+_ACCESSES: Final[dict[str, tuple[Access, ...]]] = {
+    "read": ("read",),
+    "write": ("write",),
+    "readwrite": ("read", "write"),
+}
+_EVERYTHING: Final[Range] = (b"", None)
+
+
+class Grants:
+    """The rights of one name while rights are on."""
+
+    __slots__ = ("_ranges", "_roles", "name")
+
+    def __init__(self, name: str, roles: frozenset[str], permissions: Iterable[tuple[Range, str]]) -> None:
+        self.name: Final = name
+        self._roles: Final = roles
+        held = [(_EVERYTHING, "readwrite")] if ROOT in roles else list(permissions)
+        self._ranges: Final = {
+            access: _united([keys for keys, granted in held if access in _ACCESSES[granted]])
+            for access in _ACCESSES["readwrite"]
+        }
+
+    def may(self, access: Access, start: bytes, end: bytes | None) -> bool:
+        """Whether every key with start <= key < end is granted; several permissions may cover the range together."""
+        granted = self.around(access, start)
+        if granted is None:
+            return False
+        last = granted[1]
+        return last is None or (end is not None and end <= last)
+
+    def around(self, access: Access, key: bytes) -> Range | None:
+        """Return the longest range with this key that is granted as a whole; None if the key is not."""
+        starts, ends = self._ranges[access]
+        place = bisect_right(starts, key) - 1
+        if place < 0:
+            return None
+        last = ends[place]
+        return (starts[place], last) if last is None or key < last else None
+
+    def permit(self, access: Access, start: bytes, end: bytes | None) -> None:
+        """Raise ApplicationError unless `may`; it names the right that is missing."""
+        if not self.may(access, start, end):
+            raise ApplicationError(DENIED, f"{self.name} has no right to {access} {described(start, end)}")
+
+    @property
+    def writes(self) -> bool:
+        """Whether the name may write any key at all."""
+        return bool(self._ranges["write"][0])
+
+    def holds(self, role: str) -> bool:
+        """Whether the name has this role; root has every role."""
+        return role in self._roles or ROOT in self._roles
+
+
+class Rights:
+    """Roles, their holders, quotas and the store's limit.  An object never changes: `execute` returns the next one."""
+
+    def __init__(self, record: bytes = b"") -> None:
+        """Read what `record` returned; nothing: rights are off, and there are no roles."""
+        enabled, roles, users, quotas, store_bytes_max = unpack(record) if record else (False, [], [], [], None)
+        self.enabled: bool = enabled
+        self.roles: dict[str, dict[Range, str]] = {
+            role: {(start, end): access for start, end, access in permissions} for role, permissions in roles
+        }
+        self.users: dict[str, frozenset[str]] = {name: frozenset(held) for name, held in users}
+        self.quotas: dict[bytes, Limits] = {prefix: (bytes_max, keys_max) for prefix, bytes_max, keys_max in quotas}
+        self.store_bytes_max: int | None = store_bytes_max  # None: the cluster's initial limit is in force
+        self.record: bytes = record
+        self._grants: dict[str, Grants] = {}
+
+    def of(self, name: str) -> Grants | None:
+        """The rights of a certified name; None while rights are off, when every name may do everything."""
+        if not self.enabled:
+            return None
+        grants = self._grants.get(name)
+        if grants is None:
+            roles = self.users.get(name, frozenset())
+            permissions = [permission for role in sorted(roles) for permission in self.roles.get(role, {}).items()]
+            if len(self._grants) >= _GRANTS_MAX:
+                self._grants.clear()
+            grants = self._grants[name] = Grants(name, roles, permissions)
+        return grants
+
+    def may_change(self, name: str, *, is_administrator: bool) -> bool:
+        """Whether orders of this name are carried out.
+
+        While rights are off, an administrator's certificate is needed, because otherwise any client could prepare its
+        own rise.  Administrators who decide together need no role, so nobody can lock them out.
+        """
+        if name == TOGETHER:
+            return True
+        return ROOT in self.users.get(name, ()) if self.enabled else is_administrator
+
+    def execute(self, operation: bytes, *, name: str, is_administrator: bool) -> tuple[bytes, "Rights"]:
+        """Carry out an order of `name`; return the answer and the rights from now on.  Raises ApplicationError."""
+        order = _decode(operation)
+        rules = self.may_change(name, is_administrator=is_administrator)
+        if order == ["show"]:
+            return (self if rules else self._seen_by(name)).record, self
+        if not rules:
+            needed = f"the role {ROOT}" if self.enabled else "an administrator's certificate"
+            raise ApplicationError(DENIED, f"{name} has no right to change rights: that takes {needed}")
+        after = Rights(self.record)
+        after._change(order)
+        if after.enabled and name != TOGETHER and ROOT not in after.users.get(name, ()):
+            # So one holder of root is always left who has shown that the name is certified, and not misspelt.
+            raise ApplicationError(
+                "locked_out",
+                f"{name} would not have the role {ROOT} then: grant it first, or let another holder take it away",
+            )
+        after._write()
+        if len(after.record) > RECORD_BYTES_MAX:
+            raise ApplicationError("too_many_rights", f"all rights together have at most {RECORD_BYTES_MAX} bytes")
+        return b"", after
+
+    def _seen_by(self, name: str) -> "Rights":
+        """The name's own part."""
+        seen = Rights()
+        seen.enabled = self.enabled
+        if (held := self.users.get(name)) is not None:
+            seen.users = {name: held}
+            seen.roles = {role: permissions for role, permissions in self.roles.items() if role in held}
+        seen._write()
+        return seen
+
+    def _write(self) -> None:
+        """Make the record.  It depends on the content alone, and not on the order of the changes."""
+        roles = [
+            [role, [[*keys, held[keys]] for keys in sorted(held, key=_order)]]
+            for role, held in sorted(self.roles.items())
+        ]
+        users = [[name, sorted(held)] for name, held in sorted(self.users.items())]
+        quotas = [[prefix, *self.quotas[prefix]] for prefix in sorted(self.quotas)]
+        self.record = pack_strict([self.enabled, roles, users, quotas, self.store_bytes_max])
+
+    def _change(self, order: list[Any]) -> None:
+        match order:
+            case ["enable" | "disable" as switch]:
+                self.enabled = switch == "enable"
+            case ["grant-role", str(name), str(role)]:
+                if role != ROOT:
+                    self._permissions(role)
+                self.users[_name(name)] = self.users.get(name, frozenset()) | {role}
+            case ["revoke-role", str(name), str(role)]:
+                held = self.users.get(name, frozenset())
+                if role not in held:
+                    raise ApplicationError("not_granted", f"{name} does not have the role {role}")
+                self.users = _without_empty(self.users | {name: held - {role}})
+            case ["set-quota", bytes(prefix), int() | None as bytes_max, int() | None as keys_max]:
+                is_number = bool not in (type(bytes_max), type(keys_max)) and min(bytes_max or 0, keys_max or 0) >= 0
+                if len(prefix) > KEY_BYTES_MAX or not is_number:
+                    raise ApplicationError("bad_operation", "a quota is of a prefix, a number of bytes and one of keys")
+                self.quotas[prefix] = bytes_max, keys_max
+                if (bytes_max, keys_max) == (None, None):
+                    del self.quotas[prefix]
+                if len(self.quotas) > QUOTAS_MAX:
+                    raise ApplicationError("too_many_quotas", f"there are at most {QUOTAS_MAX} quotas")
+            case ["set-store-limit", bytes_max]:
+                self.store_bytes_max = _store_limit(bytes_max)
+            case _:
+                self._change_role(order)
+
+    def _change_role(self, order: list[Any]) -> None:
+        match order:
+            case ["add-role", str(role)]:
+                if role == ROOT or role in self.roles:
+                    raise ApplicationError("role_exists", f"there is a role {role} already")
+                self.roles[_name(role)] = {}
+            case ["delete-role", str(role)]:
+                self._permissions(role)
+                del self.roles[role]
+                self.users = _without_empty({name: held - {role} for name, held in self.users.items()})
+            case ["grant-permission", str(role), str(access), bytes(start), bytes() | None as end]:
+                if access not in _ACCESSES or len(start) > KEY_BYTES_MAX or not _is_range(start, end):
+                    raise ApplicationError("bad_operation", "a permission is read, write or readwrite, and a range")
+                self._permissions(role)[start, end] = access
+            case ["revoke-permission", str(role), bytes(start), bytes() | None as end]:
+                if self._permissions(role).pop((start, end), None) is None:
+                    raise ApplicationError("no_permission", f"{role} has no permission on {described(start, end)}")
+            case _:
+                raise ApplicationError("bad_operation", "this is no admin command about access rights")
+
+    def _permissions(self, role: str) -> dict[Range, str]:
+        """Those of a role that can be changed."""
+        if role == ROOT:
+            raise ApplicationError("bad_operation", f"{ROOT} may do everything, and stays as it is")
+        if role not in self.roles:
+            raise ApplicationError("no_role", f"there is no role {role[:NAME_LENGTH_MAX]}: add it first")
+        return self.roles[role]
+
+
+def encode_order(*words: str | bytes | int | None) -> bytes:
+    """Return an order about rights as `Rights.execute` takes it: a command of `bft rights` and its operands."""
+    return pack_strict(words)
+
+
+def described(start: bytes, end: bytes | None) -> str:
+    """A range of keys in an error or a table; the same on every replica."""
+    if end == start + b"\0":
+        return shown(start)
+    if end is None:
+        return f"{shown(start)} and all keys after it" if start else "all keys"
+    if start and start[:-1] == end[:-1] and start[-1:] < end[-1:] == bytes([start[-1] + 1]):
+        return f"all keys that begin with {shown(start)}"
+    return f"the keys from {shown(start)} to {shown(end)}"
+
+
+def shown(key: bytes) -> str:
+    """A key in an error; the same on every replica."""
+    return repr(key[:NAME_LENGTH_MAX])[1:] + "..." * (len(key) > NAME_LENGTH_MAX)
+
+
+def _decode(operation: bytes) -> list[Any]:
+    try:
+        order = unpack_bounded(operation, array_max=5, arrays_max=1)
+    except ValueError:
+        order = None
+    return order if type(order) is list else []
+
+
+def _name(text: str) -> str:
+    if not (0 < len(text) <= NAME_LENGTH_MAX and text.isascii() and text.isprintable()):
+        raise ApplicationError("bad_name", f"a name is 1..{NAME_LENGTH_MAX} printable ASCII characters")
+    return text
+
+
+def _store_limit(bytes_max: object) -> int:
+    if type(bytes_max) is not int or not 0 < bytes_max <= STORE_LIMIT_MAX:
+        raise ApplicationError("bad_operation", f"the store's limit is a number of bytes from 1 to {STORE_LIMIT_MAX}")
+    return bytes_max
+
+
+def _is_range(start: bytes, end: bytes | None) -> bool:
+    return end is None or (start < end and len(end) <= KEY_BYTES_MAX + 1)
+
+
+def _without_empty(users: dict[str, frozenset[str]]) -> dict[str, frozenset[str]]:
+    return {name: held for name, held in users.items() if held}
+
+
+def _order(keys: Range) -> tuple[bytes, bool, bytes]:
+    start, end = keys
+    return start, end is None, end or b""
+
+
+def _united(ranges: Iterable[Range]) -> tuple[list[bytes], list[bytes | None]]:
+    """Starts and ends, ascending, of the ranges without their overlaps; those that touch become one."""
+    starts: list[bytes] = []
+    ends: list[bytes | None] = []
+    for start, end in sorted(ranges, key=itemgetter(0)):
+        last = ends[-1] if ends else b""
+        if starts and (last is None or start <= last):
+            ends[-1] = None if last is None or end is None else max(last, end)
+        else:
+            starts.append(start)
+            ends.append(end)
+    return starts, ends

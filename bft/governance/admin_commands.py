@@ -1,0 +1,275 @@
+"""The one place where an administrator's order is carried out.
+
+A request that is neither a registration nor an operation of the service has one order: a list of revoked certificates,
+another replica, an upgrade, a change of rights.  The result depends on the agreed state and the order alone.
+
+Where several administrators decide together, such a request is refused.  Its order has to be proposed, and is carried
+out when enough of them have approved it.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from bft.core.invariants import invariant
+from bft.core.ports import Admission, Application
+from bft.execution.sessions import Sessions, bytes_of
+from bft.governance.access_control import TOGETHER, encode_order
+from bft.governance.administrators import ADMINISTRATORS_KEY, Administrators, decode
+from bft.governance.audit_trail import AuditTrail
+from bft.governance.pending_commands import Proposal, Proposals, encode_proposals
+from bft.governance.reconfiguration import Succession
+from bft.governance.revocations import Revocations
+from bft.messagepack import pack_strict
+from bft.protocol.messages import Authenticated, ClientKey, Request, RequestKind, Seq
+from bft.protocol.parameters import Parameters
+from bft.service.results import encode_error, encode_ok
+from bft.service.state_machine import ApplicationError
+
+_NO_LIST = encode_error("no_revocations", "this is no list of revoked certificates that the cluster's CA signed")
+_NOT_TOLD = encode_error(
+    "permission_denied",
+    "the audit trail takes the role root, or an administrator's certificate while access control is disabled",
+)
+_RIGHTS = b"rights"  # the record that `Application.change_rights` writes
+_NO_CHANGE = encode_error(
+    "no_change",
+    "the cluster's CA did not sign this change of a present replica, or the signature has expired: is the signer's "
+    "clock right?",
+)
+_CHANGING = encode_error("changing", "another change of replicas is under way: try again in a moment")
+_PROPOSE_IT = encode_error("needs_approval", "several administrators decide together here: propose the command")
+_ONE_ADMINISTRATOR = encode_error(
+    "one_administrator",
+    "one administrator decides here: give the command directly, or appoint several administrators",
+)
+_NOT_APPOINTED = encode_error(
+    "not_appointed",
+    "the cluster's CA did not appoint these administrators, or the signature has expired: is the signer's clock right?",
+)
+_WITHDRAWN = encode_error("withdrawn", "the proposer withdrew the proposal")
+# Verifying and reading a list takes as long as answering with this many bytes for each of its own.
+_COST_OF_A_LIST = 16
+_COST_OF_RIGHTS = 4  # likewise, for each byte of a change of rights or of its answer
+
+
+class Author(NamedTuple):
+    """The client that gave an order, as the certificate of its session names it."""
+
+    key: ClientKey
+    name: str
+    is_administrator: bool
+    approved_by: tuple[str, ...] = ()  # other administrators, where several decide together
+
+
+class Times(NamedTuple):
+    """When an order is executed."""
+
+    seq: Seq
+    clock_ns: int  # the agreed clock, which no faulty primary advances
+    wall_ns: int  # the wall clock of the batch's primary
+
+
+class Done(NamedTuple):
+    """What came of an order."""
+
+    result: bytes  # encoded, as of an operation of the service
+    work: int = 0  # in bytes of results
+    change: bytes = b""  # what the audit trail tells of it: the order or a part of it; empty: it changed nothing
+
+
+class Orders:
+    """Carries out orders, and holds what they changed outside the service's state."""
+
+    def __init__(
+        self, admission: Admission, application: Application, parameters: Parameters, sessions: Sessions
+    ) -> None:
+        self._admission = admission
+        self._application = application
+        self._sessions = sessions
+        self.revocations = Revocations()
+        self.succession = Succession(parameters)
+        self.trail = AuditTrail()
+        self.administrators = Administrators(application.get_system(ADMINISTRATORS_KEY) or b"")
+        self.proposals = Proposals()
+
+    def load(self) -> None:
+        """Take over from the replicated state what earlier orders changed."""
+        self.revocations.load(self._application, self._admission)
+        self.succession.load(self._application)
+        self.trail.load(self._application)
+        self.administrators = Administrators(self._application.get_system(ADMINISTRATORS_KEY) or b"")
+        self.proposals.load(self._application)
+
+    def execute(self, request: Authenticated[Request], by: Author, at: Times) -> Done:
+        """Carry out the order in a request, or do with a proposal what the request says."""
+        kind, order = request.message.kind, request.message.operations[0]
+        if kind is RequestKind.PROPOSAL:
+            try:
+                return self._decide(request, by, at)
+            except ApplicationError as error:
+                return Done(encode_error(error.code, error.message))
+        if self.administrators.threshold and not self._is_question(kind, order):
+            return Done(_PROPOSE_IT)
+        if kind is RequestKind.ADMISSION:
+            appointed = self._admission.appointed(order, time_ns=at.wall_ns)
+            if appointed is None:  # otherwise any client could make itself the only administrator
+                return Done(_NOT_APPOINTED)
+            order = appointed
+        return self.carry_out(kind, order, by, seq=at.seq, time_ns=at.wall_ns)
+
+    def may_upgrade(self, client: Author) -> bool:
+        """Whether this client can order an upgrade, or propose one where several administrators decide."""
+        if self.administrators.threshold:
+            return self.administrators.decides(client.name, client.key)
+        return self._application.may_change_rights(client.name, is_administrator=client.is_administrator)
+
+    def _is_question(self, kind: RequestKind, order: bytes) -> bool:
+        """Whether a request changes nothing, so that nobody has to approve it."""
+        return kind is RequestKind.AUDIT or (kind is RequestKind.RIGHTS and order == encode_order("show"))
+
+    def _decide(self, request: Authenticated[Request], by: Author, at: Times) -> Done:
+        """An administrator proposes, approves, withdraws, or asks for all proposals.  Raises ApplicationError."""
+        deciding, proposals, application = self.administrators, self.proposals, self._application
+        words = decode(request.message.operations[0])
+        if not deciding.decides(by.name, by.key):
+            if words == ["show"]:  # everybody may know who decides
+                return Done(encode_ok(encode_proposals(at.clock_ns, deciding.without_clients(), ())))
+            if not deciding.threshold:
+                return Done(_ONE_ADMINISTRATOR)
+            raise ApplicationError("permission_denied", f"{by.name} is none of the administrators who decide together")
+        if len(request.message.operations) > 1:
+            raise ApplicationError("bad_operation", "a request about proposals has one operation")
+        match words:
+            case ["show"]:
+                answer = encode_proposals(at.clock_ns, deciding, proposals)
+                return Done(encode_ok(answer))
+            case ["withdraw", bytes(digest)]:
+                proposal = proposals.find(digest, time_ns=at.clock_ns)
+                if proposal.proposer != by.name:
+                    raise ApplicationError("permission_denied", f"only {proposal.proposer} withdraws this proposal")
+                proposals.close(proposal, _WITHDRAWN, application)
+            case ["approve", bytes(digest)]:
+                proposal = proposals.find(digest, time_ns=at.clock_ns)
+                proposals.approve(proposal, request, by.name, application)
+            case ["propose", int(kind), bytes(order), int(valid_ns)]:
+                if kind == RequestKind.ADMISSION:
+                    deciding.changed(order)  # what can never be carried out is refused at once
+                proposal = Proposal.new(kind, order, by.name, now_ns=at.clock_ns, valid_ns=valid_ns)
+                proposals.propose(proposal, request, application)
+            case _:
+                raise ApplicationError("bad_operation", "this is no request about proposals")
+        work = 0
+        if not proposal.outcome and len(proposal.approvals) >= deciding.threshold:
+            work = self._carry_out_approved(proposal, at)
+        answer = encode_proposals(at.clock_ns, self.administrators.without_clients(), [proposal])
+        return Done(encode_ok(answer), work)
+
+    def _carry_out_approved(self, proposal: Proposal, at: Times) -> int:
+        """Returns the work."""
+        deciding, name = self.administrators, proposal.proposer
+        others = tuple([other for other in proposal.approvals if other != name])
+        by = Author(deciding.deciding[name], name, is_administrator=True, approved_by=others)
+        done = self.carry_out(proposal.kind, proposal.order, by, seq=at.seq, time_ns=at.wall_ns)
+        self.proposals.close(proposal, done.result, self._application)
+        if self.administrators.deciding != deciding.deciding or self.administrators.threshold != deciding.threshold:
+            self.proposals.on_other_administrators(self.administrators, proposal, self._application)
+        return done.work
+
+    def carry_out(self, kind: RequestKind, order: bytes, by: Author, *, seq: Seq, time_ns: int) -> Done:
+        """Carry out one order in batch ``seq``.  ``time_ns``: the wall clock of its primary."""
+        done = self._execute(kind, order, by, seq, time_ns)
+        if done.change:
+            self.trail.add(
+                kind,
+                done.change,
+                by=by.name,
+                approved_by=by.approved_by,
+                time_ns=time_ns,
+                application=self._application,
+            )
+        return done
+
+    def _execute(self, kind: RequestKind, order: bytes, by: Author, seq: Seq, time_ns: int) -> Done:
+        if kind is RequestKind.AUDIT:
+            return self._tell(order, by, time_ns)
+        if kind is RequestKind.REVOKE:
+            return self._revoke(order)
+        if kind is RequestKind.UPGRADE:
+            return self._upgrade(order, by)
+        if kind is RequestKind.CHANGE_REPLICA:
+            return self._change_replica(order, seq, time_ns)
+        if kind is RequestKind.ADMISSION:
+            return self._admit(order, by)
+        invariant(kind is RequestKind.RIGHTS, f"{kind!r} is no kind of order")
+        return self._change_rights(order, by)
+
+    def _revoke(self, order: bytes) -> Done:
+        """Take over the CA's list of revoked certificates, from any client; the answer is the list that counts now."""
+        listed = self._admission.revoked(order)
+        before = self.revocations.serials
+        if listed is not None:
+            self.revocations.replace(order, listed, self._application)
+        result = _NO_LIST if listed is None else encode_ok(self.revocations.encoded)
+        added = sorted(self.revocations.serials - before)
+        return Done(
+            result, _COST_OF_A_LIST * len(order), pack_strict([bytes_of(serial) for serial in added]) if added else b""
+        )
+
+    def _upgrade(self, order: bytes, by: Author) -> Done:
+        before = str(self._application.versions).encode()
+        result = self._application.upgrade(order, client_name=self._ruler(by), is_administrator=by.is_administrator)
+        return Done(result, change=order if result == encode_ok(order) != encode_ok(before) else b"")
+
+    def _change_replica(self, order: bytes, seq: Seq, time_ns: int) -> Done:
+        """Execute the CA's order, from any client; the answer is the last sequence number of this epoch."""
+        if not self._admission.changes_replica(order, time_ns=time_ns):
+            return Done(_NO_CHANGE)
+        last_seq = self.succession.change_replica(order, seq, self._application)
+        return Done(_CHANGING) if last_seq is None else Done(encode_ok(last_seq.to_bytes(8, "big")), change=order)
+
+    def _admit(self, order: bytes, by: Author) -> Done:
+        """Change who is admitted and who decides."""
+        try:
+            after = self.administrators.changed(order)
+            if after.deciding != self.administrators.deciding or after.threshold != self.administrators.threshold:
+                self._require_able(after, by)
+        except ApplicationError as error:
+            return Done(encode_error(error.code, error.message))
+        self.administrators = after
+        self._application.put_system(ADMINISTRATORS_KEY, self.administrators.record)
+        return Done(encode_ok(b""), change=order)
+
+    def _require_able(self, after: Administrators, by: Author) -> None:
+        """Raise ApplicationError if too few of the next administrators are known to hold their keys.
+
+        A wrong key could lock everybody out for good.  An administrator has shown its key by a session.  One who signed
+        this change itself knows its own next key.
+        """
+        signers = (by.name, *by.approved_by) if self.administrators.threshold else ()
+        has_shown = self._sessions.has_administrator
+        able = [name for name, key in after.deciding.items() if name in signers or has_shown(name, key)]
+        if len(able) < after.threshold:
+            raise ApplicationError(
+                "locked_out",
+                f"it would take {after.threshold} of them, and {len(able)} have connected with these keys so far: let "
+                "more of them connect first",
+            )
+
+    def _ruler(self, by: Author) -> str:
+        """The name that counts for an order about rights."""
+        return TOGETHER if self.administrators.decides(by.name, by.key) else by.name
+
+    def _change_rights(self, order: bytes, by: Author) -> Done:
+        before = self._application.get_system(_RIGHTS)
+        result = self._application.change_rights(
+            order, client_name=self._ruler(by), is_administrator=by.is_administrator
+        )
+        is_changed = self._application.get_system(_RIGHTS) != before
+        return Done(result, _COST_OF_RIGHTS * max(len(order), len(result)), order if is_changed else b"")
+
+    def _tell(self, after: bytes, by: Author, time_ns: int) -> Done:
+        """Answer a question for the audit trail, from those who could change rights."""
+        if not self._application.may_change_rights(self._ruler(by), is_administrator=by.is_administrator):
+            return Done(_NOT_TOLD)
+        return Done(encode_ok(self.trail.after(int.from_bytes(after[:8]), time_ns=time_ns)))

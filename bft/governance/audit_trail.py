@@ -1,0 +1,79 @@
+"""The audit trail: which orders changed something, when, and by whom, in the replicated state.
+
+Records are numbered, and each has the hash of the one before.  So the newest one vouches for all others: nobody can
+change a record, or leave one out in the middle, without it being seen.  docs/receipts.md has the format.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import islice
+from typing import Final
+
+from bft.core.ports import Application
+from bft.messagepack import pack_strict, unpack
+from bft_crypto.digests import sha256
+
+BYTES_MAX: Final = 4 << 20  # of all records; then the oldest ones go
+ANSWER_BYTES_MAX: Final = 1 << 19  # of records in one answer; a single one may go past it
+_PREFIX: Final = b"audit/"
+
+
+class AuditTrail:
+    """The latest records, at least one if there ever was one.  Every change happens while a batch executes."""
+
+    def __init__(self) -> None:
+        self._records: deque[bytes] = deque()  # oldest first, without a gap
+        self._last = 0  # number of the newest record; 0: there was none
+        self._bytes = 0
+
+    def add(
+        self,
+        kind: int,
+        change: bytes,
+        *,
+        by: str,
+        approved_by: tuple[str, ...] = (),
+        time_ns: int,
+        application: Application,
+    ) -> None:
+        """Record that an order changed something.
+
+        ``change``: the order, or as much of it as tells what changed.  ``by``: the certified name of the client that
+        gave the order.  ``approved_by``: the other administrators whom it took.  ``time_ns``: by the wall clock of the
+        batch's primary.
+        """
+        before = sha256(self._records[-1]) if self._records else bytes(32)
+        self._last += 1
+        record = pack_strict([self._last, before, time_ns, by, " ".join(approved_by).encode(), kind, change])
+        self._records.append(record)
+        self._bytes += len(record)
+        application.put_system(_key(self._last), record)
+        while self._bytes > BYTES_MAX and len(self._records) > 1:
+            application.put_system(_key(self._last - len(self._records) + 1), None)
+            self._bytes -= len(self._records.popleft())
+
+    def after(self, number: int, *, time_ns: int) -> bytes:
+        """Return the answer to a question for the records after this one: the time, the newest number, the records.
+
+        As many records as fit, oldest first.
+        """
+        records: list[bytes] = []
+        room = ANSWER_BYTES_MAX
+        known = max(0, min(number, self._last) - self._last + len(self._records))  # a client may name any number
+        for record in islice(self._records, known, None):
+            room -= len(record)
+            if room < 0 and records:
+                break
+            records.append(record)
+        return pack_strict([time_ns, self._last, *records])
+
+    def load(self, application: Application) -> None:
+        """Take the records over from the replicated state."""
+        self._records = deque(record for _, record in application.range_system(_PREFIX))
+        self._last = unpack(self._records[-1])[0] if self._records else 0
+        self._bytes = sum(map(len, self._records))
+
+
+def _key(number: int) -> bytes:
+    return _PREFIX + number.to_bytes(8, "big")

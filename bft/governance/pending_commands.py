@@ -1,0 +1,224 @@
+"""Orders that wait until enough administrators have approved them, in the replicated state.
+
+An administrator's request to propose or to approve is signed with the key that the others know.  An approval names the
+digest of the proposal, so it counts only for the very order, proposer and time limit that the administrator was shown.
+
+Example: north, south and west decide, 2 of them.  North proposes to admit a client, which counts as its approval.
+South approves; then the order is carried out, and west is told that it has been.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from bft.core.ports import Application
+from bft.governance.administrators import Administrators, decode
+from bft.messagepack import pack_strict, unpack
+from bft.protocol.messages import Authenticated, Digest, Request, RequestKind
+from bft.protocol.parameters import SECOND
+from bft.service.results import Error, decode_result, encode_error, encode_ok
+from bft.service.state_machine import ApplicationError
+from bft_crypto.digests import tagged
+
+ORDER_BYTES_MAX: Final = 16 << 10
+# Of one administrator, with those that are over.  So all of them fit into one answer.
+OF_ONE_MAX: Final = 32
+OF_ONE_BYTES_MAX: Final = 32 << 10  # of their orders
+VALID_NS_MAX: Final = 30 * 86_400 * SECOND
+_PREFIX: Final = b"proposal/"
+_TAG: Final = b"bft-proposal-v1"
+_VOID: Final = encode_error("void", "the administrators changed before it was approved: propose it again")
+# `expel` takes the place of REVOKE: a list of the CA alone shuts nobody out.
+_CAN_BE_PROPOSED: Final = frozenset(
+    {
+        RequestKind.RIGHTS,
+        RequestKind.UPGRADE,
+        RequestKind.CHANGE_REPLICA,
+        RequestKind.ADMISSION,
+    }
+)
+
+
+class Approval(NamedTuple):
+    """An administrator's signed request, without the operation, which the proposal tells."""
+
+    name: str
+    session: int
+    number: int
+    acked: int
+    signature: bytes
+
+
+@dataclass(slots=True)
+class Proposal:
+    """An order, and the administrators who approved it."""
+
+    kind: RequestKind
+    order: bytes
+    proposer: str
+    since_ns: int  # on the agreed clock
+    until_ns: int  # likewise; later approvals do not count
+    approvals: dict[str, Approval] = field(default_factory=dict)  # by name, the proposer's first
+    outcome: bytes = b""  # encoded, as of an operation; empty: it is not carried out, withdrawn or void
+
+    @classmethod
+    def new(cls, kind: int, order: bytes, proposer: str, *, now_ns: int, valid_ns: int) -> Proposal:
+        """Raises ApplicationError for what cannot be proposed."""
+        if kind not in _CAN_BE_PROPOSED or len(order) > ORDER_BYTES_MAX:
+            raise ApplicationError(
+                "bad_operation", f"a proposal is an admin command of at most {ORDER_BYTES_MAX} bytes"
+            )
+        if not 0 < valid_ns <= VALID_NS_MAX:
+            raise ApplicationError("bad_operation", "a proposal waits for approvals for 30 days at most")
+        return cls(RequestKind(kind), order, proposer, now_ns, now_ns + valid_ns)
+
+    @property
+    def digest(self) -> Digest:
+        """The name that an approval signs."""
+        times = self.since_ns.to_bytes(8, "big"), self.until_ns.to_bytes(8, "big")
+        return tagged(_TAG, bytes((self.kind,)), self.order, self.proposer.encode(), *times)
+
+    def is_open(self, time_ns: int) -> bool:
+        """Whether it can still be approved at this time."""
+        return not self.outcome and time_ns <= self.until_ns
+
+    def encode(self) -> bytes:
+        """Return the record of the replicated state."""
+        approvals = list(self.approvals.values())
+        return pack_strict(
+            [self.kind, self.order, self.proposer, self.since_ns, self.until_ns, approvals, self.outcome]
+        )
+
+    @classmethod
+    def decode(cls, record: bytes) -> Proposal:
+        """Read what `encode` returned."""
+        kind, order, proposer, since_ns, until_ns, approvals, outcome = unpack(record)
+        signed = {approval[0]: Approval(*approval) for approval in approvals}
+        return cls(RequestKind(kind), order, proposer, since_ns, until_ns, signed, outcome)
+
+
+class Proposals:
+    """Bounded for each administrator, so that none can fill the room of the others.
+
+    Every change happens while a batch executes, so it is the same at every correct replica.
+    """
+
+    def __init__(self) -> None:
+        self._held: dict[Digest, Proposal] = {}
+
+    def load(self, application: Application) -> None:
+        """Take them over from the replicated state."""
+        found = [Proposal.decode(record) for _, record in application.range_system(_PREFIX)]
+        self._held = {proposal.digest: proposal for proposal in found}
+
+    def __iter__(self) -> Iterator[Proposal]:
+        """Yield them, oldest first.
+
+        The order depends on the content alone, so it is the same at a replica that has loaded them.
+        """
+        return iter(sorted(self._held.values(), key=lambda proposal: (proposal.since_ns, proposal.digest)))
+
+    def propose(self, proposal: Proposal, request: Authenticated[Request], application: Application) -> None:
+        """Keep a new proposal, which its proposer approves.  Raises ApplicationError."""
+        if proposal.digest in self._held:
+            raise ApplicationError("proposed_already", "the same command was proposed at the same time")
+        self._make_room(proposal, application)
+        self._held[proposal.digest] = proposal
+        self.approve(proposal, request, proposal.proposer, application)
+
+    def find(self, digest: bytes, *, time_ns: int) -> Proposal:
+        """Return an open proposal.  Raises ApplicationError."""
+        proposal = self._held.get(digest)
+        if proposal is None:
+            raise ApplicationError("no_proposal", "there is no such proposal, or no longer")
+        if not proposal.is_open(time_ns):
+            why = "is over already" if proposal.outcome else "was not approved in time: propose it again"
+            raise ApplicationError("proposal_over", f"the proposal of {proposal.proposer} {why}")
+        return proposal
+
+    def approve(self, proposal: Proposal, request: Authenticated[Request], name: str, application: Application) -> None:
+        """Note an administrator's approval; a second one of the same administrator counts as one."""
+        message = request.message
+        signed = Approval(name, message.session, message.number, message.acked, request.signature)
+        proposal.approvals.setdefault(name, signed)
+        self._write(proposal, application)
+
+    def close(self, proposal: Proposal, outcome: bytes, application: Application) -> None:
+        """The order was carried out with this encoded result, or never will be."""
+        is_error = isinstance(decode_result(outcome), Error)
+        proposal.outcome = outcome if is_error else encode_ok(b"")  # the answer may be long, and nobody needs it later
+        self._write(proposal, application)
+
+    def on_other_administrators(self, now: Administrators, cause: Proposal, application: Application) -> None:
+        """End what is open, because an approval counts only among the administrators of its time.
+
+        The proposals of somebody who decides no more make room, except the one that is the ``cause``.
+        """
+        for proposal in self:
+            if proposal is cause:
+                continue
+            if proposal.proposer not in now.deciding:
+                self._remove(proposal, application)
+            elif not proposal.outcome:
+                self.close(proposal, _VOID, application)
+
+    def upgrade_in(self, request: Request) -> bytes | None:
+        """Return the order to upgrade that this request gives, proposes or approves, or None.
+
+        The approval may come long after the proposal, when replicas have gone back to older code.
+        """
+        if request.kind is RequestKind.UPGRADE:
+            return request.operations[0]
+        if request.kind is RequestKind.PROPOSAL:
+            match decode(request.operations[0]):
+                case ["propose", RequestKind.UPGRADE, bytes(order), _]:
+                    return order
+                case ["approve", bytes(digest)] if digest in self._held:
+                    proposal = self._held[digest]
+                    return proposal.order if proposal.kind is RequestKind.UPGRADE and not proposal.outcome else None
+        return None
+
+    def _make_room(self, new: Proposal, application: Application) -> None:
+        """Let the proposer's oldest proposals go that are over.  Raises ApplicationError, and changes nothing."""
+        own = [held for held in self if held.proposer == new.proposer]
+        over = [held for held in own if not held.is_open(new.since_ns)]
+        count, size = len(own) + 1, sum([len(held.order) for held in (*own, new)])
+        going = 0
+        while count > OF_ONE_MAX or size > OF_ONE_BYTES_MAX:
+            if going == len(over):
+                raise ApplicationError(
+                    "too_many_proposals",
+                    f"{new.proposer} has {len(own) - len(over)} open proposals: withdraw one, or wait until it is over",
+                )
+            count, size = count - 1, size - len(over[going].order)
+            going += 1
+        for held in over[:going]:
+            self._remove(held, application)
+
+    def _remove(self, proposal: Proposal, application: Application) -> None:
+        del self._held[proposal.digest]
+        application.put_system(_PREFIX + proposal.digest, None)
+
+    def _write(self, proposal: Proposal, application: Application) -> None:
+        application.put_system(_PREFIX + proposal.digest, proposal.encode())
+
+
+def encode_decision(*words: str | bytes | int) -> bytes:
+    """Return an administrator's request about proposals.
+
+    ("propose", kind, order, ns until it is void), ("approve", digest), ("withdraw", digest) or ("show",).
+    """
+    return pack_strict(words)
+
+
+def encode_proposals(time_ns: int, administrators: Administrators, proposals: Iterable[Proposal]) -> bytes:
+    """Return what an administrator is told who asks for all proposals; `decode_proposals` reads it."""
+    return pack_strict([time_ns, administrators.record, [proposal.encode() for proposal in proposals]])
+
+
+def decode_proposals(answer: bytes) -> tuple[int, Administrators, list[Proposal]]:
+    """The agreed time, those who decide, and all proposals, oldest first."""
+    time_ns, administrators, proposals = unpack(answer)
+    return time_ns, Administrators(administrators), [Proposal.decode(record) for record in proposals]

@@ -1,0 +1,49 @@
+"""The CA's command that changes one replica and so ends this epoch, in the replicated state.
+
+The epoch ends with the next checkpoint, and the other replicas go on.  The checkpoint's certificate and state prove the
+successor to everybody.  Nothing is executed after that checkpoint, so there is one history, and no operation waits for
+the end.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Final
+
+from bft.core.ports import Application
+from bft.protocol.messages import Seq
+from bft.protocol.parameters import Parameters
+
+CHANGE_KEY: Final = b"next-epoch"
+SEQ: Final = Struct(">Q")
+
+
+class Succession:
+    """The first order that was executed; all others are no-ops, so that no epoch has two successors."""
+
+    def __init__(self, parameters: Parameters) -> None:
+        self._begins_at = parameters.begins.seq
+        self._interval = parameters.checkpoint_interval
+        self.change = b""  # as the CA signed it; empty: the epoch goes on
+        self.last_seq: Seq | None = None  # of this epoch, because of the change
+
+    def change_replica(self, order: bytes, seq: Seq, application: Application) -> Seq | None:
+        """Execute at ``seq`` an order after which the others go on; return the last sequence number of this epoch.
+
+        None if there was such an order in this epoch.
+        """
+        if self.last_seq is not None:
+            return None
+        self.change = order
+        self.last_seq = -(-seq // self._interval) * self._interval
+        application.put_system(CHANGE_KEY, SEQ.pack(self.last_seq) + order)
+        return self.last_seq
+
+    def load(self, application: Application) -> None:
+        """Take the change over from the replicated state."""
+        self.change, self.last_seq = b"", None
+        record = application.get_system(CHANGE_KEY)
+        if record is not None:
+            (last_seq,) = SEQ.unpack_from(record)
+            if last_seq > self._begins_at:  # otherwise it is the order that made this epoch
+                self.change, self.last_seq = record[SEQ.size :], last_seq

@@ -1,0 +1,458 @@
+"""The keys of the key-value service: entries and leases, and when they are over.
+
+What ends a key is its `end`: the time at which it expires or, from 2**63 on, a lease: 2**63 and the lease's number.
+The store holds these records; numbers have 8 bytes, big-endian:
+
+    k key         an entry: format (1 byte), mod_revision, create_revision, version, end (format 2), value
+    x end key     empty: the entries that end, in the order in which they do; after them those of each lease
+    l end         a lease: when it is over, its ttl, the name of the client that began it
+    y time end    empty: the leases, in the order in which they are over
+    n name        how many leases the clients of this name began that are not over
+    c             while something expires: a time before which nothing does, number of leases and of keys with a ttl
+
+Time is the agreed clock (`ctx.time_ns`), which advances only as time passes at correct replicas.  Its error is added to
+every ttl, so a key or a lease lives as long as was asked for, or a little longer.
+
+No reader sees an entry whose time or lease is over.  Each operation removes a few of them, so that watches hear of it.
+"""
+
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+from bft.kv.history import (
+    DELETED,
+    EVENT_OVERHEAD_BYTES,
+    EXPIRED,
+    REVISION_BYTES_MAX,
+    REVISION_EVENTS_MAX,
+    Change,
+    Extent,
+    compact,
+    extent_of,
+)
+from bft.kv.types import KEY_BYTES_MAX, OF_LEASE, VALUE_BYTES_MAX, Entry, prefix_end
+from bft.service.state_machine import CLOCK_ERROR_NS, ApplicationError, Context, ReadContext, ReadStore, ReadWriteStore
+from bft.state.keyspace import OPERATION_WORK_MAX
+
+TABLE: Final = b"k"
+EXPIRE_MAX: Final = 64  # entries and leases that are over and that one operation removes; readers see no others either
+_TABLE_END: Final = b"l"
+_QUEUE: Final = b"x"
+_LEASES: Final = b"l"
+_LEASES_END: Final = b"m"
+_LEASE_QUEUE: Final = b"y"
+_HELD: Final = b"n"
+_HELD_END: Final = b"o"
+CLOCK: Final = b"c"
+_CLOCK_RECORD: Final = struct.Struct(">QQ")
+_LEASE_RECORD: Final = struct.Struct(">QQ")
+_LASTING: Final = 1
+_ENDING: Final = 2
+_HEADER: Final = struct.Struct(">BQQQ")
+_END: Final = struct.Struct(">Q")
+_HEADER_BYTES: Final = _HEADER.size
+_ENDING_HEADER_BYTES: Final = _HEADER_BYTES + _END.size
+_QUEUED_BYTES: Final = 1 + _END.size  # before the name of what is queued
+_REPLACED_BYTES_MAX: Final = REVISION_BYTES_MAX - 2 * KEY_BYTES_MAX  # of a value and the entry before it, in one event
+_REPLACED_TOGETHER_MAX: Final = 4096  # larger ones are work, and count for the very operation
+_FIRST_LEASE: Final = _END.pack(OF_LEASE)
+
+Fields = tuple[int, int, int, bytes] | tuple[int, int, int, bytes, int]
+
+
+def stored_key(key: bytes) -> bytes:
+    """Return the service's store key of `key`, for proofs."""
+    return TABLE + key
+
+
+def decode_entry(stored: bytes) -> Entry:
+    """Return the entry that a proof shows to be in the store; ValueError if it is none."""
+    if len(stored) < _HEADER_BYTES or stored[0] not in (_LASTING, _ENDING) or len(stored) < value_offset(stored):
+        raise ValueError("not a stored entry")
+    return Entry.of(*fields_of(stored))
+
+
+def value_offset(stored: bytes) -> int:
+    """Return where in a stored entry the value begins."""
+    return _HEADER_BYTES if stored[0] == _LASTING else _ENDING_HEADER_BYTES
+
+
+def fields_of(stored: bytes) -> Fields:
+    """Return an entry as results have it: mod_revision, create_revision, version, value and, if there is one, end."""
+    _, mod_revision, create_revision, version = _HEADER.unpack_from(stored)
+    if stored[0] == _LASTING:
+        return mod_revision, create_revision, version, stored[_HEADER_BYTES:]
+    return mod_revision, create_revision, version, stored[_ENDING_HEADER_BYTES:], _end_of(stored)
+
+
+def numbers_of(stored: bytes) -> tuple[int, int, int]:
+    """Return an entry's mod_revision, create_revision and version, without a copy of its value."""
+    _, mod_revision, create_revision, version = _HEADER.unpack_from(stored)
+    return mod_revision, create_revision, version
+
+
+def _end_of(stored: bytes) -> int:
+    """Return what ends an entry of format 2."""
+    end: int = _END.unpack_from(stored, _HEADER_BYTES)[0]
+    return end
+
+
+def next_expiry_ns(store: ReadStore) -> int | None:
+    """A time at which something may expire, and before which nothing does."""
+    next_ns, expiring = _read_clock(store.peek(CLOCK))
+    return next_ns if expiring else None
+
+
+def _read_clock(record: bytes | None) -> tuple[int, int]:
+    """Return the time of the next expiry, and how many keys with a ttl and leases there are."""
+    return (0, 0) if record is None else _CLOCK_RECORD.unpack(record)
+
+
+def put_lasting(store: ReadWriteStore, revision: int, key: bytes, value: bytes) -> Change | None:
+    """As `Edit.put`, if nothing has expired and key and value are within bounds; return the event.
+
+    Does nothing, and returns None, if the key has a ttl or a lease, or a large value.
+    """
+    place = TABLE + key
+    held = store.peek(place)
+    if held is None:
+        stored = _HEADER.pack(_LASTING, revision, revision, 1) + value
+    else:
+        kind, _, create_revision, version = _HEADER.unpack_from(held)
+        if kind != _LASTING or len(held) > _REPLACED_TOGETHER_MAX:
+            return None
+        stored = _HEADER.pack(_LASTING, revision, create_revision, version + 1) + value
+    store.put(place, stored)
+    return revision, key, stored, held  # so small an entry fits into the event beside the largest value
+
+
+def _check_bounds(key: bytes, value: bytes) -> None:
+    if not 0 < len(key) <= KEY_BYTES_MAX:
+        raise ApplicationError("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes, not {len(key)}")
+    if len(value) > VALUE_BYTES_MAX:
+        raise ApplicationError("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes, not {len(value)}")
+
+
+def _leases_of(store: ReadStore, name: bytes) -> int:
+    record = store.peek(_HELD + name)
+    return 0 if record is None else int.from_bytes(record)
+
+
+def leases_by_name(store: ReadStore) -> Iterator[tuple[str, int]]:
+    """Yield each name whose clients began leases that are not over, and how many."""
+    for place, record in store.range(_HELD, _HELD_END):
+        yield place[len(_HELD) :].decode(), int.from_bytes(record)
+
+
+class View:
+    """The store as a reader sees it: without entries whose time or lease is over and that were not removed yet."""
+
+    __slots__ = ("_store", "expiring", "grants", "lost_revisions", "now_ns")
+
+    def __init__(self, ctx: ReadContext) -> None:
+        self._store = ctx.store
+        self.grants = ctx.grants
+        self.lost_revisions = ctx.lost_revisions
+        self.now_ns = ctx.time_ns
+        _, self.expiring = _read_clock(ctx.store.peek(CLOCK))
+
+    @property
+    def store(self) -> ReadStore:
+        return self._store
+
+    @property
+    def extent(self) -> Extent:
+        """Return the revisions that watches can ask for; in a restored cluster they begin after the lost ones."""
+        last, compacted = extent_of(self._store)
+        before = self.lost_revisions.stop - 1
+        return Extent(max(last, before), max(compacted, before))
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the stored entry of `key`."""
+        stored = self._store.get(TABLE + key)
+        return None if stored is None or self._is_over(stored) else stored
+
+    def peek(self, key: bytes) -> bytes | None:
+        """As `get`, for a caller that reads only a few bytes of the entry."""
+        stored = self._store.peek(TABLE + key)
+        return None if stored is None or self._is_over(stored) else stored
+
+    def range(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes | None]]:
+        """Yield key and stored entry of start <= key < end, in key order; None in place of an entry that is over."""
+        for key, stored in self._store.range(TABLE + start, _TABLE_END if end is None else TABLE + end):
+            yield key[len(TABLE) :], None if self._is_over(stored) else stored
+
+    def lease(self, end: int) -> tuple[int, int]:
+        """Return when a lease is over and its ttl.  Raises ApplicationError if there is none, or it is over."""
+        record = self._store.peek(_LEASES + _END.pack(end))
+        expires_ns, ttl_ns = (0, 0) if record is None else _LEASE_RECORD.unpack_from(record)
+        if expires_ns <= self.now_ns:
+            raise ApplicationError("no_lease", f"there is no lease {end - OF_LEASE}, or it is over")
+        return expires_ns, ttl_ns
+
+    def holder(self, end: int) -> bytes | None:
+        """Return the name of the client that began a lease; None if there is none."""
+        record = self._store.peek(_LEASES + _END.pack(end))
+        return None if record is None else record[_LEASE_RECORD.size :]
+
+    def left_ns(self, expires_ns: int) -> int:
+        """Return how long what expires then lasts at least."""
+        return max(expires_ns - self.now_ns - CLOCK_ERROR_NS, 0)
+
+    def leases(self, first: int) -> Iterator[int]:
+        """Yield the leases that are not over, as ends, from `first` on."""
+        for place, record in self._store.range(_LEASES + _END.pack(first), _LEASES_END):
+            if _LEASE_RECORD.unpack_from(record)[0] > self.now_ns:
+                yield _END.unpack_from(place, len(_LEASES))[0]
+
+    def keys_of(self, end: int, start: bytes) -> Iterator[bytes]:
+        """Yield the keys of a lease, from `start` on."""
+        queue = _QUEUE + _END.pack(end)
+        for queued, _ in self._store.range(queue + start, prefix_end(queue)):
+            yield queued[_QUEUED_BYTES:]
+
+    def _is_over(self, stored: bytes) -> bool:
+        if stored[0] == _LASTING:
+            return False
+        end = _end_of(stored)
+        if end >= OF_LEASE:
+            record = self._store.peek(_LEASES + _END.pack(end))
+            end = 0 if record is None else _LEASE_RECORD.unpack_from(record)[0]
+        return end <= self.now_ns
+
+
+class Edit(View):
+    """One operation's reads and writes; `events` is what it changed."""
+
+    __slots__ = (
+        "_clock",
+        "_ctx",
+        "_event_bytes",
+        "_leases_max",
+        "_next_ns",
+        "_replaced_bytes",
+        "_writable",
+        "events",
+    )
+
+    def __init__(self, ctx: Context, *, leases_max: int) -> None:
+        """`leases_max`: of one certified name."""
+        self._ctx = ctx
+        self._leases_max = leases_max
+        store: ReadWriteStore = ctx.store
+        self._store = self._writable = store
+        self.grants = ctx.grants
+        self.lost_revisions = ctx.lost_revisions
+        self.events: list[Change] = []
+        self._event_bytes = self._replaced_bytes = 0
+        self.now_ns = ctx.time_ns
+        self._clock = store.peek(CLOCK)
+        self._next_ns, self.expiring = _read_clock(self._clock)
+        if self.expiring and self.now_ns >= self._next_ns:
+            self._expire()
+
+    @property
+    def revision(self) -> int:
+        return self._ctx.revision
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether everything that is over has been removed, so that its events are known."""
+        return not self.expiring or self._next_ns > self.now_ns
+
+    @property
+    def has_cost_much(self) -> bool:
+        """Whether an operation that may leave further keys for another one should do so: half of a limit is reached."""
+        return (
+            self._writable.work > OPERATION_WORK_MAX // 2
+            or self._event_bytes > REVISION_BYTES_MAX // 2
+            or len(self.events) > REVISION_EVENTS_MAX // 2
+        )
+
+    def compact(self, revision: int) -> None:
+        """Give up the events before `revision`."""
+        compact(self._writable, revision)
+
+    def close(self) -> None:
+        """Write the clock if something expires.  To be called at the end of the operation."""
+        if self._event_bytes + self._replaced_bytes > REVISION_BYTES_MAX:
+            self.events = [(revision, key, entry, None) for revision, key, entry, _ in self.events]
+        if not self.expiring:
+            if self._clock is not None:
+                self._writable.delete(CLOCK)
+            return
+        record = _CLOCK_RECORD.pack(self._next_ns, self.expiring)
+        if record != self._clock:
+            self._writable.put(CLOCK, record)
+
+    # --- entries ------------------------------------------------------------------------------------------------------
+
+    def put(self, key: bytes, value: bytes, end: int | None = None) -> None:
+        """Write a key, which lasts until `end`.  Raises ApplicationError if key or value are out of bounds."""
+        _check_bounds(key, value)
+        revision = create_revision = self._ctx.revision
+        version = 1
+        held = self._writable.peek(TABLE + key)
+        if held is not None:
+            if held[0] == _ENDING:
+                held = self._leave_queue(key, held)
+            if held is not None:
+                _, _, create_revision, version = _HEADER.unpack_from(held)
+                version += 1
+        if end is None:
+            stored = _HEADER.pack(_LASTING, revision, create_revision, version) + value
+        else:
+            packed = _END.pack(end)
+            stored = b"".join((_HEADER.pack(_ENDING, revision, create_revision, version), packed, value))
+            self._writable.put(_QUEUE + packed + key, b"")
+            if end < OF_LEASE:
+                self._expect(end)
+        self._writable.put(TABLE + key, stored)
+        self._note(key, stored, held)
+
+    def delete(self, key: bytes) -> bool:
+        """Remove a key; return whether it was there."""
+        held = self._writable.peek(TABLE + key)
+        if held is None or (held[0] == _ENDING and self._leave_queue(key, held) is None):
+            return False
+        self._writable.delete(TABLE + key)
+        self._note(key, DELETED, held)
+        return True
+
+    def _leave_queue(self, key: bytes, held: bytes) -> bytes | None:
+        """Forget what ends `key`, because it is replaced or removed.
+
+        Returns its entry, or None if that is over already: then it is removed here.
+        """
+        end = _end_of(held)
+        if end < OF_LEASE:
+            self.expiring -= 1
+        self._writable.delete(_QUEUE + _END.pack(end) + key)
+        if not self._is_over(held):
+            return held
+        self._writable.delete(TABLE + key)
+        self._note(key, EXPIRED, held)
+        return None
+
+    # --- leases -------------------------------------------------------------------------------------------------------
+
+    def grant(self, end: int, ttl_ns: int) -> None:
+        """Begin a lease.  Raises ApplicationError if there is one, also if it is over and some of its keys are left.
+
+        Likewise if clients of this name have as many as they may: a lease is under no key, so no quota counts it.
+        """
+        if self._writable.peek(_LEASES + _END.pack(end)) is not None:
+            raise ApplicationError("lease_exists", f"there is a lease {end - OF_LEASE}, or a few of its keys are left")
+        name = self._ctx.client_name
+        holder = name.encode()
+        held = _leases_of(self._writable, holder)
+        if held >= self._leases_max:
+            text = f"{name} has {held} leases, and may have {self._leases_max}: revoke some"
+            raise ApplicationError("too_many_leases", text)
+        self._count_leases(holder, held + 1)
+        self._begin_lease(end, self.after(ttl_ns), ttl_ns, holder)
+
+    def keep_alive(self, end: int) -> int:
+        """Begin the ttl of a lease anew and return it.  Raises ApplicationError if there is none, or it is over."""
+        expires_ns, ttl_ns = self.lease(end)
+        holder = self.holder(end) or b""
+        self._end_lease(end, expires_ns)
+        self._begin_lease(end, self.after(ttl_ns), ttl_ns, holder)
+        return ttl_ns
+
+    def revoke(self, end: int) -> int:
+        """End a lease and remove its keys; return how many.  Raises ApplicationError if there is none, or it is over.
+
+        If they are very many, the others follow with the next operations, as if they had expired.
+        """
+        expires_ns, ttl_ns = self.lease(end)
+        self._give_up_lease(end, expires_ns)
+        removed = self._remove_keys_of(end)
+        if self._has_keys(end):
+            self._begin_lease(end, self.now_ns, ttl_ns, b"")
+        return removed
+
+    def after(self, ttl_ns: int) -> int:
+        """Return the time at which what begins now is over."""
+        return self.now_ns + ttl_ns + CLOCK_ERROR_NS
+
+    def _begin_lease(self, end: int, expires_ns: int, ttl_ns: int, holder: bytes) -> None:
+        name = _END.pack(end)
+        self._writable.put(_LEASES + name, _LEASE_RECORD.pack(expires_ns, ttl_ns) + holder)
+        self._writable.put(_LEASE_QUEUE + _END.pack(expires_ns) + name, b"")
+        self._expect(expires_ns)
+
+    def _end_lease(self, end: int, expires_ns: int) -> None:
+        name = _END.pack(end)
+        self._writable.delete(_LEASES + name)
+        self._writable.delete(_LEASE_QUEUE + _END.pack(expires_ns) + name)
+        self.expiring -= 1
+
+    def _give_up_lease(self, end: int, expires_ns: int) -> None:
+        """End a lease for good: its holder may begin another one."""
+        holder = self.holder(end)
+        self._end_lease(end, expires_ns)
+        if holder:
+            self._count_leases(holder, _leases_of(self._writable, holder) - 1)
+
+    def _count_leases(self, holder: bytes, held: int) -> None:
+        if held:
+            self._writable.put(_HELD + holder, _END.pack(held))
+        else:
+            self._writable.delete(_HELD + holder)
+
+    def _has_keys(self, end: int) -> bool:
+        return next(self.keys_of(end, b""), None) is not None
+
+    # --- what is over -------------------------------------------------------------------------------------------------
+
+    def _expect(self, expires_ns: int) -> None:
+        """Note that one more key or lease expires."""
+        self._next_ns = min(self._next_ns, expires_ns) if self.expiring else expires_ns
+        self.expiring += 1
+
+    def _expire(self) -> None:
+        """Remove entries whose time or lease is over, and such leases, at most `EXPIRE_MAX`."""
+        until = _END.pack(self.now_ns + 1)
+        removed = self._remove(_QUEUE, _QUEUE + until, EXPIRE_MAX)
+        self.expiring -= removed
+        for due, _ in self._store.range(_LEASE_QUEUE, _LEASE_QUEUE + until):
+            expires_ns, end = _LEASE_RECORD.unpack_from(due, len(_LEASE_QUEUE))
+            removed += self._remove_keys_of(end, EXPIRE_MAX - removed)
+            if removed == EXPIRE_MAX:  # this lease may have more keys
+                break
+            self._give_up_lease(end, expires_ns)
+            removed += 1
+        soonest = [
+            _END.unpack_from(queued, len(queue))[0]
+            for queue in (_QUEUE, _LEASE_QUEUE)
+            for queued, _ in self._store.range(queue, queue + _FIRST_LEASE, limit=1)
+        ]
+        self._next_ns = min(soonest, default=0)
+
+    def _remove_keys_of(self, end: int, most: int | None = None) -> int:
+        queue = _QUEUE + _END.pack(end)
+        return self._remove(queue, prefix_end(queue), most)
+
+    def _remove(self, start: bytes, end: bytes | None, most: int | None) -> int:
+        """Remove queued entries, at most `most`, until that has cost much; return how many."""
+        removed = 0
+        for queued, _ in self._store.range(start, end, limit=most):
+            if self.has_cost_much:
+                break
+            key = queued[_QUEUED_BYTES:]
+            held = self._writable.peek(TABLE + key)
+            self._writable.delete(queued)
+            self._writable.delete(TABLE + key)
+            self._note(key, EXPIRED, held)
+            removed += 1
+        return removed
+
+    def _note(self, key: bytes, entry: bytes, previous: bytes | None) -> None:
+        """Add an event.  Raises ApplicationError if those of this operation would not fit in one answer."""
+        self._event_bytes += len(key) + len(entry) + EVENT_OVERHEAD_BYTES
+        if self._event_bytes > REVISION_BYTES_MAX or len(self.events) == REVISION_EVENTS_MAX:
+            raise ApplicationError("too_much_work", "one operation changes too much: divide it")
+        self._replaced_bytes += 0 if previous is None else len(previous) + EVENT_OVERHEAD_BYTES
+        self.events.append((self._ctx.revision, key, entry, previous))

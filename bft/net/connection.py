@@ -1,0 +1,332 @@
+"""One TLS connection: identity, HELLO, frames in, bounded and coalesced frames out."""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Final, Protocol, cast
+
+from bft.codec import EpochLinks, FrameSplitter, Hello, Limits, MessageType, decode_body, encode_frame
+from bft.errors import InvalidMessage
+from bft.net.in_transit import InTransit, bytes_acknowledged
+from bft_crypto.certificates import Certificate, InvalidCertificate, Subject
+from bft_crypto.signatures import Domain
+from bft_crypto.tls import peer_certificate
+
+HANDSHAKE_TIMEOUT_S: Final = 5.0
+HELLO_TIMEOUT_S: Final = 5.0
+SHUTDOWN_TIMEOUT_S: Final = 1.0
+# Reasons of a REFUSAL that a replica sends before it closes a client's new link; it names no request.
+CLIENT_HAS_TOO_MANY: Final = "this client has too many connections"
+ALL_HAVE_TOO_MANY: Final = "too many connections"
+_STEADY_BYTES_PER_S: Final = 125_000  # a frame that comes in more slowly counts as stuck
+_WRITE_HIGH_BYTES: Final = 1 << 20  # more than this unsent: what follows waits, and may be dropped, in `_waiting`
+
+
+class LinkRefused(Exception):
+    """The other end may not have this link; `args[0]` says why, in one line.
+
+    `last_words` is a frame that tells the other end, after our HELLO.
+    """
+
+    def __init__(self, reason: str, *, last_words: bytes = b"") -> None:
+        super().__init__(reason)
+        self.last_words = last_words
+
+
+class LinkHandler(Protocol):
+    """The owner of a link."""
+
+    def admit(self, link: "Link") -> None:
+        """Accept `link.certificate`, which TLS verified.  Raises LinkRefused."""
+        ...
+
+    def opened(self, link: "Link") -> None:
+        """HELLO was exchanged; frames may follow."""
+        ...
+
+    def received(self, link: "Link", frames: list[tuple[int, bytes]]) -> None: ...
+
+    def closed(self, link: "Link", reason: str) -> None:
+        """An admitted link ended; `reason` is empty if the other end closed it."""
+        ...
+
+
+class Traffic:
+    """Bytes on all links of one kind, without TLS."""
+
+    __slots__ = ("received", "sent")
+
+    def __init__(self) -> None:
+        self.sent = 0
+        self.received = 0
+
+    def document(self) -> dict[str, int]:
+        return {"sent": self.sent, "received": self.received}
+
+
+class LinkSettings:
+    """The settings that all links of one kind share."""
+
+    __slots__ = ("bounds", "domain", "hello", "limits", "links_since", "traffic", "waiting_bytes_max")
+
+    def __init__(
+        self,
+        domain: Domain,
+        own: Subject,
+        limits: Limits,
+        bounds: Mapping[int, int],
+        *,
+        waiting_bytes_max: int,
+        links_since: Callable[[int], bytes] = lambda _: b"",
+    ) -> None:
+        self.domain: Final = domain
+        self.hello: Final = encode_frame(Hello(domain.cluster, domain.epoch, own.role, own.name))
+        self.limits: Final = limits
+        self.bounds: Final = bounds  # frame types taken, and how long
+        self.waiting_bytes_max = waiting_bytes_max  # frames kept for an end that does not read
+        self.links_since: Final = links_since  # what leads from an earlier epoch to ours; empty if we do not know
+        self.traffic: Final = Traffic()
+
+
+class Link(asyncio.Protocol):
+    """Sends HELLO at once, and hands frames on after a HELLO that agrees with the other end's certificate.
+
+    An end that dialled from an earlier epoch gets the links to ours, for `follow`, and the connection ends.  `follow`
+    raises InvalidMessage for what leads nowhere.
+    """
+
+    def __init__(
+        self, handler: LinkHandler, settings: LinkSettings, *, follow: Callable[[bytes], None] | None = None
+    ) -> None:
+        self._handler = handler
+        self._follow = follow  # None: we did not dial
+        self._is_behind = False  # the other end is in a later epoch, and links follow its HELLO
+        self._refusal = ""  # why the other end is not admitted; it may be from an earlier epoch
+        self._settings = settings
+        self._splitter = FrameSplitter(settings.bounds)
+        self._transport: asyncio.Transport | None = None
+        self._certificate: Certificate | None = None
+        self._admitted = False
+        self._closing = False
+        self._reason = ""
+        self._hello_timer: asyncio.TimerHandle | None = None
+        self._writable = True
+        self._waiting: deque[bytes] = deque()
+        self._waiting_bytes = 0
+        self._in_transit = InTransit()
+        self._frame_began_ns = 0  # the incomplete frame, monotonic; 0: there is none
+        self.is_open = False
+        self.dropped = 0  # frames given up because the other end does not read
+        loop = asyncio.get_running_loop()
+        self.begun: asyncio.Future[None] = loop.create_future()  # it is open, or will never be
+        self.lost: asyncio.Future[None] = loop.create_future()
+
+    @property
+    def certificate(self) -> Certificate:
+        """The other end's; there is one from `LinkHandler.admit` on."""
+        if self._certificate is None:
+            raise RuntimeError("the link has no certificate yet")
+        return self._certificate
+
+    @property
+    def reason(self) -> str:
+        """Why this side closed the link."""
+        return self._reason
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a frame has begun to come in and is not complete."""
+        return self._splitter.buffered > 0
+
+    @property
+    def is_receiving_steadily(self) -> bool:
+        """Whether a frame is coming in, at a rate that a slow link has."""
+        took_ns = time.monotonic_ns() - self._frame_began_ns
+        return self._splitter.buffered * 10**9 > took_ns * _STEADY_BYTES_PER_S
+
+    # --- sending
+
+    def send(self, frame: bytes) -> None:
+        """Queue a frame; `flush` sends what is queued in one write.  The oldest give way when nobody reads.
+
+        A large frame is not queued while an equal one is still on its way (see `in_transit`).
+        """
+        if not self._in_transit.takes(frame):
+            return
+        self._waiting.append(frame)
+        self._waiting_bytes += len(frame)
+        if self._waiting_bytes > self._settings.waiting_bytes_max:
+            self.flush()
+        while self._waiting_bytes > self._settings.waiting_bytes_max and len(self._waiting) > 1:
+            given_up = self._waiting.popleft()
+            self._waiting_bytes -= len(given_up)
+            self._in_transit.dropped(given_up)
+            self.dropped += 1
+
+    def flush(self) -> None:
+        """Hand the queue to the transport, piece by piece, until the transport holds too much.
+
+        Otherwise 8 MiB for a slow reader would be copied and encrypted at once, while everybody else waits.
+        """
+        waiting = self._waiting
+        while waiting and self._writable and not self._closing and self._transport is not None:
+            piece = [waiting.popleft()]
+            size = len(piece[0])
+            while waiting and size < _WRITE_HIGH_BYTES:
+                piece.append(waiting.popleft())
+                size += len(piece[-1])
+            self._waiting_bytes -= size
+            self._settings.traffic.sent += size
+            self._in_transit.given(piece)
+            self._transport.write(b"".join(piece))
+        if self._in_transit.frames:
+            self._note_arrivals()
+
+    def _note_arrivals(self) -> None:
+        connection = None if self._transport is None else self._transport.get_extra_info("socket")
+        if connection is not None:
+            with suppress(OSError):  # the connection is gone, of which we hear a moment later
+                self._in_transit.arrived(bytes_acknowledged(connection))
+
+    def pause_reading(self) -> None:
+        if self._transport is not None and not self._closing:
+            self._transport.pause_reading()
+
+    def resume_reading(self) -> None:
+        if self._transport is not None and not self._closing:
+            self._transport.resume_reading()
+
+    def close(self, reason: str = "") -> None:
+        """Close after the transport has sent what it has.  Frames that still come in are ignored."""
+        if not self._closing:
+            self._closing = True
+            self._reason = reason
+            # A transport that is closing already stays alone: asyncio of Python 3.11.2 could not abort it later.
+            if self._transport is not None and not self._transport.is_closing():
+                self._transport.close()
+
+    def abort(self, reason: str) -> None:
+        """Close at once, without what the transport still has to send."""
+        self.close(reason)
+        if self._transport is not None:
+            self._transport.abort()
+
+    def on_handshake_cancelled(self) -> None:
+        """Close at once: if the handshake has just ended, asyncio would wait for the other end's goodbye."""
+        # asyncio has closed the transport too, and cannot abort one that was closed twice.  Such a transport ends
+        # within SHUTDOWN_TIMEOUT_S.
+        if not self._closing:
+            self.abort("")
+
+    # --- called by the transport
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
+        try:
+            self._certificate = peer_certificate(transport.get_extra_info("ssl_object"))
+            subject = self._certificate.subject_identity
+            if subject.cluster != self._settings.domain.cluster:
+                raise LinkRefused(f"certificate of cluster {subject.cluster}")
+            self._handler.admit(self)
+        except (LinkRefused, InvalidCertificate) as error:
+            last_words = error.last_words if isinstance(error, LinkRefused) else b""
+            if last_words:
+                self._transport.write(self._settings.hello + last_words)
+            if last_words or self._follow is not None or not self._settings.domain.epoch:
+                self.close(str(error))
+                return
+            self._refusal = str(error)
+        self._admitted = not self._refusal
+        self._transport.write(self._settings.hello)
+        self._hello_timer = asyncio.get_running_loop().call_later(HELLO_TIMEOUT_S, self.close, "no HELLO in time")
+
+    def data_received(self, data: bytes) -> None:
+        if self._closing:
+            return
+        self._settings.traffic.received += len(data)
+        try:
+            frames = self._splitter.feed(data)
+            if not self.is_receiving:
+                self._frame_began_ns = 0
+            elif frames or not self._frame_began_ns:
+                self._frame_began_ns = time.monotonic_ns()
+            if not frames:
+                # The length field is not part of the bound.
+                if (
+                    not (self.is_open or self._is_behind)
+                    and self._splitter.buffered > 4 + self._settings.bounds[MessageType.HELLO]
+                ):
+                    raise LinkRefused("the first frame is too long for a HELLO")
+                return
+            if not (self.is_open or self._is_behind):
+                self._open(*frames.pop(0))
+            if self._is_behind:
+                if frames:
+                    self._be_led(*frames[0])
+                return
+        except (InvalidMessage, LinkRefused) as error:
+            self.close(str(error))
+            return
+        if frames:
+            self._handler.received(self, frames)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._hello_timer is not None:
+            self._hello_timer.cancel()
+        self._closing = True
+        self.is_open = False
+        self._waiting.clear()
+        self._waiting_bytes = 0
+        self._transport = None
+        if self._admitted:
+            self._handler.closed(self, self._reason)
+        for future in (self.begun, self.lost):
+            if not future.done():
+                future.set_result(None)
+
+    def pause_writing(self) -> None:
+        self._writable = False
+
+    def resume_writing(self) -> None:
+        self._writable = True
+        self.flush()
+
+    def _open(self, frame_type: int, body: bytes) -> None:
+        if frame_type != MessageType.HELLO:
+            raise LinkRefused(f"the first frame is of type {frame_type} and not a HELLO")
+        hello: Hello = decode_body(frame_type, body, self._settings.limits).unverified
+        domain = self._settings.domain
+        subject = self.certificate.subject_identity
+        if hello.cluster == domain.cluster and hello.epoch < domain.epoch and self._transport is not None:
+            if links := self._settings.links_since(hello.epoch):
+                self._transport.write(encode_frame(EpochLinks(links)))
+        elif hello.cluster == domain.cluster and hello.epoch > domain.epoch and self._follow is not None:
+            self._is_behind = True
+            return
+        if self._refusal:
+            raise LinkRefused(self._refusal)
+        if (hello.cluster, hello.epoch) != (domain.cluster, domain.epoch):
+            raise LinkRefused(
+                f"it is in epoch {hello.epoch} of cluster {hello.cluster}, we are in epoch {domain.epoch} of "
+                f"{domain.cluster}"
+            )
+        if (hello.role, hello.name) != (subject.role, subject.name):
+            raise LinkRefused(
+                f"its certificate is of {subject.role} {subject.name}, its HELLO of {hello.role} {hello.name}"
+            )
+        if self._hello_timer is not None:
+            self._hello_timer.cancel()
+        self.is_open = True
+        if not self.begun.done():
+            self.begun.set_result(None)
+        self._handler.opened(self)
+
+    def _be_led(self, frame_type: int, body: bytes) -> None:
+        """Follow the links to the other end's epoch, where this link has no place."""
+        if frame_type != MessageType.LINKS or self._follow is None:
+            raise LinkRefused("it is in a later epoch and shows no way there")
+        self._follow(decode_body(frame_type, body, self._settings.limits).unverified.links)
+        raise LinkRefused("it is in a later epoch, and shows the way there")

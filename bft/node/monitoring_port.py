@@ -1,0 +1,54 @@
+"""HTTP for people and monitoring: /healthz, /status and /metrics.
+
+It is plain HTTP without login, so it should listen on 127.0.0.1.  It changes nothing, and shows none of the data.
+"""
+
+import asyncio
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any, Final, TypeAlias
+
+from bft.config import Address
+from bft.net.http import Document, HttpServer
+from bft.net.tcp import cannot_listen
+
+_METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
+StatusSource: TypeAlias = Callable[[], dict[str, Any]]
+
+
+class AdminServer:
+    """Serves what `status` returns."""
+
+    def __init__(self, address: Address, status: StatusSource) -> None:
+        self._address = address
+        self._status = status
+        self._server = HttpServer(
+            {
+                "/healthz": self._on_healthz,
+                "/status": self._on_status,
+                "/metrics": self._on_metrics,
+            }
+        )
+
+    async def start(self) -> None:
+        """Begin to serve.  Raises EnvironmentFailure when the address cannot be had."""
+        try:
+            self._server.start(self._address)
+        except OSError as error:
+            raise cannot_listen("admin", self._address, error) from error
+
+    async def stop(self) -> None:
+        """Stop serving; idempotent."""
+        await self._server.stop()
+
+    async def _on_healthz(self) -> Document:
+        """An answer as long as the replica serves, even if the *cluster* makes no progress."""
+        return Document.of({"status": "ok"})
+
+    async def _on_status(self) -> Document:
+        return Document.of(self._status())
+
+    async def _on_metrics(self) -> Document:
+        # Only a monitored replica loads the library, and on a thread: the protocol does not wait for the disk.
+        metrics = await asyncio.to_thread(import_module, "bft.node.metrics")
+        return Document(_METRICS, metrics.exposition(self._status()))

@@ -1,0 +1,142 @@
+"""The audit trail as those who keep it see it: its lines, and the proof that they are right and complete.
+
+The replicas answer a question for the trail as any other request, so the answer has a receipt.  Each line has the hash
+of the one before: so the receipt of the latest answer vouches for the lines of all earlier ones, too, also if those
+are of an earlier epoch.
+"""
+
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import Final, NamedTuple, Self
+
+from bft.codec.wire import blob, digest, natural, text
+from bft.config import ClusterConfig
+from bft.errors import InvalidMessage, VerificationFailed
+from bft.proofs.envelope import FILE_BYTES_MAX, flat_items
+from bft.proofs.epochs import Epochs
+from bft.proofs.receipt import Receipt
+from bft.protocol.messages import RequestKind
+from bft.service.results import Ok, decode_result
+from bft_crypto.digests import sha256
+
+_RECORDS_MAX: Final = 1 << 16
+
+
+class Line(NamedTuple):
+    """One order that changed something."""
+
+    number: int  # from 1, without a gap
+    before: bytes  # SHA-256 of the record before
+    time_ns: int  # since 1970, by the wall clock of the primary
+    by: str  # certified name of the client that gave the order
+    approved_by: tuple[str, ...]  # other administrators, if it took several
+    kind: RequestKind
+    change: bytes  # the order, or as much of it as tells what changed
+    record: bytes  # all this as the replicas keep it
+
+    @classmethod
+    def decode(cls, record: bytes) -> Self:
+        """Read a record.  Raises InvalidMessage."""
+        number, before, time_ns, by, approved_by, kind, change = flat_items(record, "record", at_least=7, at_most=7)
+        try:
+            approved = blob(approved_by, "names", FILE_BYTES_MAX).decode("ascii").split()
+            known = RequestKind(natural(kind, "kind"))
+        except ValueError as error:
+            raise InvalidMessage("a record of a later version, or none at all") from error
+        return cls(
+            natural(number, "number"),
+            digest(before, "hash"),
+            natural(time_ns, "time"),
+            text(by, "name", 64),
+            tuple(approved),
+            known,
+            blob(change, "change", FILE_BYTES_MAX),
+            record,
+        )
+
+
+class Answer(NamedTuple):
+    """What the replicas said when they were asked for the lines after a certain one."""
+
+    time_ns: int
+    last: int  # number of the newest line there was
+    lines: tuple[Line, ...]  # in order; fewer than there are if they are many
+
+    @classmethod
+    def decode(cls, value: bytes) -> Self:
+        """Read the answer.  Raises InvalidMessage, also if its lines do not follow one another."""
+        time_ns, last, *records = flat_items(value, "answer", at_least=2, at_most=_RECORDS_MAX)
+        lines = tuple([Line.decode(blob(record, "record", FILE_BYTES_MAX)) for record in records])
+        for earlier, later in pairwise(lines):
+            if not follows(later, earlier):
+                raise InvalidMessage(f"line {later.number} does not follow line {earlier.number}")
+        return cls(natural(time_ns, "time"), natural(last, "number"), lines)
+
+
+class Gap(NamedTuple):
+    """Lines that the cluster had given up before somebody saved them."""
+
+    first: int
+    last: int
+
+
+def verified(receipts: Sequence[Receipt], cluster: ClusterConfig | Epochs) -> tuple[list[Line | Gap], int]:
+    """Return all lines of these receipts, which are in order; each is proven right, and none is left out.
+
+    Likewise the time in ns since 1970 until when these are all, which the last receipt proves.
+
+    The last receipt has to be of the epoch in `cluster`; of an earlier epoch may be those whose lines it vouches for.
+    Raises VerificationFailed.
+    """
+    found: list[Line | Gap] = []
+    later: tuple[Receipt, Line] | None = None  # and its first line
+    until_ns = _claimed(receipts[-1]).time_ns
+    for receipt in reversed(receipts):
+        answer = _claimed(receipt)
+        last = last_line(receipt)
+        if later is None or not follows(later[1], last):
+            _asked(receipt, cluster)
+            if later is not None:
+                found.append(_gap(last, *later, cluster))
+        found += reversed(answer.lines)
+        later = receipt, answer.lines[0]
+    return found[::-1], until_ns
+
+
+def last_line(receipt: Receipt) -> Line:
+    """Return the last line that the receipt claims.  Raises VerificationFailed if it has none."""
+    if lines := _claimed(receipt).lines:
+        return lines[-1]
+    raise VerificationFailed("a receipt without a line of the audit trail")
+
+
+def follows(later: Line, earlier: Line) -> bool:
+    """Whether one line is the next after another, and vouches for it."""
+    return later.number == earlier.number + 1 and later.before == sha256(earlier.record)
+
+
+def _gap(earlier: Line, receipt: Receipt, first: Line, cluster: ClusterConfig | Epochs) -> Gap:
+    """The lines between two receipts.  Raises VerificationFailed if the cluster had them when it was asked."""
+    after = _asked(receipt, cluster)
+    if earlier.number != after or first.number <= after + 1:
+        raise VerificationFailed(
+            f"after line {earlier.number} some are left out, or changed: the next is {first.number}"
+        )
+    return Gap(after + 1, first.number - 1)
+
+
+def _claimed(receipt: Receipt) -> Answer:
+    """What the receipt says that the replicas answered."""
+    try:
+        result = decode_result(receipt.results[0])
+        if isinstance(result, Ok):
+            return Answer.decode(result.value)
+    except (ValueError, InvalidMessage) as error:
+        raise VerificationFailed(f"not about the audit trail: {error}") from error
+    raise VerificationFailed(f"not about the audit trail: the replicas answered {result.code}")
+
+
+def _asked(receipt: Receipt, cluster: ClusterConfig | Epochs) -> int:
+    """Verify the receipt; return after which line it was asked."""
+    operation = receipt.verify(cluster, kind=RequestKind.AUDIT).operation
+    return int.from_bytes(operation)

@@ -1,0 +1,79 @@
+"""The parts of a proof about a certified state: who signed its root, and the nodes that lead from there to a record."""
+
+from typing import Final, TypeAlias
+
+from bft.codec import Limits, MessageType
+from bft.codec.wire import blob, fixed
+from bft.config import ClusterConfig
+from bft.core.quorum import Quorums
+from bft.errors import VerificationFailed
+from bft.messagepack import pack
+from bft.proofs.envelope import FILE_BYTES_MAX, SIGNATURE_BYTES, blobs, flat_items, statement_in
+from bft.protocol.messages import Checkpoint, CheckpointCertificate, Digest, ReplicaId, Seq
+from bft.state.trie import DEPTH_MAX, Leaf, Proof, decode_node, verify_proof
+from bft_crypto.signatures import verify
+
+SignedCheckpoints: TypeAlias = tuple[tuple[bytes, bytes], ...]  # payload and signature, ascending by replica
+
+_SIGNERS_MAX: Final = 1 << 12
+_NODES_MAX: Final = DEPTH_MAX + 1
+
+
+def signed_checkpoints(certificate: CheckpointCertificate) -> SignedCheckpoints:
+    """A certificate as proofs have it."""
+    signed = sorted(certificate.checkpoints, key=lambda each: each.message.replica)
+    return tuple([(each.payload, each.signature) for each in signed])
+
+
+def verify_certificate(
+    checkpoints: SignedCheckpoints, config: ClusterConfig
+) -> tuple[Seq, Digest, tuple[ReplicaId, ...]]:
+    """The checkpoint and its signers, if a quorum of distinct replicas signed it.  Raises VerificationFailed."""
+    limits = Limits.of(config.parameters)
+    quorum = Quorums.of(limits.n).quorum
+    if not quorum <= len(checkpoints) <= limits.n:
+        raise VerificationFailed(f"{len(checkpoints)} replicas signed the checkpoint; it takes {quorum} to {limits.n}")
+    said: set[tuple[Seq, Digest]] = set()
+    signers: list[ReplicaId] = []
+    for payload, signature in checkpoints:
+        checkpoint = statement_in(MessageType.CHECKPOINT, payload, limits, Checkpoint)
+        key = config.replica_keys[checkpoint.replica]
+        if not verify(key, config.domain, MessageType.CHECKPOINT, payload, signature):
+            raise VerificationFailed(f"a checkpoint that replica {checkpoint.replica} did not sign")
+        signers.append(checkpoint.replica)
+        said.add((checkpoint.seq, checkpoint.root))
+    if signers != sorted(set(signers)):
+        raise VerificationFailed("the replicas are not distinct and in ascending order")
+    if len(said) != 1:
+        raise VerificationFailed("the replicas signed different checkpoints")
+    ((seq, root),) = said
+    return seq, root, tuple(signers)
+
+
+def held(root: Digest, key: bytes, nodes: tuple[bytes, ...]) -> bytes | None:
+    """The value of the key in the state with this root.  Raises VerificationFailed if the nodes do not prove it."""
+    last = decode_node(nodes[-1]) if nodes else None
+    value = last.value if isinstance(last, Leaf) and last.key == key else None
+    if not verify_proof(root, key, value, Proof(nodes)):
+        raise VerificationFailed("the nodes do not lead from the certified root to the key")
+    return value
+
+
+def encode_checkpoints(checkpoints: SignedCheckpoints) -> bytes:
+    """As a proof has them in its bytes."""
+    return pack(tuple([pack(each) for each in checkpoints]))
+
+
+def decode_checkpoints(encoded: object) -> SignedCheckpoints:
+    """Raises InvalidMessage."""
+    return tuple([_decode_checkpoint(raw) for raw in blobs(encoded, "checkpoints", at_least=0, at_most=_SIGNERS_MAX)])
+
+
+def decode_nodes(encoded: object) -> tuple[bytes, ...]:
+    """Raises InvalidMessage."""
+    return blobs(encoded, "nodes", at_least=0, at_most=_NODES_MAX)
+
+
+def _decode_checkpoint(raw: bytes) -> tuple[bytes, bytes]:
+    payload, signature = flat_items(raw, "checkpoint", at_least=2, at_most=2)
+    return blob(payload, "checkpoint", FILE_BYTES_MAX), fixed(signature, "signature", SIGNATURE_BYTES)

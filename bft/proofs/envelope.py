@@ -1,0 +1,107 @@
+"""The common envelope of files that prove something offline: receipts, and proofs of what is stored.
+
+A file is the canonical MessagePack array [magic, format version, content, checksum].  docs/receipts.md has the format
+byte by byte.
+"""
+
+import os
+import secrets
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from bft.codec import Limits, MessageType, decode_payload
+from bft.codec.wire import blob, digest, natural
+from bft.errors import InvalidMessage, VerificationFailed
+from bft.messagepack import array_length, pack, unpack_flat
+from bft.protocol.messages import SignedMessage
+from bft_crypto.digests import tagged
+from bft_crypto.files import sync_directory
+
+T = TypeVar("T", bound=SignedMessage)
+
+FORMAT_VERSION: Final = 1
+FILE_BYTES_MAX: Final = 32 << 20  # the largest part is a reply, with at most 16 MiB
+SIGNATURE_BYTES: Final = 64
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """One kind of file."""
+
+    name: str  # for people
+    magic: str
+    checksum_tag: bytes
+
+    def read(self, path: str | Path) -> bytes:
+        """Read a file, but not more than one byte past the limit.  Raises OSError."""
+        with Path(path).open("rb") as file:
+            return file.read(FILE_BYTES_MAX + 1)
+
+    def wrap(self, content: bytes) -> bytes:
+        """Return the file's bytes."""
+        return pack((self.magic, FORMAT_VERSION, content, tagged(self.checksum_tag, content)))
+
+    def unwrap(self, data: bytes) -> bytes:
+        """Return the content, which proves nothing yet.  Raises InvalidMessage."""
+        if len(data) > FILE_BYTES_MAX:
+            raise InvalidMessage(f"it has more than {FILE_BYTES_MAX} bytes")
+        magic, version, content, checksum = flat_items(data, self.name, at_least=4, at_most=4)
+        if magic != self.magic:
+            raise InvalidMessage(f"it does not begin with {self.magic}")
+        if natural(version, "format version") != FORMAT_VERSION:
+            raise InvalidMessage(f"format version {version}, and this program reads {FORMAT_VERSION}")
+        blob(content, "content", FILE_BYTES_MAX)
+        if digest(checksum, "checksum") != tagged(self.checksum_tag, content):
+            raise InvalidMessage("its bytes were damaged or changed")
+        return bytes(content)
+
+
+def blobs(data: object, name: str, *, at_least: int, at_most: int) -> tuple[bytes, ...]:
+    """The byte strings that another byte string encodes.  Nested arrays would let a small file take much memory."""
+    items = flat_items(blob(data, name, FILE_BYTES_MAX), name, at_least=at_least, at_most=at_most)
+    return tuple([blob(item, name, FILE_BYTES_MAX) for item in items])
+
+
+def flat_items(data: bytes, name: str, *, at_least: int, at_most: int) -> tuple[Any, ...]:
+    """The items of the array that ``data`` encodes.  Raises InvalidMessage if it is not canonical or has arrays in it.
+
+    So it takes little more memory than ``data`` itself.
+    """
+    try:
+        count = array_length(data)
+        if not at_least <= count <= at_most:
+            raise InvalidMessage(f"{name} has {count} items, not {at_least} to {at_most}")
+        items = unpack_flat(data, text_max=64)
+        canonical = pack(items) == data
+    except (ValueError, TypeError, OverflowError) as error:
+        raise InvalidMessage(f"{name} is no array of plain values") from error
+    if not canonical:
+        raise InvalidMessage(f"{name} is not canonically encoded")
+    return items
+
+
+def statement_in(kind: MessageType, payload: bytes, limits: Limits, expected: type[T]) -> T:
+    """The statement in a payload, which proves nothing yet.  Raises VerificationFailed."""
+    try:
+        statement = decode_payload(kind, payload, limits).unverified
+    except InvalidMessage as error:
+        raise VerificationFailed(f"not a {expected.__name__}: {error}") from error
+    if not isinstance(statement, expected):
+        raise VerificationFailed(f"not a {expected.__name__}")
+    return statement
+
+
+def save_whole(path: str | Path, data: bytes) -> None:
+    """Write a file durably, whole or not at all; replaces an existing one.  Raises OSError."""
+    target = Path(path)
+    partial = target.with_name(f".{target.name}.{secrets.token_hex(4)}")
+    try:
+        with partial.open("xb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        partial.replace(target)
+        sync_directory(target.parent)
+    finally:
+        partial.unlink(missing_ok=True)

@@ -1,0 +1,301 @@
+"""The epochs of a cluster: how its replicas change while it works.
+
+The replicas of one epoch agree on one change and on the checkpoint after which it counts (docs/consensus.md).  A *link*
+proves that to anybody who knows these replicas: a quorum of them signed the checkpoint, the state there names the
+change, and the cluster's CA ordered it.  So cluster.toml and the links since then lead to the present replicas.
+
+    link      [checkpoints, nodes]: as in a proof of what is stored (docs/receipts.md), from the root to the record
+    record    u64 sequence number of the checkpoint, order of the CA (`bft_crypto.ca_commands`), change
+    change    [replica, key, peer, client, admin, view]; without key and addresses the replica leaves
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final, Self, TypeVar
+
+from bft.codec import Limits, MessageType
+from bft.codec.wire import blob, natural, text
+from bft.config import Address, ClusterConfig, ReplicaConfig, ReplicaEntry, load_cluster, read_file
+from bft.config.cluster import FILE_NAME
+from bft.core.quorum import Quorums
+from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage, VerificationFailed
+from bft.governance.reconfiguration import CHANGE_KEY, SEQ
+from bft.messagepack import pack
+from bft.proofs.certified_state import (
+    decode_checkpoints,
+    decode_nodes,
+    encode_checkpoints,
+    held,
+    signed_checkpoints,
+    verify_certificate,
+)
+from bft.proofs.envelope import Kind, blobs, flat_items, save_whole, statement_in
+from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, View
+from bft.protocol.parameters import Beginning
+from bft.state.store import system_key
+from bft.state.trie import MerkleTrie
+from bft_crypto.ca_commands import ORDER_SIZE, Order, is_given, named_in
+from bft_crypto.certificates import InvalidCertificate, authority_of_pem, read_authority
+from bft_crypto.digests import tagged
+from bft_crypto.keys import InvalidKey, PublicKey
+
+T = TypeVar("T")
+
+KNOWN_EPOCHS: Final = "cluster.epochs"  # in a replica's data directory
+SUFFIX: Final = ".epochs"  # in place of that of cluster.toml
+LINKS_SENT_MAX: Final = 16  # at once; the receiver asks for more
+LINK_BYTES_MAX: Final = 1 << 16
+_LINKS_MAX: Final = 1 << 16
+_KIND: Final = Kind("list of epochs", "bft-epochs", b"bft-epochs-v1")
+_TAG: Final = b"bft-change-v1"
+_ADDRESS_BYTES_MAX: Final = 300
+_RECORD: Final = system_key(CHANGE_KEY)
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """One replica joins, leaves, or gets another key or address."""
+
+    replica: ReplicaId
+    entry: ReplicaEntry | None  # None: it leaves
+    view: View  # the first one of the next epoch, whose primary should be up
+
+    def encode(self) -> bytes:
+        """The bytes that the CA's order names."""
+        entry = self.entry
+        if entry is None:
+            return pack((self.replica, b"", "", "", "", self.view))
+        return pack((self.replica, entry.public_key, str(entry.peer), str(entry.client), str(entry.admin), self.view))
+
+    @classmethod
+    def decode(cls, encoded: bytes) -> Self:
+        """Raises InvalidMessage."""
+        replica, key, *addresses, view = flat_items(encoded, "change", at_least=6, at_most=6)
+        natural(replica, "replica")
+        natural(view, "view")
+        texts = [text(address, "address", _ADDRESS_BYTES_MAX) for address in addresses]
+        if not blob(key, "key", 32) and not any(texts):
+            return cls(replica, None, view)
+        try:
+            peer, client, admin = map(Address.parse, texts)
+            return cls(replica, ReplicaEntry(replica, PublicKey(key).raw, peer, client, admin), view)
+        except (ValueError, InvalidKey) as error:
+            raise InvalidMessage(f"a change that names no replica: {error}") from error
+
+    @property
+    def digest(self) -> bytes:
+        """What the CA signs."""
+        return tagged(_TAG, self.encode())
+
+    def apply(self, replicas: Sequence[ReplicaEntry]) -> tuple[ReplicaEntry, ...]:
+        """The next epoch's replicas.  Raises InvalidMessage unless those that stay are a quorum of them.
+
+        So the next epoch works while its new replica does not.  Only the keys in ``replicas`` matter for that, which
+        all have in common.
+        """
+        n = len(replicas)
+        if self.entry is None:
+            if self.replica != n - 1:
+                raise InvalidMessage(
+                    f"replica {self.replica} cannot leave: the one with the highest number, {n - 1}, can"
+                )
+            following = tuple(replicas[:-1])
+        elif self.replica <= n:
+            following = (*replicas[: self.replica], self.entry, *replicas[self.replica + 1 :])
+        else:
+            raise InvalidMessage(f"the next new replica is {n}, not {self.replica}")
+        keys = {entry.public_key for entry in following}
+        staying = len(keys & {entry.public_key for entry in replicas})
+        if len(keys) < len(following):
+            raise InvalidMessage("two replicas have the same key")
+        if not following or staying < Quorums.of(len(following)).quorum:
+            raise InvalidMessage(f"{staying} replicas stay, which are no quorum of {len(following)}")
+        if self.view >= len(following) or (self.view == self.replica and staying < len(following)):
+            raise InvalidMessage(f"replica {self.view} cannot lead the next epoch")
+        return following
+
+
+def ordered_change(order: bytes, config: ClusterConfig, ca_public: bytes, *, at_time_ns: int) -> Change:
+    """The change that the CA orders at this time to this epoch.  Raises InvalidMessage."""
+    signed, encoded = order[:ORDER_SIZE], order[ORDER_SIZE:]
+    if not is_given(signed, config.domain, ca_public, Order.CHANGE_REPLICA, at_time_ns=at_time_ns):
+        raise InvalidMessage("no order of the cluster's CA to this epoch, or its time is over")
+    change = Change.decode(encoded)
+    if named_in(signed) != change.digest:
+        raise InvalidMessage("the CA ordered another change")
+    change.apply(config.replicas)
+    return change
+
+
+def make_link(certificate: CheckpointCertificate, state: MerkleTrie) -> bytes:
+    """The link to the next epoch, from the last checkpoint of this one."""
+    return pack((encode_checkpoints(signed_checkpoints(certificate)), pack(state.prove(_RECORD).nodes)))
+
+
+def certificate_in(link: bytes, config: ClusterConfig) -> CheckpointCertificate:
+    """The last checkpoint of the epoch in `config`, from a link that `Epochs.follow` took."""
+    limits = Limits.of(config.parameters)
+    checkpoints, _ = flat_items(link, "link", at_least=2, at_most=2)
+    return CheckpointCertificate(
+        tuple(
+            [
+                Authenticated(statement_in(MessageType.CHECKPOINT, payload, limits, Checkpoint), payload, signature)
+                for payload, signature in decode_checkpoints(checkpoints)
+            ]
+        )
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Epochs:
+    """All epochs since the one in cluster.toml; the last is the present one, as far as is known here."""
+
+    configs: tuple[ClusterConfig, ...]
+    links: tuple[bytes, ...] = ()  # each leads from one to the next
+
+    @property
+    def current(self) -> ClusterConfig:
+        return self.configs[-1]
+
+    def since(self, epoch: int) -> bytes:
+        """Links for somebody who knows this epoch; empty if there are none."""
+        first = epoch - self.configs[0].epoch
+        links = self.links[first : first + LINKS_SENT_MAX] if first >= 0 else ()
+        return pack(links) if links else b""
+
+    def follow(self, encoded: bytes) -> Self:
+        """Go on from the present epoch along links that `since` gave.  Raises VerificationFailed."""
+        try:
+            links = blobs(encoded, "links", at_least=1, at_most=LINKS_SENT_MAX)
+        except InvalidMessage as error:
+            raise VerificationFailed(f"no links to another epoch: {error}") from error
+        return self.extended(links)
+
+    def extended(self, links: Sequence[bytes]) -> Self:
+        """Go on along these links.  Raises VerificationFailed."""
+        configs = list(self.configs)
+        ca_public = _ca_public(configs[0])
+        for link in links:
+            configs.append(_next(configs[-1], link, ca_public))
+        return type(self)(tuple(configs), (*self.links, *links))
+
+    def find(self, check: Callable[[ClusterConfig], T]) -> T:
+        """What `check` returns for the latest epoch in which it holds.  Raises VerificationFailed if there is none."""
+        failure = VerificationFailed("no epoch is known")
+        for config in reversed(self.configs):
+            try:
+                return check(config)
+            except VerificationFailed as error:
+                failure = error if config is self.current else failure
+        raise failure
+
+    # --- on disk
+
+    @classmethod
+    def load(cls, config: ClusterConfig, store: Path) -> Self:
+        """Go on from `config` along the links in the file `store`, if it is there.
+
+        Raises VerificationFailed, or OSError if it cannot be read.
+        """
+        first = cls((config,))
+        try:
+            links = blobs(_KIND.unwrap(_KIND.read(store)), "links", at_least=0, at_most=_LINKS_MAX)
+        except FileNotFoundError:
+            return first
+        except InvalidMessage as error:
+            raise VerificationFailed(f"{store}: {error}") from error
+        return first.extended(links)
+
+    def save(self, store: Path) -> None:
+        """Write the links to a file, whole and durable or not at all.  Raises OSError."""
+        save_whole(store, _KIND.wrap(pack(self.links)))
+
+
+def load_epochs(path: Path) -> Epochs:
+    """The epochs of the cluster described by the file `path`, or by cluster.toml in the directory `path`.
+
+    Raises ConfigurationError or EnvironmentFailure.
+    """
+    return _known(load_cluster(path), store_beside(path))
+
+
+def known_epochs(config: ReplicaConfig) -> Epochs:
+    """The epochs that a replica knows, from the one in its cluster.toml on.
+
+    Raises ConfigurationError or EnvironmentFailure.
+    """
+    return _known(config.cluster, config.data / KNOWN_EPOCHS)
+
+
+def in_present_epoch(config: ReplicaConfig) -> ReplicaConfig:
+    """The replica as it was when it stopped.  Raises as `known_epochs`."""
+    return replace(config, cluster=known_epochs(config).current)
+
+
+def _known(config: ClusterConfig, store: Path) -> Epochs:
+    try:
+        return Epochs.load(config, store)
+    except VerificationFailed as error:
+        raise ConfigurationError(f"{error}: remove {store}, and the present replicas are found again") from error
+    except OSError as error:
+        raise EnvironmentFailure.of_file(store, error) from error
+
+
+def public_epochs(path: Path) -> Epochs:
+    """As `load_epochs`; without later epochs it does not take the CA's certificate, which a verifier does not need."""
+    file = path / FILE_NAME if path.is_dir() else path
+    return _known(ClusterConfig.load(file), store_beside(path))
+
+
+def keys_of(kind: Kind, cluster: ClusterConfig | Epochs | str | Path, *, named: tuple[str, int]) -> ClusterConfig:
+    """Return the configuration whose public keys verify a file; `cluster` may be a cluster.toml or its directory.
+
+    Raises VerificationFailed if the file names (`named`) another cluster, or an epoch that is not known there,
+    ConfigurationError or EnvironmentFailure about `cluster`.
+    """
+    if isinstance(cluster, ClusterConfig):
+        cluster = Epochs((cluster,))
+    epochs = cluster if isinstance(cluster, Epochs) else public_epochs(Path(cluster))
+    for config in epochs.configs:
+        if named == (config.cluster, config.epoch):
+            return config
+    config = epochs.current
+    raise VerificationFailed(
+        f"a {kind.name} of cluster {named[0]!r} in epoch {named[1]}, not of {config.cluster!r} in epoch {config.epoch}"
+    )
+
+
+def store_beside(path: Path) -> Path:
+    """Where the links are that belong to this cluster.toml, or to the one in this directory."""
+    return (path / FILE_NAME if path.is_dir() else path).with_suffix(SUFFIX)
+
+
+def _next(config: ClusterConfig, link: bytes, ca_public: bytes) -> ClusterConfig:
+    """The epoch to which the link leads from this one.  Raises VerificationFailed."""
+    try:
+        checkpoints, nodes = flat_items(blob(link, "link", LINK_BYTES_MAX), "link", at_least=2, at_most=2)
+        seq, root, _ = verify_certificate(decode_checkpoints(checkpoints), config)
+        record = held(root, _RECORD, decode_nodes(nodes))
+        if record is None or record[: SEQ.size] != SEQ.pack(seq):
+            raise VerificationFailed(f"epoch {config.epoch} goes on after checkpoint {seq}")
+        change = ordered_change(record[SEQ.size :], config, ca_public, at_time_ns=0)
+    except InvalidMessage as error:
+        raise VerificationFailed(f"no link from epoch {config.epoch} to the next: {error}") from error
+    replicas = change.apply(config.replicas)
+    is_moved = change.entry is not None and change.entry.public_key in config.replica_keys
+    begins = Beginning(seq, root, change.view, None if is_moved else change.replica)
+    return replace(
+        config,
+        epoch=config.epoch + 1,
+        replicas=replicas,
+        parameters=replace(config.parameters, n=len(replicas), begins=begins),
+        genesis_root=None,
+    )
+
+
+def _ca_public(config: ClusterConfig) -> bytes:
+    try:
+        return read_authority(authority_of_pem(read_file(config.ca), at_time_ns=0)).public_raw
+    except InvalidCertificate as error:
+        raise VerificationFailed(f"{config.ca}: not a cluster's CA certificate: {error}") from error

@@ -1,0 +1,306 @@
+"""Receipts prove that a client's operation had a certain result at a certain sequence number.
+
+A receipt has the client's signed request and the signed batch results of f+1 replicas, each with the Merkle path from
+the request's outcome to the signed root.  docs/receipts.md has the file format.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Self, TypeAlias
+
+from bft.codec import Limits, MessageType
+from bft.codec.limits import PATH_BYTES_MAX
+from bft.codec.wire import blob, fixed, natural, text
+from bft.config import ClusterConfig
+from bft.core.quorum import Quorums
+from bft.errors import InvalidMessage, VerificationFailed
+from bft.messagepack import pack
+from bft.proofs.envelope import FILE_BYTES_MAX, SIGNATURE_BYTES, Kind, blobs, flat_items, save_whole, statement_in
+from bft.proofs.epochs import Epochs, keys_of
+from bft.protocol.messages import (
+    Authenticated,
+    BatchResult,
+    ClientKey,
+    Outcome,
+    ReplicaId,
+    ReplyStatus,
+    Request,
+    RequestKind,
+    Seq,
+    SessionId,
+)
+from bft.service.results import Error, Ok, decode_result
+from bft_crypto import merkle
+from bft_crypto.digests import DIGEST_SIZE
+from bft_crypto.keys import InvalidKey, PublicKey
+from bft_crypto.signatures import verify
+
+_RESULTS_MAX: Final = 1 << 16
+_VOUCHERS_MAX: Final = 1 << 12
+_KIND: Final = Kind("receipt", "bft-receipt", b"bft-receipt-v1")
+
+# The part of a reply beside its outcome: the signed root, and the outcome's index, count and path under it.
+SignedPath: TypeAlias = tuple[Authenticated[BatchResult], int, int, bytes]
+
+
+@dataclass(frozen=True, slots=True)
+class Voucher:
+    """One replica's word: it signed a root, and the path leads from the outcome to it."""
+
+    payload: bytes  # of a BATCH_RESULT
+    signature: bytes
+    sides: int  # bit i: the i-th sibling, from the leaf on, stands to the left
+    path: bytes  # the siblings' hashes from leaf to root, 32 bytes each
+
+    @classmethod
+    def of(cls, signed: SignedPath) -> Self:
+        """Make it from a reply."""
+        result, index, count, path = signed
+        return cls(result.payload, result.signature, _sides(index, count), path)
+
+
+@dataclass(frozen=True, slots=True)
+class Verified:
+    """The content of a verified receipt."""
+
+    cluster: str
+    epoch: int
+    client: ClientKey
+    session: SessionId
+    number: int  # of the request in its session
+    position: int  # of the operation in the request
+    operation: bytes
+    result: Ok | Error
+    seq: Seq  # where it executed
+    signers: tuple[ReplicaId, ...]  # ascending, at least f+1
+
+    def __str__(self) -> str:
+        said = self.result.value if isinstance(self.result, Ok) else f"error {self.result.code}"
+        return (
+            f"client {self.client.hex()} of {self.cluster}: operation {self.operation!r} had result {said!r} "
+            f"at sequence number {self.seq}, signed by replicas {', '.join(map(str, self.signers))}"
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Receipt:
+    """A claim that anybody can check.  Trust nothing in it before `verify` returns."""
+
+    cluster: str
+    epoch: int
+    request: bytes  # payload of the REQUEST, exactly as the client signed it
+    signature: bytes  # the client's
+    position: int  # of the operation in the request
+    seq: Seq
+    results: tuple[bytes, ...]  # of the request's operations, as the replicas report them
+    vouchers: tuple[Voucher, ...]  # ascending by replica
+
+    # --- from and to bytes
+
+    @classmethod
+    def load(cls, path: str | Path) -> Self:
+        """Read a file that `save` wrote.  Raises VerificationFailed or OSError."""
+        return cls.decode(_KIND.read(path))
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self:
+        """Read what `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
+        try:
+            return cls._decode_content(_KIND.unwrap(data))
+        except InvalidMessage as error:
+            raise VerificationFailed(f"not a receipt: {error}") from error
+
+    @classmethod
+    def _decode_content(cls, content: bytes) -> Self:
+        fields = flat_items(content, "content", at_least=8, at_most=8)
+        cluster, epoch, request, signature, position, seq, results, vouchers = fields
+        held = blobs(results, "results", at_least=1, at_most=_RESULTS_MAX)
+        vouched = blobs(vouchers, "vouchers", at_least=1, at_most=_VOUCHERS_MAX)
+        return cls(
+            text(cluster, "cluster", 64),
+            natural(epoch, "epoch"),
+            blob(request, "request", FILE_BYTES_MAX),
+            fixed(signature, "signature", SIGNATURE_BYTES),
+            natural(position, "position"),
+            natural(seq, "seq"),
+            held,
+            tuple([_decode_voucher(raw) for raw in vouched]),
+        )
+
+    def encode(self) -> bytes:
+        """The file's bytes; one receipt has one encoding."""
+        vouchers = tuple([pack((v.payload, v.signature, v.sides, v.path)) for v in self.vouchers])
+        content = pack(
+            (
+                self.cluster,
+                self.epoch,
+                self.request,
+                self.signature,
+                self.position,
+                self.seq,
+                pack(self.results),
+                pack(vouchers),
+            )
+        )
+        return _KIND.wrap(content)
+
+    def save(self, path: str | Path) -> None:
+        """Write the receipt to a file, whole and durable or not at all; replaces one that is there.  Raises OSError."""
+        save_whole(path, self.encode())
+
+    # --- proof
+
+    def verify(
+        self, cluster: ClusterConfig | Epochs | str | Path, *, kind: RequestKind = RequestKind.APPLICATION
+    ) -> Verified:
+        """Verify the receipt with the public keys in ``cluster`` (its cluster.toml, or the directory).
+
+        ``kind``: of the request; by default it has operations of the service.
+
+        Raises VerificationFailed with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
+        """
+        config = keys_of(_KIND, cluster, named=(self.cluster, self.epoch))
+        limits = Limits.of(config.parameters)
+        request = self._verify_request(config, limits, kind)
+        outcome = self._outcome(request)
+        signers = self._verify_vouchers(outcome.leaf, config, limits)
+        try:
+            result = decode_result(self.results[self.position])
+        except ValueError as error:
+            raise VerificationFailed("the replicas vouch for a result that no service gives") from error
+        return Verified(
+            config.cluster,
+            config.epoch,
+            request.client,
+            request.session,
+            request.number,
+            self.position,
+            request.operations[self.position],
+            result,
+            self.seq,
+            signers,
+        )
+
+    def _verify_request(self, config: ClusterConfig, limits: Limits, kind: RequestKind) -> Request:
+        """The request, signed by its client and with the receipt's operation."""
+        request = statement_in(MessageType.REQUEST, self.request, limits, Request)
+        try:
+            PublicKey(request.client)
+        except InvalidKey as error:
+            raise VerificationFailed(f"the client's key: {error}") from error
+        signed = (self.request, self.signature)
+        if not any(verify(request.client, domain, MessageType.REQUEST, *signed) for domain in config.domains):
+            raise VerificationFailed(f"the request is not signed by client {request.client.hex()}")
+        if request.kind is not kind:
+            raise VerificationFailed(f"the request is of kind {request.kind.name}, not {kind.name}")
+        if self.position >= len(request.operations):
+            raise VerificationFailed(f"the request has no operation {self.position}")
+        if len(self.results) > len(request.operations):
+            raise VerificationFailed("there are more results than operations")
+        if self.position >= len(self.results):
+            raise VerificationFailed(f"operation {self.position} of the request was not executed")
+        return request
+
+    def _outcome(self, request: Request) -> Outcome:
+        """The outcome that the replicas must have signed."""
+        signed = Authenticated(request, self.request, self.signature)
+        return Outcome(
+            request.client,
+            request.session,
+            request.number,
+            signed.digest,
+            self.seq,
+            ReplyStatus.EXECUTED,
+            self.results,
+        )
+
+    def _verify_vouchers(self, leaf: bytes, config: ClusterConfig, limits: Limits) -> tuple[ReplicaId, ...]:
+        """The replicas that signed the outcome, at least f+1."""
+        weak = Quorums.of(limits.n).weak
+        if not weak <= len(self.vouchers) <= limits.n:
+            raise VerificationFailed(
+                f"{len(self.vouchers)} replicas vouch for the result; it takes {weak} to {limits.n}"
+            )
+        signers = tuple([_verify_voucher(voucher, leaf, config, limits) for voucher in self.vouchers])
+        if len(set(signers)) < len(signers):
+            raise VerificationFailed("a replica is counted twice")
+        if list(signers) != sorted(signers):
+            raise VerificationFailed("the replicas are not in ascending order")
+        return signers
+
+
+def make_receipt(
+    config: ClusterConfig,
+    request: Authenticated[Request],
+    outcome: Outcome,
+    *,
+    position: int,
+    vouched: Iterable[SignedPath],
+) -> Receipt | None:
+    """The receipt of operation ``position``, from the first f+1 good vouchers; None if there are fewer.
+
+    ``vouched`` comes from distinct replicas; a faulty one may have signed the right outcome badly.
+    """
+    limits = Limits.of(config.parameters)
+    weak = Quorums.of(limits.n).weak
+    leaf = outcome.leaf
+    good: dict[ReplicaId, Voucher] = {}
+    for signed in vouched:
+        voucher = Voucher.of(signed)
+        try:
+            good[_verify_voucher(voucher, leaf, config, limits)] = voucher
+        except VerificationFailed:
+            continue
+        if len(good) == weak:
+            vouchers = tuple([good[signer] for signer in sorted(good)])
+            return Receipt(
+                config.cluster,
+                config.epoch,
+                request.payload,
+                request.signature,
+                position,
+                outcome.seq,
+                outcome.results,
+                vouchers,
+            )
+    return None
+
+
+def _verify_voucher(voucher: Voucher, leaf: bytes, config: ClusterConfig, limits: Limits) -> ReplicaId:
+    """The replica that signed the root to which the path leads.  Raises VerificationFailed."""
+    result = statement_in(MessageType.BATCH_RESULT, voucher.payload, limits, BatchResult)
+    signer = result.replica
+    key = config.replica_keys[signer]
+    if not verify(key, config.domain, MessageType.BATCH_RESULT, voucher.payload, voucher.signature):
+        raise VerificationFailed(f"a root that replica {signer} did not sign")
+    height = len(voucher.path) // DIGEST_SIZE
+    # The root does not bind the size of the tree.  A full tree of this height has exactly the siblings of the path.
+    if not merkle.verify_inclusion(result.root, leaf, voucher.sides, 1 << height, voucher.path):
+        raise VerificationFailed(f"replica {signer} signed no batch with this request, result and sequence number")
+    return signer
+
+
+def _sides(index: int, count: int) -> int:
+    """One bit for each sibling on the way up from leaf ``index`` of ``count``: whether it stands on the left."""
+    sides = height = 0
+    last = count - 1
+    while last > 0:
+        if index & 1 or index < last:
+            sides |= (index & 1) << height
+            height += 1
+        index >>= 1
+        last >>= 1
+    return sides
+
+
+def _decode_voucher(raw: bytes) -> Voucher:
+    payload, signature, sides, path = flat_items(raw, "voucher", at_least=4, at_most=4)
+    if len(blob(path, "path", PATH_BYTES_MAX)) % DIGEST_SIZE:
+        raise InvalidMessage("a path is not made of digests")
+    return Voucher(
+        blob(payload, "batch result", FILE_BYTES_MAX),
+        fixed(signature, "signature", SIGNATURE_BYTES),
+        natural(sides, "sides"),
+        path,
+    )

@@ -1,0 +1,130 @@
+"""Proofs that a stable checkpoint holds a certain value under a key, or none.
+
+A proof has the checkpoint's certificate and the nodes of the state's Merkle tree from the certified root to the key and
+to the agreed time, which tells the value's age.  docs/receipts.md has the file format.
+"""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Self
+
+from bft.codec.wire import blob, natural, text
+from bft.config import ClusterConfig
+from bft.errors import InvalidMessage, VerificationFailed
+from bft.messagepack import pack
+from bft.proofs.certified_state import (
+    SignedCheckpoints,
+    decode_checkpoints,
+    decode_nodes,
+    encode_checkpoints,
+    held,
+    signed_checkpoints,
+    verify_certificate,
+)
+from bft.proofs.envelope import FILE_BYTES_MAX, Kind, flat_items, save_whole
+from bft.proofs.epochs import Epochs, keys_of
+from bft.protocol.messages import CheckpointCertificate, ReplicaId, Seq
+from bft.state.store import application_key, system_key
+from bft.state.trie import MerkleTrie
+
+_TIME_BYTES: Final = 8
+_CLOCK: Final = system_key(b"clock")  # where the core stores the time of the last batch
+_KIND: Final = Kind("proof", "bft-proof", b"bft-proof-v1")
+_BEGINNING: Final = _KIND.wrap(b"")[: 1 + 1 + len(_KIND.magic)]  # one byte each for array and text, then the text
+
+
+@dataclass(frozen=True, slots=True)
+class Proven:
+    """The content of a verified proof."""
+
+    cluster: str
+    epoch: int
+    key: bytes  # as the service names it
+    value: bytes | None  # None: nothing was stored
+    seq: Seq  # the stable checkpoint
+    time_ns: int  # of its last batch, by its primary's wall clock, ns since 1970
+    signers: tuple[ReplicaId, ...]  # ascending, a quorum
+
+    def __str__(self) -> str:
+        held = "nothing" if self.value is None else repr(self.value)
+        signers = ", ".join(map(str, self.signers))
+        return f"{self.cluster}: under {self.key!r} was {held} at checkpoint {self.seq}, signed by replicas {signers}"
+
+
+@dataclass(frozen=True, slots=True)
+class StateProof:
+    """A claim that anybody can check.  Trust nothing in it before `verify` returns."""
+
+    cluster: str
+    epoch: int
+    key: bytes
+    checkpoints: SignedCheckpoints
+    nodes: tuple[bytes, ...]  # from the root to the key's place
+    clock: tuple[bytes, ...]  # from the root to that time
+
+    @classmethod
+    def of(cls, config: ClusterConfig, certificate: CheckpointCertificate, state: MerkleTrie, key: bytes) -> Self:
+        """Make the proof, as a replica does.  `state` is the certified checkpoint's."""
+        return cls(
+            config.cluster,
+            config.epoch,
+            key,
+            signed_checkpoints(certificate),
+            state.prove(application_key(key)).nodes,
+            state.prove(_CLOCK).nodes,
+        )
+
+    # --- from and to bytes
+
+    @classmethod
+    def load(cls, path: str | Path) -> Self:
+        """Read a file that `save` wrote.  Raises VerificationFailed or OSError."""
+        return cls.decode(_KIND.read(path))
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self:
+        """Read what `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
+        try:
+            content = _KIND.unwrap(data)
+            cluster, epoch, key, checkpoints, nodes, clock = flat_items(content, "content", at_least=6, at_most=6)
+            return cls(
+                text(cluster, "cluster", 64),
+                natural(epoch, "epoch"),
+                blob(key, "key", FILE_BYTES_MAX),
+                decode_checkpoints(checkpoints),
+                decode_nodes(nodes),
+                decode_nodes(clock),
+            )
+        except InvalidMessage as error:
+            raise VerificationFailed(f"not a proof: {error}") from error
+
+    def encode(self) -> bytes:
+        """The file's bytes; one proof has one encoding."""
+        checkpoints = encode_checkpoints(self.checkpoints)
+        content = pack((self.cluster, self.epoch, self.key, checkpoints, pack(self.nodes), pack(self.clock)))
+        return _KIND.wrap(content)
+
+    def save(self, path: str | Path) -> None:
+        """Write the proof to a file, whole and durable or not at all; replaces one that is there.  Raises OSError."""
+        save_whole(path, self.encode())
+
+    # --- proof
+
+    def verify(self, cluster: ClusterConfig | Epochs | str | Path) -> Proven:
+        """Verify the proof with the public keys in ``cluster`` (its cluster.toml, or the directory).
+
+        Raises VerificationFailed with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
+        """
+        config = keys_of(_KIND, cluster, named=(self.cluster, self.epoch))
+        seq, root, signers = verify_certificate(self.checkpoints, config)
+        value = held(root, application_key(self.key), self.nodes)
+        time = held(root, _CLOCK, self.clock)
+        if time is None or len(time) != _TIME_BYTES:
+            raise VerificationFailed("the certified state has no agreed time")
+        return Proven(config.cluster, config.epoch, self.key, value, seq, int.from_bytes(time, "big"), signers)
+
+
+def is_state_proof(path: Path) -> bool:
+    """Whether a file begins like one that `StateProof.save` wrote.  Raises OSError."""
+    with path.open("rb") as file:
+        return file.read(len(_BEGINNING)) == _BEGINNING

@@ -1,0 +1,1 @@
+"""Which request is proposed next: the request pool and the clients' fair shares.  Pure."""

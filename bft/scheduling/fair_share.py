@@ -1,0 +1,135 @@
+"""Which client must wait because others want the same resource.
+
+One queue for each client, served in turn, is not fair.  An honest client that waits for each answer has an empty queue
+most of the time, and a hostile client fills that time with the dearest requests that the limits allow.  So a client
+that took more than its part rests after each request, and the others are served meanwhile.
+
+Example: a request of client A takes 1 ms and one of client B 20 ms.  Served in turn, A gets 5 % of the time.  Here B
+rests after each request for up to three times as long as the request took, and A has three quarters of the time.
+A needs more than half, because each of its requests waits for what B interrupts at several replicas.
+
+A client that has its answer asks for the next thing a moment later, so nobody may be waiting although somebody is busy.
+Disk schedulers know this as deceptive idleness (Iyer and Druschel, SOSP 2001), and wait a little as well.  A rest is
+over when no other client has wanted anything for that moment.
+
+All keys of one certified name are one client here.  Otherwise an organisation with ten certificates had ten parts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final, TypeAlias
+
+from bft.protocol.messages import ClientKey
+
+Party: TypeAlias = str | ClientKey  # what has a part of its own, such as a client's certified name
+# All clients without a session together.  A faulty replica relays requests under as many keys as it likes, and if each
+# had a part, all others would rest nearly all the time.
+NAMELESS: Final = ""
+
+WINDOW_NS: Final = 250_000_000
+# Shorter than any time-out: what a resting client asked for is still executed before somebody suspects the primary.
+REST_MAX_NS: Final = 200_000_000
+DEAR_REST_MAX_NS: Final = 400_000_000  # after a dear request
+QUIET_NS: Final = 30_000_000  # by then a busy client has asked for the next thing
+_LATELY_NS: Final = 500_000_000
+
+
+class FairShare:
+    """Of one replica's time.  All times are monotonic, in nanoseconds."""
+
+    def __init__(self, waiting: Collection[Party] = ()) -> None:
+        """``waiting``: the clients whose requests are not executed yet, at any time."""
+        self._waiting = waiting
+        self._latest: Party = ""  # the client that asked last
+        self._latest_ns = self._others_ns = 0  # when it did, and when any other client did
+        self._began_ns = 0  # the current window
+        self._took_ns: dict[Party, int] = {}  # each client, in the current window
+        self._before_ns: dict[Party, int] = {}  # and in the window before
+        self._served: set[Party] = set()  # in one of these two
+        self._total_ns = self._total_before_ns = 0  # of all clients
+        self._rests_until_ns: dict[Party, int] = {}
+        self._delays_since_ns: dict[Party, int] = {}  # a dear request that was executed and not charged yet
+
+    def charge(self, client: Party, took_ns: int, *, now_ns: int, asked: bool = True) -> None:
+        """Serving the client took so long.  It rests if it has more than its part and others want theirs.
+
+        ``asked``: it asked for this or got an answer just now, so that it may soon ask for more.  A watch that is told
+        of somebody else's write did not.
+        """
+        if asked:
+            if client != self._latest:
+                self._latest, self._others_ns = client, self._latest_ns
+            self._latest_ns = now_ns
+        delay_ns = now_ns - self._delays_since_ns.pop(client, now_ns)
+        if not self._takes_more_than_its_part(client, max(took_ns, delay_ns), now_ns):
+            return
+        clients = self._clients
+        rested_until_ns = self._rests_until_ns.get(client, 0)
+        until_ns = max(now_ns, rested_until_ns) + 3 * took_ns * (clients - 1)
+        self._rests_until_ns[client] = max(
+            rested_until_ns,
+            min(until_ns, now_ns + REST_MAX_NS),
+            now_ns + min(delay_ns * clients, DEAR_REST_MAX_NS),
+        )
+
+    def delayed_others(self, client: Party, *, since_ns: int) -> None:
+        """Everybody waited for a dear request of this client, from then until the next charge, which is for it.
+
+        If others want their part, the client now waits longer than they did.  The time that this replica measures for
+        itself would not do: it leaves out how long peers, links and disks were busy.
+        """
+        self._delays_since_ns[client] = since_ns
+
+    def _takes_more_than_its_part(self, client: Party, took_ns: int, now_ns: int) -> bool:
+        """Count the time; True if others want theirs, and this client has a quarter more than its part."""
+        self._turn_over(now_ns)
+        self._served.add(client)
+        self._took_ns[client] = self._took_ns.get(client, 0) + took_ns
+        self._total_ns += took_ns
+        own = self._took_ns[client] + self._before_ns.get(client, 0)
+        return self.is_contended and 4 * self._clients * own > 5 * (self._total_ns + self._total_before_ns)
+
+    @property
+    def is_contended(self) -> bool:
+        """More than one client was served lately, or waits."""
+        if len(self._served) > 1 or len(self._waiting) > 1:
+            return True
+        return bool(self._served) and not self._served.issuperset(self._waiting)
+
+    @property
+    def _clients(self) -> int:
+        """How many were served lately, or wait: one that waits for a dear request has not been served for long."""
+        most = max(len(self._took_ns), len(self._before_ns), len(self._waiting))
+        return most if most > 1 else len(self._served.union(self._waiting))
+
+    def resting(self, now_ns: int) -> dict[Party, int]:
+        """The clients that rest, and until when."""
+        if not self._rests_until_ns:
+            return {}
+        resting = {client: self.rests_until_ns(client) for client in self._rests_until_ns}
+        return {client: until_ns for client, until_ns in resting.items() if until_ns > now_ns}
+
+    def rests_until_ns(self, client: Party) -> int:
+        """When the client may be served again, unless others ask meanwhile; in the past if it may be now."""
+        until_ns = self._rests_until_ns.get(client, 0)
+        if len(self._waiting) > (client in self._waiting):
+            return until_ns
+        others_ns = self._others_ns if client == self._latest else self._latest_ns
+        return min(until_ns, others_ns + QUIET_NS)
+
+    def may_rest_elsewhere(self, client: Party, now_ns: int) -> bool:
+        """Whether another replica, which was busy at other times, may let the client rest now."""
+        return client in self._rests_until_ns and now_ns < self._rests_until_ns[client] + _LATELY_NS
+
+    def _turn_over(self, now_ns: int) -> None:
+        if now_ns < self._began_ns + WINDOW_NS:
+            return
+        is_next = now_ns < self._began_ns + 2 * WINDOW_NS
+        self._before_ns = self._took_ns if is_next else {}
+        self._total_before_ns = self._total_ns if is_next else 0
+        self._took_ns, self._total_ns = {}, 0
+        self._served = set(self._before_ns)
+        self._began_ns = now_ns
+        lately_ns = now_ns - _LATELY_NS
+        self._rests_until_ns = {client: until for client, until in self._rests_until_ns.items() if until > lately_ns}

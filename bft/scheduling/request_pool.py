@@ -1,0 +1,525 @@
+"""Requests that this replica has heard of and that are not executed yet, oldest first."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from bft.core.context import Context
+from bft.core.effects import Rejection
+from bft.protocol.messages import Authenticated, ClientKey, ReplicaId, Request, RequestId, RequestKind
+from bft.scheduling.fair_share import NAMELESS, FairShare, Party
+
+Origin: TypeAlias = ClientKey | ReplicaId | None  # the link on which a request came; None: an accepted proposal
+
+_JUDGED = 64  # how many of the oldest unproposed requests are judged; as many are relayed
+# A client with so many bytes in proposals waits for their execution while others want their share.  Otherwise a batch
+# full of the dearest requests would make everybody wait.
+_IN_FLIGHT_MAX = 1 << 18
+_OWED_MAX = 32 << 20  # bytes of one client: what the primary works off before any backup loses patience
+_DEAR = 1 << 16  # bytes of results, or work that took as long
+_DEAREST = 1 << 20  # the rest after a request has a bound, so what it costs beyond this makes no difference
+_DEAR_KEPT = 256  # clients with dear requests; those that have left go first
+_MAY_UPGRADE = (RequestKind.UPGRADE, RequestKind.PROPOSAL)
+_OPERATION_BYTES = 1000  # to execute an operation takes as long as to store so many bytes
+
+
+class RoundRobin:
+    """Request ids in one queue for each origin, served in turn: a busy origin waits behind itself alone.
+
+    Deviation (§4.2 does not say): requests of one link keep their order, those of different links do not.
+    """
+
+    def __init__(self) -> None:
+        self._queues: OrderedDict[Origin, OrderedDict[RequestId, None]] = OrderedDict()  # in order of their turns
+
+    def length(self, origin: Origin) -> int:
+        return len(self._queues.get(origin, ()))
+
+    def add(self, origin: Origin, request_id: RequestId) -> None:
+        if origin not in self._queues:
+            self._queues[origin] = OrderedDict()
+        self._queues[origin][request_id] = None
+
+    def lead(self, origin: Origin, request_id: RequestId) -> None:
+        """Put this one before all others."""
+        self.add(origin, request_id)
+        self._queues[origin].move_to_end(request_id, last=False)
+        self._queues.move_to_end(origin, last=False)
+
+    def discard(self, origin: Origin, request_id: RequestId) -> None:
+        queue = self._queues.get(origin)
+        if queue is not None:
+            queue.pop(request_id, None)
+            if not queue:
+                del self._queues[origin]
+
+    def next(self, has_to_wait: Callable[[RequestId], bool] | None) -> tuple[Origin, RequestId] | None:
+        """The next id in turn, and whose turn it is; None if all that are looked at have to wait."""
+        for origin, queue in self._queues.items():
+            if has_to_wait is None:
+                return origin, next(iter(queue))
+            for request_id in islice(queue, 1 if isinstance(origin, bytes) else _JUDGED):  # a client waits as a whole
+                if not has_to_wait(request_id):
+                    return origin, request_id
+        return None
+
+    def pass_on(self, origin: Origin) -> None:
+        """The origin that was served now waits until all others were."""
+        if origin in self._queues:
+            self._queues.move_to_end(origin)
+
+    def newest(self, origin: Origin) -> RequestId | None:
+        queue = self._queues.get(origin)
+        return next(reversed(queue)) if queue else None
+
+    def clear(self) -> None:
+        self._queues.clear()
+
+
+class Account(Struct, gc=False):
+    """The pending requests of one client, in sum; sizes as in ``PendingRequest``."""
+
+    party: Party
+    owed: int = 0  # size of all; the account is closed at 0
+    in_flight: int = 0  # size of those in proposals
+    unproposed: int = 0  # how many are in none
+    dear_since_ns: int | None = None  # since when ``in_flight`` is as much as a client may have
+
+
+class PendingRequest(Struct, gc=False):
+    """A request whose execution is owed; times monotonic."""
+
+    request: Authenticated[Request]
+    id: RequestId
+    size: int  # the cost of executing it, in bytes that cost as much to store
+    heard_ns: int
+    origin: Origin  # in whose share it counts
+    account: Account  # of the client that asks
+    proposed: bool  # in an accepted proposal of the current view
+    shown_ns: int | None = None  # when this replica relayed it to the primary of this view
+    held_against: bool = False  # the primary already has been blamed for this one
+    queued: tuple[Origin, ...] = ()  # in whose turns it may be proposed, while it is not
+    in_flight: int = 0  # its size while it is in a proposal
+    brought_by: tuple[Origin, ...] = ()  # the links on which it came
+
+
+class PendingRequests:
+    """Bounded in count, in bytes and for each origin; one request for each id (client, session, number).
+
+    No client can crowd out another.  When all places are taken, the origin that holds most gives one up, and requests
+    are proposed one of each origin in turn.  A backup that relays requests is an origin too, so what its timer waits
+    for is soon proposed.
+
+    A second request with the same id is the client's fault: the first one stays, and ordering either settles both.
+    Requests of accepted proposals are always taken, because the window and the limits of a batch bound them.  When the
+    table is full and such a request was known from its proposal alone, it is dropped again once the proposal is over:
+    its client asks again.
+    """
+
+    def __init__(self, context: Context, party_of: Callable[[ClientKey], Party]) -> None:
+        self._context = context
+        self._party_of = party_of
+        self._parameters = context.parameters
+        self._by_id: OrderedDict[RequestId, PendingRequest] = OrderedDict()  # in order of hearing
+        self._unproposed: OrderedDict[RequestId, None] = OrderedDict()  # in order of hearing
+        self._turns = RoundRobin()  # the unproposed ones, in the order of proposing
+        self._brought = RoundRobin()  # the unproposed ones, each under the origin that brought it
+        self._bytes = 0
+        self._of_origin: dict[Origin, list[int]] = {}  # [requests, bytes] that each link brought
+        self._accounts: dict[Party, Account] = {}  # of the clients that have a pending request
+        # What a client's latest requests cost beyond their size; the client that had a dear one last comes last.
+        self._costs: OrderedDict[Party, int] = OrderedDict()
+        self.shares = FairShare(self._accounts)  # the shell charges each client for the time that it takes
+        self._view_since_ns = -1  # when the view began, monotonic
+        self.oldest_since_ns = 0  # when the present oldest request became the oldest, monotonic
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    def __contains__(self, request_id: RequestId) -> bool:
+        return request_id in self._by_id
+
+    # --- taking requests in
+
+    def add(self, request: Authenticated[Request], *, origin: ClientKey | ReplicaId) -> bool:
+        """Owe this request's execution; False if it was refused.  One that is known already is still owed."""
+        request_id = request.message.id
+        known = self._by_id.get(request_id)
+        if known is not None:
+            if known.request.digest != request.digest:
+                self._context.refuse(origin, request, Rejection.CONFLICTING)
+                return False
+            self._context.is_counted = origin not in known.brought_by
+            if origin not in known.brought_by:
+                known.brought_by += (origin,)
+            self._also_wanted_by(origin, known)
+            return True
+        party = self._party_of(request.message.client)
+        is_too_much = party != NAMELESS and self._owes_too_much(party, _size(request))
+        if is_too_much or not self._make_room(len(request.payload), origin):
+            self._context.refuse(origin, request, Rejection.OVERLOADED)
+            return False
+        self._insert(request, request_id, origin=origin, proposed=False).brought_by = (origin,)
+        self._context.is_counted = True
+        return True
+
+    def add_proposed(self, requests: Iterable[Authenticated[Request]]) -> None:
+        """These are in an accepted proposal of the current view."""
+        for request in requests:
+            request_id = request.message.id
+            entry = self._by_id.get(request_id)
+            if entry is None:
+                entry = self._insert(request, request_id, origin=None, proposed=True)
+            else:
+                self._set_proposed(entry)
+            self._mark_in_flight(entry)
+
+    def _owes_too_much(self, party: Party, size: int) -> bool:
+        """Whether the primary could not work off all that this client asks for before a backup loses patience.
+
+        Beside others a client rests after each dear request, so it may not have many of them waiting.
+        """
+        account = self._account_of(party)
+        owed = account.owed + size
+        if party in self._costs and self.shares.is_contended:
+            owed += account.unproposed * min(self._costs[party], _DEAREST)
+        return owed > _OWED_MAX
+
+    def _make_room(self, size: int, origin: Origin) -> bool:
+        """Let the origins that hold most give way until ``size`` more bytes of this one fit."""
+        limits = self._parameters
+        requests, held = self._of_origin.get(origin, (0, 0))
+        if requests >= limits.pending_per_origin_max or held + size > limits.pending_bytes_per_origin_max:
+            return False
+        while len(self._by_id) >= limits.pending_requests_max or self._bytes + size > limits.pending_bytes_max:
+            if not self._drop_one_of_the_largest(than=(requests + 1, held + size)):
+                return False
+        return True
+
+    def _is_over(self) -> bool:
+        limits = self._parameters
+        return len(self._by_id) > limits.pending_requests_max or self._bytes > limits.pending_bytes_max
+
+    def _drop_one_of_the_largest(self, *, than: tuple[int, int]) -> bool:
+        """Drop the newest unproposed request of the origin that holds most; False if none holds more than that.
+
+        A request that another origin brought stays, even if this one waits for it too.
+        """
+        short = 0 if len(self._by_id) >= self._parameters.pending_requests_max else 1  # of requests, or of bytes
+        able = [origin for origin in self._of_origin if self._brought.length(origin)]
+        largest = max(able, key=lambda origin: self._of_origin[origin][short], default=None)
+        newest = self._brought.newest(largest)
+        if newest is None or self._of_origin[largest][short] <= than[short]:
+            return False
+        self.remove(newest)
+        return True
+
+    def _also_wanted_by(self, origin: Origin, known: PendingRequest) -> None:
+        """A backup waits for this request too, so it may also be proposed in that backup's turn."""
+        if (
+            isinstance(origin, int)
+            and not known.proposed
+            and origin not in known.queued
+            and self._turns.length(origin) < self._parameters.pending_per_origin_max
+        ):
+            known.queued += (origin,)
+            self._turns.add(origin, known.id)
+
+    # --- proposing
+
+    @property
+    def ready_count(self) -> int:
+        """How many requests may be proposed now."""
+        return len(self._unproposed) - sum(self._account_of(party).unproposed for party in self._held_back())
+
+    @property
+    def ready_ns(self) -> int | None:
+        """When the first client that rests may be served again; None if no request waits for that."""
+        resting = self.shares.resting(self._context.now_ns)
+        waiting = [until_ns for party, until_ns in resting.items() if self._account_of(party).unproposed]
+        return min(waiting, default=None)
+
+    def _held_back(self) -> set[Party]:
+        """The clients whose requests wait though there is room, because others want their share."""
+        if not self.shares.is_contended:
+            return set()
+        full = [party for party, account in self._accounts.items() if account.in_flight >= _IN_FLIGHT_MAX]
+        return {*self.shares.resting(self._context.now_ns), *full}
+
+    def take(self) -> tuple[Authenticated[Request], ...]:
+        """Unproposed requests, one of each origin in turn, up to the limits of a batch; they now count as proposed."""
+        taken: list[Authenticated[Request]] = []
+        size = 0
+        held_back = self._held_back()
+
+        def has_to_wait(request_id: RequestId) -> bool:
+            return self._by_id[request_id].account.party in held_back
+
+        while (following := self._turns.next(has_to_wait if held_back else None)) is not None:
+            origin, request_id = following
+            entry = self._by_id[request_id]
+            size += len(entry.request.payload)
+            if taken and (size > self._parameters.batch_bytes_max or len(taken) >= self._parameters.batch_requests_max):
+                break
+            self._turns.pass_on(origin)
+            self._set_proposed(entry)
+            taken.append(entry.request)
+            self._mark_in_flight(entry)
+            if entry.account.in_flight >= _IN_FLIGHT_MAX and self.shares.is_contended:
+                held_back.add(entry.account.party)
+        return tuple(taken)
+
+    # --- letting go
+
+    def remove(self, *request_ids: RequestId) -> None:
+        """Requests with these ids were executed, or never can be."""
+        by_id = self._by_id
+        oldest = next(iter(by_id), None)
+        for request_id in request_ids:
+            gone = by_id.pop(request_id, None)
+            if gone is None:
+                continue
+            if not gone.proposed:
+                self._set_proposed(gone)
+            self._clear_in_flight(gone)
+            account, length = gone.account, len(gone.request.payload)
+            account.owed -= gone.size
+            if not account.owed:
+                del self._accounts[account.party]
+            self._bytes -= length
+            share = self._of_origin[gone.origin]
+            share[0] -= 1
+            share[1] -= length
+            if not share[0]:
+                del self._of_origin[gone.origin]
+        if oldest is not None and oldest not in by_id:
+            self.oldest_since_ns = self._context.now_ns
+
+    def on_executed(self, requests: Sequence[Authenticated[Request]], costs: Sequence[int]) -> None:
+        """The first of a batch's requests were executed, each with so many bytes of results, or work that took as long.
+
+        The others lead the next batch.
+        """
+        self.remove(*[request.message.id for request in requests[: len(costs)]])
+        if self._costs or max(costs, default=0) > _DEAR:
+            for request, cost in zip(requests, costs, strict=False):
+                self.note_cost(request.message.client, cost)
+        if len(costs) < len(requests):
+            self.put_back(requests[len(costs) :])
+
+    def note_cost(self, client: ClientKey, cost: int) -> None:
+        """Expect the client's next requests to cost at least half as much each, because no request tells its cost.
+
+        A client that sends dear and cheap ones in turn gains nothing.
+        """
+        party = self._party_of(client)
+        expected = max(cost, self._costs.pop(party, 0) // 2)
+        if expected > _DEAR:
+            self._costs[party] = expected
+            if len(self._costs) > _DEAR_KEPT:
+                self._costs.popitem(last=False)
+
+    def put_back(self, requests: Sequence[Authenticated[Request]]) -> None:
+        """These were ordered but not executed: those that are pending here lead the next batch."""
+        for request in reversed(requests):
+            entry = self._by_id.get(request.message.id)
+            if entry is not None and entry.origin is None and self._is_over():
+                self.remove(request.message.id)
+            elif entry is not None:
+                self._set_proposed(entry)  # catch-up brings batches with requests that are unproposed here
+                self._set_unproposed(entry)
+                entry.shown_ns = None
+                self._unproposed.move_to_end(request.message.id, last=False)
+                self._turns.lead(entry.origin, request.message.id)
+
+    def pass_over(self, requests: Iterable[Authenticated[Request]]) -> None:
+        """The watermarks moved beyond the proposal of these, and it was not executed here: others did that."""
+        for request in requests:
+            entry = self._by_id.get(request.message.id)
+            if entry is not None and entry.origin is None:
+                self.remove(request.message.id)
+
+    def enter_view(self) -> None:
+        """In the new view nothing is proposed yet, and every request gets the full time again.
+
+        An order to upgrade is not owed any more, unless its administrator repeats it: if too few replicas know the next
+        version, no primary can have it agreed on, and view would follow view for ever.  A proposal may be about one.
+        """
+        for request in [r for r in self.requests() if r.message.kind in _MAY_UPGRADE]:
+            self.remove(request.message.id)
+        if self._is_over():
+            for request_id in [i for i, entry in reversed(self._by_id.items()) if entry.origin is None]:
+                self.remove(request_id)
+                if not self._is_over():
+                    break
+        self._turns.clear()
+        self._brought.clear()
+        self._unproposed.clear()
+        for account in self._accounts.values():
+            account.unproposed = 0
+        now_ns = self._context.now_ns
+        for entry in self._by_id.values():
+            entry.heard_ns = now_ns
+            entry.shown_ns, entry.held_against = None, False
+            self._set_unproposed(entry)
+        self.oldest_since_ns = self._view_since_ns = now_ns
+
+    # --- judging the primary
+
+    def show(self, request: Authenticated[Request]) -> None:
+        """Note that we relay the request now to the primary, which may not have known it before."""
+        entry = self._by_id.get(request.message.id)
+        if entry is not None and entry.shown_ns is None:
+            entry.shown_ns = self._context.now_ns
+
+    def judge(self, batch: Sequence[Authenticated[Request]], *, in_turn: bool, shown_by_ns: int) -> bool | None:
+        """Whether an accepted proposal shows a late primary; None if it shows nothing either way.
+
+        It does if we showed the primary a request by ``shown_by_ns`` that comes only now, or that even this proposal
+        leaves out.  Each request is held against the primary once.  Call this before ``add_proposed``.
+        ``in_turn``: no earlier proposal is missing here, so a request that this one leaves out is in none.
+        """
+        limits = self._parameters
+        size = sum(len(request.payload) for request in batch)
+        if len(batch) >= limits.batch_requests_max or 2 * size >= limits.batch_bytes_max:
+            return None  # the batch is full, so some requests have to wait
+        here = {request.message.id for request in batch}
+        candidates = [entry for request_id in here if (entry := self._by_id.get(request_id)) is not None]
+        if in_turn:
+            oldest = islice(self._unproposed, _JUDGED)
+            candidates += [self._by_id[request_id] for request_id in oldest if request_id not in here]
+        shown = [entry for entry in candidates if not entry.proposed and entry.shown_ns is not None]
+        shown = [entry for entry in shown if not self._may_be_held_back(entry.account)]
+        late = [entry for entry in shown if entry.shown_ns is not None and entry.shown_ns <= shown_by_ns]
+        if any(not entry.held_against for entry in late):
+            for entry in late:
+                entry.held_against = True
+            return True
+        return False if in_turn and not late and any(entry.request.message.id in here for entry in shown) else None
+
+    def _may_be_held_back(self, account: Account) -> bool:
+        """The primary may let this client wait for others, so its requests say nothing about the primary."""
+        may_rest = self.shares.may_rest_elsewhere(account.party, self._context.now_ns)
+        is_dear = account.party in self._costs or account.owed >= _IN_FLIGHT_MAX
+        return may_rest or (is_dear and self.shares.is_contended)
+
+    @property
+    def oldest_may_wait(self) -> bool:
+        """The primary may have others served before the oldest request."""
+        if not self.shares.is_contended or self.oldest is None:
+            return False
+        return self._may_be_held_back(self._by_id[self.oldest].account)
+
+    @property
+    def owes_earlier_views(self) -> bool:
+        """A request that was waiting when the view began is still not executed."""
+        return bool(self._by_id) and self.oldest_heard_ns <= self._view_since_ns
+
+    def longest_wait_ns(self, requests: Iterable[Authenticated[Request]]) -> int | None:
+        """How long the first of these has waited in this view; None: we knew them from their proposal alone."""
+        known = [self._by_id.get(request.message.id) for request in requests]
+        waits = [self._context.now_ns - entry.heard_ns for entry in known if entry and entry.origin is not None]
+        return max(waits, default=None)
+
+    # --- reading
+
+    @property
+    def oldest(self) -> RequestId | None:
+        """The request that the timer waits for."""
+        return next(iter(self._by_id), None)
+
+    @property
+    def oldest_heard_ns(self) -> int:
+        """When this replica heard of the oldest request, or the view began; there must be one."""
+        return next(iter(self._by_id.values())).heard_ns
+
+    @property
+    def unproposed_count(self) -> int:
+        return len(self._unproposed)
+
+    @property
+    def has_unproposed(self) -> bool:
+        return bool(self._unproposed)
+
+    def unproposed(self, limit: int, *, heard_before_ns: int) -> list[Authenticated[Request]]:
+        """The oldest that no accepted proposal contains, of those heard of until then."""
+        oldest = [self._by_id[request_id] for request_id in islice(self._unproposed, limit)]
+        return [entry.request for entry in oldest if entry.heard_ns <= heard_before_ns]
+
+    def requests(self) -> list[Authenticated[Request]]:
+        """All of them, oldest first."""
+        return [entry.request for entry in self._by_id.values()]
+
+    # --- inner workings
+
+    def _account_of(self, party: Party) -> Account:
+        """An empty account if the client has no pending request."""
+        return self._accounts.get(party) or Account(party)
+
+    def _mark_in_flight(self, entry: PendingRequest) -> None:
+        """It is in a proposal.  Backups note that too, so that they know which clients the primary lets rest."""
+        account = entry.account
+        if not entry.in_flight and account.party != NAMELESS:  # without a session no request is dear, however long
+            entry.in_flight = entry.size + self._costs.get(account.party, 0)
+            account.in_flight += entry.in_flight
+            if account.in_flight >= _IN_FLIGHT_MAX and account.dear_since_ns is None:
+                account.dear_since_ns = self._context.now_ns
+
+    def _clear_in_flight(self, entry: PendingRequest) -> None:
+        """It is in no proposal any more."""
+        account = entry.account
+        account.in_flight -= entry.in_flight
+        entry.in_flight = 0
+        if account.dear_since_ns is not None and account.in_flight < _IN_FLIGHT_MAX:
+            self.shares.delayed_others(account.party, since_ns=account.dear_since_ns)
+            account.dear_since_ns = None
+
+    def _set_proposed(self, entry: PendingRequest) -> None:
+        if entry.proposed:
+            return
+        entry.proposed = True
+        del self._unproposed[entry.id]
+        entry.account.unproposed -= 1
+        self._brought.discard(entry.origin, entry.id)
+        for origin in entry.queued:
+            self._turns.discard(origin, entry.id)
+        entry.queued = ()
+
+    def _set_unproposed(self, entry: PendingRequest) -> None:
+        """It waits for the turn of the origin that brought it, and for no other."""
+        self._clear_in_flight(entry)
+        entry.proposed = False
+        entry.queued = (entry.origin,)
+        entry.account.unproposed += 1
+        self._unproposed[entry.id] = None
+        self._turns.add(entry.origin, entry.id)
+        self._brought.add(entry.origin, entry.id)
+
+    def _insert(
+        self, request: Authenticated[Request], request_id: RequestId, *, origin: Origin, proposed: bool
+    ) -> PendingRequest:
+        if not self._by_id:
+            self.oldest_since_ns = self._context.now_ns
+        party = self._party_of(request.message.client)
+        account = self._accounts.get(party) or self._accounts.setdefault(party, Account(party))
+        entry = PendingRequest(request, request_id, _size(request), self._context.now_ns, origin, account, proposed)
+        self._by_id[request_id] = entry
+        if not proposed:
+            self._set_unproposed(entry)
+        account.owed += entry.size
+        length = len(request.payload)
+        self._bytes += length
+        share = self._of_origin.setdefault(origin, [0, 0])
+        share[0] += 1
+        share[1] += length
+        return entry
+
+
+def _size(request: Authenticated[Request]) -> int:
+    """The cost of executing it, in bytes that cost as much to store."""
+    return len(request.payload) + _OPERATION_BYTES * len(request.message.operations)

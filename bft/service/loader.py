@@ -1,0 +1,50 @@
+"""Finds the service that a configuration names."""
+
+import importlib
+from collections.abc import Mapping
+from typing import Final
+
+from bft.service.state_machine import StateMachine
+
+KEY_VALUE: Final = "bft.kv:KeyValue"  # the built-in service
+
+
+class ServiceNotFound(ValueError):
+    """`service` names no usable service; the message says why in one line."""
+
+
+def load_service(name: str, options: Mapping[str, object] | None = None) -> StateMachine:
+    """Return a new instance of the service that `name`, as "package.module:Class", says, made with `options`.
+
+    Raises ServiceNotFound.
+    """
+    module_name, class_name = parts_of(name)
+    try:
+        module = importlib.import_module(module_name)
+    except ModuleNotFoundError as error:
+        raise ServiceNotFound(
+            f'service = "{name}": {error}: install it for this Python, or put its directory on PYTHONPATH'
+        ) from error
+    except Exception as error:  # the module is the operator's code and may raise anything when imported
+        raise ServiceNotFound(f'service = "{name}": importing {module_name} failed: {_one_line(error)}') from error
+    service_class = getattr(module, class_name, None)
+    if service_class is None:
+        raise ServiceNotFound(f'service = "{name}": module {module_name} has no {class_name}')
+    if not (isinstance(service_class, type) and issubclass(service_class, StateMachine)):
+        raise ServiceNotFound(f'service = "{name}": {class_name} is not a subclass of bft.service.StateMachine')
+    try:
+        return service_class(**(options or {}))
+    except Exception as error:  # as above
+        raise ServiceNotFound(f'service = "{name}": {class_name}() failed: {_one_line(error)}') from error
+
+
+def parts_of(name: str) -> tuple[str, str]:
+    """Return the module and the class that "package.module:Class" names.  Raises ServiceNotFound."""
+    module_name, colon, class_name = name.partition(":")
+    if not colon or not all(part.isidentifier() for part in (*module_name.split("."), class_name)):
+        raise ServiceNotFound(f'service = "{name}": write it as "package.module:Class"')
+    return module_name, class_name
+
+
+def _one_line(error: Exception) -> str:
+    return " ".join(f"{type(error).__name__}: {error}".split())

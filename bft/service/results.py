@@ -1,0 +1,61 @@
+"""The encoding of an operation's result: `0x00 value`, or `0x01` and MessagePack `[code, message]`."""
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+from bft.messagepack import pack_strict, unpack_bounded
+from bft.service.state_machine import CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX
+
+_OK: Final = b"\x00"
+_ERROR: Final = b"\x01"
+_UTF8_BYTES_MAX: Final = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Ok:
+    """The operation took effect; `value` is what the service returned."""
+
+    value: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Error:
+    """The operation was refused and changed nothing."""
+
+    code: str
+    message: str
+
+
+def encode_ok(value: bytes) -> bytes:
+    """Return the result of an operation that took effect."""
+    return _OK + value
+
+
+def encode_all_ok(values: list[bytes]) -> list[bytes]:
+    """As `encode_ok` for each."""
+    return [_OK + value for value in values]
+
+
+def encode_error(code: str, message: str) -> bytes:
+    """Return the result of a refused operation; limits on both as for `ApplicationError`."""
+    return _ERROR + pack_strict([code, message])
+
+
+def decode_result(encoded: bytes) -> Ok | Error:
+    """Return the result that `encoded` holds; ValueError if it holds none."""
+    kind = encoded[:1]
+    if kind == _OK:
+        return Ok(encoded[1:])
+    if kind == _ERROR:
+        match _unpacked(encoded[1:]):
+            case [str(code), str(message)]:
+                return Error(code, message)
+    raise ValueError("not an encoded result")
+
+
+def _unpacked(error: bytes) -> Any:
+    try:
+        text_max = max(CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX) * _UTF8_BYTES_MAX
+        return unpack_bounded(error, array_max=2, text_max=text_max, bytes_max=0)
+    except ValueError as malformed:
+        raise ValueError("not an encoded error result") from malformed

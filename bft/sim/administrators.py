@@ -1,0 +1,129 @@
+"""Administrators of a simulated world who decide together, some of them hostile, and the judge of what they did.
+
+All clients of the run decide, the hostile ones too.  These are always fewer than the threshold, so every order that is
+carried out has the approval of a correct one.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import defaultdict
+from collections.abc import Sequence
+
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.administrators import ADMINISTRATORS_KEY, Administrators, decode, encode_admission
+from bft.governance.pending_commands import Proposal, decode_proposals, encode_decision
+from bft.protocol.messages import Authenticated, Batch, ClientKey, Digest, Request, RequestKind, Seq
+from bft.service.results import Ok, decode_result
+from bft.sim.scheduler import SECOND
+from bft.sim.symbolic import symbolic_name
+
+_DECIDES = 0.3  # of a client's requests
+_VALID_NS = 5 * SECOND
+
+
+def first_administrators(threshold: int, clients: Sequence[ClientKey]) -> bytes:
+    """The record of the state that the run begins with."""
+    return Administrators.of(threshold, {symbolic_name(key): key for key in clients}).record
+
+
+class Decider:
+    """A correct administrator.  It approves what correct ones propose, and keeps them all among the administrators."""
+
+    def __init__(
+        self, seed: str, key: ClientKey, *, correct: Sequence[ClientKey], hostile: Sequence[ClientKey]
+    ) -> None:
+        self.random = random.Random(f"administrator {seed}")
+        self._name = symbolic_name(key)
+        self._correct = list(correct)
+        self._hostile = list(hostile)
+        self._friends = {symbolic_name(key) for key in correct}
+        self._waiting: list[Digest] = []  # proposals that it is going to approve
+
+    def next(self, rights: bytes) -> bytes | None:
+        """A request about proposals, if it has a mind to decide now; `rights` is an order that it might propose."""
+        chance = self.random
+        if chance.random() > _DECIDES:
+            return None
+        if self._waiting:
+            return encode_decision("approve", self._waiting.pop())
+        if chance.random() < 0.4:
+            return encode_decision("show")
+        kind, order = chance.choice(((RequestKind.RIGHTS, rights), (RequestKind.ADMISSION, self._admission())))
+        return encode_decision("propose", int(kind), order, _VALID_NS)
+
+    def _admission(self) -> bytes:
+        chance = self.random
+        stranger = f"stranger {chance.randrange(3)}"
+        others = [key for key in self._hostile if chance.random() < 0.7]
+        deciding = [[symbolic_name(key), key] for key in (*self._correct, *others)]
+        threshold = chance.randint(max(2, len(self._hostile) + 1), len(self._correct))
+        return chance.choice(
+            (
+                encode_admission("admit", stranger, chance.randbytes(32), False),
+                encode_admission("expel", stranger),
+                encode_admission("administrators", threshold, deciding),
+            )
+        )
+
+    def hear(self, results: Sequence[bytes]) -> None:
+        """The cluster's answer to one of its requests."""
+        answer = decode_result(results[0]) if results else None
+        if isinstance(answer, Ok):
+            time_ns, _, found = decode_proposals(answer.value)
+            self._waiting = [proposal.digest for proposal in found if self._likes(proposal, time_ns)]
+
+    def _likes(self, proposal: Proposal, time_ns: int) -> bool:
+        return proposal.is_open(time_ns) and proposal.proposer in self._friends and self._name not in proposal.approvals
+
+
+class Decisions:
+    """Nothing is carried out that too few administrators have signed, by what they sent and not by what the state says.
+
+    `least`: the lowest threshold that there ever is.
+    """
+
+    def __init__(self, least: int) -> None:
+        self._least = least
+        self._proposed: defaultdict[tuple[int, bytes], set[ClientKey]] = defaultdict(set)
+        self._approved: defaultdict[Digest, set[ClientKey]] = defaultdict(set)
+        self._judged: set[Digest] = set()
+        self._judged_until: Seq = -1
+        self._ruled: tuple[bytes | None, bytes | None] | None = None  # administrators and rights there
+
+    def on_executed(self, batch: Batch) -> None:
+        """Note what administrators signed."""
+        for request in batch.requests:
+            if request.message.kind is RequestKind.PROPOSAL:
+                self._note(request)
+
+    def _note(self, request: Authenticated[Request]) -> None:
+        match decode(request.message.operations[0]):  # a hostile client may have sent anything
+            case ["propose", int(kind), bytes(order), _]:
+                self._proposed[kind, order].add(request.message.client)
+            case ["approve", bytes(digest)]:
+                self._approved[digest].add(request.message.client)
+
+    def wrong(self, state: ReplicatedState, seq: Seq) -> str | None:
+        """What is wrong with a correct replica's state after `seq`; None: nothing.
+
+        Only the replica that is ahead is judged, because the others have to follow it anyway.
+        """
+        if seq <= self._judged_until:
+            return None
+        self._judged_until = seq
+        ruled = state.get_system(ADMINISTRATORS_KEY), state.get_system(b"rights")
+        if ruled == self._ruled:
+            return None
+        records = [record for _, record in state.range_system(b"proposal/")]
+        done = [proposal for proposal in map(Proposal.decode, records) if proposal.outcome == b"\0"]
+        fresh = [proposal for proposal in done if proposal.digest not in self._judged]
+        if self._ruled is not None and not fresh:
+            return "rights or administrators changed, and nobody had approved it"
+        for proposal in fresh:
+            signers = self._proposed[proposal.kind, proposal.order] | self._approved[proposal.digest]
+            if len(signers) < self._least:
+                return f"{len(signers)} administrators signed what was carried out, and it takes {self._least}"
+            self._judged.add(proposal.digest)
+        self._ruled = ruled
+        return None

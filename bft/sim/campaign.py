@@ -1,0 +1,138 @@
+"""A campaign of the simulator: many seeds, in several processes, and the summary of their results."""
+
+import multiprocessing
+import os
+import signal
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from multiprocessing import resource_tracker
+
+from bft.errors import InvalidArgument
+from bft.sim import simulation
+from bft.sim.options import Family, Options
+from bft.sim.violation import Violation
+
+
+@dataclass(frozen=True, slots=True)
+class SeedResult:
+    """The result of one seed."""
+
+    seed: int
+    n: int
+    violation: str | None  # None: everything held
+    events: int
+    virtual_ms: int
+    accepted: int
+    view_changes: int
+    accused: int
+    families: tuple[str, ...]
+    trace_hash: str
+    options: str  # expanded; empty unless it failed
+    coverage: dict[str, int] = field(default_factory=dict)  # buckets of bft.sim.coverage, how often each
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """The results of all seeds."""
+
+    results: tuple[SeedResult, ...]
+    seconds: float
+
+    @property
+    def violations(self) -> list[SeedResult]:
+        return [result for result in self.results if result.violation is not None]
+
+    @property
+    def coverage(self) -> Counter[str]:
+        """How often each bucket of `bft.sim.coverage` occurred."""
+        counts: Counter[str] = Counter()
+        for result in self.results:
+            counts.update(result.coverage)
+        return counts
+
+
+@dataclass(frozen=True, slots=True)
+class Draw:
+    """The choices from which the seeds draw."""
+
+    families: tuple[str, ...]
+    behaviours: tuple[tuple[int, str], ...] = ()  # by replica: these in place of the replicas that are faulty for good
+
+    def options(self, seed: int, n: int) -> Options:
+        """The options of a run.  Raises InvalidArgument when more replicas are faulty than any promise holds for."""
+        options = Options.draw(seed, n, tuple(Family(family) for family in self.families))
+        if not self.behaviours:
+            return options
+        try:
+            return replace(options, byzantine=self.behaviours, crash_stop=(), twins=(), rounds=())
+        except ValueError as error:
+            raise InvalidArgument(str(error)) from error
+
+
+def run_seed(task: tuple[int, int, Draw]) -> SeedResult:
+    """Run one drawn seed: (seed, n, what it draws from)."""
+    seed, n, draw = task
+    options = draw.options(seed, n)
+    drawn = tuple(str(family) for family in options.families)
+    try:
+        run = simulation.simulate(options)
+    except Violation as violation:
+        virtual_ms = violation.now_ns // 1_000_000
+        described = options.describe()
+        return SeedResult(seed, n, str(violation), violation.event, virtual_ms, 0, 0, 0, drawn, "", described)
+    return SeedResult(
+        seed=seed,
+        n=n,
+        violation=None,
+        events=run.events,
+        virtual_ms=run.virtual_ns // 1_000_000,
+        accepted=run.accepted,
+        view_changes=run.view_changes,
+        accused=len(run.accused),
+        families=drawn,
+        trace_hash=run.trace_hash,
+        options="",
+        coverage=run.coverage,
+    )
+
+
+def run_seeds(seeds: Sequence[int], sizes: Sequence[int], *, jobs: int, draw: Draw) -> Iterator[SeedResult]:
+    """Every seed with every cluster size, as they finish; with `jobs` 0, one process for each core."""
+    tasks = [(seed, n, draw) for n in sizes for seed in seeds]
+    jobs = jobs or multiprocessing.cpu_count()
+    if jobs == 1:
+        yield from map(run_seed, tasks)
+        return
+    # Ctrl-C reaches every process of a terminal.  Workers inherit that it is held back, and end with the pool.
+    with _safe_path():
+        resource_tracker.ensure_running()  # which would let it pass again if the pool started it
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    try:
+        # spawned, not forked: a fresh interpreter a worker, whatever threads this one has
+        with _safe_path(), multiprocessing.get_context("spawn").Pool(jobs) as pool:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
+            yield from pool.imap_unordered(run_seed, tasks)
+    finally:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
+
+
+def within(budget: float | None, results: Iterator[SeedResult], started: float) -> Iterator[SeedResult]:
+    """The results that come in time; an abandoned generator ends its processes."""
+    for result in results:
+        yield result
+        if budget is not None and time.monotonic() - started >= budget:
+            return
+
+
+@contextmanager
+def _safe_path() -> Iterator[None]:
+    """Keep the processes that start within the block from importing anything from the current directory."""
+    before = os.environ.get("PYTHONSAFEPATH", "")
+    os.environ["PYTHONSAFEPATH"] = "1"  # as `python -P`, which multiprocessing has no setting for
+    try:
+        yield
+    finally:
+        os.environ["PYTHONSAFEPATH"] = before

@@ -1,0 +1,400 @@
+"""Simulated clients: sessions, several requests in flight, retries to all, acceptance at f+1 equal outcomes."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from bft.client.protocol.collector import ReplyCollector, ViewTracker
+from bft.client.protocol.primary_probe import PrimaryProbe
+from bft.client.protocol.session import SessionWindow
+from bft.core.quorum import Quorums
+from bft.governance.access_control import encode_order
+from bft.protocol.messages import (
+    Authenticated,
+    ClientKey,
+    Outcome,
+    Refusal,
+    ReplicaId,
+    ReplyStatus,
+    Request,
+    RequestKind,
+    Seq,
+)
+from bft.service.results import Ok, decode_result
+from bft.sim.administrators import Decider
+from bft.sim.byzantine_clients import ClientBehaviour, ClientContext
+from bft.sim.conspiracy import Conspiracy
+from bft.sim.history import Action, Cas, Operation, Put, Range, Witness
+from bft.sim.observed_state import UPGRADED
+from bft.sim.options import Options
+from bft.sim.recorder import decoded, encoded
+from bft.sim.scheduler import MS, SECOND, WALL_EPOCH_NS, Scheduler
+from bft.sim.symbolic import (
+    Authority,
+    ClientSigner,
+    Registry,
+    symbolic_certificate,
+    symbolic_change,
+    symbolic_name,
+)
+from bft_crypto.merkle import verify_inclusion
+
+_RETRY_NS = 700 * MS
+_DELAY_NS = 5 * MS  # of a message; where it takes longer, Byzantine clients strike as much less often
+_KEYS = 5  # few, so that operations of different clients meet
+_NEXT_KEY = 1000  # between the numbers of one client's keys
+_SESSIONS_OF_A_KEY = 5
+_RIGHTS_CHANGED = 0.15  # of a client's requests
+_STRANGERS = 100  # certificates that nobody uses, revoked while a Byzantine client strikes
+
+Transmit = Callable[[int, ReplicaId, Authenticated[Request]], None]
+OnAccepted = Callable[[Request, Outcome], None]
+
+
+@dataclass(frozen=True, slots=True)
+class _InFlight:
+    """A request that has no result yet."""
+
+    signed: Authenticated[Request]
+    actions: tuple[Action, ...]  # none in a registration or revocation
+    collector: ReplyCollector
+    submitted_ns: int
+    to_all: bool  # at once
+
+
+class SimulatedClient:
+    """A correct client that wants `options.requests` requests done.
+
+    It signs no operation twice, so that the checker can tell all operations apart.  After `options.session_requests`
+    requests it opens another session, as a program does that starts again.  Now and then it does so under a new
+    certificate, has the old one revoked, and makes sure that the old one is refused.  With `options.rights` it also
+    changes who may do what: a refused operation counts as done.
+    """
+
+    def __init__(
+        self,
+        index: int,
+        *,
+        options: Options,
+        scheduler: Scheduler,
+        registry: Registry,
+        authority: Authority,
+        transmit: Transmit,
+        on_accepted: OnAccepted,
+    ) -> None:
+        self.index = index
+        self._name = f"client {index}"
+        self.key = registry.client_key(index)
+        self.keys = [self.key]  # all that it ever had
+        self.accepted = 0  # requests, without registrations
+        self.latencies_ns: list[int] = []
+        self._options = options
+        self._scheduler = scheduler
+        self._random = scheduler.random
+        self._registry = registry
+        self._authority = authority
+        self._transmit = transmit
+        self._on_accepted = on_accepted
+        self._quorums = Quorums.of(options.n)
+        self._views = ViewTracker(self._quorums)
+        self._fast_reads = options.parameters.fast_reads
+        self._probe = PrimaryProbe(self._random.random)
+        self._ruler = random.Random(f"rights {options.seed} {index}") if options.rights else None
+        self._decider = _decider(options, registry, index) if options.administrators else None
+        self._issued = 0
+        self._issued_before = 0  # in earlier sessions
+        self._sessions = 0
+        self._former_key: ClientKey | None = None  # to be revoked
+        self._window: SessionWindow | None = None
+        self._collecting: dict[tuple[int, int], _InFlight] = {}
+        self._told: list[Operation] = []
+        self._last_known: dict[bytes, bytes] = {}  # value by key, of what it wrote itself: compare-and-swaps expect it
+
+    @property
+    def done(self) -> bool:
+        return self.accepted == self._options.requests and not self._collecting
+
+    @property
+    def waiting(self) -> list[tuple[int, int]]:
+        """(session, number) of each request without a result."""
+        return list(self._collecting)
+
+    @property
+    def history(self) -> list[Operation]:
+        """What the client asked for and was told; without a result the outcome is unknown."""
+        unknown = [
+            Operation(self._name, action, entry.submitted_ns)
+            for entry in self._collecting.values()
+            for action in entry.actions
+        ]
+        return self._told + unknown
+
+    def start(self) -> None:
+        self._register()
+
+    def _register(self) -> None:
+        self._submit(self._registration(self.key))
+
+    def _registration(self, key: ClientKey) -> Request:
+        nonce = WALL_EPOCH_NS + self._scheduler.now_ns
+        return Request(key, 0, nonce, 0, RequestKind.REGISTER, (symbolic_certificate(key),))
+
+    def _next(self) -> None:
+        """Submit another request, if the session's window and `in_flight` allow it, and come back later."""
+        window = self._window
+        if window is None or self._issued == self._options.requests:
+            return
+        if self._issued - self._issued_before == self._options.session_requests > 0:
+            if not self._collecting:
+                self._move()
+                return
+        elif window.is_open and len(self._collecting) < self._options.in_flight:
+            if self._ruler is not None and self._ruler.random() < _RIGHTS_CHANGED:
+                order = _order_about_rights(symbolic_name(self.key), self._ruler)
+                self._submit_in_session(window, RequestKind.RIGHTS, (order,))
+                self._scheduler.after(MS, self._next)
+                return
+            order = _order_about_rights(symbolic_name(self.key), self._decider.random) if self._decider else b""
+            if self._decider is not None and (decision := self._decider.next(order)) is not None:
+                self._submit_in_session(window, RequestKind.PROPOSAL, (decision,))
+                self._scheduler.after(MS, self._next)
+                return
+            self._issued += 1
+            count = self._random.randint(1, self._options.operations)
+            actions = tuple(self._action(f"{self.index}/{self._issued}/{i}".encode()) for i in range(count))
+            self._submit_in_session(window, RequestKind.APPLICATION, tuple(map(encoded, actions)), actions)
+        self._scheduler.after(int(self._options.think_ns * self._scheduler.exponential()), self._next)
+
+    def _move(self) -> None:
+        """Open another session, every fifth time under a new certificate."""
+        self._window = None
+        self._issued_before = self._issued
+        self._sessions += 1
+        if self._sessions % _SESSIONS_OF_A_KEY == 0 and self._decider is None:  # nobody would admit the new key
+            self._former_key = self.key
+            self._authority.revoked.append(self.key)
+            self.key = self._registry.client_key(self.index + _NEXT_KEY * len(self.keys))
+            self.keys.append(self.key)
+        self._register()
+
+    def change_replica(self, replica: ReplicaId, begun: Seq) -> None:
+        """Have the CA's order executed that another replica takes the place of this one in the epoch begun there."""
+        if self._window is not None and self._window.is_open:
+            self._submit_in_session(self._window, RequestKind.CHANGE_REPLICA, (symbolic_change(replica, begun),))
+
+    def enter_epoch(self, options: Options, transmit: Transmit, on_accepted: OnAccepted) -> None:
+        """Go on with other replicas, the same session, and what is under way."""
+        self._options = options
+        self._transmit, self._on_accepted = transmit, on_accepted
+        self._quorums = Quorums.of(options.n)
+        self._views = ViewTracker(self._quorums, options.parameters.begins.view)
+        self._collecting = {
+            request: replace(entry, collector=ReplyCollector(entry.signed, self._quorums, fast_reads=self._fast_reads))
+            for request, entry in self._collecting.items()
+        }
+
+    def upgrade(self) -> None:
+        """Order the version after the first, if a session is open."""
+        if self._window is not None and self._window.is_open:
+            self._submit_in_session(self._window, RequestKind.UPGRADE, (str(UPGRADED).encode(),))
+
+    def _submit_in_session(
+        self, window: SessionWindow, kind: RequestKind, operations: tuple[bytes, ...], actions: tuple[Action, ...] = ()
+    ) -> None:
+        number = window.allocate()
+        self._submit(Request(self.key, window.session, number, window.acked, kind, operations), actions)
+
+    def _action(self, tag: bytes) -> Action:
+        """The tag makes every operation another than all before: a value of its own, or a range's end of its own."""
+        key = b"key-%d" % self._random.randrange(_KEYS)
+        kind = self._random.random()
+        if kind < 0.5:
+            return Put(key, tag)
+        if kind < 0.75:
+            return Cas(key, self._last_known.get(key), tag)
+        return Range(key, key + b" " + tag) if kind < 0.95 else Range(b"key-", b"key-~" + tag)  # one key, or all
+
+    def _submit(self, request: Request, actions: tuple[Action, ...] = ()) -> None:
+        signed = ClientSigner(self._registry, request.client).sign(request)
+        collector = ReplyCollector(signed, self._quorums, fast_reads=self._fast_reads)
+        entry = _InFlight(signed, actions, collector, self._scheduler.now_ns, self._probe.chooses())
+        self._collecting[request.session, request.number] = entry
+        for replica in range(self._options.n) if entry.to_all else (self._views.primary,):
+            self._transmit(self.index, replica, signed)
+        self._scheduler.after(_RETRY_NS, self._retry, request.session, request.number)
+
+    def _retry(self, session: int, number: int) -> None:
+        entry = self._collecting.get((session, number))
+        if entry is not None:
+            for replica in range(self._options.n):
+                self._transmit(self.index, replica, entry.signed)
+            self._scheduler.after(_RETRY_NS, self._retry, session, number)
+
+    def receive(self, sender: ReplicaId, sealed: Any) -> None:
+        """A reply that came on the authenticated link of `sender`."""
+        reply = self._registry.open_reply(sender, sealed)
+        if reply is None or isinstance(reply, Refusal):
+            return
+        outcome, result = reply.outcome, reply.result.message
+        if result.replica != sender or not self._registry.is_genuine(reply.result):
+            return
+        self._views.report(sender, result.view)
+        entry = self._collecting.get((outcome.session, outcome.number))
+        if entry is None or not verify_inclusion(result.root, outcome.leaf, reply.index, reply.count, reply.path):
+            return
+        accepted = entry.collector.add(sender, reply)
+        if accepted is None:
+            return
+        del self._collecting[outcome.session, outcome.number]
+        took_ns = self._scheduler.now_ns - entry.submitted_ns
+        self._probe.observe(took_ns / SECOND, to_all=entry.to_all, retried=took_ns > _RETRY_NS)
+        self._on_accepted(entry.signed.message, outcome)
+        if outcome.session == 0:
+            self._on_registered(outcome)
+            return
+        if self._window is not None:
+            self._window.accept(outcome.number)
+        if entry.actions:
+            self.accepted += 1
+            self.latencies_ns.append(took_ns)
+            self._record(entry, outcome)
+        elif entry.signed.message.kind in (RequestKind.RIGHTS, RequestKind.UPGRADE, RequestKind.PROPOSAL):
+            self._on_decided(entry.signed.message.kind, outcome)
+        elif self._former_key is not None:
+            self._submit(self._registration(self._former_key))
+            self._former_key = None
+
+    def _on_decided(self, kind: RequestKind, outcome: Outcome) -> None:
+        if kind is RequestKind.PROPOSAL and self._decider is not None:
+            self._decider.hear(outcome.results)
+
+    def _on_registered(self, outcome: Outcome) -> None:
+        if outcome.status is ReplyStatus.RESULT_DISCARDED:
+            self._register()
+        elif (
+            outcome.status is ReplyStatus.EXECUTED
+        ):  # otherwise the certificate was revoked, or the client is Byzantine
+            window_size = self._options.parameters.session_window
+            self._window = window = SessionWindow(int.from_bytes(outcome.results[0], "big"), window_size)
+            if self._former_key is not None:
+                self._submit_in_session(window, RequestKind.REVOKE, (self._authority.revocations(),))
+            self._next()
+
+    def _record(self, entry: _InFlight, outcome: Outcome) -> None:
+        now_ns = self._scheduler.now_ns
+        if outcome.status is not ReplyStatus.EXECUTED:  # executed before, and the results are gone
+            self._told += [Operation(self._name, action, entry.submitted_ns) for action in entry.actions]
+        for action, result in zip(entry.actions, outcome.results, strict=False):  # the rest had no room and did not run
+            answer = decode_result(result)
+            if not isinstance(answer, Ok):
+                continue  # refused: it changed nothing
+            observed, revision = decoded(action, answer.value)
+            witness = Witness(outcome.seq, revision or None)
+            self._told.append(Operation(self._name, action, entry.submitted_ns, now_ns, observed, witness))
+            if isinstance(action, Put):
+                self._last_known[action.key] = action.value
+
+
+def _decider(options: Options, registry: Registry, index: int) -> Decider:
+    keys = [registry.client_key(number) for number in range(options.clients + len(options.byzantine_clients))]
+    correct, hostile = keys[: options.clients], keys[options.clients :]
+    return Decider(f"{options.seed} {index}", keys[index], correct=correct, hostile=hostile)
+
+
+def _order_about_rights(name: str, chance: random.Random) -> bytes:
+    """Often an impossible one.  Roles are few, so that what one client takes away is another's."""
+    role = f"role-{chance.randrange(2)}"
+    start = b"key-%d" % chance.randrange(_KEYS)
+    end = chance.choice((start + b"\0", b"key-3", b"key-~", None))
+    access = chance.choice(("read", "write", "readwrite"))
+    return encode_order(
+        *chance.choice(
+            (
+                ("enable",),
+                ("enable",),
+                ("disable",),
+                ("grant-role", name, "root"),
+                ("revoke-role", name, "root"),
+                ("add-role", role),
+                ("delete-role", role),
+                ("grant-role", name, role),
+                ("grant-role", name, role),
+                ("revoke-role", name, role),
+                ("grant-permission", role, access, start, end),
+                ("grant-permission", role, access, start, end),
+                ("revoke-permission", role, start, end),
+                ("set-store-limit", chance.choice((0, 1700, 1 << 30, 1 << 30))),
+                ("set-quota", start[: chance.randrange(6)], *chance.choice(((None, None), (3000, None), (1200, 2)))),
+            )
+        )
+    )
+
+
+class ByzantineClient(SimulatedClient):
+    """Registers as a correct client does, and from then on sends what its behaviour says."""
+
+    def __init__(
+        self,
+        index: int,
+        *,
+        behaviour: ClientBehaviour,
+        heard: Sequence[Authenticated[Request]],
+        conspiracy: Conspiracy,
+        options: Options,
+        scheduler: Scheduler,
+        registry: Registry,
+        authority: Authority,
+        transmit: Transmit,
+    ) -> None:
+        super().__init__(
+            index,
+            options=options,
+            scheduler=scheduler,
+            registry=registry,
+            authority=authority,
+            transmit=transmit,
+            on_accepted=lambda _request, _outcome: None,
+        )
+        self._behaviour = behaviour
+        self._heard = heard
+        self._conspiracy = conspiracy
+        self._every_ns = behaviour.every_ns * max(1, options.delay_ns // _DELAY_NS)
+        self._number = 1
+
+    @property
+    def done(self) -> bool:
+        return True
+
+    def start(self) -> None:
+        super().start()
+        self._strike()
+
+    def _next(self) -> None:
+        pass
+
+    def _strike(self) -> None:
+        revoked = self._authority.revoked
+        if self._number < _STRANGERS:
+            revoked.append(bytes((self._number,)) * 32)
+        context = ClientContext(
+            key=self.key,
+            certificate=symbolic_certificate(self.key),
+            revocations=self._authority.revocations(len(revoked) // (1 + self._number % 3)),
+            n=self._options.n,
+            signer=ClientSigner(self._registry, self.key),
+            forge=self._registry.forge,
+            random=self._random,
+            time_ns=WALL_EPOCH_NS + self._scheduler.now_ns,
+            session=0 if self._window is None else self._window.session,
+            number=self._number,
+            heard=tuple(self._heard),
+        )
+        self._number += self._behaviour.numbers
+        strike = self._behaviour.strike(context)
+        self._conspiracy.share([request for _, request in strike if not self._registry.is_genuine(request)])
+        for replica, request in strike:
+            self._transmit(self.index, replica, request)
+        self._scheduler.after(self._every_ns, self._strike)

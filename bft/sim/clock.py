@@ -1,0 +1,32 @@
+"""The clocks of a simulated replica."""
+
+from __future__ import annotations
+
+import random
+
+from bft.core.events import Instant
+from bft.sim.scheduler import SECOND, WALL_EPOCH_NS
+
+_PPM = 1_000_000
+
+
+class Clock:
+    """A replica's two clocks, as functions of virtual time: offset and drift, in integers."""
+
+    def __init__(self, chance: random.Random, *, wall_offset_ns: int, drift_ppm: int) -> None:
+        self._offset_ns = chance.randrange(SECOND)  # the monotonic clock starts anywhere
+        self._drift_ppm = drift_ppm
+        self.wall_offset_ns = wall_offset_ns
+
+    def read(self, now_ns: int) -> Instant:
+        elapsed = now_ns + now_ns * self._drift_ppm // _PPM if self._drift_ppm else now_ns
+        return Instant(elapsed + self._offset_ns, WALL_EPOCH_NS + elapsed + self.wall_offset_ns)
+
+    def when(self, monotonic_ns: int) -> int:
+        """The first virtual instant at which the monotonic clock shows at least this."""
+        if not self._drift_ppm:
+            return monotonic_ns - self._offset_ns
+        at_ns = (monotonic_ns - self._offset_ns) * _PPM // (_PPM + self._drift_ppm)
+        while self.read(at_ns).monotonic_ns < monotonic_ns:
+            at_ns += 1
+        return at_ns

@@ -1,0 +1,493 @@
+"""A replica's process in the simulated world: disk, core, and the rules of the asyncio shell."""
+
+from __future__ import annotations
+
+import random
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from bft.core.effects import (
+    Broadcast,
+    CannotRepair,
+    Committed,
+    Effect,
+    Persist,
+    Record,
+    SaveSnapshot,
+    Send,
+    SendReply,
+    TruncateLog,
+)
+from bft.core.events import ClientRequest, Event, Received, Resign, SnapshotSaved, Start, StateDamaged, Tick
+from bft.core.invariants import InvariantViolated
+from bft.core.replica import Replica
+from bft.governance.administrators import ADMINISTRATORS_KEY
+from bft.governance.versions import UnknownVersion
+from bft.protocol.messages import (
+    Authenticated,
+    Batches,
+    Bodies,
+    ClientKey,
+    Commit,
+    PeerMessage,
+    Prepare,
+    Refusal,
+    ReplicaId,
+    Reply,
+    ReplyStable,
+    Seq,
+    StateChunk,
+)
+from bft.protocol.parameters import Parameters
+from bft.sim.behaviours.base import Behaviour
+from bft.sim.behaviours.replica import ByzantineReplica
+from bft.sim.clock import Clock
+from bft.sim.conspiracy import Conspiracy
+from bft.sim.disk import Disk
+from bft.sim.network import Address
+from bft.sim.observed_state import ObservedState
+from bft.sim.scheduler import Scheduler
+from bft.sim.symbolic import Registry, SymbolicAdmission, SymbolicSigner
+from bft.state.trie import MerkleTrie
+
+_INBOX_MAX = 20_000  # of a paused process; more is dropped, as full socket buffers would
+
+
+class Observer(ABC):
+    """Is told everything that a replica does."""
+
+    @abstractmethod
+    def on_step(self, host: Host, event: Event, effects: list[Effect]) -> None: ...
+
+    @abstractmethod
+    def on_durable(self, host: Host, records: list[Record]) -> None: ...
+
+    @abstractmethod
+    def on_sent(self, host: Host, message: PeerMessage) -> None: ...
+
+    @abstractmethod
+    def on_answered(self, host: Host, seq: Seq) -> None: ...
+
+    @abstractmethod
+    def on_crash(self, host: Host) -> None: ...
+
+    @abstractmethod
+    def on_truncated(self, host: Host, seq: Seq) -> None: ...
+
+    @abstractmethod
+    def on_restart(self, host: Host) -> None: ...
+
+    @abstractmethod
+    def on_not_authentic(self, host: Host) -> None: ...
+
+    @abstractmethod
+    def on_redundant(self, host: Host) -> None: ...
+
+
+class Carrier(ABC):
+    """Carries what a replica sends."""
+
+    @abstractmethod
+    def to_replica(self, source: Address, target: ReplicaId, message: PeerMessage) -> None: ...
+
+    @abstractmethod
+    def to_client(self, source: Address, client: bytes, reply: Reply | Refusal) -> None: ...
+
+
+_Release = tuple[int, list[Effect]]  # leaves when that many log entries are durable
+
+
+class Host:
+    """Runs one core: steps it, writes its log, and lets sends leave after the entries before them are durable.
+
+    As in `bft.node.outgoing`, nothing waits for the record that a batch committed, except with fast reads.  So a crash
+    may lose the record of a batch whose results have left.
+    """
+
+    def __init__(
+        self,
+        replica: ReplicaId,
+        *,
+        parameters: Parameters,
+        scheduler: Scheduler,
+        registry: Registry,
+        carrier: Carrier,
+        observer: Observer,
+        clock: Callable[[], Clock],
+        sync_ns: int,
+        snapshot_ns: int,
+        store_bytes_max: int,
+        behaviour: Behaviour | None,
+        round_events_max: int = 1,
+        round_ns: int = 0,
+        address: Address | None = None,
+        conspiracy: Conspiracy | None = None,
+        fail_stop: bool = False,
+        old_code: bool = False,
+        administrators: bytes = b"",
+    ) -> None:
+        self.id = replica
+        self.address = replica if address is None else address  # another one only for the second of twins
+        self.behaviour = behaviour
+        self.correct = behaviour is None
+        self.disk = Disk()
+        self.incarnation = 0
+        self._goes_on = False
+        self.paused = False
+        self.stopped = False  # for good
+        self.old_code = old_code  # knows version 1 alone; changes with the next start
+        self._parameters = parameters
+        self._administrators = administrators  # the record that the state begins with, where several decide
+        self._scheduler = scheduler
+        self._carrier = carrier
+        self._observer = observer
+        self._registry = registry
+        self._signer = SymbolicSigner(registry, replica)
+        self._new_clock = clock
+        self._sync_ns = sync_ns
+        self._snapshot_ns = snapshot_ns
+        self._store_bytes_max = store_bytes_max  # as configured
+        self._round_events_max = round_events_max  # 1: each event by itself
+        self._round_ns = round_ns  # from the first event of a round to its end
+        self._conspiracy = conspiracy
+        self._fail_stop = fail_stop  # whether a broken invariant stops the replica or the run
+        if conspiracy is not None and behaviour is not None:
+            conspiracy.join(replica, self._signer)
+        self._behaviour_random = random.Random(f"behaviour {scheduler.random.random()}")
+        self._inbox: deque[Event] = deque()
+        self.core: Replica | None = None
+        self._boot()
+
+    # --- life -----------------------------------------------------------------------------------------------------
+
+    @property
+    def up(self) -> bool:
+        return self.core is not None
+
+    def _boot(self) -> Replica:
+        self.clock = self._new_clock()
+        self.state = ObservedState(self._store_bytes_max, old_code=self.old_code)
+        if self._administrators:
+            self.state.put_system(ADMINISTRATORS_KEY, self._administrators)
+        self._releases: deque[_Release] = deque()
+        self._awaited = 0  # messages wait until so many log entries are durable
+        self._written = 0  # so many are to be synced; the rest are late records
+        self._is_quiet = True  # no urgent record came since the last tick
+        self._syncing = False
+        self._alarm_ns: int | None = None  # virtual time
+        self._armed_for_ns: int | None = None  # the deadline that the alarm is for, on the host's clock
+        self._inbox.clear()
+        self._round_due = False
+        self.paused = False
+        self.is_outdated = False
+        make: Callable[..., Replica] = Replica
+        if self.behaviour is not None:
+            make = partial(
+                ByzantineReplica,
+                behaviour=self.behaviour,
+                chance=self._behaviour_random,
+                conspiracy=self._conspiracy,
+            )
+        core = make(
+            id=self.id,
+            parameters=self._parameters,
+            signer=self._signer,
+            admission=SymbolicAdmission(self._parameters.begins.seq),
+            application=self.state,
+        )
+        self.core = core
+        return core
+
+    def succeed(self, disk: Disk) -> None:
+        """Wait for the start of an epoch, with what the replica has from the one before.
+
+        If it has all of that, its process goes on, and has certainly said nothing in the new epoch.
+        """
+        self.core, self.disk = None, disk
+        self._goes_on = self.correct and self._parameters.begins.seq in disk.snapshots
+
+    def start(self) -> None:
+        """The first of all starts."""
+        self._step(Start(nonce=self.incarnation + 1))
+
+    def crash(self) -> None:
+        """The process and what was not synced are gone."""
+        if self.core is None:
+            return
+        self.incarnation += 1
+        self._observer.on_durable(self, self.disk.crash(self._scheduler.random))
+        self._observer.on_crash(self)
+        self.core = None
+
+    def restart(self) -> None:
+        """A new process recovers from the disk."""
+        if self.core is not None or self.stopped:
+            return
+        core = self._boot()
+        records, certificate, trie = self.disk.recover()
+        try:
+            if trie is not None:
+                self.state.restore(certificate.seq, trie.items())
+            core.recover(records, certificate)
+        except InvariantViolated:
+            self._break_down()
+            return
+        except UnknownVersion:
+            self._stop_outdated()
+            return
+        self._observer.on_restart(self)
+        goes_on, self._goes_on = self._goes_on, False
+        self._step(Start() if goes_on else Start(nonce=self.incarnation + 1, amnesiac=self.disk.amnesiac))
+
+    def resign(self) -> None:
+        """The process will stop soon, as planned."""
+        self._handle(Resign())
+
+    def stop(self) -> None:
+        """Crash, and never come back."""
+        self.crash()
+        self.stopped = True
+
+    def _stop_outdated(self) -> None:
+        """Stop in the middle of something, until newer code is there."""
+        self.is_outdated = True
+        self.crash()
+
+    def _break_down(self) -> None:
+        """Called in an `except` clause: its own lies may break a Byzantine core, nothing may break a correct one."""
+        if self.behaviour is None and not self._fail_stop:
+            raise  # noqa: PLE0704 - the invariant that did not hold
+        self.stop()
+
+    def pause(self) -> None:
+        self.paused = self.up
+
+    def resume(self) -> None:
+        self.paused = False
+        self._take_round()  # all that waited; the alarm may have been dropped from a full inbox, too
+        self._step(Tick())
+
+    @property
+    def can_repair(self) -> bool:
+        """Whether damage can be repaired: the first in this life, and after a stable checkpoint."""
+        if self.core is None or self.paused or self.state.damaged:
+            return False
+        return 0 < self.core.stable.seq <= self.core.last_executed
+
+    def damage(self, chance: random.Random) -> None:
+        """Change a value of the state; the replica finds that before it executes anything else."""
+        self._take_round()
+        self.state.damage(chance)
+        self._step(StateDamaged())
+
+    # --- input ----------------------------------------------------------------------------------------------------
+
+    def receive(self, sender: ReplicaId, sealed: Any) -> None:
+        """Take a message from the link of a replica."""
+        if self.core is None:
+            return
+        message = self._registry.open(self.id, sender, sealed)
+        if message is None:
+            self._observer.on_not_authentic(self)
+        else:
+            now = self.clock.read(self._scheduler.now_ns)
+            self._handle(Received(sender, message, arrived_ns=now.monotonic_ns))
+
+    def receive_request(self, client: ClientKey, sealed: Any) -> None:
+        """Take a message from the link of a client."""
+        if self.core is not None:
+            request = self._registry.open_request(self.id, client, sealed)
+            if request is not None:
+                self._handle(ClientRequest(request))
+
+    def _handle(self, event: Event) -> None:
+        if self.core is None:
+            return
+        if self.paused:
+            if len(self._inbox) < _INBOX_MAX:
+                self._inbox.append(event)
+        elif self._round_events_max == 1:
+            self._step(event)
+        else:
+            self._inbox.append(event)
+            if len(self._inbox) >= self._round_events_max:
+                self._take_round()
+            elif not self._round_due:
+                self._round_due = True
+                self._scheduler.after(self._round_ns, self._end_round, self.incarnation)
+
+    def _end_round(self, incarnation: int) -> None:
+        if incarnation == self.incarnation:
+            self._round_due = False
+            if not self.paused:
+                self._take_round()
+
+    def _take_round(self) -> None:
+        """Absorb all events that wait, settle once, and carry out the effects together, as `bft.node` does."""
+        core, events = self.core, list(self._inbox)
+        self._inbox.clear()
+        if core is None or not events:
+            return
+        now = self.clock.read(self._scheduler.now_ns)
+        effects: list[Effect] = []
+        try:
+            for event in events[:-1]:
+                if not self._is_redundant(core, event):
+                    effects += self._observed(event, core.absorb(event, now))
+            effects += self._observed(events[-1], core.absorb(events[-1], now) + core.settle(now))
+        except InvariantViolated:
+            self._break_down()
+            return
+        except UnknownVersion:
+            self._stop_outdated()
+            return
+        self._carry_out(effects)
+        self._arm(core.next_deadline_ns)
+
+    def _is_redundant(self, core: Replica, event: Event) -> bool:
+        """Whether `bft.node.gate` would drop the event before it verifies signatures."""
+        if not isinstance(event, Received):
+            return False
+        message = event.message
+        if isinstance(message, Authenticated):
+            redundant = isinstance(message.message, (Prepare, Commit)) and core.is_redundant(message.message)
+        else:
+            redundant = isinstance(message, (Batches, Bodies, StateChunk, ReplyStable)) and not core.expects(
+                event.sender, type(message)
+            )
+        if redundant:
+            self._observer.on_redundant(self)
+        return redundant
+
+    def _observed(self, event: Event, effects: list[Effect]) -> list[Effect]:
+        self._observer.on_step(self, event, effects)
+        return effects
+
+    # --- the shell ------------------------------------------------------------------------------------------------
+
+    def _step(self, event: Event) -> None:
+        core = self.core
+        if core is None or self._is_redundant(core, event):
+            return
+        now = self.clock.read(self._scheduler.now_ns)
+        try:
+            effects = core.step(event, now)
+        except InvariantViolated:
+            self._break_down()
+            return
+        except UnknownVersion:
+            self._stop_outdated()
+            return
+        self._observer.on_step(self, event, effects)
+        self._carry_out(effects)
+        self._arm(core.next_deadline_ns)
+
+    def _carry_out(self, effects: list[Effect]) -> None:
+        if not effects:
+            return
+        disk = self.disk
+        held: list[Effect] = []
+        is_urgent = False
+        for effect in effects:
+            match effect:
+                case Persist():
+                    disk.append(effect.record)
+                    is_urgent |= self._parameters.fast_reads or not isinstance(effect.record, Committed)
+                case Send() | Broadcast() | SendReply() | TruncateLog():
+                    held.append(effect)
+                case SaveSnapshot():
+                    self._save_snapshot(effect.seq)
+                case CannotRepair():  # a correct replica only where no promise holds: its process stops
+                    self.stop()
+                    return
+                case _:
+                    pass  # an observation
+        if is_urgent:
+            self._awaited = self._written = disk.appended
+            self._is_quiet = False
+        if held:
+            self._releases.append((self._awaited, held))
+            self._release()
+        self._sync()
+
+    def _save_snapshot(self, seq: Seq) -> None:
+        trie = self.state.trie_at(seq)
+        if trie is None:
+            return  # the same step went on to a later checkpoint and released this one
+        delay = int(self._scheduler.random.random() * 2 * self._snapshot_ns)
+        self._scheduler.after(delay, self._snapshot_saved, self.incarnation, seq, trie)
+
+    def _snapshot_saved(self, incarnation: int, seq: Seq, trie: MerkleTrie) -> None:
+        if incarnation == self.incarnation:
+            self.disk.save_snapshot(seq, trie)
+            self._handle(SnapshotSaved(seq))
+
+    def _sync(self) -> None:
+        """Begin to sync what is written, unless a sync is under way."""
+        if self._syncing or self.disk.synced >= self._written:
+            return
+        self._syncing = True
+        delay = int(self._sync_ns * (0.5 + self._scheduler.exponential() / 2))
+        self._scheduler.after(delay, self._synced, self.incarnation, self._written)
+
+    def _synced(self, incarnation: int, upto: int) -> None:
+        if incarnation != self.incarnation:
+            return
+        self._observer.on_durable(self, self.disk.sync(upto))
+        self._syncing = False
+        self._release()
+        self._sync()
+
+    def _release(self) -> None:
+        while self._releases and self._releases[0][0] <= self.disk.synced:
+            for effect in self._releases.popleft()[1]:
+                self._send(effect)
+
+    def _send(self, effect: Effect) -> None:
+        match effect:
+            case Broadcast():
+                self._observer.on_sent(self, effect.message)
+                for target in range(self._parameters.n):
+                    if target != self.id:
+                        self._carrier.to_replica(self.address, target, effect.message)
+            case Send():
+                self._observer.on_sent(self, effect.message)
+                self._carrier.to_replica(self.address, effect.to, effect.message)
+            case SendReply():
+                if isinstance(effect.reply, Reply):
+                    self._observer.on_answered(self, effect.reply.outcome.seq)
+                self._carrier.to_client(self.address, effect.client, effect.reply)
+            case TruncateLog():
+                self.disk.truncate(effect.seq)
+                self._observer.on_truncated(self, effect.seq)
+            case _:
+                pass
+
+    def _arm(self, deadline_ns: int | None) -> None:
+        if deadline_ns is None or (self._armed_for_ns is not None and deadline_ns >= self._armed_for_ns):
+            return  # when the alarm rings we look again
+        at_ns = max(self.clock.when(deadline_ns), self._scheduler.now_ns + 1)
+        self._armed_for_ns = deadline_ns
+        self._alarm_ns = at_ns
+        self._scheduler.at(at_ns, self._alarm, self.incarnation, at_ns)
+
+    def _alarm(self, incarnation: int, at_ns: int) -> None:
+        if incarnation != self.incarnation or at_ns != self._alarm_ns or self.core is None:
+            return
+        self._alarm_ns = self._armed_for_ns = None
+        if self.paused:
+            return  # its timers are looked at when it resumes
+        deadline_ns = self.core.next_deadline_ns
+        due = deadline_ns is not None and deadline_ns <= self.clock.read(self._scheduler.now_ns).monotonic_ns
+        if due:
+            self._take_round()
+            self._step(Tick())
+            if self._is_quiet and self.core is not None:
+                self._written = self.disk.appended
+                self._sync()
+            self._is_quiet = True
+        else:
+            self._arm(deadline_ns)

@@ -1,0 +1,433 @@
+"""Whole clusters of real cores in virtual time: a phase of faults, then healing and the demand for progress."""
+
+from __future__ import annotations
+
+import gc
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+from bft.core.quorum import Quorums
+from bft.protocol.messages import (
+    Authenticated,
+    Digest,
+    Outcome,
+    PeerMessage,
+    Refusal,
+    ReplicaId,
+    Reply,
+    Request,
+    Seq,
+)
+from bft.protocol.parameters import Beginning
+from bft.sim.administrators import first_administrators
+from bft.sim.behaviours.base import Behaviour
+from bft.sim.bystander import Bystander
+from bft.sim.byzantine import parse
+from bft.sim.byzantine_clients import parse as parse_client
+from bft.sim.checkers import Checker
+from bft.sim.clients import ByzantineClient, SimulatedClient
+from bft.sim.clock import Clock
+from bft.sim.conspiracy import Conspiracy
+from bft.sim.disk import Disk
+from bft.sim.faults import Faults
+from bft.sim.hosts import Carrier, Host
+from bft.sim.keyed import KeyedRegistry
+from bft.sim.linearizability import check, check_by_witness
+from bft.sim.network import Address, Network
+from bft.sim.observed_state import UPGRADED
+from bft.sim.options import Options
+from bft.sim.reconfiguration import draw_changed, following, inherited
+from bft.sim.scheduler import MS, SECOND, Scheduler
+from bft.sim.symbolic import Authority, Registry
+from bft.sim.trace import Trace
+from bft.sim.violation import Violation
+from bft.state.trie import MerkleTrie
+
+_SETTLED_EVERY_NS = 100 * MS
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Run:
+    """A run in which everything held."""
+
+    options: Options
+    trace_hash: str
+    events: int  # steps of replicas
+    messages: int  # handed to the network
+    virtual_ns: int
+    done_ns: int  # when a client accepted the last result
+    last_executed: int
+    state_root: str
+    accepted: int  # requests, by clients
+    latencies_ns: tuple[int, ...]
+    view_changes: int  # started, over all correct replicas
+    transfers: int  # of state, to replicas that were behind
+    view: int  # the highest at the end
+    accused: tuple[int, ...]  # replicas against which a correct one has evidence
+    convicted: tuple[int, ...]  # replicas that the replicated state records as faulty
+    rejections: Counter[str]
+    coverage: dict[str, int]  # how often each bucket of `bft.sim.coverage` was seen
+
+
+class Simulation(Carrier):
+    """One world.  `run` once."""
+
+    def __init__(
+        self, options: Options, show: Callable[[str], None] | None = None, *, before: Simulation | None = None
+    ) -> None:
+        """`before`: the world of the epoch before, whose clients go on here."""
+        self.options = options
+        self._before = before
+        if before is None:
+            self._scheduler = Scheduler(options.seed)
+            self._registry = KeyedRegistry(options.parameters) if options.keyed else Registry(options.n)
+            self._trace = Trace(show)
+        else:
+            self._scheduler, self._registry, self._trace = before.surroundings
+            self._registry.n = options.n
+        self._network = Network(self._scheduler, options)
+        judge = Checker if options.promised else Bystander
+        self.checker = judge(options, self._registry, self._scheduler, self._trace)
+        self.conspiracy = Conspiracy()
+        instances = (*range(options.n), *options.twins)
+        keys = [self._registry.client_key(index) for index in range(options.clients + len(options.byzantine_clients))]
+        self.hosts = [
+            Host(
+                replica,
+                address=address,
+                parameters=options.parameters,
+                scheduler=self._scheduler,
+                registry=self._registry,
+                carrier=self,
+                observer=self.checker,
+                clock=self._new_clock,
+                sync_ns=options.sync_ns,
+                snapshot_ns=options.snapshot_ns,
+                store_bytes_max=options.store_bytes_max,
+                round_events_max=options.round_events_max,
+                round_ns=options.round_ns,
+                behaviour=self._behaviour(replica),
+                conspiracy=self.conspiracy,
+                fail_stop=not options.promised,
+                old_code=replica in options.old_code,
+                administrators=first_administrators(options.administrators, keys) if options.administrators else b"",
+            )
+            for address, replica in enumerate(instances)
+        ]
+        self._doors = [
+            [(host.address, host.receive, host.receive_request) for host in self.hosts if host.id == replica]
+            for replica in range(options.n)
+        ]
+        self._owed = 0
+        self._is_over = False
+        self._client_address = len(instances)  # of the first
+        authority = Authority() if before is None else before.checker.authority
+        self.checker.authority = authority
+        self.clients: list[SimulatedClient] = [
+            SimulatedClient(
+                index,
+                options=options,
+                scheduler=self._scheduler,
+                registry=self._registry,
+                authority=authority,
+                transmit=self._from_client,
+                on_accepted=self._on_accepted,
+            )
+            for index in range(options.clients)
+        ]
+        self._heard: deque[Authenticated[Request]] = deque(maxlen=100)  # of correct clients' requests, by the others
+        self.clients += [
+            ByzantineClient(
+                options.clients + index,
+                behaviour=parse_client(f"{text}+seize" if options.administrators else text),
+                heard=self._heard,
+                conspiracy=self.conspiracy,
+                options=options,
+                scheduler=self._scheduler,
+                registry=self._registry,
+                authority=authority,
+                transmit=self._from_client,
+            )
+            for index, text in enumerate(options.byzantine_clients)
+        ]
+        if before is not None:
+            self.clients = before.clients
+            for client in self.clients:
+                client.enter_epoch(options, self._from_client, self._on_accepted)
+        self._done_ns = 0
+        self._restarted = 0
+        self._faults = Faults(options, self._scheduler, self._network, self.hosts, self.checker.amnesia, self._note)
+        self.checker.weather = self._faults.weather
+
+    @property
+    def surroundings(self) -> tuple[Scheduler, Registry, Trace]:
+        """What all epochs of a world share."""
+        return self._scheduler, self._registry, self._trace
+
+    def run(self) -> Run:
+        """Raises `Violation`."""
+        try:
+            return self._run()
+        except Violation as violation:
+            raise self._labelled(violation) from violation.__cause__
+        except Exception as error:  # an exception out of a core is a finding like any other
+            what = f"{type(error).__name__}: {error}"
+            now_ns = self._scheduler.now_ns
+            raise self._labelled(Violation(what, event=self.checker.events, now_ns=now_ns)) from error
+
+    def _labelled(self, violation: Violation) -> Violation:
+        violation.options = self.options.describe()
+        violation.replay = self.options.replay
+        return violation
+
+    def _begin(self) -> None:
+        scheduler, chance = self._scheduler, self._scheduler.random
+        for host in self.hosts:
+            scheduler.after(chance.randrange(100 * MS), host.start if self._before is None else host.restart)
+        for client in self.clients if self._before is None else ():
+            scheduler.at(chance.randrange(200 * MS), client.start)
+        self._faults.schedule()
+        if self.options.old_code:
+            scheduler.at(chance.randrange(self.options.fault_phase_ns), self._upgrade_if_known)
+
+    def _run(self) -> Run:
+        scheduler = self._scheduler
+        self._begin()
+        if self.options.changes:
+            return self._change_replica()
+        scheduler.run_until(scheduler.now_ns + self.options.fault_phase_ns)
+        self._faults.heal()
+        self._settle()
+        if self.options.old_code:
+            self._upgrade()
+        self._judge_history()
+        return self._report()
+
+    def _settle(self) -> None:
+        scheduler, self._owed = self._scheduler, 0
+        deadline_ns = scheduler.now_ns + self.options.patience_ns
+        while not self._settled():
+            if scheduler.now_ns >= deadline_ns:
+                raise Violation(self._why_stuck(), event=self.checker.events, now_ns=scheduler.now_ns)
+            scheduler.run_until(scheduler.now_ns + _SETTLED_EVERY_NS)
+
+    def _upgrade_if_known(self) -> None:
+        """As `bft cluster upgrade`: order it when a quorum says that it knows the next version.  Liars always do."""
+        knowing = sum(not host.old_code for host in self.hosts[: self.options.n])
+        if knowing >= Quorums.of(self.options.n).quorum:
+            self.clients[0].upgrade()
+        else:
+            self._scheduler.after(_SETTLED_EVERY_NS, self._upgrade_if_known)
+
+    def _upgrade(self) -> None:
+        """All have the new code now, and nobody is left behind."""
+        self.clients[0].upgrade()
+        self._settle()
+        versions = {host.core.versions for host in self.correct if host.core is not None}
+        if versions != {UPGRADED}:
+            what = f"after the upgrade replicas execute by {', '.join(map(str, versions))}"
+            raise Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
+
+    def _change_replica(self) -> Run:
+        """One replica changes in the midst of faults and requests.  Go on in the next epoch, and report its end."""
+        scheduler, chance = self._scheduler, self._scheduler.random
+        changed, n = draw_changed(self.options, chance)
+        healed_ns = scheduler.now_ns + self.options.fault_phase_ns
+        deadline_ns = healed_ns + self.options.patience_ns
+        scheduler.run_until(scheduler.now_ns + chance.randrange(self.options.fault_phase_ns // 2))
+        while not all(host.core is not None and host.core.is_over and not host.core.repairing for host in self.correct):
+            if scheduler.now_ns >= deadline_ns:
+                raise Violation(f"the epoch does not end; {self._why_stuck()}", event=self.checker.events, now_ns=0)
+            # The order may be given before the client has a session, and wait behind its requests.
+            self.clients[0].change_replica(changed, self.options.parameters.begins.seq)
+            scheduler.run_until(scheduler.now_ns + 2 * _SETTLED_EVERY_NS)
+            if scheduler.now_ns >= healed_ns and not self._faults.is_healed:
+                self._faults.heal()
+        last_seq, root = self._last_state()
+        view = chance.choice([replica for replica in range(min(n, self.options.n)) if replica != changed])
+        begins = Beginning(last_seq, root, view, changed)
+        states = inherited(self.hosts, changed, n, last_seq, chance)
+        self._is_over = True
+        for host in self.hosts:
+            host.stop()
+        return Simulation(following(self.options, changed, n, begins, chance), before=self).go_on(states)
+
+    def _last_state(self) -> tuple[Seq, Digest]:
+        """Where the epoch ended: the same place and state at every correct replica."""
+        found = {(core.last_executed, core.state_root) for host in self.correct if (core := host.core) is not None}
+        if len(found) != 1:
+            what = f"the epoch ended at {sorted(seq for seq, _ in found)}, or in different states"
+            raise Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
+        return found.pop()
+
+    def go_on(self, states: Sequence[dict[Seq, MerkleTrie]]) -> Run:
+        """Run an epoch that follows another one, whose replicas left these states."""
+        begins = self.options.parameters.begins
+        if self._before is not None:
+            self.checker.succeed(self._before.checker, begins)
+        for host, saved in zip(self.hosts, states, strict=True):
+            host.succeed(Disk(begins, saved))
+        return self._run()
+
+    def watch(self, after_ns: int) -> None:
+        """Run the fault phase and `after_ns` more in a network that delivers; demand nothing."""
+        self._begin()
+        self._scheduler.run_until(self.options.fault_phase_ns)
+        self._faults.heal()
+        self._scheduler.run_until(self._scheduler.now_ns + after_ns)
+
+    # --- progress
+
+    @property
+    def correct(self) -> list[Host]:
+        """The replicas of which progress is demanded."""
+        return [host for host in self.hosts if host.correct and host.id not in self.options.crash_stop]
+
+    def _settled(self) -> bool:
+        if not all(client.done for client in self.clients):
+            return False
+        if any(host.core.silence or host.core.repairing for host in self.correct if host.core is not None):
+            return False
+        executed = [host.core.last_executed for host in self.correct if host.core is not None]
+        if not self.options.byzantine_clients:
+            return len(set(executed)) == 1
+        self._owed = self._owed or max(executed)  # Byzantine clients never end: everybody has to come as far as this
+        return min(executed) >= self._owed
+
+    def _why_stuck(self) -> str:
+        replicas = [
+            f"{host.id}: view {core.view}{'' if core.active else ' (changing)'} executed {core.last_executed} "
+            f"stable {core.stable.seq} {core.sizes} {core.silence}"
+            for host in self.hosts
+            if (core := host.core) is not None
+        ]
+        clients = [f"client {c.index}: {c.accepted}/{self.options.requests}, waiting {c.waiting}" for c in self.clients]
+        return f"no progress within {self.options.patience_ns / SECOND:.0f} s of healing; " + "; ".join(
+            replicas + clients
+        )
+
+    def _judge_history(self) -> None:
+        """The correct clients' history is linearizable: in the order that the replies claim, and by search."""
+        history = [operation for client in self.clients[: self.options.clients] for operation in client.history]
+        for judge in (check_by_witness, check):
+            verdict = judge(history)
+            if not verdict:  # no verdict is not enough
+                raise Violation(str(verdict), event=self.checker.events, now_ns=self._scheduler.now_ns)
+
+    def _report(self) -> Run:
+        cores = [host.core for host in self.correct if host.core is not None]
+        last_executed = max(core.last_executed for core in cores)
+        roots = {core.state_root for core in cores if core.last_executed == last_executed}
+        if len(roots) != 1:
+            what = f"after {last_executed} the correct replicas' states differ"
+            raise Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
+        return Run(
+            options=self.options,
+            trace_hash=self._trace.digest,
+            events=self.checker.events,
+            messages=self._network.sent,
+            virtual_ns=self._scheduler.now_ns,
+            done_ns=self._done_ns,
+            last_executed=last_executed,
+            state_root=roots.pop().hex(),
+            accepted=sum(client.accepted for client in self.clients[: self.options.clients]),
+            latencies_ns=tuple(
+                latency for client in self.clients[: self.options.clients] for latency in client.latencies_ns
+            ),
+            view_changes=self.checker.view_changes,
+            transfers=self.checker.transfers,
+            view=max(core.view for core in cores),
+            convicted=tuple(cores[0].convictions),
+            accused=tuple(sorted({evidence.accused for core in cores for evidence in core.evidence})),
+            rejections=self.checker.rejections,
+            coverage=self.checker.coverage.buckets | dict.fromkeys(self.options.behaviours, 1) | self._registry.refused,
+        )
+
+    # --- the carrier
+
+    def to_replica(self, source: Address, target: ReplicaId, message: PeerMessage) -> None:
+        sender, sealed = self.hosts[source].id, self._registry.seal(message)
+        for address, receive, _ in self._doors[target]:
+            self._network.transmit(source, address, receive, sender, sealed)
+
+    def to_client(self, source: Address, client: bytes, reply: Reply | Refusal) -> None:
+        known = next((known for known in self.clients if client in known.keys), None)
+        if known is not None:
+            address = self._client_address + known.index
+            self._network.transmit(
+                source, address, self._deliver, known, self.hosts[source].id, self._registry.seal(reply)
+            )
+
+    def _deliver(self, client: SimulatedClient, sender: ReplicaId, sealed: Any) -> None:
+        if not self._is_over:  # its links ended with the epoch
+            client.receive(sender, sealed)
+
+    def _from_client(self, index: int, replica: ReplicaId, request: Authenticated[Request]) -> None:
+        client = self.clients[index].key
+        if index < self.options.clients:
+            self._heard.append(request)
+            client = request.message.client  # one of the keys that this client ever had
+        address, sealed = self._client_address + index, self._registry.seal(request)
+        for door, _, receive in self._doors[replica]:
+            self._network.transmit(address, door, receive, client, sealed)
+
+    # --- helpers
+
+    def _behaviour(self, replica: ReplicaId) -> Behaviour | None:
+        """The replica's behaviour; None for a correct one.  Each twin gets one that changes nothing."""
+        texts = dict(self.options.byzantine)
+        if replica in texts:
+            return parse(texts[replica])
+        return Behaviour() if replica in self.options.twins else None
+
+    def _on_accepted(self, request: Request, outcome: Outcome) -> None:
+        self._note(f"client {request.client[:4].hex()} has the outcome of {request.session}/{request.number}")
+        self.checker.on_accepted(request, outcome)
+        self._done_ns = self._scheduler.now_ns
+        options = self.options
+        accepted = sum(client.accepted for client in self.clients) + 1
+        if accepted * (options.restarts + 1) > (self._restarted + 1) * options.clients * options.requests:
+            self._restarted += 1
+            self._scheduler.after(0, self._faults.restart, self._restarted % options.n)
+
+    def _note(self, what: str) -> None:
+        self._trace.note(self._scheduler.now_ns, what)
+
+    def _new_clock(self) -> Clock:
+        chance, options = self._scheduler.random, self.options
+        bound, drift = options.clock_offset_ns, options.clock_drift_ppm
+        return Clock(
+            chance,
+            wall_offset_ns=chance.randint(-bound, bound),
+            drift_ppm=chance.randint(-drift, drift),
+        )
+
+
+def simulate(options: Options, show: Callable[[str], None] | None = None) -> Run:
+    """Run it; `show` gets each event as a line.  Raises `Violation`, labelled with options and replay command."""
+    with _garbage_left_alone():
+        return Simulation(options, show).run()
+
+
+@contextmanager
+def _garbage_left_alone() -> Iterator[None]:
+    """Collect garbage once, at the end: the collector took a seventh of a run, which keeps nearly all it makes."""
+    if not gc.isenabled():
+        yield
+        return
+    gc.disable()
+    gc.freeze()
+    try:
+        yield
+    finally:
+        gc.collect()
+        gc.unfreeze()
+        gc.enable()
+
+
+def scenario(seed: int = 0, **settings: Any) -> Run:
+    """A run with chosen options instead of drawn ones."""
+    return simulate(Options(seed=seed, **settings))

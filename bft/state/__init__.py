@@ -1,0 +1,1 @@
+"""The ordered store and its Merkle tree.  Pure."""

@@ -1,0 +1,376 @@
+"""The append-only log: all entries that wait are written together and synced once (group commit).
+
+A writer thread does this.  But two changes of thread cost more than a sync on a fast disk, so a caller that has time to
+spare may write in its own thread, while the writer thread has nothing to do.  Only one thread at a time uses the files.
+
+The log is a sequence of segments of one size.  Each is full of zeros on disk before its first use, so that a commit
+only overwrites: no file grows, and a sync has no metadata to write.  Once a saved state covers most of the oldest
+segments, the entries that are still needed go into a base, and the segments are used again
+(`bft.storage.wal_segments`).
+"""
+
+import asyncio
+import os
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import Final, Protocol, TypeAlias
+
+from bft.errors import StorageFailure
+from bft.storage import files
+from bft.storage import wal_segments as segments
+from bft.storage.records import Entry
+from bft.storage.wal_format import GroupKind, Identity, Position
+from bft.storage.wal_segments import Found, SegmentPool
+
+SEGMENT_BYTES: Final = 4 << 20
+# A seal is an empty group.  It shows that the group before it was on disk; without it, damage to that group would look
+# like a torn write.  The log writes one after so long without another group.  One operation takes less time, so the
+# seal costs nothing under load, even that of a single caller.
+SEAL_AFTER_S: Final = 0.05
+CLOSED_MIN: Final = 3  # full segments; with fewer, truncation is not worth its work
+SYNC_EXPECTED_NS: Final = 1_000_000  # the estimate before the first sync
+# The estimate rises by this part of what a sync took longer: in the writer thread, much of the time was spent waiting
+# for the interpreter.
+_RISE: Final = 16
+
+Retention: TypeAlias = Callable[[Sequence[tuple[int, int]], int], list[int]]
+
+
+class RecordLog(Protocol):
+    """Takes the records of a round before any message of the round is sent."""
+
+    syncs: int  # group commits so far
+    sync_ns: int  # their time in all
+    bytes_written: int
+    failed: "asyncio.Future[StorageFailure]"  # done once the log cannot be written any more
+
+    @property
+    def held_bytes(self) -> int:
+        """The size of all groups in the segments."""
+        ...
+
+    def append(self, entries: Sequence[Entry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
+        """Write the entries.  The future is done when they are as durable as promised, in the order of the calls.
+
+        If a sync is likely to take less than `spare_ns`, the caller's thread writes, and the future is done on return.
+        After a StorageFailure every later call fails too, because nobody knows what is on disk.
+        """
+        ...
+
+    def truncate(self, seq: int) -> None:
+        """Allow the log to drop the entries that `retained` gives up at `seq`."""
+        ...
+
+    async def close(self) -> None:
+        """Write the entries that wait, and stop."""
+        ...
+
+
+class MemoryLog:
+    """The log of `durability = "memory"`, which keeps nothing."""
+
+    syncs = 0
+    sync_ns = 0
+    bytes_written = 0
+    held_bytes = 0
+
+    def __init__(self) -> None:
+        self.failed: asyncio.Future[StorageFailure] = asyncio.get_running_loop().create_future()
+
+    def append(self, entries: Sequence[Entry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        done.set_result(None)
+        return done
+
+    def truncate(self, seq: int) -> None:
+        pass
+
+    async def close(self) -> None:
+        pass
+
+
+@dataclass(slots=True)
+class _Job:
+    """Work for the writer thread: entries to append, a truncation, a seal, or the order to stop."""
+
+    entries: Sequence[Entry] = ()
+    truncated: int | None = None
+    done: "asyncio.Future[None] | None" = None
+    seals: bool = False  # nothing was written for a while
+    stops: bool = False
+
+
+class FileLog:
+    """A log in a directory.  `open` also returns its entries."""
+
+    def __init__(
+        self, found: Found, pool: SegmentPool, identity: Identity, retention: Retention, *, sync: bool
+    ) -> None:
+        self._base = found.base
+        self._closed = found.closed
+        self._active = found.active
+        self._pool = pool
+        self._next = pool.have(found.following) if found.following else pool.prepare(found.active.number + 1)
+        self._checked: object = None  # the latest `_next` that ended without a failure of the disk
+        self._sealed = not found.active.groups
+        self._identity = identity
+        self._retention = retention
+        self._sync = sync
+        self.truncated = found.base.truncated  # when it was opened: entries about numbers up to here may be missing
+        self.syncs = 0
+        self.sync_ns = 0
+        self.bytes_written = 0
+        self._loop = asyncio.get_running_loop()
+        self.failed: asyncio.Future[StorageFailure] = self._loop.create_future()
+        self._written: asyncio.Future[None] = self._loop.create_future()  # for every append that is done on return
+        self._written.set_result(None)
+        self._sync_estimate_ns = SYNC_EXPECTED_NS
+        self._in_hand = 0  # jobs that the writer thread has not finished; without any, the loop's thread may write
+        self._written_ns = 0  # time of the latest append, monotonic
+        self._seal_timer: asyncio.TimerHandle | None = None
+        self._jobs: SimpleQueue[_Job] = SimpleQueue()
+        self._writer = threading.Thread(target=self._write_jobs, name="log", daemon=True)
+        self._writer.start()
+
+    @classmethod
+    def open(
+        cls,
+        directory: Path,
+        identity: Identity,
+        retention: Retention,
+        *,
+        sync: bool = True,
+        segment_bytes: int = SEGMENT_BYTES,
+    ) -> "tuple[FileLog, list[Entry]]":
+        """Open the log in `directory`, or begin one, and return its entries.  A torn tail is cut off.
+
+        Raises DataDirectoryError for a damaged or foreign file, StorageFailure when the disk fails.
+        """
+        try:
+            found = segments.find(directory, identity, segment_bytes, sync=sync)
+            pool = SegmentPool(directory, identity, segment_bytes)
+        except OSError as error:
+            raise StorageFailure.of_file(directory, error) from error
+        return cls(found, pool, identity, retention, sync=sync), found.entries
+
+    @property
+    def held_bytes(self) -> int:
+        return sum(segment.size for segment in (*self._closed, self._active))
+
+    @staticmethod
+    def exists(directory: Path) -> bool:
+        """Whether `directory` holds a log, or parts of one."""
+        return any(segments.numbered(directory, prefix) for prefix in (segments.BASE, segments.SEGMENT))
+
+    def append(self, entries: Sequence[Entry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
+        if self.failed.done():
+            done = self._loop.create_future()
+            done.set_exception(self.failed.result())
+        elif self._sync_estimate_ns < spare_ns and self._may_write_inline(entries):
+            done = self._write_inline(entries)
+        else:
+            done = self._loop.create_future()
+            self._hand_over(_Job(entries, done=done))
+        self._seal_later()
+        return done
+
+    def truncate(self, seq: int) -> None:
+        if not self.failed.done():
+            self._hand_over(_Job(truncated=seq))
+
+    async def close(self) -> None:
+        if self._seal_timer is not None:
+            self._seal_timer.cancel()
+        if self._writer.is_alive():
+            self._hand_over(_Job(stops=True))
+            await self._loop.run_in_executor(None, self._writer.join)
+
+    # --- in the loop's thread
+
+    def _hand_over(self, job: _Job) -> None:
+        self._in_hand += 1
+        self._jobs.put(job)
+
+    def _may_write_inline(self, entries: Sequence[Entry]) -> bool:
+        """Whether nothing is written before them and they fit into this segment: the next one may not be ready."""
+        return not self._in_hand and self._active.fitting(entries) == len(entries)
+
+    def _write_inline(self, entries: Sequence[Entry]) -> "asyncio.Future[None]":
+        try:
+            if entries:
+                self._write(GroupKind.DATA, entries)
+        except OSError as error:
+            done = self._loop.create_future()
+            self._resolve([done], self._failure(error), 0)
+            self._hand_over(_Job(stops=True))
+            return done
+        return self._written
+
+    def _seal_later(self) -> None:
+        self._written_ns = time.monotonic_ns()
+        if self._seal_timer is None:
+            self._seal_timer = self._loop.call_later(SEAL_AFTER_S, self._seal_if_quiet)
+
+    def _seal_if_quiet(self) -> None:
+        self._seal_timer = None
+        if self.failed.done():
+            return
+        quiet_s = (time.monotonic_ns() - self._written_ns) / 1e9
+        if quiet_s < SEAL_AFTER_S or self._in_hand:
+            wait_s = SEAL_AFTER_S if self._in_hand else SEAL_AFTER_S - quiet_s
+            self._seal_timer = self._loop.call_later(wait_s, self._seal_if_quiet)
+        elif not self._sealed:
+            self._hand_over(_Job(seals=True))
+
+    # --- in the writer thread, or in the loop's while the writer thread has nothing in hand
+
+    def _write_jobs(self) -> None:
+        stopping = False
+        while not stopping:
+            jobs = self._take_jobs()
+            stopping = any(job.stops for job in jobs)
+            done = [job.done for job in jobs if job.done is not None]
+            truncated = max((job.truncated for job in jobs if job.truncated is not None), default=None)
+            seals = stopping or all(job.seals for job in jobs)
+            finished = 0
+            try:
+                self._commit([entry for job in jobs for entry in job.entries])
+                if truncated is None and not seals:
+                    finished = len(jobs)
+                self._report(done, None, finished)
+                done = []
+                self._truncate(truncated)
+                if seals and not self._sealed and not self.failed.done():
+                    self._write(GroupKind.SEAL)
+                if not finished:
+                    self._report(done, None, len(jobs))
+            except OSError as error:
+                self._report(done, self._failure(error), len(jobs) - finished)
+                stopping = True
+        os.close(self._active.descriptor)
+        self._pool.close()
+        if self._next.exception() is None:
+            os.close(self._next.result().descriptor)
+
+    def _take_jobs(self) -> list[_Job]:
+        """Wait for a job, then take all that are there."""
+        jobs = [self._jobs.get()]
+        try:
+            while True:
+                jobs.append(self._jobs.get_nowait())
+        except Empty:
+            return jobs
+
+    def _failure(self, error: OSError) -> StorageFailure:
+        """The end of this log.  It is not tried again: after a failed sync nobody knows what is on disk."""
+        return StorageFailure.of_file(self._active.path, error)
+
+    def _commit(self, entries: Sequence[Entry]) -> None:
+        while entries:
+            fitting = self._active.fitting(entries)
+            if fitting:
+                self._write(GroupKind.DATA, entries[:fitting])
+                entries = entries[fitting:]
+            else:
+                self._go_on_in_next_segment()
+
+    def _write(self, kind: GroupKind, entries: Sequence[Entry] = ()) -> None:
+        began = time.monotonic_ns()
+        self.bytes_written += self._active.write(kind, entries, sync=self._sync)
+        took_ns = time.monotonic_ns() - began
+        self.sync_ns += took_ns
+        self.syncs += 1
+        slower_ns = took_ns - self._sync_estimate_ns
+        self._sync_estimate_ns += slower_ns if slower_ns < 0 else slower_ns // _RISE
+        self._sealed = kind != GroupKind.DATA
+        following = self._next
+        if following is not self._checked and following.done():
+            if (error := following.exception()) is not None and not segments.is_no_room(error):
+                raise error  # the disk failed; a lack of room does no harm before the next segment is needed
+            self._checked = following
+
+    def _go_on_in_next_segment(self) -> None:
+        try:
+            following = self._next.result()
+        except OSError as error:
+            if not segments.is_no_room(error):
+                raise
+            following = self._pool.prepare(self._active.number + 1).result()  # there may be room by now
+        self._write(GroupKind.END)
+        os.close(self._active.descriptor)
+        self._closed.append(self._active)
+        self._active = following
+        self._next = self._pool.prepare(following.number + 1)
+
+    def _truncate(self, seq: int | None) -> None:
+        """Drop the oldest segments if at most half of their bytes is still needed; a new base takes that half.
+
+        The rule decides on each segment by itself.  So an entry may be carried over although a later one replaces it.
+        That is safe, and a checkpoint looks at the oldest segments only, not at the whole log.
+        """
+        if seq is None or len(self._closed) < CLOSED_MIN:
+            return
+        kept = [self._kept(self._base.positions, seq)]
+        needed = _length(kept[0])
+        held = 0
+        for segment in self._closed:  # sequence numbers grow: no segment after a needed one can go
+            positions = self._kept(segment.positions, seq)
+            needed += _length(positions)
+            held += segment.size
+            if 2 * needed > held:
+                break
+            kept.append(positions)
+        count = len(kept) - 1
+        if not count:
+            return
+        old, superseded = self._base, self._closed[:count]
+        paths = [old.path, *(segment.path for segment in superseded)]
+        entries = [entry for path, part in zip(paths, kept, strict=True) for entry in segments.read_entries(path, part)]
+        following = (*self._closed, self._active)[count]
+        self._base = segments.make_base(old.path.parent, self._identity, following.number, seq, entries)
+        # Not earlier: now the new base is durable.
+        self._closed = self._closed[count:]
+        files.unlink(old.path)
+        self._pool.recycle(paths[1:])
+        if self._next.done() and self._next.exception() is not None:
+            self._next = self._pool.prepare(self._active.number + 1)  # there was no room before
+
+    def _kept(self, positions: Sequence[Position], seq: int) -> list[Position]:
+        return [positions[index] for index in self._retention([(p.type, p.seq) for p in positions], seq)]
+
+    def _report(self, done: "list[asyncio.Future[None]]", failure: StorageFailure | None, finished: int) -> None:
+        if done or finished or failure is not None:
+            try:
+                self._loop.call_soon_threadsafe(self._resolve, done, failure, finished)
+            except RuntimeError:
+                return  # the loop is closed, and nobody waits
+
+    # --- in the loop's thread again
+
+    def _resolve(self, done: "list[asyncio.Future[None]]", failure: StorageFailure | None, finished: int) -> None:
+        self._in_hand -= finished
+        if failure is not None:
+            self.failed.set_result(failure)
+            # The writer thread has ended, so the jobs behind the failed one fail here.
+            try:
+                while True:
+                    job = self._jobs.get_nowait()
+                    if job.done is not None:
+                        done.append(job.done)
+            except Empty:
+                pass
+        for future in done:
+            if future.cancelled():
+                continue
+            if failure is None:
+                future.set_result(None)
+            else:
+                future.set_exception(failure)
+
+
+def _length(positions: Iterable[Position]) -> int:
+    return sum(position.length for position in positions)

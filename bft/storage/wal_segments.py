@@ -1,0 +1,383 @@
+"""The files of a log: how they are made, read, and used again.
+
+    log-N    segment N.  It has its full size, zeros, on disk before it gets its name
+    base-N   the entries of earlier segments that are still needed.  It is complete and synced before it gets its name
+    spare-N  a segment to be used again
+    *.tmp    unfinished; the next start removes it
+
+At every instant the log is the base with the highest number N and the segments from N on.  A new base holds copies of
+all entries that are needed, and the old files go only after the new base is durable.
+"""
+
+import errno
+import os
+from collections.abc import Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import structlog
+
+from bft.errors import DataDirectoryError
+from bft.storage import files
+from bft.storage.disk_space import Room
+from bft.storage.records import Entry
+from bft.storage.wal_format import (
+    PAGE,
+    REPAIR,
+    Content,
+    FileKind,
+    GroupKind,
+    Identity,
+    Key,
+    Position,
+    damaged,
+    encode_group,
+    encode_header,
+    entries_of,
+    read_content,
+    room_for_entries,
+    size_of,
+)
+
+SEGMENT: Final = "log-"
+BASE: Final = "base-"
+_SPARE: Final = "spare-"
+_TEMPORARY: Final = ".tmp"
+_ZEROS: Final = bytes(1 << 16)  # at once: 4 MB would stay in the memory of the process
+SPARES_MAX: Final = 16
+_AMPLE: Final = 8  # spares are kept while the disk has room for this many times as many
+_log = structlog.get_logger()
+
+
+def is_no_room(error: BaseException) -> bool:
+    """Whether the disk is full, rather than broken."""
+    return isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}
+
+
+@dataclass(slots=True)
+class Segment:
+    """A segment and how far it is written."""
+
+    path: Path
+    number: int
+    descriptor: int
+    key: Key
+    capacity: int  # bytes; only a group that is larger than a whole segment goes beyond
+    groups: int = 0
+    size: int = PAGE
+    positions: list[Position] = field(default_factory=list)
+
+    def fitting(self, entries: Sequence[Entry]) -> int:
+        """How many of the first entries fit into one group, with room left for a seal and an end.
+
+        An empty segment takes one entry at least, however large.
+        """
+        room = room_for_entries(self.capacity - self.size - 2 * PAGE)
+        for count, entry in enumerate(entries):
+            room -= size_of(entry)
+            if room < 0:
+                return count or int(self.groups == 0)
+        return len(entries)
+
+    def write(self, kind: GroupKind, entries: Sequence[Entry] = (), *, sync: bool) -> int:
+        """Write one group, durably with `sync`.  Returns its size; raises OSError."""
+        data, positions = encode_group(self.key, kind, self.groups, entries, self.size)
+        files.write_at(self.descriptor, data, self.size)
+        if sync:
+            files.sync(self.descriptor)
+        self.groups += 1
+        self.size += len(data)
+        self.positions += positions
+        return len(data)
+
+
+class Base(NamedTuple):
+    """The entries of earlier segments that are still needed."""
+
+    path: Path
+    number: int  # the log goes on in the segment with this number
+    truncated: int  # sequence numbers up to here may be missing
+    positions: list[Position]
+
+
+@dataclass(slots=True)
+class Found:
+    """A log as it was read from its directory."""
+
+    base: Base
+    closed: list[Segment]  # their descriptors are closed too
+    active: Segment
+    following: Segment | None  # the next segment, if it is made already
+    entries: list[Entry]  # of all of them, in the order in which they were written
+
+
+def name(directory: Path, prefix: str, number: int) -> Path:
+    """The path of a file of the log."""
+    return directory / f"{prefix}{number:010}"
+
+
+def numbered(directory: Path, prefix: str) -> list[tuple[int, Path]]:
+    """The files of one kind, in ascending order."""
+    return sorted(
+        (int(path.name.removeprefix(prefix)), path)
+        for path in directory.iterdir()  # not glob, which finds nothing where it may not look
+        if path.name.startswith(prefix) and path.name.removeprefix(prefix).isdecimal()
+    )
+
+
+def read_entries(path: Path, positions: Sequence[Position]) -> list[Entry]:
+    """The entries at these positions of a file, in order."""
+    with path.open("rb") as reader:
+        entries = []
+        for position in positions:
+            reader.seek(position.offset)
+            entries.append(Entry(position.type, position.seq, reader.read(position.length)))
+        return entries
+
+
+def make_base(directory: Path, identity: Identity, number: int, truncated: int, entries: Sequence[Entry]) -> Base:
+    """Write the base after which segment `number` follows.  It is durable on return."""
+    path = name(directory, BASE, number)
+    temporary = path.with_name(path.name + _TEMPORARY)
+    header, key = encode_header(identity, FileKind.BASE, number, _salt(), truncated)
+    data, positions = encode_group(key, GroupKind.DATA, 0, entries, len(header))
+    end, _ = encode_group(key, GroupKind.END, 1, (), len(header) + len(data))
+    descriptor = files.create(temporary)
+    try:
+        files.write_at(descriptor, header + data + end, 0)
+        files.sync(descriptor)
+    finally:
+        os.close(descriptor)
+    files.rename(temporary, path)
+    files.sync_directory(directory)
+    return Base(path, number, truncated, positions)
+
+
+def make_segment(directory: Path, identity: Identity, number: int, capacity: int, spare: Path | None) -> Segment:
+    """Make an empty segment that has all of its room on disk.  It is durable on return.
+
+    It may be made of a `spare` one.  The old groups in there do not count, because they have another salt.
+    """
+    path = name(directory, SEGMENT, number)
+    header, key = encode_header(identity, FileKind.SEGMENT, number, _salt(), capacity)
+    temporary = spare or path.with_name(path.name + _TEMPORARY)
+    descriptor = files.open_to_write(temporary) if spare else files.create(temporary)
+    try:
+        if spare:
+            files.set_size(descriptor, capacity)  # a large group may have extended it
+            files.write_at(descriptor, header, 0)
+        else:
+            # Not fallocate: the file system marks such room as unwritten, and the first write to each part would have
+            # to change the mark, which is metadata.
+            files.write_at(descriptor, header, 0)
+            for offset in range(len(header), capacity, len(_ZEROS)):
+                files.write_at(descriptor, _ZEROS[: capacity - offset], offset)
+        files.sync(descriptor)
+        files.rename(temporary, path)
+        files.sync_directory(directory)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return Segment(path, number, descriptor, key, capacity)
+
+
+class SegmentPool:
+    """Makes the next segment before it is needed, in a thread of its own, from a spare one if there is any."""
+
+    def __init__(self, directory: Path, identity: Identity, capacity: int) -> None:
+        self._directory = directory
+        self._identity = identity
+        self._capacity = capacity
+        self._worker = ThreadPoolExecutor(1, thread_name_prefix="log-reserve")
+        self._spares = [path for _, path in numbered(directory, _SPARE)]
+
+    def prepare(self, number: int) -> "Future[Segment]":
+        """Begin to make segment `number`.  The future may fail with OSError."""
+        return self._worker.submit(self._prepare, number)
+
+    @staticmethod
+    def have(segment: Segment) -> "Future[Segment]":
+        """The same for a segment that is there already."""
+        future: Future[Segment] = Future()
+        future.set_result(segment)
+        return future
+
+    def recycle(self, superseded: Sequence[Path]) -> None:
+        """Use these segments again; no base needs them any more."""
+        self._worker.submit(self._recycle, superseded)
+
+    def close(self) -> None:
+        """Finish the work that was begun."""
+        self._worker.shutdown(wait=True)
+
+    def _prepare(self, number: int) -> Segment:
+        while self._spares:
+            spare = self._spares.pop()
+            if spare.stat().st_size >= self._capacity:  # it has all of its room
+                return make_segment(self._directory, self._identity, number, self._capacity, spare)
+            files.unlink(spare)
+        try:
+            return make_segment(self._directory, self._identity, number, self._capacity, None)
+        except OSError as error:
+            if is_no_room(error):
+                _log.warning("no room for the next segment of the log: the replica stops when this one is full")
+                name(self._directory, SEGMENT, number).with_suffix(_TEMPORARY).unlink(missing_ok=True)
+            raise
+
+    def _recycle(self, superseded: Sequence[Path]) -> None:
+        spares_max = SPARES_MAX
+        if Room(self._directory).free_bytes < _AMPLE * SPARES_MAX * self._capacity:
+            spares_max = 0
+            while self._spares:
+                files.unlink(self._spares.pop())
+        for path in superseded:
+            if len(self._spares) < spares_max:
+                spare = path.with_name(path.name.replace(SEGMENT, _SPARE))
+                files.rename(path, spare)
+                self._spares.append(spare)
+            else:
+                files.unlink(path)
+
+
+def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> Found:
+    """Read the log in `directory`, or begin one.  A torn tail is cut off; all that is returned is on disk for certain.
+
+    Raises DataDirectoryError for a damaged or foreign file, OSError when the disk fails.
+    """
+    bases = numbered(directory, BASE)
+    latest = _read_base(*bases[-1], identity) if bases else None  # first, so that foreign data stays as it is
+    for leftover in directory.glob(f"*{_TEMPORARY}"):
+        if leftover.name.startswith((SEGMENT, BASE)):
+            files.unlink(leftover)
+    if latest is None:
+        return _begin(directory, identity, capacity)
+    base, entries = latest
+    found = _read_segments(directory, identity, base.number)
+    active = _active(found)
+    for each in found[: active + 1]:
+        entries += entries_of(each.data, each.content.positions)
+    if sync:
+        _make_certain(found[: active + 1])
+    superseded = (*bases[:-1], *(entry for entry in numbered(directory, SEGMENT) if entry[0] < base.number))
+    unused = ((each.content.header.number, each.path) for each in found[active + 2 :])
+    for _, path in (*superseded, *unused):
+        files.unlink(path)
+    following = found[active + 1].segment() if active + 1 < len(found) else None
+    if following is not None:
+        following.descriptor = files.open_to_write(following.path)
+    current = found[active].segment()
+    current.descriptor = files.open_to_write(current.path)
+    return Found(base, [each.segment() for each in found[:active]], current, following, entries)
+
+
+def read(directory: Path, identity: Identity) -> tuple[int, list[Entry]]:
+    """Read the log in `directory` and change nothing: the number up to which it was truncated, and its entries.
+
+    Raises as `find`.
+    """
+    bases = numbered(directory, BASE)
+    if not bases:
+        _refuse_records_without_base(directory, identity)
+        return 0, []
+    base, entries = _read_base(*bases[-1], identity)
+    found = _read_segments(directory, identity, base.number)
+    for each in found[: _active(found) + 1]:
+        entries += entries_of(each.data, each.content.positions)
+    return base.truncated, entries
+
+
+def _read_base(number: int, path: Path, identity: Identity) -> tuple[Base, list[Entry]]:
+    data = path.read_bytes()
+    content = read_content(data, path, identity)
+    if not content.ended or (content.header.kind, content.header.number) != (FileKind.BASE, number):
+        raise damaged(path, content.size, "its end is missing, or it is another file under this name")
+    return Base(path, number, content.header.extent, content.positions), entries_of(data, content.positions)
+
+
+class _Read(NamedTuple):
+    path: Path
+    data: bytes
+    content: Content
+
+    def segment(self) -> Segment:
+        header, positions, groups, _, size, _ = self.content
+        return Segment(self.path, header.number, -1, header.key, header.extent, groups, size, positions)
+
+
+def _read_segments(directory: Path, identity: Identity, first: int) -> list[_Read]:
+    """Read all segments from number `first` on.  Raises DataDirectoryError if one is missing or damaged."""
+    found = []
+    expected = first
+    for number, path in numbered(directory, SEGMENT):
+        if number < first:
+            continue
+        if number != expected:
+            raise DataDirectoryError(
+                f"{name(directory, SEGMENT, expected)}: missing, though later ones are here; {REPAIR}"
+            )
+        data = path.read_bytes()
+        content = read_content(data, path, identity)
+        if (content.header.kind, content.header.number) != (FileKind.SEGMENT, number):
+            raise damaged(path, 0, f"this is segment {content.header.number} under another name")
+        found.append(_Read(path, data, content))
+        expected += 1
+    if not found or (found[-1].content.ended):
+        raise DataDirectoryError(
+            f"{name(directory, SEGMENT, expected)}: missing, though the log goes on in it; {REPAIR}"
+        )
+    return found
+
+
+def _active(found: Sequence[_Read]) -> int:
+    """The index of the segment that is written next.
+
+    Raises DataDirectoryError if a segment has no end although the next one has groups.
+    """
+    last = max((index for index, each in enumerate(found) if each.content.groups), default=0)
+    for each in found[:last]:
+        if not each.content.ended:
+            raise damaged(
+                each.path, each.content.size, "its end is not what was written, and the log goes on in the next"
+            )
+    return last + int(found[last].content.ended)
+
+
+def _make_certain(found: Sequence[_Read]) -> None:
+    """Make sure that what was read is on disk, before the replica acts on it.
+
+    After `kill -9` it may be in the system's memory only.  For the last group a sync is not enough: if an earlier sync
+    of it failed, the system calls its pages clean although they never reached the disk.  So it is written again.  The
+    groups before it were on disk before it was written.
+    """
+    last = max((index for index, each in enumerate(found) if each.content.groups), default=None)
+    for index, each in enumerate(found):
+        descriptor = files.open_to_write(each.path)
+        try:
+            if index == last:
+                content = each.content
+                files.write_at(descriptor, each.data[content.last : content.size], content.last)
+            files.sync(descriptor)
+        finally:
+            os.close(descriptor)
+    files.sync_directory(found[0].path.parent)
+
+
+def _begin(directory: Path, identity: Identity, capacity: int) -> Found:
+    """Begin a log.  It exists from the moment its base has a name."""
+    _refuse_records_without_base(directory, identity)
+    for _, path in numbered(directory, SEGMENT):
+        files.unlink(path)
+    active = make_segment(directory, identity, 1, capacity, None)
+    return Found(make_base(directory, identity, 1, 0, ()), [], active, None, [])
+
+
+def _refuse_records_without_base(directory: Path, identity: Identity) -> None:
+    for _, path in numbered(directory, SEGMENT):
+        if read_content(path.read_bytes(), path, identity).groups:
+            raise DataDirectoryError(f"{name(directory, BASE, 1)}: missing, though {path.name} is here; {REPAIR}")
+
+
+def _salt() -> int:
+    return int.from_bytes(os.urandom(8), "big")

@@ -1,1 +1,0 @@
-"""Byzantine behaviours, by what they attack; `bft.testing.byzantine` finds them by name."""

@@ -1,0 +1,107 @@
+"""Executes a service's operations as a replica does, without a cluster."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from bft import errors
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.access_control import ROOT, encode_order
+from bft.service.results import Ok, decode_result
+from bft.service.state_machine import ApplicationError, Context, ReadContext, StateMachine
+
+SECOND: Final = 10**9
+
+
+class Desk:
+    """One operation after the other, each in a batch of its own.
+
+    >>> from bft.kv import KeyValue, decode_get, encode_get, encode_put
+    >>> desk = Desk(KeyValue())
+    >>> revision = desk.call(encode_put(b"lease", b"alice", 5))
+    >>> desk.time_ns += 7 * SECOND
+    >>> decode_get(desk.call(encode_get(b"lease"))) is None
+    True
+    """
+
+    def __init__(self, service: StateMachine) -> None:
+        self._service: Final = _Watched(service)
+        self._state: Final = ReplicatedState(self._service)
+        self._seq = 0
+        self.time_ns = 1_800_000_000 * SECOND  # the agreed time; add to it to let time pass
+
+    @property
+    def version(self) -> int:
+        """The version of the service's rules in force; set it to an earlier one to see what it did before."""
+        return self._state.versions.service
+
+    @version.setter
+    def version(self, version: int) -> None:
+        self._state.versions = self._state.versions._replace(service=version)
+
+    def call(self, operation: bytes, *, client: str = "alice") -> bytes:
+        """The result of an ordered operation.
+
+        Raises ApplicationError as a client gets it; of the error `internal` the service's own exception is the cause.
+        """
+        self._seq += 1
+        self.time_ns += 1
+        key = _key(client)
+        return self._result(
+            self._state.apply(operation, client=key, client_name=client, seq=self._seq, time_ns=self.time_ns)
+        )
+
+    def query(self, operation: bytes, *, client: str = "alice") -> bytes:
+        """The answer to a read that is not ordered.  Raises as `call` does."""
+        return self._result(self._state.query(operation, client=_key(client), client_name=client))
+
+    def grant(self, client: str, role: str) -> None:
+        """Give a client a role, and turn rights on."""
+        grant(self._state, client, role)
+
+    def _result(self, encoded: bytes) -> bytes:
+        bug, self._service.bug = self._service.bug, None
+        result = decode_result(encoded)
+        if isinstance(result, Ok):
+            return result.value
+        if bug is None or isinstance(bug, ApplicationError):
+            text = result.message
+        elif isinstance(bug, errors.ApplicationError):
+            text = "bft.ApplicationError is what clients get: to refuse, raise bft.service.ApplicationError"
+        else:
+            text = type(bug).__name__
+        raise ApplicationError(result.code, text) from bug
+
+
+def grant(state: ReplicatedState, client: str, role: str) -> None:
+    """Give a client a role, and turn rights on."""
+    for order in (("add-role", role), ("grant-role", client, role), ("grant-role", "desk", ROOT), ("enable",)):
+        state.change_rights(encode_order(*order), client_name="desk", is_administrator=True)
+
+
+class _Watched(StateMachine):
+    """The service; remembers its exceptions, which no client sees."""
+
+    def __init__(self, service: StateMachine) -> None:
+        self._service = service
+        self.version = service.version
+        self.bug: Exception | None = None
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        try:
+            return self._service.apply(ctx, operation)
+        except Exception as error:
+            self.bug = error
+            raise
+
+    def query(self, ctx: ReadContext, operation: bytes) -> bytes:
+        try:
+            return self._service.query(ctx, operation)
+        except Exception as error:
+            self.bug = error
+            raise
+
+
+def _key(client: str) -> bytes:
+    """A public key for each name."""
+    return client.encode().ljust(32, b"\0")[:32]

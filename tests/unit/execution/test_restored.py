@@ -1,0 +1,71 @@
+"""A cluster that was restored from a backup gives no revision of the old cluster a second meaning."""
+
+import pytest
+
+from bft import kv
+from bft.execution.replicated_state import restored_content
+from bft.service.results import Error
+from tests.unit.kv.kv_client import SECOND, Client
+
+NOW_NS = 1_800_000_000 * SECOND
+
+
+def restored(client: Client, *, now_ns: int = NOW_NS) -> Client:
+    client.state.checkpoint(client.seq)
+    content = restored_content(client.state.snapshot_items(client.seq), now_ns=now_ns)
+    return begun_with(content)
+
+
+def begun_with(content: dict[bytes, bytes]) -> Client:
+    following = Client()
+    following.state.restore(0, content.items())
+    return following
+
+
+@pytest.fixture
+def old() -> Client:
+    """Five writes; then came the backup, and five writes that it lacks."""
+    client = Client()
+    for number in range(5):
+        client.put(b"k", b"%d" % number)
+    return client
+
+
+def test_a_watch_since_any_revision_of_the_old_cluster_is_told_to_read_anew(old):
+    new = restored(old)
+    first = new.put(b"k", b"after")
+    for since in (1, 3, 6, 10, 177, first - 1):
+        answer = kv.decode_events(new.value(kv.encode_events(since)))
+        assert answer == first
+    assert [event.revision for event in new.events(first)] == [first]
+
+
+def test_a_watch_goes_on_from_the_revision_of_a_read_in_the_restored_cluster(old):
+    new = restored(old)
+    revision = new.range().revision
+    assert new.status().revision == revision
+    assert new.events(revision + 1) == []
+    new.put(b"k", b"after")
+    assert [event.key for event in new.events(revision + 1)] == [b"k"]
+
+
+def test_a_write_on_condition_of_a_lost_revision_is_not_carried_out(old):
+    lost = 8
+    new = restored(old)
+    for _ in range(5):
+        new.put(b"k", b"after")
+    write = [kv.Put(b"k", b"lost update")]
+    assert not new.txn([kv.Compare.mod_revision(b"k", "==", lost)], write).succeeded
+    for relation in "<>":
+        operation = kv.encode_txn([kv.Compare.mod_revision(b"k", relation, lost)], write)
+        told = "revision 8 is from before the cluster was restored from a backup: read anew"
+        assert new.call(operation) == Error("restored", told)
+
+
+def test_two_clusters_restored_from_one_backup_share_no_revision(old):
+    earlier = restored(old)
+    given = [earlier.put(b"k", b"v") for _ in range(100)]
+    later = restored(old, now_ns=NOW_NS + SECOND)
+    assert later.put(b"k", b"v") > given[-1]
+    again = restored(earlier, now_ns=0)  # with a clock that is wrong
+    assert again.put(b"k", b"v") > given[-1]

@@ -1,0 +1,132 @@
+"""How large a client can make results and the replicated state, and who is told a result again."""
+
+from typing import Any
+
+import pytest
+
+from bft.codec import Limits, MessageType
+from bft.core.effects import SendReply
+from bft.core.events import ClientRequest
+from bft.kv import Range, encode_events, encode_get, encode_put, encode_txn
+from bft.protocol.messages import Authenticated, Proposal, ReplyStatus, Request
+from tests.paper.stage import Stage, sent
+from tests.unit.core.requests import operation, outcomes, register
+
+
+def results_of_a_bundle_of_gets(count: int) -> tuple[Stage, list[Any]]:
+    """One short request with `count` gets of a value of a megabyte, which any client may send."""
+    stage = Stage(n=4, me=1, checkpoint_interval=3, pipeline_depth=4)
+    stage.order(1, register())
+    stage.order(2, operation(1, encode_put(b"k", bytes(1_000_000))))
+    happened = stage.order(3, operation(2, *[encode_get(b"k")] * count))
+    return stage, happened
+
+
+def test_the_results_of_one_bundle_are_bounded() -> None:
+    """Otherwise one request of 7 KiB could cost every replica 2 GiB: 1024 operations times 2 MiB a result."""
+    _, happened = results_of_a_bundle_of_gets(64)
+    (outcome,) = outcomes(happened)
+    assert sum(len(result) for result in outcome.results) <= 4 << 20
+
+
+@pytest.mark.parametrize("search", [encode_events(1, b"z", b"z"), encode_txn([], [Range()] * 40)])
+def test_a_bundle_that_searches_much_for_small_results_is_bounded(search: bytes) -> None:
+    """One small request with 1024 searches that find nothing, or too much, held up every replica for 5 to 30 s."""
+    stage = Stage(n=4, me=1, checkpoint_interval=64, pipeline_depth=4)
+    stage.order(1, register())
+    puts = [encode_put(b"%d" % number, b"") for number in range(1000)]
+    stage.order(2, operation(1, *puts))
+    happened = stage.order(3, operation(2, *[search] * 64))
+    (outcome,) = outcomes(happened)
+    assert 1 <= len(outcome.results) <= 32
+
+
+def test_a_request_after_a_long_search_waits_for_the_next_batch() -> None:
+    stage = Stage(n=4, me=1, checkpoint_interval=64, pipeline_depth=4, batch_result_bytes_max=1000)
+    stage.order(1, register())
+    search = encode_txn([], [Range()] * 40)
+    requests = [operation(number, search) for number in (1, 2)]
+    happened = stage.order(2, *requests)
+    assert [outcome.number for outcome in outcomes(happened)] == [1]
+
+
+def test_every_record_of_the_state_fits_into_a_state_chunk() -> None:
+    """Otherwise the cached results of one client could keep a laggard from transferring the state for ever."""
+    stage, _ = results_of_a_bundle_of_gets(8)
+    limit = Limits.of(stage.parameters).peer[MessageType.STATE_CHUNK]
+    records = stage.replica._application.range_system(b"")
+    assert max(len(value) for _, value in records) <= limit
+
+
+def test_a_request_that_one_batch_had_no_room_for_is_executed_in_the_next() -> None:
+    """A client's large results must not cost the request of another client its place."""
+    stage = Stage(n=4, me=1, checkpoint_interval=64, pipeline_depth=4, batch_result_bytes_max=1000)
+    stage.order(1, register())
+    stage.order(2, operation(1, encode_put(b"k", bytes(2000))))
+    gets = [operation(number, encode_get(b"k")) for number in (2, 3)]
+    happened = stage.order(3, *gets)
+    happened += stage.order(4, gets[1])
+    assert [(outcome.number, outcome.seq) for outcome in outcomes(happened)] == [(2, 3), (3, 4)]
+
+
+def test_a_primary_proposes_again_the_requests_that_a_batch_had_no_room_for() -> None:
+    """Otherwise they would wait until the backups suspect the primary."""
+    stage = Stage(n=4, me=0, checkpoint_interval=64, batch_result_bytes_max=1000)
+    agree(stage, register())
+    agree(stage, operation(1, encode_put(b"k", bytes(2000))))
+    gets = [operation(number, encode_get(b"k")) for number in (2, 3)]
+    (following,) = sent(agree(stage, *gets), Proposal)
+    assert following.batch.requests == (gets[1],)
+
+
+def test_beside_others_a_client_with_small_requests_that_are_much_work_has_one_at_a_time_executed() -> None:
+    """Sixteen requests of 70 bytes, each of which searched much, left another client a fifth, and ended the view."""
+    stage = Stage(n=4, me=0, checkpoint_interval=64)
+    agree(stage, register())
+    agree(stage, operation(1, *[encode_put(b"%d" % number, b"") for number in range(1000)]))
+    search = encode_txn([], [Range()] * 40)
+    agree(stage, operation(2, search))
+    for party in (b"another", b"and another"):
+        stage.replica.shares.charge(party, 1, now_ns=stage.now.monotonic_ns)
+    requests = [operation(number, search) for number in (3, 4)]
+    for request in requests:
+        stage.replica.absorb(ClientRequest(request), stage.now)
+    (proposal,) = sent(stage.replica.settle(stage.now), Proposal)
+    assert proposal.batch.requests == (requests[0],)
+
+
+def agree(stage: Stage, *requests: Authenticated[Request]) -> list[Any]:
+    """The primary hears of these in one round and proposes them, and all vote; the effects of the last vote."""
+    for request in requests:
+        stage.replica.absorb(ClientRequest(request), stage.now)
+    (proposal,) = sent(stage.replica.settle(stage.now), Proposal)
+    header = proposal.header.message
+    assert proposal.batch.requests == requests
+    for replica in (1, 2):
+        stage.receive(replica, stage.prepare(replica, seq=header.seq, digest=header.digest))
+    stage.receive(1, stage.commit(1, seq=header.seq, digest=header.digest))
+    return stage.receive(2, stage.commit(2, seq=header.seq, digest=header.digest))
+
+
+def test_only_a_client_that_asks_itself_gets_its_result_again() -> None:
+    """Otherwise a liar that relays an old request of 100 bytes makes every replica send a megabyte each time."""
+    stage, _ = results_of_a_bundle_of_gets(1)
+    again = operation(2, encode_get(b"k"))
+    assert not [e for e in stage.receive(3, again) if isinstance(e, SendReply)]
+    assert [e for e in stage.step(ClientRequest(again)) if isinstance(e, SendReply)]
+
+
+def test_a_client_that_asks_for_a_discarded_result_is_told_so():
+    """Otherwise it would ask for ever, and its session's window would fill."""
+    stage = Stage(n=4, me=1, session_reply_bytes_max=0)
+    stage.commit_batch(1)
+    happened = stage.step(ClientRequest(stage.request(1)))
+    (outcome,) = outcomes(happened)
+    assert (outcome.status, outcome.seq) == (ReplyStatus.RESULT_DISCARDED, 0)
+
+
+def test_a_copy_that_a_peer_relays_late_gets_no_such_answer():
+    stage = Stage(n=4, me=1, session_reply_bytes_max=0)
+    stage.commit_batch(1)
+    happened = stage.receive(2, stage.request(1))
+    assert not [e for e in happened if isinstance(e, SendReply)]

@@ -1,0 +1,364 @@
+"""The session table executes each request once whatever numbers a client sends, is bounded, and survives a transfer."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from bft.codec import Limits, MessageType
+from bft.execution.replicated_state import ReplicatedState
+from bft.execution.sessions import Disposition, Session, Sessions
+from bft.kv import KeyValue
+from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind
+from bft.protocol.parameters import SECOND, Parameters
+from bft.scheduling.fair_share import NAMELESS
+from tests.paper.stage import CLIENT, Stage
+from tests.unit.core import requests
+
+LARGEST = 2**64 - 1
+
+
+def table(**overrides: Any) -> Sessions:
+    return Sessions(Parameters(n=4, **overrides))
+
+
+def register(nonce: int, client: bytes = CLIENT) -> Request:
+    return Request(client, 0, nonce, 0, RequestKind.REGISTER, (b"certificate",))
+
+
+def opened(
+    sessions: Sessions, *, nonce: int = 1, client: bytes = CLIENT, name: str = "", position: int = 1 << 16
+) -> Session:
+    """`name`: by default each key has its own."""
+    session = sessions.open(
+        register(nonce, client), name=name or client.hex(), serial=2**158 + 1, position=position, time_ns=0
+    )
+    assert session is not None
+    return session
+
+
+def request(session: Session, number: int, acked: int = 0) -> Request:
+    return Request(session.client, session.id, number, acked, RequestKind.APPLICATION, (b"operation",))
+
+
+def execute(sessions: Sessions, session: Session, message: Request, *, position: int, result: bytes = b"r") -> None:
+    outcome = Outcome(message.client, message.session, message.number, bytes(32), 1, ReplyStatus.EXECUTED, (result,))
+    sessions.record(session, message.number, outcome, acked=message.acked, position=position)
+
+
+def test_a_number_that_was_executed_is_never_fresh_again() -> None:
+    sessions = table()
+    session = opened(sessions)
+    execute(sessions, session, request(session, 1), position=2 << 16)
+    assert sessions.judge(request(session, 1)) is Disposition.EXECUTED
+
+
+def test_a_later_number_does_not_censor_an_earlier_one() -> None:
+    sessions = table()
+    session = opened(sessions)
+    execute(sessions, session, request(session, 2), position=2 << 16)
+    assert sessions.judge(request(session, 1)) is Disposition.FRESH
+
+
+@given(st.lists(st.tuples(st.integers(1, 12) | st.just(LARGEST), st.integers(0, 12) | st.just(LARGEST)), max_size=30))
+def test_the_results_that_a_client_gave_up_are_gone_whatever_order_its_numbers_have(
+    sent: list[tuple[int, int]],
+) -> None:
+    """Results are part of the hashed state, so all replicas have to forget the same ones at the same request."""
+    sessions = table()
+    session = opened(sessions)
+    expected: list[int] = []
+    for position, (number, acked) in enumerate(sent, start=2):
+        message = request(session, number, acked)
+        if sessions.judge(message) is Disposition.FRESH:
+            execute(sessions, session, message, position=position << 16)
+            expected = [*(kept for kept in expected if kept > acked), number]
+            assert list(session.outcomes) == expected
+
+
+def test_a_number_beyond_the_window_is_outside() -> None:
+    sessions = table(session_window=8)
+    session = opened(sessions)
+    assert sessions.judge(request(session, 8)) is Disposition.FRESH
+    assert sessions.judge(request(session, 9)) is Disposition.OUTSIDE_WINDOW
+
+
+def test_the_largest_number_with_the_largest_acked_costs_no_memory() -> None:
+    sessions = table()
+    session = opened(sessions)
+    execute(sessions, session, request(session, LARGEST, acked=LARGEST), position=2 << 16)
+    assert session.window.bit_length() <= 1
+    assert session.contiguous == LARGEST
+
+
+def test_a_session_of_another_client_is_unknown() -> None:
+    sessions = table()
+    session = opened(sessions)
+    foreign = Request(b"d" * 32, session.id, 1, 0, RequestKind.APPLICATION, (b"operation",))
+    assert sessions.judge(foreign) is Disposition.UNKNOWN_SESSION
+
+
+def test_the_least_recently_used_session_is_evicted() -> None:
+    sessions = table(sessions_max=2)
+    first = opened(sessions, client=b"1" * 32, position=1 << 16)
+    second = opened(sessions, client=b"2" * 32, position=2 << 16)
+    execute(sessions, first, request(first, 1), position=3 << 16)
+    opened(sessions, client=b"3" * 32, position=4 << 16)
+    assert sessions.find(request(first, 2)) is first
+    assert sessions.find(request(second, 1)) is None
+
+
+def test_all_keys_of_a_certified_name_are_one_party() -> None:
+    sessions = table()
+    keys = [bytes([value]) * 32 for value in range(3)]
+    assert {sessions.party_of(key) for key in keys} == {NAMELESS}
+    for position, key in enumerate(keys):
+        opened(sessions, client=key, name="x", position=position + 1)
+    assert {sessions.party_of(key) for key in keys} == {"x"}
+
+
+def test_one_client_cannot_evict_anothers_sessions() -> None:
+    sessions = table(sessions_per_client_max=2)
+    other = opened(sessions, client=b"o" * 32)
+    for nonce in range(50):
+        opened(sessions, nonce=nonce, position=(nonce + 2) << 16)
+    assert sessions.find(request(other, 1)) is other
+    assert len(sessions) == 3
+
+
+def test_a_client_with_many_sessions_loses_one_before_a_client_with_one() -> None:
+    """Otherwise enough hostile clients, each within its own limit, could close the sessions of all others."""
+    sessions = table(sessions_max=3)
+    only = opened(sessions, client=b"a" * 32, position=1 << 16)
+    first = opened(sessions, nonce=1, position=2 << 16)
+    opened(sessions, nonce=2, position=3 << 16)
+    opened(sessions, client=b"b" * 32, position=4 << 16)
+    assert sessions.judge(request(only, 1)) is Disposition.FRESH
+    assert sessions.judge(request(first, 1)) is Disposition.UNKNOWN_SESSION
+
+
+def test_a_name_with_many_keys_loses_a_session_before_another_name_does() -> None:
+    sessions = table(sessions_max=3)
+    only = opened(sessions, client=b"a" * 32, position=1 << 16)
+    for position, key in enumerate((b"b", b"c", b"d"), start=2):
+        opened(sessions, client=key * 32, name="north", position=position << 16)
+    assert sessions.judge(request(only, 1)) is Disposition.FRESH
+
+
+def test_an_old_registration_evicts_none_of_the_clients_newer_sessions() -> None:
+    """Any replica that saw a registration can replay it."""
+    sessions = table(sessions_per_client_max=2)
+    for nonce in (1, 2, 3):
+        opened(sessions, nonce=nonce, position=nonce << 16)
+    assert sessions.open(register(1), name="x", serial=1, position=9 << 16, time_ns=0) is None
+
+
+def test_a_session_in_use_outlives_all_others_that_come_and_go_under_its_name() -> None:
+    """An application lost its session, with its requests under way, to every 64th `bft kv` of a script."""
+    sessions = table(sessions_per_client_max=2)
+    busy = opened(sessions, nonce=1)
+    for number in range(1, 10):
+        execute(sessions, busy, request(busy, number), position=(10 * number) << 16)
+        passing = opened(sessions, nonce=number + 1, position=(10 * number + 1) << 16)
+        execute(sessions, passing, request(passing, 1), position=(10 * number + 2) << 16)
+    assert sessions.judge(request(busy, 10)) is Disposition.FRESH
+
+
+def test_no_replayed_registration_takes_the_place_of_a_session_in_use() -> None:
+    sessions = table(sessions_per_client_max=3)
+    busy = opened(sessions, nonce=1)
+    for nonce in range(2, 10):
+        opened(sessions, nonce=nonce, position=(2 * nonce) << 16)
+        execute(sessions, busy, request(busy, nonce), position=(2 * nonce + 1) << 16)
+    for nonce in range(2, 8):
+        assert sessions.open(register(nonce), name="x", serial=1, position=(50 + nonce) << 16, time_ns=0) is None
+    assert sessions.judge(request(busy, 10)) is Disposition.FRESH
+
+
+def test_a_client_whose_clock_was_ahead_shuts_out_no_later_one_of_its_name() -> None:
+    """The later ones were refused until the agreed time had passed the nonce of the closed session."""
+    sessions = table(sessions_per_client_max=3)
+    opened(sessions, nonce=1_000)
+    for nonce in range(100, 120):
+        opened(sessions, nonce=nonce, position=nonce << 16)
+
+
+def test_in_a_full_table_replayed_registrations_do_not_evict_a_session_in_use() -> None:
+    """Closed sessions came back by replay, each in the place of another, and in the end in that of the one in use."""
+    sessions = table(sessions_max=4)
+    busy, *_ = [opened(sessions, nonce=nonce, position=nonce << 16) for nonce in (1, 2, 3)]
+    execute(sessions, busy, request(busy, 1), position=4 << 16)
+    for position, client in ((5, b"d" * 32), (6, b"e" * 32)):
+        opened(sessions, client=client, position=position << 16)
+    for position in range(7, 11):
+        for nonce in (2, 3):
+            if sessions.registered(register(nonce)) is None:
+                sessions.open(register(nonce), name="x", serial=1, position=position << 16 | nonce, time_ns=0)
+    assert sessions.judge(request(busy, 2)) is Disposition.FRESH
+
+
+def test_an_old_registration_that_is_not_remembered_evicts_no_newer_session_of_its_client() -> None:
+    sessions = table(sessions_per_client_max=2, registration_age_max_ns=1_000)
+    for nonce in (901, 902):
+        opened(sessions, nonce=nonce, position=nonce << 16)
+    assert sessions.open(register(7), name="x", serial=1, position=5_000 << 16, time_ns=5_000) is None
+
+
+def test_in_a_full_table_only_a_recent_registration_evicts() -> None:
+    sessions = table(sessions_max=1, registration_age_max_ns=1000)
+    opened(sessions, client=b"1" * 32)
+    assert sessions.open(register(5, b"2" * 32), name="x", serial=1, position=9 << 16, time_ns=5_000) is None
+    assert sessions.open(register(4_500, b"2" * 32), name="x", serial=1, position=9 << 16, time_ns=5_000) is not None
+
+
+def test_cached_results_of_all_sessions_together_are_bounded() -> None:
+    sessions = table(reply_bytes_max=3_000)
+    for number in range(1, 6):
+        session = opened(sessions, nonce=number, client=bytes([number]) * 32, position=number << 16)
+        execute(sessions, session, request(session, 1), position=(10 + number) << 16, result=bytes(1000))
+    assert sessions.outcome_bytes <= 3_000
+
+
+def test_when_cached_results_are_too_many_the_name_with_most_loses_some() -> None:
+    sessions = table(reply_bytes_max=3_900)
+    other = opened(sessions, client=b"o" * 32, position=1)
+    execute(sessions, other, request(other, 1), position=2, result=bytes(1000))
+    own = [opened(sessions, client=key * 32, name="north", position=key[0] << 16) for key in (b"1", b"2", b"3")]
+    for number, session in enumerate(own):
+        execute(sessions, session, request(session, 1), position=(100 + number) << 16, result=bytes(1000))
+    assert other.outcomes
+    assert sessions.outcome_bytes <= 3_900
+
+
+def test_cached_results_of_one_clients_sessions_are_bounded_and_cost_no_other_client_any() -> None:
+    sessions = table(client_reply_bytes_max=3_000)
+    other = opened(sessions, nonce=9, client=b"o" * 32, position=1)
+    execute(sessions, other, request(other, 1), position=2, result=bytes(1000))
+    own = [opened(sessions, nonce=number, position=number << 16) for number in range(1, 6)]
+    for number, session in enumerate(own):
+        execute(sessions, session, request(session, 1), position=(10 + number) << 16, result=bytes(1000))
+    assert [bool(session.outcomes) for session in own] == [False, False, False, True, True]
+    assert other.outcomes
+
+
+def test_acknowledged_results_are_forgotten() -> None:
+    sessions = table()
+    session = opened(sessions)
+    execute(sessions, session, request(session, 1), position=2 << 16)
+    execute(sessions, session, request(session, 2, acked=1), position=3 << 16)
+    assert list(session.outcomes) == [2]
+
+
+def test_cached_results_are_bounded_in_bytes() -> None:
+    sessions = table(session_reply_bytes_max=4096)
+    session = opened(sessions)
+    for number in range(1, 20):
+        execute(sessions, session, request(session, number), position=(number + 1) << 16, result=bytes(1000))
+    assert session.outcome_bytes <= 4096
+    assert max(session.outcomes) == 19
+
+
+@given(st.lists(st.tuples(st.integers(1, 40), st.integers(0, 40)), max_size=60))
+def test_each_number_executes_at_most_once_in_any_order(arrivals: list[tuple[int, int]]) -> None:
+    sessions = table(session_window=8)
+    session = opened(sessions)
+    executed: list[int] = []
+    for position, (number, acked) in enumerate(arrivals, start=2):
+        message = request(session, number, min(acked, number - 1))
+        if sessions.judge(message) is Disposition.FRESH:
+            execute(sessions, session, message, position=position << 16)
+            executed.append(number)
+    assert len(set(executed)) == len(executed)
+
+
+@given(st.lists(st.integers(1, 12), max_size=30))
+def test_the_table_comes_out_of_the_replicated_state_as_it_went_in(numbers: list[int]) -> None:
+    sessions = table(session_window=16)
+    session = opened(sessions)
+    for position, number in enumerate(numbers, start=2):
+        if sessions.judge(request(session, number)) is Disposition.FRESH:
+            execute(sessions, session, request(session, number), position=position << 16)
+    state = ReplicatedState(KeyValue())
+    sessions.flush(state)
+    copy = table(session_window=16)
+    copy.load(state)
+    assert copy.find(request(session, 1)) == session
+
+
+def test_cached_results_are_bounded_in_number() -> None:
+    """Each costs several times its bytes, so a client that acknowledges none must not have more of them than others."""
+    sessions = table(session_window=8)
+    session = opened(sessions)
+    for number in range(1, 40):
+        execute(sessions, session, request(session, number), position=(number + 1) << 16)
+    assert list(session.outcomes) == list(range(32, 40))
+
+
+def test_the_record_of_a_session_fits_into_an_answer_of_state_transfer() -> None:
+    """Otherwise one client that acknowledges nothing could keep every laggard from catching up."""
+    parameters = Parameters(n=4)
+    sessions = Sessions(parameters)
+    session = opened(sessions)
+    empty_results = (b"\0",) * parameters.operations_max
+    for number in range(1, 4000):
+        outcome = Outcome(CLIENT, session.id, number, bytes(32), 1, ReplyStatus.EXECUTED, empty_results)
+        sessions.record(session, number, outcome, acked=0, position=(number + 1) << 16)
+    state = ReplicatedState(KeyValue())
+    sessions.flush(state)
+    ((_, record),) = state.range_system(b"session/")
+    assert len(record) < Limits.of(parameters).peer[MessageType.STATE_CHUNK]
+
+
+def test_closed_sessions_are_part_of_the_state() -> None:
+    sessions, state = table(sessions_per_client_max=2), ReplicatedState(KeyValue())
+    for nonce in (1, 2, 3):
+        opened(sessions, nonce=nonce, position=nonce << 16)
+    sessions.flush(state)
+    restored = table(sessions_per_client_max=2)
+    restored.load(state)
+    assert restored.open(register(1), name="x", serial=1, position=9 << 16, time_ns=0) is None
+
+
+def test_a_closed_session_is_remembered_when_a_later_one_of_its_client_is_revoked() -> None:
+    sessions = table(sessions_per_client_max=3)
+    first, *_ = [opened(sessions, nonce=nonce, position=nonce << 16) for nonce in (1, 2, 3, 4)]
+    assert sessions.judge(request(first, 1)) is Disposition.UNKNOWN_SESSION
+    newest = sessions.registered(register(4))
+    assert newest is not None
+    newest.serial = 7
+    sessions.close(frozenset({7}))
+    assert sessions.open(register(1), name="x", serial=1, position=9 << 16, time_ns=0) is None
+
+
+# --- the same through a whole replica
+
+
+def test_replayed_registrations_do_not_evict_the_session_in_use() -> None:
+    """A Byzantine replica keeps signed registrations; those of closed sessions must not open new ones."""
+    stage = Stage(n=4, me=1, checkpoint_interval=64, sessions_per_client_max=2)
+    registrations = [requests.register(nonce) for nonce in range(1, 5)]
+    opened = [requests.outcomes(stage.order(seq, each)) for seq, each in enumerate(registrations, start=1)]
+    for seq, replayed in enumerate(registrations[:2], start=5):
+        stage.order(seq, replayed)
+    session = int.from_bytes(opened[-1][0].results[0], "big")
+    (outcome,) = requests.outcomes(stage.order(7, requests.operation(1, session=session)))
+    assert outcome.status is ReplyStatus.EXECUTED
+
+
+def test_a_client_whose_session_was_closed_before_it_heard_of_it_is_told_to_register_anew() -> None:
+    """It repeats its registration.  A refusal would be final for it; after ``RESULT_DISCARDED`` it registers anew."""
+    stage = Stage(n=4, me=1, checkpoint_interval=64, sessions_per_client_max=1)
+    first, second = requests.register(1), requests.register(2)
+    found = [requests.outcomes(stage.order(seq, each)) for seq, each in enumerate((first, second, first), start=1)]
+    executed, discarded = ReplyStatus.EXECUTED, ReplyStatus.RESULT_DISCARDED
+    assert [outcome.status for (outcome,) in found] == [executed, executed, discarded]
+
+
+def test_a_client_whose_clock_is_an_hour_ahead_is_told_that_its_clock_is_wrong() -> None:
+    stage = Stage(n=4, me=1)
+    ahead = stage.now.wall_ns + 3_600 * SECOND
+    (outcome,) = requests.outcomes(stage.order(1, requests.register(ahead)))
+    assert outcome.status is ReplyStatus.REFUSED
+    assert b"clock is wrong" in outcome.results[0]

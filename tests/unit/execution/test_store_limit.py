@@ -1,0 +1,163 @@
+"""A full store refuses every write that would make it larger, and nothing else."""
+
+from typing import Any
+
+import pytest
+
+from bft import kv
+from bft.execution.replicated_state import ReplicatedState, restored_content
+from bft.governance.access_control import STORE_LIMIT_MAX, encode_order
+from bft.service.results import Error, Ok, decode_result
+from bft.service.state_machine import STORE_BYTES_MAX
+from tests.unit.kv.kv_client import SECOND, Client
+
+NO_SPACE = Error("no_space", "the store is full: delete something, or have an administrator raise its limit")
+
+
+@pytest.fixture
+def full() -> Client:
+    """Ten keys, among them a lease, and no room for an eleventh."""
+    client = Client()
+    client.put(b"lease", b"alice", ttl=100)
+    for number in range(9):
+        client.put(b"%d" % number, bytes(1000))
+    client.state.initial_store_bytes_max = client.state.store_bytes + 100
+    return client
+
+
+def test_a_write_for_which_there_is_no_room_is_refused_and_leaves_nothing(full):
+    before = full.state.store_bytes
+    assert full.call(kv.encode_put(b"new", b"")) == NO_SPACE
+    assert full.call(kv.encode_put(b"0", bytes(1200))) == NO_SPACE
+    assert full.call(kv.encode_txn([], [kv.Delete(b"0"), kv.Put(b"0", bytes(1200))])) == NO_SPACE
+    assert full.get(b"new") is None
+    assert full.state.store_bytes == before
+
+
+def test_a_full_store_can_be_read_and_its_keys_written_anew(full):
+    assert len(full.range().items) == 10
+    full.put(b"0", bytes(999))
+    full.put(b"0", bytes(1000))
+    for _ in range(100):  # more events than a segment of the history holds
+        full.pass_time(1)
+        full.put(b"lease", b"alice", ttl=100)
+
+
+def test_a_full_store_can_be_emptied_and_is_written_to_again(full):
+    for item in full.range().items:
+        assert full.delete(item[0]).deleted
+    assert full.state.store_bytes == 0
+    full.put(b"new", bytes(1000))
+
+
+def test_small_keys_can_be_deleted_from_a_full_store_however_long_the_history():
+    client = Client()
+    keys = [(b"%d" % number).ljust(kv.KEY_BYTES_MAX) for number in range(50)]
+    for key in keys:
+        client.put(key, b"")
+    client.state.initial_store_bytes_max = 0
+    assert all(client.delete(key).deleted for key in keys)
+
+
+def test_keys_that_expire_make_room(full):
+    full.state.initial_store_bytes_max -= 50
+    full.put(b"0", b"", ttl=1)
+    full.pass_time(2)
+    full.call(kv.encode_status())
+    full.put(b"new", b"")
+
+
+def test_puts_that_are_executed_together_stop_where_the_store_is_full():
+    def results(*requests: list[bytes]) -> tuple[list[bytes], bytes]:
+        state = ReplicatedState(kv.KeyValue())
+        state.initial_store_bytes_max = 5000
+        told: list[bytes] = []
+        for operations in requests:
+            told += state.apply_all(
+                operations, client=bytes(32), client_name="ada", seq=1, time_ns=SECOND, room=1 << 20
+            )[0]
+        return told, state.root()
+
+    puts = [kv.encode_put(b"%d" % number, bytes(100 * (number % 3))) for number in range(20)]
+    assert results(puts) == results(*[[put] for put in puts])
+
+
+def test_a_replica_that_is_configured_otherwise_follows_the_agreed_limit(full):
+    """An operator who raises the limit of a full cluster must not make its replicas execute differently."""
+    agreed = full.state.store_bytes_max
+    full.state.checkpoint(1)
+    other = ReplicatedState(kv.KeyValue())
+    other.initial_store_bytes_max = 7 * agreed
+    assert other.restore(1, full.state.snapshot_items(1)) == full.state.root_at(1)
+    assert other.store_bytes_max == agreed
+    assert other.store_bytes == full.state.store_bytes
+
+
+def test_a_replica_that_restarts_before_the_first_operation_has_the_configured_limit():
+    """It went on with the default, and so with another state than the others."""
+    state, restarted = ReplicatedState(kv.KeyValue()), ReplicatedState(kv.KeyValue())
+    state.initial_store_bytes_max = restarted.initial_store_bytes_max = 5000
+    state.put_system(b"session", b"of a client that has only registered")
+    state.checkpoint(1)
+    restarted.restore(1, state.snapshot_items(1))
+    assert restarted.store_bytes_max == 5000
+
+
+# --- an administrator sets the limit
+
+
+def set_limit(client: Client, *operands: Any, is_administrator: bool = True) -> str:
+    """Return the code of the error; "" if the command was applied."""
+    command = encode_order("set-store-limit", *operands)
+    result = decode_result(client.state.change_rights(command, client_name="ada", is_administrator=is_administrator))
+    return "" if isinstance(result, Ok) else result.code
+
+
+def test_a_raised_limit_counts_from_the_next_operation_on(full):
+    assert set_limit(full, STORE_LIMIT_MAX) == ""
+    full.put(b"new", bytes(1000))
+
+
+def test_a_limit_below_the_present_size_loses_nothing_and_refuses_only_growth(full):
+    before = full.range().items
+    assert set_limit(full, 1) == ""
+    assert full.range().items == before
+    assert full.call(kv.encode_put(b"0", bytes(1001))) == NO_SPACE
+    full.put(b"0", bytes(1000))
+    assert full.delete(b"1").deleted
+
+
+def test_a_client_cannot_set_the_limit(full):
+    before = full.state.root()
+    assert set_limit(full, 1 << 30, is_administrator=False) == "permission_denied"
+    assert full.state.root() == before
+
+
+@pytest.mark.parametrize(
+    "operands", [(), (0,), (-1,), (STORE_LIMIT_MAX + 1,), (2**64 - 1,), (True,), (None,), (1.5,), ("9",), (9, 9)]
+)
+def test_an_absurd_limit_is_refused_and_changes_nothing(full, operands):
+    before = full.state.root()
+    assert set_limit(full, *operands) == "bad_operation"
+    assert full.state.root() == before
+
+
+@pytest.mark.parametrize("limit", [5000, STORE_BYTES_MAX])
+@pytest.mark.parametrize("way", ["restart or state transfer", "restore"])
+def test_the_limit_that_was_set_goes_with_the_state(full, limit, way):
+    set_limit(full, limit)
+    full.state.checkpoint(1)
+    content = dict(full.state.snapshot_items(1))
+    other = ReplicatedState(kv.KeyValue())
+    other.initial_store_bytes_max = 7
+    other.restore(1, (restored_content(content.items(), now_ns=0) if way == "restore" else content).items())
+    assert other.store_bytes_max == limit
+
+
+def test_a_replica_that_goes_back_to_a_checkpoint_before_the_command_has_the_limit_of_that_checkpoint(full):
+    before = full.state.store_bytes_max
+    full.state.checkpoint(1)
+    content = list(full.state.snapshot_items(1))
+    set_limit(full, 1 << 20)
+    full.state.restore(1, content)
+    assert full.state.store_bytes_max == before

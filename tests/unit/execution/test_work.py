@@ -1,0 +1,264 @@
+"""The dearest request: the work that a client can cause with one request is bounded, for every service."""
+
+import time
+import tracemalloc
+from collections.abc import Callable, Iterator
+from itertools import repeat
+
+import pytest
+from msgpack import packb
+
+from bft import kv
+from bft.execution.replicated_state import ReplicatedState
+from bft.kv import KeyValue
+from bft.protocol.parameters import Parameters
+from bft.service import Context, StateMachine
+from bft.service.results import Error, Ok, decode_result
+from bft.state.keyspace import OPERATION_WORK_MAX
+
+REQUEST_BYTES_MAX = Parameters(n=4).request_bytes_max
+RESULT_BYTES_MAX = Parameters(n=4).result_bytes_max
+OPERATIONS_MAX = 1024
+PUTS = [kv.encode_put(b"new%d" % i, b"v") for i in range(OPERATIONS_MAX)]
+LARGE = kv.encode_put(b"large", bytes(1_000_000))
+SMALL = [kv.encode_put(b"k%d" % i, b"") for i in range(3000)]
+MANY = [kv.encode_put(b"k%d" % i, b"") for i in range(9000)]
+OF_ONE_LEASE = [kv.encode_lease_grant(7, 60), *[kv.encode_put(b"k%d" % i, b"", lease=7) for i in range(3000)]]
+REFUSED = kv.encode_put(b"", b"")
+
+
+class Replica:
+    def __init__(self, service: StateMachine, before: list[bytes] = ()) -> None:  # type: ignore[assignment]
+        self.state = ReplicatedState(service)
+        self.seq = 0
+        while before:
+            before = before[len(self.execute(before[:OPERATIONS_MAX])) :]
+        self.state.checkpoint(self.seq)
+
+    def execute(self, operations: list[bytes]) -> list[bytes]:
+        self.seq += 1
+        results, _ = self.state.apply_all(
+            operations, client=bytes(32), client_name="mallory", seq=self.seq, time_ns=self.seq, room=1 << 20
+        )
+        return results
+
+    def took_s(self, operations: list[bytes]) -> float:
+        """Processor time of one request and of the checkpoint after it."""
+        began = time.process_time()
+        self.execute(operations)
+        self.state.checkpoint(self.seq)
+        return time.process_time() - began
+
+
+def filled(operations: Iterator[bytes]) -> list[bytes]:
+    """As many as fit into one request."""
+    request: list[bytes] = []
+    size = 0
+    for operation in operations:
+        size += len(operation) + 5
+        if size > REQUEST_BYTES_MAX or len(request) == OPERATIONS_MAX:
+            break
+        request.append(operation)
+    return request
+
+
+def transaction(*parts: list[object], compares: list[object] | None = None) -> bytes:
+    return bytes(packb([6, compares or [], list(parts), []]))
+
+
+def nested(width: int, depth: int) -> bytes:
+    """Arrays of arrays; the innermost hold a number."""
+    encoded = b"\x01"
+    for _ in range(depth):
+        encoded = bytes([0x90 | width]) + encoded * width
+    return encoded
+
+
+DEAREST: dict[str, tuple[list[bytes], Callable[[], Iterator[bytes]]]] = {
+    "compares a large value": ([LARGE], lambda: repeat(transaction(compares=[[0, 1, b"large", None]] * 128))),
+    "compares a large value's version": ([LARGE], lambda: repeat(transaction(compares=[[1, 3, b"large", 0]] * 128))),
+    "reads too much and is refused": ([LARGE], lambda: repeat(transaction([2, b"large"], [2, b"large"]))),
+    "asks for ranges in which nothing is": (SMALL, lambda: repeat(transaction(*[[4, b"z", None, 1]] * 128))),
+    "ranges and is refused": (SMALL, lambda: repeat(transaction(*[[4, b"", None, 1000]] * 9, [1, b"", b""]))),
+    "writes many keys": (
+        [],
+        lambda: (transaction(*[[1, b"%d.%d" % (n, i), b""] for i in range(128)]) for n in range(1024)),
+    ),
+    "writes and ranges in turn": (
+        SMALL,
+        lambda: repeat(transaction(*[[1, b"z", b""], [4, b"z", None, 1], [3, b"z"]] * 42)),
+    ),
+    "has a mistake at its end": ([], lambda: repeat(packb([6, [], [[2, b"k"]] * 128, [*[[2, b"k"]] * 127, [2, 0]]]))),
+    "asks for events": (SMALL * 3, lambda: repeat(kv.encode_events(1, b"z"))),
+    "asks for all events": (SMALL * 3, lambda: repeat(kv.encode_events(1))),
+    "asks for all events and what was there before": (SMALL * 3, lambda: repeat(kv.encode_events(1, previous=True))),
+    "asks whether ranges changed": (SMALL * 3, lambda: repeat(transaction(compares=[[4, b"z", None, 5000]] * 128))),
+    "removes a range and is refused": (SMALL, lambda: repeat(transaction([14, b"", None], [1, b"", b""]))),
+    "removes all keys": (SMALL, lambda: repeat(kv.encode_delete_range())),
+    "removes many keys, ranges and is refused": (
+        MANY,
+        lambda: repeat(transaction([14, b"", b"k8"], [4, b"z", None, 1], [1, b"", b""])),
+    ),
+    "is malformed at its end": ([], lambda: repeat(packb([6, [[0]] * 128, [[0]] * 128, [*[[0]] * 127, *[[[0]]] * 9]]))),
+    "nests half a million arrays in an operation": ([], lambda: iter([b"\x92\x01" + nested(2, 18)])),
+    "grants leases": ([], lambda: (kv.encode_lease_grant(n, 1) for n in range(1, 1025))),
+    "revokes a lease with many keys": (OF_ONE_LEASE, lambda: repeat(kv.encode_lease_revoke(7))),
+}
+
+
+@pytest.fixture(scope="module")
+def ordinary_s() -> float:
+    """Processor time of 1024 small puts."""
+    return min(Replica(KeyValue()).took_s(PUTS) for _ in range(5))
+
+
+@pytest.mark.parametrize("name", DEAREST)
+def test_no_request_takes_thirty_times_as_long_as_1024_small_puts(name, ordinary_s):
+    before, operations = DEAREST[name]
+    hostile = Replica(KeyValue(), before)
+    request = filled(operations())
+    assert min(hostile.took_s(request) for _ in range(2)) < 30 * ordinary_s
+
+
+def test_a_put_with_half_a_million_arrays_for_a_key_is_not_read_to_its_end():
+    """They took 30 MB and up to half a second."""
+    operation = b"\x93\x01\xdd" + (500_000).to_bytes(4) + b"\x91\x01" * 500_000 + b"\x01"
+    replica = Replica(KeyValue())
+    tracemalloc.start()
+    try:
+        replica.execute([operation])
+        assert tracemalloc.get_traced_memory()[1] < 5_000_000
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("write", [lambda key: kv.encode_put(key, b""), kv.encode_delete])
+def test_a_request_that_replaces_many_large_values_is_bounded(write):
+    """The history keeps what was there before: a thousand small puts copied a gigabyte, which took more than 1 s."""
+    keys = [b"%d" % i for i in range(20)]
+    replica = Replica(KeyValue(), [kv.encode_put(key, bytes(500_000)) for key in keys])
+    assert 1 < len(replica.execute(list(map(write, keys)))) < 10
+
+
+def test_small_values_are_replaced_in_one_request_as_long_as_they_are_no_more_work_than_new_ones():
+    replica = Replica(KeyValue(), [kv.encode_put(b"new%d" % i, bytes(4000)) for i in range(OPERATIONS_MAX)])
+    assert len(replica.execute(PUTS)) == OPERATIONS_MAX
+
+
+class Service(StateMachine):
+    """Does what the test says."""
+
+    def __init__(self, do: Callable[[Context], object]) -> None:
+        self.do = do
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        self.do(ctx)
+        return b"done"
+
+    def query(self, ctx, operation: bytes) -> bytes:
+        return self.apply(ctx, operation)
+
+
+def count(limit: int, step: Callable[[Context, int], object]) -> Callable[[Context], None]:
+    def do(ctx: Context) -> None:
+        for i in range(limit):
+            step(ctx, i)
+
+    return do
+
+
+ENDLESS = {
+    "get": count(10**9, lambda ctx, i: ctx.store.get(b"k")),
+    "peek": count(10**9, lambda ctx, i: ctx.store.peek(b"k")),
+    "range": count(10**9, lambda ctx, i: list(ctx.store.range(limit=1))),
+    "put": count(10**9, lambda ctx, i: ctx.store.put(b"%d" % i, bytes(1 << 20))),
+    "delete": count(10**9, lambda ctx, i: ctx.store.delete(b"k")),
+}
+
+
+@pytest.mark.parametrize("name", ENDLESS)
+def test_an_operation_of_any_service_that_does_too_much_is_refused_and_changes_nothing(name):
+    replica = Replica(Service(ENDLESS[name]))
+    results = replica.execute([b""])
+    assert decode_result(results[0]) == Error("too_much_work", "one operation reads or writes too much: divide it")
+    assert replica.state._store.application._data == {}
+
+
+def test_after_an_operation_that_did_too_much_the_rest_of_its_request_is_left_to_be_sent_again():
+    replica = Replica(Service(ENDLESS["get"]))
+    assert len(replica.execute([b"", b""])) == 1
+
+
+def test_a_query_that_does_too_much_is_refused_and_the_next_one_is_not_charged_for_it():
+    service = Service(ENDLESS["get"])
+    replica = Replica(service)
+    for _ in range(2):
+        answer = decode_result(replica.state.query(b"", client=bytes(32), client_name="mallory"))
+        assert answer == Error("too_much_work", "one operation reads or writes too much: divide it")
+    service.do = count(1, lambda ctx, i: ctx.store.get(b"k"))
+    assert decode_result(replica.state.query(b"", client=bytes(32), client_name="ada")) == Ok(b"done")
+
+
+def test_puts_that_are_executed_together_stop_where_the_results_of_their_request_are_full():
+    """After two reads there was room for 58 bytes, hence for 29 puts, and 900 were executed."""
+    reads = {b"a": 1_000_000, b"b": 48_500}
+    operations = [*map(kv.encode_get, reads), *PUTS[:900]]
+    replica = Replica(KeyValue(), [kv.encode_put(key, bytes(size)) for key, size in reads.items()])
+    results = replica.execute(operations)
+    assert sum(map(len, results[:-1])) < RESULT_BYTES_MAX <= sum(map(len, results))
+
+
+def test_a_service_that_gives_more_results_than_there_are_operations_gets_them_one_by_one():
+    class Generous(Service):
+        def apply_many(self, ctx, operations, start):
+            return [b"too many"] * 3
+
+    assert Replica(Generous(lambda ctx: None)).execute([b"", b""]) == [b"\0done"] * 2
+
+
+def test_keys_expire_after_an_operation_that_did_too_much():
+    """Replicas answer different queries, so nothing that was counted before may decide when a key expires."""
+
+    class Greedy(KeyValue):
+        def apply(self, ctx: Context, operation: bytes) -> bytes:
+            if not operation:
+                ENDLESS["get"](ctx)
+            return super().apply(ctx, operation)
+
+    replica = Replica(Greedy(), [kv.encode_put(b"lease", b"", 1)])
+    due_ns = replica.state.due_ns
+    assert due_ns is not None
+    replica.execute([b""])
+    assert replica.state.due_ns == due_ns
+
+
+def test_the_framework_may_always_read_its_own_records():
+    state = ReplicatedState(KeyValue())
+    state.put_system(b"k", bytes(OPERATION_WORK_MAX))
+    for _ in range(20):
+        assert state.get_system(b"k")
+
+
+def test_the_largest_transaction_on_large_values_is_within_the_limit():
+    """Its compares and writes look at a few bytes of each value, so those may be as large as values can be."""
+    keys = [b"%d" % i for i in range(16)]
+    replica = Replica(KeyValue(), [kv.encode_put(key, bytes(1_000_000)) for key in keys])
+    compares = [kv.Compare.version(keys[i % 16], ">", 0) for i in range(128)]
+    writes = [kv.Put(keys[i % 16], b"") for i in range(128)]
+    result = decode_result(replica.execute([kv.encode_txn(compares, writes)])[0])
+    assert isinstance(result, Ok)
+    assert kv.decode_txn(result.value, writes).succeeded
+
+
+def test_a_value_is_compared_whole():
+    """Only as much of it is copied as decides the compare."""
+    replica = Replica(KeyValue(), [kv.encode_put(b"k", b"abc")])
+
+    def holds(relation: str, operand: bytes) -> bool:
+        result = decode_result(replica.execute([kv.encode_txn([kv.Compare.value(b"k", relation, operand)])])[0])
+        assert isinstance(result, Ok)
+        return kv.decode_txn(result.value).succeeded
+
+    for operand in (b"", b"a", b"ab", b"abc", b"abcd", b"abd", b"b"):
+        told = tuple(holds(relation, operand) for relation in ("==", "!=", "<", ">"))
+        assert told == (operand == b"abc", operand != b"abc", operand > b"abc", operand < b"abc")

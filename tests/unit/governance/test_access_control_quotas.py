@@ -1,0 +1,109 @@
+"""A quota bounds what is stored under a prefix, whoever writes there, and refuses nothing else."""
+
+import random
+
+import pytest
+
+from bft import kv
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.access_control import encode_order
+from bft.service.results import Error, Ok, decode_result
+from tests.unit.kv.kv_client import SECOND, Client
+
+KEY_COSTS = 512 + 2 + 25  # beside key and value: memory, the prefixes of space and table, the entry's header
+
+
+def set_quota(client: Client, prefix: bytes, size: int | None, keys: int | None) -> None:
+    order = encode_order("set-quota", prefix, size, keys)
+    assert decode_result(client.state.change_rights(order, client_name="admin", is_administrator=True)) == Ok(b"")
+
+
+@pytest.fixture
+def client() -> Client:
+    """The quota of north/ is three keys, and the bytes of four with ten bytes of value each; it holds one of these."""
+    client = Client()
+    client.put(b"north/1", bytes(10))
+    set_quota(client, b"north/", 4 * (KEY_COSTS + 17), 3)
+    return client
+
+
+def test_what_goes_past_a_quota_is_refused_with_usage_and_limit_and_leaves_nothing(client):
+    for number in (2, 3):
+        client.put(b"north/%d" % number, bytes(10))
+    before = client.range().items
+    assert client.call(kv.encode_put(b"north/4", b"")) == Error(
+        "quota_exceeded", "the quota of 'north/' is 3 keys, and this would make it 4"
+    )
+    size = 4 * (KEY_COSTS + 17)
+    assert client.call(kv.encode_put(b"north/1", bytes(KEY_COSTS + 17 + 12))) == Error(
+        "quota_exceeded", f"the quota of 'north/' is {size} bytes, and this would make it {size + 2}"
+    )
+    assert client.code(kv.encode_txn([], [kv.Put(b"south", b""), kv.Put(b"north/4", b"")])) == "quota_exceeded"
+    assert client.range().items == before
+
+
+def test_a_full_quota_can_be_read_emptied_and_written_anew(client):
+    for number in (2, 3):
+        client.put(b"north/%d" % number, bytes(10))
+    client.put(b"north/1", bytes(10))
+    client.put(b"north/1", b"")
+    client.put(b"south/1", bytes(1000))
+    assert client.delete(b"north/2").deleted
+    client.value(kv.encode_txn([], [kv.Delete(b"north/1"), kv.Put(b"north/4", b""), kv.Put(b"north/5", b"")]))
+
+
+def test_puts_that_come_together_are_taken_as_far_as_the_quota_goes(client):
+    operations = [kv.encode_put(b"north/%d" % number, b"") for number in range(2, 6)]
+    who = {"client": bytes(32), "client_name": "ada", "seq": 9, "time_ns": client.time_ns + 1, "room": 1 << 20}
+    results, _ = client.state.apply_all([*operations, kv.encode_put(b"south", b"")], **who)
+    assert [isinstance(decode_result(result), Ok) for result in results] == [True, True, False, False, True]
+
+
+def test_a_quota_below_the_usage_refuses_only_what_stores_more(client):
+    set_quota(client, b"", 0, 0)
+    client.put(b"north/1", b"")
+    assert client.code(kv.encode_put(b"north/1", b"x")) == client.code(kv.encode_put(b"a", b"")) == "quota_exceeded"
+    assert client.delete(b"north/1").deleted
+    set_quota(client, b"", None, None)
+    client.put(b"a", b"")
+
+
+def test_keys_that_expire_make_room(client):
+    for number in (2, 3):
+        client.put(b"north/%d" % number, b"", ttl=5)
+    assert client.code(kv.encode_put(b"north/4", b"")) == "quota_exceeded"
+    client.pass_time(6)
+    client.put(b"north/4", b"")
+    client.put(b"north/5", b"")
+
+
+def test_a_key_that_is_a_prefix_itself_counts_once(client):
+    set_quota(client, b"north/1/", None, 1)
+    set_quota(client, b"north/1/more/", None, 1)
+    client.put(b"north/1/", b"")
+    assert [used.keys for _, used, _ in client.state.quotas] == [2, 1, 0]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_usage_is_what_a_replica_counts_that_fetches_the_state(seed):
+    """Also after refused and undone operations."""
+    chance = random.Random(seed)
+    client = Client()
+    for prefix in (b"", b"a", b"ab", b"abcd", b"b"):
+        set_quota(client, prefix, 20_000, chance.choice((5, 20, None)))
+    refused = 0
+    for _ in range(200):
+        keys = [bytes(chance.choices(b"abcd", k=chance.randint(1, 5))) for _ in range(2)]
+        put = kv.Put(keys[0], bytes(chance.randrange(2000)), chance.choice((None, 1.0)))
+        parts: list[kv.TxnOperation] = (
+            [put, kv.Delete(keys[1])] if chance.random() < 0.7 else [kv.Delete(keys[1]), put, put]
+        )
+        client.time_ns += chance.randrange(2 * SECOND)
+        refused += isinstance(client.call(kv.encode_txn([], parts)), Error)
+    assert refused
+    present = len(client.range().items)
+    client.state.checkpoint(client.seq)
+    other = ReplicatedState(kv.KeyValue())
+    other.restore(client.seq, client.state.snapshot_items(client.seq))
+    assert other.quotas == client.state.quotas
+    assert other.quotas[0][1].keys == present

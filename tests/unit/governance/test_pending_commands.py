@@ -1,0 +1,574 @@
+"""Several administrators decide together: no order without enough of them, and no client that they did not admit."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+import msgpack
+import pytest
+
+from bft.core import ports
+from bft.execution.executor import Execution
+from bft.execution.replicated_state import ReplicatedState, restored_content
+from bft.governance.access_control import Rights, encode_order
+from bft.governance.administrators import ADMINISTRATORS_KEY, Administrators, decode, encode_admission
+from bft.governance.pending_commands import OF_ONE_MAX, ORDER_BYTES_MAX, Proposal, decode_proposals, encode_decision
+from bft.governance.versions import FIRST, Versions
+from bft.kv import KeyValue, encode_get, encode_put, stored_key
+from bft.proofs.audit import Answer
+from bft.protocol.messages import Batch, CertifiedBatch, ClientKey, Commit, Outcome, ReplyStatus, Request, RequestKind
+from bft.service.results import Error, Ok, decode_result
+from bft.sim.symbolic import (
+    ClientSigner,
+    Registry,
+    SymbolicAdmission,
+    SymbolicSigner,
+    symbolic_appointment,
+    symbolic_change,
+)
+from bft_crypto.digests import sha256
+from tests.unit.core.parts import new_context
+
+BEGIN_NS = 10**18
+DAY_NS = 86_400 * 10**9
+DECIDING = ("north", "south", "west")
+ADD_ROLE = encode_order("add-role", "clerk")
+
+
+def key_of(name: str) -> ClientKey:
+    return sha256(name.encode())
+
+
+def code(result: Ok | Error) -> str:
+    return "" if isinstance(result, Ok) else result.code
+
+
+class StolenKey(SymbolicAdmission):
+    """A thief has the CA's key: every certificate is valid, whatever name and key it has."""
+
+    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> ports.Admitted | None:
+        name, is_administrator = msgpack.unpackb(certificate)
+        return ports.Admitted(name, 7, is_administrator)
+
+
+class Cluster:
+    """One replica, in whose cluster two of three administrators decide; a client is a name and the name of its key.
+
+    With threshold 0 the CA decides alone.
+    """
+
+    def __init__(self, content: dict[bytes, bytes] | None = None, threshold: int = 2) -> None:
+        self.state = ReplicatedState(KeyValue())
+        if content is not None:
+            self.state.restore(0, content.items())
+        elif threshold:
+            deciding = Administrators.of(threshold, {name: key_of(name) for name in DECIDING})
+            self.state.put_system(ADMINISTRATORS_KEY, deciding.record)
+        self._execution = Execution(new_context(), StolenKey(), self.state)
+        if content is not None:
+            self._execution.adopt(0)
+        self.now_ns = BEGIN_NS
+        self.sessions: dict[str, int] = {}
+        self._numbers: Counter[str] = Counter()
+
+    def order(self, by: str, kind: RequestKind, *operations: bytes, session: int, number: int) -> Outcome:
+        self.now_ns += 1
+        request = Request(key_of(by), session, number, 0, kind, operations)
+        batch = Batch(self.now_ns, (ClientSigner(Registry(4), request.client).sign(request),))
+        seq = self._execution.last_executed + 1
+        commit = SymbolicSigner(Registry(4), 0).sign(Commit(0, seq, batch.digest, 0))
+        (outcome,) = self._execution.execute(CertifiedBatch(batch, (commit,))).outcomes
+        return outcome
+
+    def register(self, name: str, *, key: str = "", is_administrator: bool = True) -> bool:
+        """Whether a client gets a session with a certificate for this name and key."""
+        holder = key or name
+        certificate = msgpack.packb([name, is_administrator])
+        outcome = self.order(holder, RequestKind.REGISTER, certificate, session=0, number=self.now_ns)
+        if outcome.status is not ReplyStatus.EXECUTED:
+            return False
+        self.sessions[holder] = int.from_bytes(outcome.results[0])
+        self._numbers[holder] = 0
+        return True
+
+    def call(self, by: str, kind: RequestKind, *operations: bytes) -> Ok | Error:
+        if by not in self.sessions:
+            assert self.register(by)
+        self._numbers[by] += 1
+        outcome = self.order(by, kind, *operations, session=self.sessions[by], number=self._numbers[by])
+        return decode_result(outcome.results[0]) if outcome.results else Error(outcome.status.name, "")
+
+    def decide(self, by: str, *words: Any) -> Proposal | str:
+        """The proposal after this request, or the code of the error."""
+        answer = self.call(by, RequestKind.PROPOSAL, msgpack.packb(words))
+        return answer.code if isinstance(answer, Error) else decode_proposals(answer.value)[2][0]
+
+    def propose(self, by: str, kind: RequestKind, order: bytes, *, valid_ns: int = DAY_NS) -> Proposal:
+        made = self.decide(by, "propose", int(kind), order, valid_ns)
+        assert isinstance(made, Proposal), made
+        return made
+
+    def agree(self, kind: RequestKind, order: bytes) -> Ok | Error:
+        """North proposes, south approves; the outcome."""
+        done = self.decide("south", "approve", self.propose("north", kind, order).digest)
+        assert isinstance(done, Proposal), done
+        return decode_result(done.outcome)
+
+    @property
+    def proposals(self) -> list[Proposal]:
+        answer = self.call("north", RequestKind.PROPOSAL, msgpack.packb(["show"]))
+        assert isinstance(answer, Ok)
+        return decode_proposals(answer.value)[2]
+
+    @property
+    def rights(self) -> Rights:
+        return Rights(self.state.get_system(b"rights") or b"")
+
+    def restarted(self) -> Cluster:
+        """A replica that has this one's state, and goes on."""
+        root = self._execution.checkpoint()
+        seq = self._execution.last_executed
+        other = Cluster()
+        assert other.state.restore(seq, self.state.snapshot_items(seq)) == root
+        other._execution.adopt(seq)
+        other.now_ns, other.sessions, other._numbers = self.now_ns, dict(self.sessions), self._numbers.copy()
+        return other
+
+    @property
+    def root(self) -> bytes:
+        return self._execution.root()
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    return Cluster()
+
+
+def test_an_order_is_carried_out_when_enough_administrators_have_approved_it(cluster: Cluster) -> None:
+    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
+    assert not made.outcome
+    assert not cluster.rights.roles
+    done = cluster.decide("south", "approve", made.digest)
+    assert isinstance(done, Proposal)
+    assert (decode_result(done.outcome), list(done.approvals)) == (Ok(b""), ["north", "south"])
+    assert "clerk" in cluster.rights.roles
+    assert cluster.decide("west", "approve", made.digest) == "proposal_over"
+
+
+def test_the_proposers_own_second_approval_is_not_anothers(cluster: Cluster) -> None:
+    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
+    again = cluster.decide("north", "approve", made.digest)
+    assert isinstance(again, Proposal)
+    assert not again.outcome
+
+
+@pytest.mark.parametrize(
+    ("kind", "order"),
+    [
+        (RequestKind.RIGHTS, ADD_ROLE),
+        (RequestKind.REVOKE, b"a list that the CA signed"),
+        (RequestKind.CHANGE_REPLICA, symbolic_change(1)),
+        (RequestKind.UPGRADE, b"3.1"),
+        (RequestKind.ADMISSION, encode_admission("expel", "north")),
+    ],
+)
+def test_no_administrator_gives_an_order_alone(cluster: Cluster, kind: RequestKind, order: bytes) -> None:
+    before = cluster.state.get_system(ADMINISTRATORS_KEY), cluster.state.get_system(b"revocations")
+    refused = cluster.call("north", kind, order)
+    assert isinstance(refused, Error)
+    assert refused.code == "needs_approval"
+    assert (cluster.state.get_system(ADMINISTRATORS_KEY), cluster.state.get_system(b"revocations")) == before
+    assert not cluster.rights.roles
+    assert isinstance(cluster.call("north", RequestKind.APPLICATION, encode_put(b"key", b"value")), Ok)
+
+
+def test_a_stolen_ca_key_admits_nobody(cluster: Cluster) -> None:
+    assert cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "alice", key_of("alice"), False)) == Ok(b"")
+    assert cluster.register("alice", is_administrator=False)
+    for name, key, is_administrator in (
+        ("mallory", "mallory", False),
+        ("mallory", "mallory", True),
+        ("alice", "mallory", False),  # a known name with the thief's key
+        ("alice", "alice", True),  # a known client as an administrator
+        ("mallory", "alice", False),
+        ("north", "mallory", True),
+        ("north", "alice", True),
+        ("alice", "north", False),
+    ):
+        assert not cluster.register(name, key=key, is_administrator=is_administrator), (name, key)
+
+
+def test_the_programs_of_an_administrator_may_have_a_clients_certificate_for_its_key(cluster: Cluster) -> None:
+    assert cluster.register("north", is_administrator=False)
+    assert not cluster.register("north", key="mallory", is_administrator=False)
+
+
+def test_a_client_does_not_decide(cluster: Cluster) -> None:
+    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "ops", key_of("ops"), True))
+    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
+    assert cluster.decide("ops", "approve", made.digest) == "permission_denied"
+    assert cluster.decide("ops", "propose", int(RequestKind.RIGHTS), ADD_ROLE, DAY_NS) == "permission_denied"
+    seen = cluster.call("ops", RequestKind.PROPOSAL, msgpack.packb(["show"]))
+    assert isinstance(seen, Ok)
+    _, deciding, proposals = decode_proposals(seen.value)
+    assert (list(deciding.deciding), deciding.admitted, proposals) == (sorted(DECIDING), {}, [])
+
+
+def test_an_expelled_client_loses_its_session(cluster: Cluster) -> None:
+    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "alice", key_of("alice"), False))
+    assert cluster.register("alice", is_administrator=False)
+    assert isinstance(cluster.call("alice", RequestKind.APPLICATION, encode_put(b"key", b"value")), Ok)
+    assert cluster.agree(RequestKind.ADMISSION, encode_admission("expel", "alice")) == Ok(b"")
+    after = cluster.call("alice", RequestKind.APPLICATION, encode_put(b"key", b"value"))
+    assert after == Error(ReplyStatus.UNKNOWN_SESSION.name, "")
+    assert not cluster.register("alice", is_administrator=False)
+
+
+def test_a_late_approval_does_not_count(cluster: Cluster) -> None:
+    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE, valid_ns=DAY_NS)
+    cluster.now_ns += 2 * DAY_NS
+    assert cluster.decide("south", "approve", made.digest) == "proposal_over"
+    assert not cluster.rights.roles
+
+
+def test_other_administrators_begin_without_the_approvals_that_were_given_before(cluster: Cluster) -> None:
+    of_west = cluster.propose("west", RequestKind.RIGHTS, ADD_ROLE)
+    of_south = cluster.propose("south", RequestKind.RIGHTS, ADD_ROLE)
+    new = [[name, key_of(name)] for name in ("north", "south", "east")]
+    order = encode_admission("administrators", 2, new)
+    assert cluster.agree(RequestKind.ADMISSION, order) == Ok(b"")
+    assert cluster.decide("north", "approve", of_west.digest) == "no_proposal"
+    assert cluster.decide("north", "approve", of_south.digest) == "proposal_over"
+    assert cluster.decide("east", "propose", int(RequestKind.RIGHTS), ADD_ROLE, DAY_NS)
+    after = cluster.call("west", RequestKind.PROPOSAL, msgpack.packb(["show"]))
+    assert after == Error(ReplyStatus.UNKNOWN_SESSION.name, "")
+    assert not cluster.register("west")
+
+
+def test_the_others_replace_a_lost_key(cluster: Cluster) -> None:
+    new = [["north", key_of("north")], ["south", key_of("south")], ["west", key_of("west's new key")]]
+    assert cluster.agree(RequestKind.ADMISSION, encode_admission("administrators", 2, new)) == Ok(b"")
+    assert not cluster.register("west")
+    assert cluster.register("west", key="west's new key")
+
+
+@pytest.mark.parametrize(
+    "order",
+    [
+        encode_admission("administrators", 3, [["north", key_of("north")], ["south", key_of("south")]]),
+        encode_admission("administrators", 0, [["north", key_of("north")]]),
+        encode_admission("administrators", True, [["north", key_of("north")]]),
+        encode_admission("administrators", 2, [["north", key_of("north")], ["south", key_of("north")]]),
+        encode_admission("administrators", 2, [["north", key_of("north")], ["north", key_of("south")]]),
+        encode_admission("administrators", 1, [["north", b"short"]]),
+        encode_admission("admit", "north", key_of("mallory"), True),
+        encode_admission("admit", "alice", key_of("south"), False),
+        encode_admission("admit", "", key_of("alice"), False),
+        encode_admission("expel", "nobody"),
+        b"\xff",
+    ],
+)
+def test_nobody_proposes_administrators_or_clients_that_cannot_be(cluster: Cluster, order: bytes) -> None:
+    assert isinstance(cluster.decide("north", "propose", int(RequestKind.ADMISSION), order, DAY_NS), str)
+    assert not cluster.proposals
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        [],
+        ["approve"],
+        ["propose"],
+        ["propose", int(RequestKind.ADMISSION)],
+        ["propose", int(RequestKind.ADMISSION), "text", DAY_NS],
+        ["propose", True, b"", True],
+        ["show", "all"],
+        ["approve", "text"],
+        ["approve", bytes(32)],
+        ["propose", int(RequestKind.REGISTER), b"", DAY_NS],
+        ["propose", int(RequestKind.PROPOSAL), b"", DAY_NS],
+        ["propose", int(RequestKind.REVOKE), b"", DAY_NS],
+        ["propose", 99, b"", DAY_NS],
+        ["propose", int(RequestKind.RIGHTS), bytes(ORDER_BYTES_MAX + 1), DAY_NS],
+        ["propose", int(RequestKind.RIGHTS), ADD_ROLE, 0],
+        ["propose", int(RequestKind.RIGHTS), ADD_ROLE, 31 * DAY_NS],
+        ["propose", [], {}, None],
+    ],
+)
+def test_a_hostile_administrators_nonsense_is_refused(cluster: Cluster, words: list[Any]) -> None:
+    assert isinstance(cluster.decide("north", *words), str)
+    assert not cluster.proposals
+
+
+def test_an_order_of_very_many_arrays_is_not_read_to_its_end() -> None:
+    """Any client could nest half a million in a request, and each copy kept a replica busy for half a second."""
+    assert decode(msgpack.packb(["propose", [[[]] * 12] * 12])) == []
+
+
+def test_an_order_that_no_longer_applies_leaves_its_error(cluster: Cluster) -> None:
+    first, second = (cluster.propose(by, RequestKind.RIGHTS, ADD_ROLE) for by in ("north", "south"))
+    for proposal in (first, second):
+        cluster.decide("west", "approve", proposal.digest)
+    outcomes = [decode_result(proposal.outcome) for proposal in cluster.proposals]
+    assert outcomes[0] == Ok(b"")
+    assert isinstance(outcomes[1], Error)
+    assert outcomes[1].code == "role_exists"
+
+
+def test_only_the_proposer_withdraws(cluster: Cluster) -> None:
+    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
+    assert cluster.decide("south", "withdraw", made.digest) == "permission_denied"
+    assert isinstance(cluster.decide("north", "withdraw", made.digest), Proposal)
+    assert cluster.decide("south", "approve", made.digest) == "proposal_over"
+
+
+def test_one_administrator_fills_only_its_own_room(cluster: Cluster) -> None:
+    orders = [encode_order("add-role", f"r{number}") for number in range(OF_ONE_MAX + 1)]
+    for order in orders[:-1]:
+        cluster.propose("north", RequestKind.RIGHTS, order)
+    assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), orders[-1], DAY_NS) == "too_many_proposals"
+    made = cluster.propose("south", RequestKind.RIGHTS, ADD_ROLE)
+    assert isinstance(cluster.decide("west", "approve", made.digest), Proposal)
+    oldest = cluster.proposals[0]
+    cluster.decide("north", "withdraw", oldest.digest)
+    cluster.propose("north", RequestKind.RIGHTS, orders[-1])
+    assert oldest.digest not in {proposal.digest for proposal in cluster.proposals}
+
+
+def test_large_proposals_need_room_too(cluster: Cluster) -> None:
+    for number in range(2):
+        cluster.propose("north", RequestKind.RIGHTS, bytes((number,)) * ORDER_BYTES_MAX)
+    assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), b"", DAY_NS)  # nothing more of size 0
+    assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), b"x", DAY_NS) == "too_many_proposals"
+
+
+def test_a_replica_that_loaded_the_state_goes_on_as_the_others(cluster: Cluster) -> None:
+    """Also when some proposals have to go, of which several are equally old."""
+    open_one = cluster.propose("south", RequestKind.RIGHTS, ADD_ROLE)
+    for number in range(OF_ONE_MAX):
+        made = cluster.propose("north", RequestKind.RIGHTS, encode_order("add-role", f"r{number}"))
+        cluster.decide("north", "withdraw", made.digest)
+    other = cluster.restarted()
+    for replica in (cluster, other):
+        replica.propose("north", RequestKind.RIGHTS, encode_order("add-role", "last"))
+        replica.decide("west", "approve", open_one.digest)
+    assert "clerk" in other.rights.roles
+    assert other.root == cluster.root
+
+
+def test_a_restored_cluster_keeps_administrators_and_proposals(cluster: Cluster) -> None:
+    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "alice", key_of("alice"), False))
+    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
+    cluster.restarted()  # takes a checkpoint
+    after = Cluster(restored_content(cluster.state.snapshot_items(cluster._execution.last_executed), now_ns=BEGIN_NS))
+    after.now_ns = cluster.now_ns
+    assert after.register("alice", is_administrator=False)
+    assert not after.register("mallory", is_administrator=False)
+    assert isinstance(after.decide("south", "approve", made.digest), Proposal)
+    assert "clerk" in after.rights.roles
+
+
+def test_the_stores_limit_changes_only_when_enough_administrators_approve(cluster: Cluster) -> None:
+    before, command = cluster.state.store_bytes_max, encode_order("set-store-limit", 5000)
+    assert isinstance(cluster.call("north", RequestKind.RIGHTS, command), Error)
+    made = cluster.propose("north", RequestKind.RIGHTS, command)
+    assert cluster.state.store_bytes_max == before
+    cluster.decide("south", "approve", made.digest)
+    assert cluster.state.store_bytes_max == 5000
+
+
+def test_the_administrators_need_no_role_to_change_rights(cluster: Cluster) -> None:
+    assert cluster.agree(RequestKind.RIGHTS, encode_order("enable")) == Ok(b"")
+    assert cluster.agree(RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
+    shown = cluster.call("west", RequestKind.RIGHTS, encode_order("show"))
+    assert isinstance(shown, Ok)
+    assert "clerk" in Rights(shown.value).roles
+
+
+def test_those_who_decide_see_and_change_no_key_without_a_role(cluster: Cluster) -> None:
+    cluster.agree(RequestKind.RIGHTS, encode_order("enable"))
+    for operation in (encode_put(b"key", b"value"), encode_get(b"key")):
+        assert code(cluster.call("north", RequestKind.APPLICATION, operation)) == "permission_denied"
+    assert not cluster.state.shows_everything("north")
+    assert not cluster.state.provable(stored_key(b"key"), client_name="north")
+
+
+def test_a_cluster_with_one_administrator_has_no_proposals() -> None:
+    cluster = Cluster(threshold=0)
+    assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), ADD_ROLE, DAY_NS) == "one_administrator"
+    assert not cluster.proposals
+    assert cluster.call("north", RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
+    assert cluster.register("anybody with a certificate")
+
+
+# --- the administrators change
+
+
+@pytest.fixture
+def ruled() -> Cluster:
+    """One administrator decides, the holder of the CA's key; the next ones and a client have connected."""
+    cluster = Cluster(threshold=0)
+    for name in (*DECIDING, "admin"):
+        assert cluster.register(name)
+    assert cluster.register("alice", is_administrator=False)
+    return cluster
+
+
+def pairs(*names: str) -> list[list[Any]]:
+    return [[name, key_of(name)] for name in names]
+
+
+STAYING = [["alice", key_of("alice"), False], ["admin", key_of("admin"), True]]
+APPOINTMENT = encode_admission("administrators", 2, pairs(*DECIDING), STAYING)
+
+
+def test_the_ca_lets_several_administrators_decide_in_its_place(ruled: Cluster) -> None:
+    ruled.register("forgotten")
+    assert ruled.call("admin", RequestKind.ADMISSION, symbolic_appointment(APPOINTMENT)) == Ok(b"")
+    assert isinstance(ruled.call("alice", RequestKind.APPLICATION, encode_put(b"key", b"value")), Ok)
+    assert ruled.call("forgotten", RequestKind.APPLICATION, b"") == Error(ReplyStatus.UNKNOWN_SESSION.name, "")
+    assert not ruled.register("mallory")
+    assert code(ruled.call("admin", RequestKind.RIGHTS, ADD_ROLE)) == "needs_approval"
+    assert ruled.agree(RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
+    after = ruled.restarted()
+    assert after.root == ruled.root
+    assert after.agree(RequestKind.RIGHTS, encode_order("delete-role", "clerk")) == Ok(b"")
+    asked = ruled.call("west", RequestKind.AUDIT, bytes(8))
+    assert isinstance(asked, Ok)
+    first, *_ = Answer.decode(asked.value).lines
+    assert (first.by, first.change) == ("admin", APPOINTMENT)
+
+
+@pytest.mark.parametrize(
+    "order",
+    [
+        APPOINTMENT,  # which the CA did not sign
+        encode_admission("administrators", 1, pairs("mallory")),
+        *[
+            symbolic_appointment(encode_admission(*words))
+            for words in (
+                ("administrators", 2, pairs(*DECIDING)),  # it says nothing of the clients
+                ("administrators", 4, pairs(*DECIDING), STAYING),
+                ("administrators", 0, pairs(*DECIDING), STAYING),
+                ("administrators", True, pairs(*DECIDING), STAYING),
+                ("administrators", 1, [], STAYING),
+                ("administrators", 1, pairs("north", "north"), STAYING),
+                ("administrators", 1, pairs("north", "admin"), STAYING),
+                ("administrators", 1, pairs("north"), [*STAYING, *STAYING]),
+                ("administrators", 1, pairs("north"), [["alice", key_of("north"), False]]),
+                ("administrators", 1, pairs("north"), [["alice", key_of("alice"), 1]]),
+                ("administrators", 2, pairs("north", "typo"), STAYING),  # nobody has shown this key
+                ("administrators", 2, [["north", key_of("north")], ["south", key_of("west")]], STAYING),
+                ("administrators", 1, pairs("alice"), []),  # who has a client's certificate
+                ("admit", "mallory", key_of("mallory"), False),
+                ("expel", "alice"),
+            )
+        ],
+        symbolic_appointment(b""),
+        symbolic_appointment(b"\x94" * 2000),
+    ],
+)
+def test_the_ca_alone_decides_until_it_orders_what_can_work(ruled: Cluster, order: bytes) -> None:
+    assert code(ruled.call("admin", RequestKind.ADMISSION, order))
+    assert ruled.state.get_system(ADMINISTRATORS_KEY) is None
+    assert ruled.call("admin", RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
+
+
+def test_a_thief_of_the_cas_key_appoints_nobody_where_several_decide(cluster: Cluster) -> None:
+    seize = encode_admission("administrators", 1, pairs("north"), [])
+    before = cluster.state.get_system(ADMINISTRATORS_KEY)
+    assert code(cluster.call("north", RequestKind.ADMISSION, symbolic_appointment(seize))) == "needs_approval"
+    assert cluster.decide("north", "propose", int(RequestKind.ADMISSION), seize, DAY_NS) == "bad_operation"
+    assert cluster.state.get_system(ADMINISTRATORS_KEY) == before
+
+
+def test_the_threshold_rises_once_enough_administrators_have_shown_their_keys(cluster: Cluster) -> None:
+    """From 2 of 3 to 4 of 5: north and south have signed, west has never connected, and the new ones cannot yet."""
+    order = encode_admission("administrators", 4, pairs(*DECIDING, "east", "centre"))
+    refused = cluster.agree(RequestKind.ADMISSION, order)
+    assert code(refused) == "locked_out"
+    assert cluster.register("west")
+    assert code(cluster.agree(RequestKind.ADMISSION, order)) == "locked_out"
+    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "east", key_of("east"), True))
+    assert cluster.register("east")
+    assert cluster.agree(RequestKind.ADMISSION, order) == Ok(b"")
+    made = cluster.propose("east", RequestKind.RIGHTS, ADD_ROLE)
+    for name in ("north", "south"):
+        cluster.decide(name, "approve", made.digest)
+    assert not cluster.rights.roles
+    cluster.decide("west", "approve", made.digest)
+    assert "clerk" in cluster.rights.roles
+
+
+def test_an_administrator_vouches_for_its_own_next_key() -> None:
+    """Where all are needed, nobody could take a new key otherwise: it has no session before it is admitted."""
+    cluster = Cluster(threshold=3)
+    new = [*pairs("north", "south"), ["west", key_of("west's new key")]]
+    made = cluster.propose("west", RequestKind.ADMISSION, encode_admission("administrators", 3, new))
+    cluster.decide("north", "approve", made.digest)
+    done = cluster.decide("south", "approve", made.digest)
+    assert isinstance(done, Proposal)
+    assert decode_result(done.outcome) == Ok(b"")
+    assert cluster.register("west", key="west's new key")
+
+
+def test_a_lower_threshold_finds_no_proposal_that_waits_for_one_approval_less(cluster: Cluster) -> None:
+    waiting = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
+    assert cluster.agree(RequestKind.ADMISSION, encode_admission("administrators", 1, pairs(*DECIDING))) == Ok(b"")
+    assert cluster.decide("north", "approve", waiting.digest) == "proposal_over"
+    assert not cluster.rights.roles
+
+
+def test_with_a_threshold_of_one_a_proposal_is_carried_out_at_once() -> None:
+    cluster = Cluster(threshold=1)
+    assert cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE).outcome
+    assert "clerk" in cluster.rights.roles
+
+
+@pytest.mark.parametrize(
+    ("name", "versions", "is_ordered"), [("north", b"1.2", True), ("north", b"99.1", False), ("shop", b"1.2", False)]
+)
+def test_a_replica_helps_only_administrators_to_propose_an_upgrade_and_only_one_that_it_knows(
+    cluster: Cluster, name: str, versions: bytes, *, is_ordered: bool
+) -> None:
+    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "shop", key_of("shop"), True))
+    assert cluster.register(name)
+    cluster.state.known_versions = Versions(1, 2)
+    proposal = msgpack.packb(["propose", int(RequestKind.UPGRADE), versions, DAY_NS])
+    for kind, order in ((RequestKind.PROPOSAL, proposal), (RequestKind.UPGRADE, versions)):
+        request = Request(key_of(name), cluster.sessions[name], 1, 0, kind, (order,))
+        assert cluster._execution.can_be_proposed(request) is is_ordered
+
+
+def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(cluster: Cluster) -> None:
+    """Replicas had gone back to the old code, and the approval stopped all of them at once."""
+    cluster.state.known_versions = Versions(1, 2)
+    proposal = cluster.propose("north", RequestKind.UPGRADE, b"1.2")
+    assert cluster.register("south")
+    approval = encode_decision("approve", proposal.digest)
+    request = Request(key_of("south"), cluster.sessions["south"], 1, 0, RequestKind.PROPOSAL, (approval,))
+    assert cluster._execution.can_be_proposed(request)
+    cluster.state.known_versions = FIRST
+    assert not cluster._execution.can_be_proposed(request)
+
+
+def test_an_order_that_only_some_replicas_can_decode_is_refused_alike_by_all(cluster: Cluster) -> None:
+    """How deep an array may be nested depends on whether msgpack has its C part, and the answer is in the state."""
+    deep = msgpack.packb(["administrators", 1, []])[:-1] + b"\x91" * 1005 + b"\x90"
+    refused = [
+        cluster.call("north", RequestKind.PROPOSAL, msgpack.packb(["propose", 7, order, 1])) for order in (deep, b"")
+    ]
+    assert refused[0] == refused[1]
+
+
+def test_the_audit_trail_names_those_who_approved(cluster: Cluster) -> None:
+    cluster.agree(RequestKind.RIGHTS, ADD_ROLE)
+    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "alice", key_of("alice"), False))
+    asked = cluster.call("west", RequestKind.AUDIT, bytes(8))
+    assert isinstance(asked, Ok)
+    lines = Answer.decode(asked.value).lines
+    assert [(line.by, line.approved_by, line.change) for line in lines] == [
+        ("north", ("south",), ADD_ROLE),
+        ("north", ("south",), encode_admission("admit", "alice", key_of("alice"), False)),
+    ]

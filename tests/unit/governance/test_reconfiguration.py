@@ -1,0 +1,179 @@
+"""One replica changes, and the others go on: with one history, one last batch, the same state and the same sessions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from bft.core.effects import SaveSnapshot
+from bft.core.events import ClientRequest, Start
+from bft.core.replica import Replica
+from bft.execution.executor import Execution
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.reconfiguration import CHANGE_KEY, SEQ
+from bft.kv import KeyValue, encode_put
+from bft.protocol.messages import (
+    Authenticated,
+    CheckpointCertificate,
+    Evidence,
+    FetchState,
+    Proposal,
+    ReplyStatus,
+    Request,
+    RequestKind,
+    StateChunk,
+)
+from bft.protocol.parameters import Beginning
+from bft.service.results import Error, Ok, decode_result
+from bft.sim.symbolic import SymbolicAdmission, symbolic_change
+from tests.paper.stage import Stage, executed, sent
+from tests.unit.core.requests import operation, outcomes, register
+
+CHANGE = symbolic_change(3)
+
+
+def change(number: int = 1, order: bytes = CHANGE) -> Authenticated[Request]:
+    return operation(number, order, kind=RequestKind.CHANGE_REPLICA)
+
+
+def put(number: int) -> Authenticated[Request]:
+    return operation(number, encode_put(b"key", b"%d" % number))
+
+
+@pytest.fixture
+def stage() -> Stage:
+    """Replica 1 of 4; a checkpoint every 4 batches; a client has a session."""
+    stage = Stage(n=4, me=1)
+    stage.order(1, register())
+    return stage
+
+
+def over(stage: Stage) -> Stage:
+    """The epoch's last batch is executed."""
+    stage.order(2, put(1), change(2))
+    stage.order(3, put(3))
+    stage.order(4, put(4))
+    return stage
+
+
+def following(stage: Stage, *, me: int = 1, state: Any = None, **begins: Any) -> Stage:
+    """The same replica in the next epoch, or another one with a state of its own."""
+    held = stage.replica._application
+    assert isinstance(held, ReplicatedState)
+    root = held.root_at(4) or b""
+    then = Stage(n=4, me=me, begins=Beginning(4, root, **begins))
+    then.replica = Replica(
+        id=me,
+        parameters=then.parameters,
+        signer=then.signers[me],
+        admission=SymbolicAdmission(),
+        application=held if state is None else state,
+    )
+    then.replica.recover((), CheckpointCertificate((), then.parameters.begins if state is None else Beginning()))
+    then.step(Start())
+    return then
+
+
+def test_an_epoch_ends_with_the_checkpoint_after_the_order_and_nothing_waits_for_that(stage: Stage) -> None:
+    _, told = outcomes(stage.order(2, put(1), change(2)))
+    assert decode_result(told.results[0]) == Ok((4).to_bytes(8, "big"))
+    assert [outcome.status for outcome in outcomes(stage.order(3, put(3)))] == [ReplyStatus.EXECUTED]
+    assert not stage.replica.is_over
+    assert [e.seq for e in stage.order(4, put(4)) if isinstance(e, SaveSnapshot)] == [4]
+    assert stage.replica.is_over
+    record = stage.replica._application.get_system(CHANGE_KEY)
+    assert record == SEQ.pack(4) + CHANGE
+
+
+def test_nothing_is_executed_after_the_last_batch_even_if_it_committed(stage: Stage) -> None:
+    """The replicas that went on execute something else there."""
+    over(stage)
+    assert not executed(stage.order(5, put(5)))
+    stage.restart()
+    assert stage.replica.last_executed == 4
+
+
+def test_a_batch_that_committed_before_the_order_was_known_is_not_executed_either(stage: Stage) -> None:
+    stage.order(5, put(5))
+    assert executed(over(stage).effects) == [1, 2, 3, 4]
+
+
+def test_a_replica_at_the_end_answers_no_fast_read(stage: Stage) -> None:
+    """Replicas that went on may have executed writes that it will never see."""
+    stage.order(2, change())
+    assert stage.replica.readable
+    stage.order(3, put(2))
+    stage.order(4, put(3))
+    assert not stage.replica.readable
+
+
+def test_an_epoch_has_one_successor(stage: Stage) -> None:
+    stage.order(2, change())
+    (again,) = outcomes(stage.order(3, change(2, symbolic_change(2))))
+    refused = decode_result(again.results[0])
+    assert isinstance(refused, Error)
+    assert refused.code == "changing"
+    assert stage.replica._application.get_system(CHANGE_KEY) == SEQ.pack(4) + CHANGE
+
+
+def test_a_replica_that_adopts_the_last_checkpoint_knows_that_the_epoch_is_over(stage: Stage) -> None:
+    replica = over(stage).replica
+    adopting = Execution(replica._context, SymbolicAdmission(), replica._application)
+    adopting.adopt(4)
+    assert adopting.is_over
+
+
+def test_only_the_ca_changes_replicas(stage: Stage) -> None:
+    (outcome,) = outcomes(stage.order(2, change(order=b"anybody's")))
+    refused = decode_result(outcome.results[0])
+    assert isinstance(refused, Error)
+    assert refused.code == "no_change"
+    stage.order(3, put(2))
+    stage.order(4, put(3))
+    assert not stage.replica.is_over
+
+
+def test_an_idle_primary_brings_the_end_about(stage: Stage) -> None:
+    primary = Stage(n=4, me=0)
+    happened: list[Any] = []
+    for seq, request in ((1, register()), (2, change())):
+        (proposal,) = sent(primary.step(ClientRequest(request)), Proposal)
+        happened = primary._vote(seq, proposal.batch.digest, 0)
+    assert [p.header.message.seq for p in sent(happened, Proposal)] == [3, 4]
+
+
+def test_the_next_epoch_has_the_state_the_sessions_and_its_own_first_view(stage: Stage) -> None:
+    then = following(over(stage), view=2)
+    assert (then.replica.view, then.replica.primary, then.replica.last_executed) == (2, 2, 4)
+    assert not then.replica.is_over
+    (before,) = outcomes(then.step(ClientRequest(put(4))))
+    assert (before.seq, before.status) == (4, ReplyStatus.EXECUTED)  # as it was executed in the epoch before
+    (after,) = outcomes(then.order(5, put(5), view=2))
+    assert (after.seq, after.status) == (5, ReplyStatus.EXECUTED)
+
+
+def test_another_replica_under_a_guilty_ones_number_is_not_guilty(stage: Stage) -> None:
+    first, second = (stage.commit(3, seq=9, digest=digest * 32) for digest in (b"x", b"y"))
+    stage.order(2, change(), evidence=(Evidence(first, second),))
+    stage.order(3, put(2))
+    stage.order(4, put(3))
+    assert stage.replica.convictions == {3: 2}
+    assert following(stage, changed=2).replica.convictions == {3: 2}
+    assert not following(stage, changed=3).replica.convictions
+
+
+def test_a_new_replica_fetches_the_state_with_which_its_first_epoch_begins(stage: Stage) -> None:
+    over(stage)
+    peer, joined = following(stage), following(stage, me=3, state=ReplicatedState(KeyValue()))
+    assert joined.replica.last_executed == 0
+    assert not joined.replica.readable
+    for _ in range(50):
+        if joined.replica.last_executed == 4:
+            break
+        asked = sent(joined.wait(500_000_000), FetchState)
+        for question in asked[:1]:
+            (chunk,) = sent(peer.receive(3, question), StateChunk)
+            joined.receive(1, chunk)
+    assert joined.replica.last_executed == 4
+    assert joined.replica.state_root == peer.replica.state_root

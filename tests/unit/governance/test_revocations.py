@@ -1,0 +1,159 @@
+"""A revoked certificate opens no session and keeps none, the same at every replica; any client may bring the list."""
+
+from __future__ import annotations
+
+import pytest
+
+from bft.core.replica import Replica
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.revocations import Revocations
+from bft.kv import KeyValue, encode_get
+from bft.protocol.messages import GENESIS, Authenticated, Outcome, ReplyStatus, Request, RequestKind
+from bft.service.results import Error, Ok, decode_result
+from bft.sim.symbolic import SymbolicAdmission, symbolic_revocations
+from tests.paper.stage import Stage
+from tests.unit.core.requests import operation, outcomes, register
+
+ALICE, BOB = b"a" * 32, b"b" * 32
+SESSIONS = {ALICE: 1 << 16, BOB: 1 << 16 | 1}  # as the first batch opens them
+
+
+def get(client: bytes, number: int) -> Authenticated[Request]:
+    return operation(number, encode_get(b"k"), client=client, session=SESSIONS[client])
+
+
+def revoke(number: int, *lists: bytes) -> Authenticated[Request]:
+    """Bob brings lists of the CA."""
+    return operation(number, *lists, kind=RequestKind.REVOKE, client=BOB, session=SESSIONS[BOB])
+
+
+def order(stage: Stage, seq: int, *requests: Authenticated[Request]) -> list[Outcome]:
+    return outcomes(stage.order(seq, *requests))
+
+
+def transferred(stage: Stage) -> Replica:
+    """A replica that has the stage's state and no log."""
+    replica = Replica(
+        id=1,
+        parameters=stage.parameters,
+        signer=stage.signers[1],
+        admission=SymbolicAdmission(),
+        application=stage.replica._application,
+    )
+    replica.recover([], GENESIS)
+    return replica
+
+
+def statuses(outcomes: list[Outcome]) -> list[ReplyStatus]:
+    return [outcome.status for outcome in outcomes]
+
+
+@pytest.fixture
+def stage() -> Stage:
+    """Replica 1 of 4; Alice and Bob have a session each."""
+    stage = Stage(n=4, me=1, checkpoint_interval=8)
+    assert statuses(order(stage, 1, register(client=ALICE), register(client=BOB))) == [ReplyStatus.EXECUTED] * 2
+    return stage
+
+
+def test_a_revoked_clients_session_ends_and_the_others_go_on(stage: Stage) -> None:
+    order(stage, 2, revoke(1, symbolic_revocations(1, [ALICE])))
+    found = order(stage, 3, get(ALICE, 1), get(BOB, 2))
+    assert statuses(found) == [ReplyStatus.UNKNOWN_SESSION, ReplyStatus.EXECUTED]
+
+
+def test_a_revoked_certificate_opens_no_session_any_more(stage: Stage) -> None:
+    order(stage, 2, revoke(1, symbolic_revocations(1, [ALICE])))
+    (refused,) = order(stage, 3, register(2, client=ALICE))
+    assert (refused.status, refused.results) == (ReplyStatus.REFUSED, (b"certificate revoked",))
+
+
+def test_within_a_batch_a_list_counts_for_the_requests_after_it(stage: Stage) -> None:
+    before, after = (get(ALICE, number) for number in (1, 2))
+    found = order(stage, 2, before, revoke(1, symbolic_revocations(1, [ALICE])), after, register(2, client=ALICE))
+    assert statuses(found) == [
+        ReplyStatus.EXECUTED,
+        ReplyStatus.EXECUTED,
+        ReplyStatus.UNKNOWN_SESSION,
+        ReplyStatus.REFUSED,
+    ]
+
+
+def test_a_client_that_brings_a_list_with_its_own_name_is_answered_and_shut_out(stage: Stage) -> None:
+    own = revoke(1, symbolic_revocations(1, [BOB]))
+    (found,) = order(stage, 2, own)
+    assert found.status is ReplyStatus.EXECUTED
+    assert statuses(order(stage, 3, own)) == [ReplyStatus.UNKNOWN_SESSION]
+
+
+def test_an_old_list_changes_nothing_and_is_answered_with_the_one_that_counts(stage: Stage) -> None:
+    """Any client can bring an old list again, which must not let in those that a later one revokes."""
+    newest = symbolic_revocations(3, [ALICE])
+    order(stage, 2, revoke(1, newest))
+    revoked = stage.replica.revoked
+    olds = symbolic_revocations(2, []), symbolic_revocations(2, [ALICE, b"c" * 32]), symbolic_revocations(3, []), newest
+    for number, old in enumerate(olds, start=2):
+        (found,) = order(stage, number + 1, revoke(number, old))
+        assert decode_result(found.results[0]) == Ok(newest)
+    assert stage.replica.revoked is revoked
+
+
+def test_a_list_with_a_higher_number_lets_no_revoked_client_in_again(stage: Stage) -> None:
+    """Two copies of the CA's directory number their lists on their own: the higher number may lack a revocation."""
+    held = symbolic_revocations(1, [ALICE])
+    order(stage, 2, revoke(1, held))
+    (found,) = order(stage, 3, revoke(2, symbolic_revocations(2, [b"c" * 32, b"d" * 32])))
+    assert decode_result(found.results[0]) == Ok(held)
+    assert statuses(order(stage, 4, register(2, client=ALICE))) == [ReplyStatus.REFUSED]
+
+
+@pytest.mark.parametrize("garbage", [b"", b"garbage", bytes(100_000)], ids=["empty", "short", "long"])
+def test_a_list_that_the_ca_did_not_sign_revokes_nobody(stage: Stage, garbage: bytes) -> None:
+    (found,) = order(stage, 2, revoke(1, garbage))
+    assert isinstance(decode_result(found.results[0]), Error)
+    assert stage.replica.revoked == frozenset()
+
+
+def test_only_the_first_list_of_a_request_is_read(stage: Stage) -> None:
+    """The client sends the rest again, as when results grow too large."""
+    lists = [symbolic_revocations(number, [ALICE]) for number in range(1, 1000)]
+    (found,) = order(stage, 2, revoke(1, *lists))
+    assert [decode_result(result) for result in found.results] == [Ok(lists[0])]
+
+
+def test_a_batch_executes_few_long_lists() -> None:
+    """To verify and read a long list takes milliseconds, even if the CA did not sign it."""
+    stage = Stage(n=4, me=1, batch_result_bytes_max=1 << 20)
+    order(stage, 1, register(client=ALICE), register(client=BOB))
+    found = order(stage, 2, *[revoke(number, bytes(60_000)) for number in range(1, 9)])
+    assert len(found) == 2
+
+
+def test_the_same_request_again_is_answered_from_the_cache(stage: Stage) -> None:
+    request = revoke(1, symbolic_revocations(1, [ALICE]))
+    assert order(stage, 2, request) == order(stage, 3, request)
+
+
+def test_a_replica_that_transferred_the_state_knows_who_is_revoked(stage: Stage) -> None:
+    order(stage, 2, revoke(1, symbolic_revocations(1, [ALICE])))
+    assert transferred(stage).revoked == stage.replica.revoked != frozenset()
+
+
+def test_a_replica_that_restarts_from_its_log_knows_who_is_revoked(stage: Stage) -> None:
+    order(stage, 2, revoke(1, symbolic_revocations(1, [ALICE])))
+    revoked = stage.replica.revoked
+    stage.restart()
+    assert stage.replica.revoked == revoked != frozenset()
+    assert statuses(order(stage, 3, register(2, client=ALICE))) == [ReplyStatus.REFUSED]
+
+
+def test_the_list_is_under_the_states_root() -> None:
+    roots = set()
+    for strangers in ([], [b"c" * 32], [b"d" * 32]):
+        application, revocations = ReplicatedState(KeyValue()), Revocations()
+        encoded = symbolic_revocations(1, strangers)
+        listed = SymbolicAdmission().revoked(encoded)
+        assert listed is not None
+        assert revocations.replace(encoded, listed, application)
+        roots.add(application.root())
+    assert len(roots) == 3

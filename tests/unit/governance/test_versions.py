@@ -1,0 +1,183 @@
+"""All replicas change the rules of execution at one place of the total order, and none goes on by rules it lacks."""
+
+import pytest
+
+from bft.core.effects import Executed, Rejection, Send
+from bft.core.events import ClientRequest
+from bft.execution.replicated_state import ReplicatedState, restored_content
+from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
+from bft.protocol.messages import (
+    Authenticated,
+    Batch,
+    Batches,
+    CertifiedBatch,
+    Commit,
+    Outcome,
+    Prepare,
+    Request,
+    RequestKind,
+    Status,
+    ViewChange,
+)
+from bft.protocol.parameters import SECOND
+from bft.service import Context, StateMachine
+from bft.service.results import Error, Ok, decode_result
+from tests.paper.stage import Stage, rejections, sent
+from tests.unit.core.requests import SESSION, operation, outcomes, register
+
+NEXT = Versions(NEWEST, 2)  # `Teller` has a version 2
+BEYOND = Versions(NEWEST + 1, 2)
+
+
+class Teller(StateMachine):
+    """Answers with the version of its own rules."""
+
+    version = 2
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        return b"%d" % ctx.version
+
+
+def stage_at(versions: Versions) -> Stage:
+    """Replica 1 of 4, with one client, in a cluster that executes by these versions."""
+    stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8)
+    state_of(stage).versions = versions
+    stage.order(1, register())
+    return stage
+
+
+@pytest.fixture
+def old() -> Stage:
+    return stage_at(FIRST)
+
+
+def state_of(stage: Stage) -> ReplicatedState:
+    state = stage.replica._application
+    assert isinstance(state, ReplicatedState)
+    return state
+
+
+def upgrade(number: int, to: Versions | bytes) -> Authenticated[Request]:
+    order = to if isinstance(to, bytes) else str(to).encode()
+    return operation(number, order, kind=RequestKind.UPGRADE)
+
+
+def results(found: list[Outcome]) -> list[Ok | Error]:
+    return [decode_result(outcome.results[0]) for outcome in found]
+
+
+def test_an_order_counts_from_the_next_batch_on(old: Stage) -> None:
+    assert results(outcomes(old.order(2, operation(1), upgrade(2, NEXT), operation(3)))) == [
+        Ok(b"1"),
+        Ok(b"1.2"),
+        Ok(b"1"),
+    ]
+    assert results(outcomes(old.order(3, operation(4)))) == [Ok(b"2")]
+    assert old.replica.versions == NEXT
+
+
+def test_a_repeated_order_changes_nothing(old: Stage) -> None:
+    assert results(outcomes(old.order(2, upgrade(1, NEXT), upgrade(2, NEXT)))) == [Ok(b"1.2")] * 2
+    assert results(outcomes(old.order(3, upgrade(3, NEXT)))) == [Ok(b"1.2")]
+    assert old.replica.versions == NEXT
+
+
+@pytest.mark.parametrize(
+    "wanted", [FIRST, Versions(3, 2), Versions(1, 4), b"", b"1", b"1.2 ", b"01.2", b"\xff", b"1.-2"], ids=str
+)
+def test_no_order_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> None:
+    stage = stage_at(NEXT)
+    state_of(stage).known_versions = Versions(9, 9)
+    (refused,) = results(outcomes(stage.order(2, upgrade(1, wanted))))
+    assert isinstance(refused, Error)
+    assert stage.replica.versions == NEXT
+
+
+def test_only_an_administrator_orders_it() -> None:
+    state = ReplicatedState(Teller())
+    state.versions = FIRST
+    assert isinstance(decode_result(state.upgrade(b"1.2", client_name="ada", is_administrator=False)), Error)
+    state.finish_batch()
+    assert state.versions == FIRST
+
+
+@pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
+def test_a_replica_that_does_not_know_the_new_rules_stops_and_newer_code_goes_on(beyond: Versions) -> None:
+    """It did not vote for that, but a quorum did, and shows it the batch."""
+    stage = stage_at(NEXT)
+    batch = Batch(stage.now.wall_ns, (upgrade(1, beyond),))
+    certified = CertifiedBatch(batch, tuple(stage.commit(other, seq=2, digest=batch.digest) for other in (0, 2, 3)))
+    for peer in (2, 3):
+        stage.receive(peer, Status(0, active=True, last_executed=2, stable=0, oldest_batch=1))
+    stage.wait(SECOND)
+    asked = [effect.to for effect in stage.effects if isinstance(effect, Send)][-1]
+    with pytest.raises(UnknownVersion) as stopped:
+        stage.receive(asked, Batches((certified,)))
+    assert (stopped.value.agreed, stopped.value.known) == (beyond, NEXT)
+
+
+@pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
+def test_no_replica_helps_to_a_version_that_it_does_not_know(beyond: Versions) -> None:
+    stage = stage_at(NEXT)
+    assert rejections(stage.step(ClientRequest(upgrade(1, beyond)))) == [Rejection.TOO_NEW]
+    assert sent(stage.order(2, upgrade(1, beyond)), Prepare) == []
+
+
+def test_an_order_that_no_quorum_votes_for_costs_one_change_of_the_view(old: Stage) -> None:
+    old.step(ClientRequest(upgrade(1, NEXT)))
+    old.wait(2 * old.parameters.request_timeout_ns)
+    assert [change.view for change in sent(old.effects, ViewChange)][:1] == [1]
+    (first,) = [effect.batch.digest for effect in old.effects if isinstance(effect, Executed)]
+    prepared = (old.prepared(view=0, seq=1, digest=first),)
+    old.receive(2, old.new_view(2, [old.view_change(other, view=2, prepared=prepared) for other in (0, 2, 3)]))
+    old.effects.clear()
+    old.wait(4 * old.parameters.request_timeout_ns)
+    assert old.replica.view == 2
+    assert sent(old.effects, ViewChange) == []
+
+
+@pytest.mark.parametrize("versions", [FIRST, NEXT], ids=str)
+def test_every_way_to_take_over_a_state_takes_over_its_versions(versions: Versions) -> None:
+    stage = stage_at(versions)
+    stage.order(2, operation(1))
+    state = state_of(stage)
+    root = state.checkpoint(8)
+    content = dict(state.snapshot_items(8))
+    for items in (content, restored_content(content.items(), now_ns=1)):
+        other = ReplicatedState(Teller())
+        other.restore(8, items.items())
+        assert other.versions == versions
+    other = ReplicatedState(Teller())
+    assert other.restore(8, content.items()) == root == other.root()
+
+
+def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() -> None:
+    ahead = ReplicatedState(Teller())
+    ahead.versions = BEYOND
+    ahead.checkpoint(8)
+    with pytest.raises(UnknownVersion):
+        ReplicatedState(Teller()).restore(8, ahead.snapshot_items(8))
+
+
+def test_a_backup_that_is_behind_votes_for_an_upgrade_once_it_knows_the_administrators_session() -> None:
+    stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8)
+    state_of(stage).versions = FIRST
+    proposal = stage.proposal(seq=2, batch=Batch(stage.now.wall_ns, (upgrade(1, NEXT),)))
+    assert sent(stage.receive(0, proposal), Prepare) == []
+    assert sent(stage.order(1, register()), Commit) != []
+    assert {vote.seq for vote in sent(stage.wait(SECOND), Prepare)} == {2}
+
+
+@pytest.mark.parametrize(("versions", "following"), [(FIRST, NEXT), (NEXT, Versions(NEWEST, 3))], ids=str)
+def test_only_an_administrators_order_reaches_replicas_that_do_not_know_the_next_version(
+    versions: Versions, following: Versions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In the middle of an upgrade any client could have the view changed, again and again."""
+    stage = stage_at(versions)
+    state_of(stage).known_versions = Versions(NEWEST, 3)
+    stranger = operation(1, str(following).encode(), kind=RequestKind.UPGRADE, session=SESSION + 1)
+    assert rejections(stage.step(ClientRequest(stranger))) == [Rejection.TOO_NEW]
+    with monkeypatch.context() as patched:
+        patched.setattr(state_of(stage), "may_change_rights", lambda _, *, is_administrator: False)
+        assert rejections(stage.step(ClientRequest(upgrade(1, following)))) == [Rejection.TOO_NEW]
+    assert rejections(stage.step(ClientRequest(upgrade(1, following)))) == []

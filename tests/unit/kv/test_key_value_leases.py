@@ -1,0 +1,184 @@
+"""Leases: keys that end together, for all readers at once, never early, and with bounded work."""
+
+import pytest
+
+from bft import kv
+from bft.kv import EventKind
+from bft.kv.table import EXPIRE_MAX
+from bft.kv.types import TTL_NS_MAX
+from bft.service.results import Ok
+from tests.unit.kv.kv_client import SECOND, Client
+
+
+@pytest.fixture
+def client() -> Client:
+    """With lease 7 of ten seconds."""
+    client = Client()
+    client.grant(7, 10)
+    return client
+
+
+def keys(client: Client) -> list[bytes]:
+    return [key for key, _ in client.range().items]
+
+
+def test_the_keys_of_a_lease_are_gone_when_it_is_over_and_not_before(client):
+    for key in (b"a", b"b"):
+        client.put(key, lease=7)
+    client.put(b"c")
+    client.pass_time(9.9)
+    entry = client.get(b"a")
+    assert entry is not None
+    assert (entry.lease, entry.expires_ns) == (7, None)
+    client.pass_time(0.2)
+    assert keys(client) == [b"c"]
+    assert client.get(b"a") is None
+    removed = client.events()[3:]
+    assert [(event.kind, event.key) for event in removed] == [(EventKind.EXPIRE, b"a"), (EventKind.EXPIRE, b"b")]
+    assert len({event.revision for event in removed}) == 1
+
+
+def test_a_lease_that_is_kept_alive_lasts_its_whole_time_again(client):
+    client.put(b"a", lease=7)
+    for _ in range(4):
+        client.pass_time(7)
+        assert kv.decode_lease_keep_alive(client.value(kv.encode_lease_keep_alive(7))) == 10
+    assert client.get(b"a") is not None
+    client.pass_time(11)
+    assert client.get(b"a") is None
+
+
+def test_a_revoked_lease_takes_its_keys_with_it_in_one_revision(client):
+    for key in (b"a", b"b", b"c"):
+        client.put(key, lease=7)
+    client.put(b"b", b"lasts")
+    revoked = client.revoke(7)
+    assert (revoked.deleted, revoked.next) == (2, None)
+    assert keys(client) == [b"b"]
+    assert [event.key for event in client.events(revoked.revision)] == [b"a", b"c"]
+
+
+def test_a_key_belongs_to_the_lease_or_ttl_of_its_latest_write_only(client):
+    client.grant(8, 30)
+    for key in (b"a", b"b", b"c"):
+        client.put(key, lease=7)
+    client.put(b"a", lease=8)
+    client.put(b"b", ttl=30)
+    client.put(b"c")
+    client.put(b"d", ttl=1)
+    client.put(b"d", lease=8)
+    assert client.revoke(7) == kv.DeleteRangeResult(0, 0, None)
+    assert keys(client) == [b"a", b"b", b"c", b"d"]
+    assert client.revoke(8).deleted == 2
+    assert keys(client) == [b"b", b"c"]
+
+
+@pytest.mark.parametrize("number", [8, 9])
+def test_a_lease_that_is_not_there_or_is_over_holds_no_key(client, number):
+    client.grant(9, 1)
+    client.pass_time(2)
+    for operation in (
+        kv.encode_put(b"k", b"v", lease=number),
+        kv.encode_txn([], [kv.Put(b"k", b"v", lease=number)]),
+        kv.encode_lease_keep_alive(number),
+        kv.encode_lease_revoke(number),
+        kv.encode_lease_status(number),
+    ):
+        assert client.code(operation) == "no_lease"
+
+
+def test_a_number_is_given_to_one_lease_at_a_time(client):
+    assert client.code(kv.encode_lease_grant(7, 5)) == "lease_exists"
+    client.revoke(7)
+    client.grant(7, 5)
+    client.pass_time(6)
+    client.grant(7, 5)
+
+
+def test_a_lease_says_how_long_it_lasts_and_which_keys_it_has(client):
+    for number in range(5):
+        client.put(b"%d" % number, lease=7)
+    client.time_ns += 4 * SECOND
+    status = kv.decode_lease_status(client.value(kv.encode_lease_status(7, b"", 3)))
+    assert 5.9 < status.remaining < 6
+    assert (status.ttl, status.keys, status.next) == (10, (b"0", b"1", b"2"), b"3")
+    status = kv.decode_lease_status(client.value(kv.encode_lease_status(7, b"3", 3)))
+    assert (status.keys, status.next) == ((b"3", b"4"), None)
+
+
+def test_leases_are_listed_in_pages_without_those_that_are_over(client):
+    for number in (3, kv.LEASE_MAX, 1):
+        client.grant(number, 30)
+    client.grant(5, 1)
+    operation = kv.encode_leases(1, 2)
+    client.state.pass_time(seq=9, time_ns=client.time_ns + 3 * SECOND)
+    answer = client.query(operation)
+    assert isinstance(answer, Ok)
+    assert kv.decode_leases(answer.value) == kv.Leases((1, 3), 7)
+    assert kv.decode_leases(client.value(kv.encode_leases(7))) == kv.Leases((7, kv.LEASE_MAX), None)
+
+
+def test_many_keys_of_a_lease_that_is_over_are_removed_little_by_little_and_gone_for_every_reader(client):
+    count = 4 * EXPIRE_MAX
+    for number in range(count):
+        client.put(b"%04d" % number, lease=7)
+    client.put(b"x")
+    client.pass_time(11)
+    assert keys(client) == [b"x"]
+    assert client.get(b"%04d" % (count - 1)) is None
+    assert client.code(kv.encode_lease_grant(7, 5)) == "lease_exists"  # otherwise old keys would come back with it
+    due_ns = client.state.due_ns
+    assert due_ns is not None
+    assert due_ns <= client.time_ns
+    for _ in range(4):
+        client.get(b"x")
+    assert client.status().expiring == 0
+    assert len(client.events()) == 2 * count + 1
+
+
+def test_a_revoked_lease_with_more_keys_than_one_operation_removes_is_over_at_once(client):
+    count = 1000
+    for number in range(count):
+        client.put(b"%04d" % number + bytes(2000), b"", lease=7)
+    client.put(b"x")
+    revoked = client.revoke(7)
+    assert 300 < revoked.deleted < count
+    assert keys(client) == [b"x"]
+    assert client.code(kv.encode_put(b"k", b"v", lease=7)) == "no_lease"
+    while client.state.due_ns is not None:
+        client.get(b"x")
+    assert len(client.events()) == 2 * count + 1
+
+
+def test_leases_can_be_kept_alive_and_revoked_while_the_store_is_full(client):
+    client.put(b"a", lease=7)
+    client.state.initial_store_bytes_max = client.state.store_bytes
+    assert client.code(kv.encode_lease_grant(8, 5)) == "no_space"
+    client.value(kv.encode_lease_keep_alive(7))
+    assert client.revoke(7).deleted == 1
+    assert client.state.store_bytes == 0
+
+
+def test_numbers_and_times_that_make_no_sense_are_refused(client):
+    for lease in (0, -1, kv.LEASE_MAX + 1):
+        assert client.code(kv.encode_lease_grant(lease, 5)) == "bad_operation"
+        assert client.code(kv.encode_leases(lease)) == "bad_operation"
+        if lease:
+            with pytest.raises(ValueError, match="lease"):
+                kv.encode_put(b"k", b"v", lease=lease)
+    with pytest.raises(ValueError, match="a ttl, or a lease"):
+        kv.encode_put(b"k", b"v", 5, 7)
+    with pytest.raises(ValueError, match="ttl"):
+        kv.encode_lease_grant(8, TTL_NS_MAX)
+
+
+def test_where_no_lease_is_left_nothing_of_it_is_stored():
+    client = Client()
+    client.grant(7, 5)
+    client.grant(8, 5)
+    client.put(b"a", lease=7)
+    client.revoke(7)
+    client.pass_time(6)
+    client.get(b"a")
+    client.state.checkpoint(1)
+    assert {key[1:2] for key, _ in client.state.snapshot_items(1) if key[:1] == b"a"} == {b"t"}

@@ -1,0 +1,720 @@
+"""Links over real TLS on loopback: who is refused, what is bounded, what a garbage frame costs."""
+
+import asyncio
+import ssl
+import weakref
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from itertools import pairwise
+from pathlib import Path
+from typing import cast
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from bft.codec import PROTOCOL_VERSION, Hello, Limits, encode_frame
+from bft.config import Address, load_replica
+from bft.core.effects import Rejection
+from bft.errors import EnvironmentFailure
+from bft.governance.administrators import CA_DECIDES, Administrators, Admitted
+from bft.net.clients import ClientPort
+from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Link, LinkRefused, LinkSettings
+from bft.net.inbox import Inbox
+from bft.net.listener import Listener
+from bft.net.notices import Notices
+from bft.net.peers import PeerNetwork
+from bft.net.tcp import dial
+from bft.ops.ports import free_base_port
+from bft.protocol.messages import Batch, Bodies, FetchBatches, Status
+from bft_crypto import tls
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import Certificate, Role, Subject
+from bft_crypto.keys import PrivateKey
+from tests.integration.harness import add_client, make_cluster
+
+HELLO = encode_frame(Hello("test-0badcafe", 0, Role.CLIENT, "test"))
+QUERY = b"\0\0\0\x06\x02\x31\x92\x01\xc4\x00"
+
+
+@pytest.fixture
+def directory(tmp_path):
+    make_cluster(tmp_path)
+    return tmp_path
+
+
+def replica_contexts(directory: Path, replica: int) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    home = directory / f"replica-{replica}"
+    files = {"certificate": home / "replica.crt", "key": home / "replica.key", "ca": directory / "ca" / "ca.crt"}
+    return tls.server_context(**files), tls.client_context(**files)
+
+
+def client_context(directory: Path, name: str = "test") -> ssl.SSLContext:
+    home = directory / "clients" / name
+    return tls.client_context(certificate=home / "client.crt", key=home / "client.key", ca=directory / "ca" / "ca.crt")
+
+
+def peer_network(
+    directory: Path, replica: int, inbox: Inbox, on_linked: Callable[[int], None] = lambda _: None
+) -> PeerNetwork:
+    config = load_replica(directory / f"replica-{replica}", {})
+    cluster = config.cluster
+    limits = Limits.of(cluster.parameters)
+    server, client = replica_contexts(directory, replica)
+    subject = Subject(cluster.cluster, Role.REPLICA, str(replica))
+    settings = LinkSettings(cluster.domain, subject, limits, limits.peer, waiting_bytes_max=1 << 20)
+    return PeerNetwork(
+        cluster,
+        replica,
+        listen=config.listen_peer,
+        server_context=server,
+        client_context=client,
+        settings=settings,
+        inbox=inbox,
+        notices=Notices(),
+        follow=lambda _: None,
+        on_linked=on_linked,
+    )
+
+
+@asynccontextmanager
+async def serving(*networks: PeerNetwork) -> AsyncIterator[None]:
+    tasks = [asyncio.ensure_future(network.listener.serve()) for network in networks]
+    tasks += [asyncio.ensure_future(dialer.run()) for network in networks for dialer in network.dialers.values()]
+    try:
+        yield
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        for network in networks:
+            network.close()
+        await asyncio.sleep(0.05)
+
+
+@asynccontextmanager
+async def client_port(directory: Path) -> AsyncIterator[tuple[ClientPort, Inbox, Address]]:
+    config = load_replica(directory / "replica-0", {})
+    limits = Limits.of(config.cluster.parameters)
+    inbox = Inbox(lambda: None)
+    port = ClientPort(
+        listen=config.listen_client,
+        server_context=replica_contexts(directory, 0)[0],
+        settings=LinkSettings(
+            config.cluster.domain,
+            Subject(config.cluster.cluster, Role.REPLICA, "0"),
+            limits,
+            limits.client,
+            waiting_bytes_max=1 << 20,
+        ),
+        on_closed=lambda link: None,
+        inbox=inbox,
+        notices=Notices(),
+    )
+    address = port.listener.bind()
+    task = asyncio.ensure_future(port.listener.serve())
+    try:
+        yield port, inbox, address
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        port.close()
+        await asyncio.sleep(0.05)
+
+
+async def connect(address: Address, context: ssl.SSLContext) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    return await asyncio.open_connection(address.host, address.port, ssl=context)
+
+
+async def until(condition, seconds: float = 10.0) -> None:
+    async with asyncio.timeout(seconds):
+        while not condition():  # noqa: ASYNC110 (the condition is not ours to signal)
+            await asyncio.sleep(0.005)
+
+
+async def read_to_end(reader: asyncio.StreamReader) -> bytes:
+    """What came before the other side closed."""
+    data = b""
+    try:
+        async with asyncio.timeout(10):
+            while piece := await reader.read(1 << 16):
+                data += piece
+    except (ConnectionError, ssl.SSLError):
+        pass
+    return data
+
+
+async def test_frames_reach_the_peer_in_order_and_one_write(directory):
+    inbox = Inbox(lambda: None)
+    sender, receiver = peer_network(directory, 0, Inbox(lambda: None)), peer_network(directory, 1, inbox)
+    async with serving(sender, receiver):
+        await until(lambda: sender.dialers[1].link is not None)
+        for seq in range(5):
+            sender.send(1, encode_frame(Status(0, True, seq, 0, 0)))
+        sender.flush()
+        await until(lambda: len(inbox) == 5)
+        frames = list(inbox.take(from_replicas=9, from_clients=0))
+        assert [frame.body for frame in frames] == [encode_frame(Status(0, True, seq, 0, 0))[6:] for seq in range(5)]
+        assert {frame.source.replica for frame in frames} == {0}
+
+
+async def test_a_link_comes_back_after_it_broke(directory):
+    linked: list[int] = []
+    one = peer_network(directory, 0, Inbox(lambda: None), linked.append)
+    two = peer_network(directory, 1, Inbox(lambda: None))
+    async with serving(one, two):
+        await until(lambda: one.is_connected(1))
+        assert linked == [1]
+        before = one.dialers[1].link
+        two._inbound[0].close("test")
+        await until(lambda: one.dialers[1].link not in (None, before))
+
+
+async def test_frames_for_a_peer_that_is_away_are_dropped_and_counted(directory):
+    network = peer_network(directory, 0, Inbox(lambda: None))
+    network.broadcast(encode_frame(Status(0, True, 0, 0, 1)))
+    assert [network.dropped(peer) for peer in (1, 2, 3)] == [1, 1, 1]
+
+
+async def test_what_a_link_dropped_still_counts_when_it_is_gone(directory):
+    one, two = peer_network(directory, 0, Inbox(lambda: None)), peer_network(directory, 1, Inbox(lambda: None))
+    async with serving(one, two):
+        await until(lambda: one.is_connected(1))
+        before = one.dialers[1].link
+        assert before is not None
+        before.pause_writing()  # as its transport says when too much is unsent
+        for number in range(3):
+            one.send(1, bytes([number]) * (1 << 20))
+        dropped = one.dropped(1)
+        assert dropped
+        before.close("test")
+        await until(lambda: one.dialers[1].link not in (None, before))
+        assert one.dropped(1) >= dropped
+
+
+async def test_a_replica_with_a_key_that_is_not_pinned_is_refused(directory):
+    """The CA may issue a second certificate for the same replica: the pinned key decides."""
+    key = PrivateKey.generate()
+    home = directory / "replica-1"
+    authority = CertificateAuthority.load(directory / "ca")
+    (home / "replica.crt").write_bytes(authority.issue_replica(1, key.public, ["127.0.0.1"]))
+    (home / "replica.key").unlink()
+    key.save(home / "replica.key")
+    one, two = peer_network(directory, 0, Inbox(lambda: None)), peer_network(directory, 1, Inbox(lambda: None))
+    async with serving(one, two):
+        await until(lambda: "pins" in one.dialers[1].trouble)
+        assert not one.is_connected(1)
+        assert not two.is_connected(0)
+
+
+async def test_a_client_is_refused_on_the_replicas_port(directory):
+    network = peer_network(directory, 0, inbox := Inbox(lambda: None))
+    address = network.listener.bind()
+    async with serving(network):
+        reader, writer = await connect(address, client_context(directory))
+        writer.write(encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1")) + encode_frame(FetchBatches(0)))
+        assert await read_to_end(reader) == b""
+        assert not inbox
+        writer.close()
+
+
+async def test_a_replica_is_refused_on_the_clients_port(directory):
+    async with client_port(directory) as (port, inbox, address):
+        reader, writer = await connect(address, replica_contexts(directory, 1)[1])
+        writer.write(HELLO + QUERY)
+        assert await read_to_end(reader) == b""
+        assert not inbox
+        assert len(port) == 0
+        writer.close()
+
+
+async def test_no_byte_reaches_a_client_without_certificate(directory):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    async with client_port(directory) as (port, inbox, address):
+        reader, writer = await connect(address, context)
+        writer.write(HELLO + QUERY)
+        assert await read_to_end(reader) == b""
+        assert not inbox
+        assert port.listener.refused["TLS handshake"] == 1
+        writer.close()
+
+
+async def test_a_client_of_another_ca_is_refused(directory, tmp_path):
+    other = tmp_path / "other"
+    other.mkdir()
+    make_cluster(other)
+    home = other / "clients" / "test"
+    context = tls.client_context(
+        certificate=home / "client.crt", key=home / "client.key", ca=directory / "ca" / "ca.crt"
+    )
+    async with client_port(directory) as (_, inbox, address):
+        reader, writer = await connect(address, context)
+        assert await read_to_end(reader) == b""
+        assert not inbox
+        writer.close()
+
+
+@pytest.mark.parametrize(
+    "hello",
+    [
+        Hello("another", 0, Role.CLIENT, "test"),
+        Hello("test-0badcafe", 1, Role.CLIENT, "test"),
+        Hello("test-0badcafe", 0, Role.ADMIN, "test"),
+        Hello("test-0badcafe", 0, Role.CLIENT, "somebody"),
+    ],
+    ids=["cluster", "epoch", "role", "name"],
+)
+async def test_a_hello_that_does_not_agree_with_certificate_and_cluster_ends_the_link(directory, hello):
+    async with client_port(directory) as (port, inbox, address):
+        reader, writer = await connect(address, client_context(directory))
+        writer.write(encode_frame(hello) + QUERY)
+        await read_to_end(reader)
+        assert not inbox
+        await until(lambda: len(port) == 0)
+        writer.close()
+
+
+@pytest.mark.parametrize(
+    "garbage",
+    [
+        b"\xff\xff\xff\xff\x02\x01",
+        b"\0\0\0\x04\x01\x01\x90\x90",
+        b"\0\0\0\x03\x02\x63\x90",
+        b"GET / HTTP/1.1\r\n\r\n",
+        QUERY,
+    ],
+    ids=["4 GiB", "version", "type", "http", "no hello"],
+)
+async def test_garbage_ends_its_link_and_no_other(directory, garbage):
+    add_client(directory, "good")
+    async with client_port(directory) as (port, inbox, address):
+        good_reader, good = await connect(address, client_context(directory, "good"))
+        good.write(encode_frame(Hello("test-0badcafe", 0, Role.CLIENT, "good")))
+        reader, bad = await connect(address, client_context(directory))
+        bad.write(garbage)
+        await read_to_end(reader)
+        await until(lambda: len(port) == 1)
+        good.write(QUERY)
+        await until(lambda: len(inbox) == 1)
+        assert port.closed_for_cause == 1
+        assert not good_reader.at_eof()
+        good.close()
+        bad.close()
+
+
+async def test_a_client_has_a_limited_number_of_links(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.clients.LINKS_PER_CLIENT_MAX", 2)
+    async with client_port(directory) as (port, _, address):
+        links = [await connect(address, client_context(directory)) for _ in range(2)]
+        await until(lambda: len(port) == 2)
+        reader, writer = await connect(address, client_context(directory))
+        assert CLIENT_HAS_TOO_MANY.encode() in await read_to_end(reader)
+        assert len(port) == 2
+        for _, each in (*links, (reader, writer)):
+            each.close()
+
+
+async def test_a_client_with_many_links_does_not_keep_another_out(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.clients.LINKS_MAX", 3)
+    add_client(directory, "other")
+    async with client_port(directory) as (port, _, address):
+        links = [await connect(address, client_context(directory)) for _ in range(3)]
+        await until(lambda: len(port) == 3)
+        links += [await connect(address, client_context(directory, "other"))]
+        assert await links[3][0].read(1)
+        await read_to_end(links[0][0])
+        assert len(port) == 3
+        assert port.closed_for_cause == 0
+        for reader, writer in [await connect(address, client_context(directory)) for _ in range(2)]:
+            assert ALL_HAVE_TOO_MANY.encode() in await read_to_end(reader), "it has most"
+            writer.close()
+        for _, writer in links:
+            writer.close()
+
+
+async def test_a_name_with_many_links_of_different_keys_does_not_keep_another_out(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.clients.LINKS_MAX", 3)
+    clients = directory / "clients"
+    for home in ("first", "second", "third"):
+        add_client(directory, "north")
+        (clients / "north").rename(clients / home)
+    add_client(directory, "south")
+    async with client_port(directory) as (port, _, address):
+        links = [await connect(address, client_context(directory, home)) for home in ("first", "second", "third")]
+        await until(lambda: len(port) == 3)
+        links += [await connect(address, client_context(directory, "south")) for _ in range(2)]
+        await read_to_end(links[0][0])
+        assert ALL_HAVE_TOO_MANY.encode() in await read_to_end(links[4][0]), "it would have as many as the others"
+        assert len(port) == 3
+        for _, writer in links:
+            writer.close()
+
+
+@pytest.mark.parametrize("reason", [Rejection.REVOKED, Rejection.NOT_ADMITTED])
+async def test_a_client_that_is_shut_out_is_told_and_heard_no_more(directory, reason):
+    add_client(directory, "other")
+    certificates = [
+        Certificate.from_pem((directory / "clients" / name / "client.crt").read_bytes()) for name in ("test", "other")
+    ]
+    serial, key = certificates[0].serial, certificates[1].public_key.raw
+    async with client_port(directory) as (port, inbox, address):
+        reader, writer = await connect(address, client_context(directory))
+        other, others = await connect(address, client_context(directory, "other"))
+        await until(lambda: len(port) == 2)
+        if reason is Rejection.REVOKED:
+            port.shut_out(frozenset({serial}), CA_DECIDES)
+        else:
+            admitted = {"other": Admitted(key, is_administrator=False)}
+            port.shut_out(frozenset(), Administrators.of(1, {"north": bytes(32)}, admitted))
+        again, agains = await connect(address, client_context(directory))
+        agains.write(HELLO + QUERY)
+        for refused in (reader, again):
+            assert reason.encode() in await read_to_end(refused)
+        assert len(port) == 1
+        assert not inbox
+        assert port.closed_for_cause == 0
+        assert await other.read(1)
+        for each in (writer, agains, others):
+            each.close()
+
+
+async def test_a_client_that_connects_again_and_again_fills_one_queue_only(directory):
+    """While the node is busy: each link would else leave a queue behind, with a turn of its own."""
+    async with client_port(directory) as (port, inbox, address):
+        for _ in range(5):
+            _, writer = await connect(address, client_context(directory))
+            writer.write(HELLO + 100 * QUERY)
+            await until(lambda: len(inbox) >= 100)
+            writer.close()
+            await until(lambda: len(port) == 0)
+        assert len(inbox) == 0
+        assert not inbox
+
+
+async def test_a_replica_that_connects_again_and_again_fills_one_queue_only(directory):
+    network = peer_network(directory, 0, inbox := Inbox(lambda: None))
+    address = network.listener.bind()
+    frames = encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1")) + 100 * encode_frame(FetchBatches(0))
+    async with serving(network):
+        links = [await connect(address, replica_contexts(directory, 1)[1]) for _ in range(3)]
+        links[0][1].write(frames)
+        for (replaced, _), (_, writer) in pairwise(links):
+            await until(lambda: len(inbox) >= 100)
+            writer.write(frames)
+            await read_to_end(replaced)
+        await until(lambda: len(inbox) == 100)
+        for _, writer in links:
+            writer.close()
+
+
+async def test_half_open_handshakes_of_one_address_are_limited(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.listener.HALF_OPEN_PER_ADDRESS_MAX", 3)
+    async with client_port(directory) as (port, _, address):
+        silent = [await asyncio.open_connection(address.host, address.port) for _ in range(3)]
+        reader, writer = await asyncio.open_connection(address.host, address.port)
+        assert await read_to_end(reader) == b""
+        assert port.listener.refused["too many half-open connections"] == 1
+        for _, each in (*silent, (reader, writer)):
+            each.close()
+
+
+async def test_silent_connections_of_one_address_do_not_keep_another_out(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.listener.HALF_OPEN_MAX", 3)
+    async with client_port(directory) as (port, _, address):
+        silent = [await asyncio.open_connection(address.host, address.port) for _ in range(3)]
+        await until(lambda: len(port.listener._half_open) == 3)
+        reader, writer = await asyncio.open_connection(
+            address.host, address.port, ssl=client_context(directory), local_addr=("127.0.0.2", 0)
+        )
+        writer.write(HELLO)
+        assert await reader.read(1)
+        assert await read_to_end(silent[0][0]) == b""
+        assert port.listener.refused == {"gave way to another host": 1}
+        for _, each in (*silent, (reader, writer)):
+            each.close()
+
+
+async def test_a_link_without_hello_is_half_open_still(directory, monkeypatch):
+    """A replica could else hold any number of them, until there is no descriptor left for the log."""
+    monkeypatch.setattr("bft.net.listener.HALF_OPEN_PER_ADDRESS_MAX", 3)
+    network = peer_network(directory, 0, Inbox(lambda: None))
+    address = network.listener.bind()
+    async with serving(network):
+        links = [await connect(address, replica_contexts(directory, 1)[1]) for _ in range(3)]
+        with pytest.raises(OSError):  # noqa: PT011 (a reset, or an end in the middle of the handshake)
+            await connect(address, replica_contexts(directory, 1)[1])
+        links[0][1].write(encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1")))
+        await until(lambda: 1 in network._inbound)
+        links.append(await connect(address, replica_contexts(directory, 1)[1]))
+        for _, writer in links:
+            writer.close()
+
+
+async def test_nothing_larger_than_a_hello_is_kept_of_a_link_that_is_not_open(directory):
+    """Half-open links of a replica could else hold ten megabytes each."""
+    network = peer_network(directory, 0, Inbox(lambda: None))
+    address = network.listener.bind()
+    async with serving(network):
+        reader, writer = await connect(address, replica_contexts(directory, 1)[1])
+        bounds = Limits.of(network.cluster.parameters).peer
+        longest = max(bounds, key=bounds.__getitem__)
+        writer.write(bounds[longest].to_bytes(4, "big") + bytes((PROTOCOL_VERSION, longest)) + bytes(1000))
+        async with asyncio.timeout(3):  # less than a HELLO may take
+            await read_to_end(reader)
+        writer.close()
+
+
+async def test_a_silent_handshake_is_cut_off(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.listener.HANDSHAKE_TIMEOUT_S", 0.05)
+    async with client_port(directory) as (port, _, address):
+        reader, writer = await asyncio.open_connection(address.host, address.port)
+        assert await read_to_end(reader) == b""
+        await until(lambda: port.listener.refused["TLS handshake"] == 1)
+        writer.close()
+
+
+async def test_a_port_in_use_is_said_with_what_to_do(directory):
+    number = free_base_port(1, kinds=1)
+    address = Address("127.0.0.1", number)
+    context = replica_contexts(directory, 0)[0]
+    first = Listener("peer", address, context, lambda: pytest.fail("no link"), Notices())
+    first.bind()
+    with pytest.raises(EnvironmentFailure, match=f"peer port 127.0.0.1:{number} is in use.*listen_peer"):
+        Listener("peer", address, context, lambda: pytest.fail("no link"), Notices()).bind()
+    task = asyncio.ensure_future(first.serve())
+    await asyncio.sleep(0)
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+
+
+async def test_the_oldest_frames_give_way_when_the_other_end_does_not_read(directory):
+    limits = Limits.of(load_replica(directory / "replica-0", {}).cluster.parameters)
+    domain = load_replica(directory / "replica-0", {}).cluster.domain
+    settings = LinkSettings(
+        domain, Subject(domain.cluster, Role.REPLICA, "0"), limits, limits.peer, waiting_bytes_max=10
+    )
+    link = Link(peer_network(directory, 0, Inbox(lambda: None)), settings)
+    for number in range(5):
+        link.send(b"frame%d" % number)
+    assert list(link._waiting) == [b"frame4"]
+    assert link.dropped == 4
+
+
+def new_link(directory: Path, handler: Mock) -> Link:
+    config = load_replica(directory / "replica-1", {})
+    limits = Limits.of(config.cluster.parameters)
+    subject = Subject(config.cluster.cluster, Role.CLIENT, "test")
+    return Link(handler, LinkSettings(config.cluster.domain, subject, limits, limits.sdk, waiting_bytes_max=10))
+
+
+async def dialled(directory: Path, address: Address) -> tuple[Link, asyncio.Transport]:
+    """A client's end of a link, open."""
+    link = new_link(directory, Mock())
+    transport = await dial(link, address, client_context(directory))
+    await until(lambda: link.is_open)
+    return link, transport
+
+
+class Deaf(asyncio.Protocol):
+    """Reads nothing after the handshake, and so never answers a goodbye."""
+
+    def __init__(self) -> None:
+        self.transports: list[asyncio.Transport] = []
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        transport.pause_reading()
+        self.transports.append(transport)
+
+
+async def test_a_dial_that_is_cancelled_just_when_its_handshake_ends_closes_the_connection(directory, monkeypatch):
+    """It stayed open until the other end said goodbye, so a command that ended at once left a socket behind."""
+    monkeypatch.setattr("bft.net.tcp.SHUTDOWN_TIMEOUT_S", 1000)
+    other_end, context = Deaf(), replica_contexts(directory, 0)[0]
+    link = new_link(directory, Mock(admit=lambda _: dialling.cancel()))
+    async with await asyncio.get_running_loop().create_server(lambda: other_end, "127.0.0.1", ssl=context) as server:
+        address = Address(*server.sockets[0].getsockname())
+        dialling: asyncio.Task[object] = asyncio.create_task(dial(link, address, client_context(directory)))
+        await until(lambda: link.lost.done() and other_end.transports)
+        other_end.transports[0].abort()
+
+
+async def test_a_dial_that_is_cancelled_just_when_it_refuses_the_other_end_is_cancelled(directory):
+    """asyncio cannot abort a transport that was closed twice, and its AttributeError closed the whole client."""
+
+    def refuse(_: Link) -> None:
+        dialling.cancel()
+        raise LinkRefused("another key")
+
+    link = new_link(directory, Mock(admit=refuse))
+    async with client_port(directory) as (_, _, address):
+        dialling: asyncio.Task[object] = asyncio.create_task(dial(link, address, client_context(directory)))
+        await until(lambda: link.lost.done() and dialling.done())
+    assert dialling.cancelled()
+
+
+async def test_an_accept_that_is_cancelled_just_when_its_handshake_ends_closes_the_connection(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.listener.SHUTDOWN_TIMEOUT_S", 1000)
+    handler = Mock()
+    link = new_link(directory, handler)
+    listener = Listener("peer", Address("127.0.0.1", 0), replica_contexts(directory, 0)[0], lambda: link, Notices())
+    handler.admit = lambda _: next(iter(listener._half_open)).cancel()
+    address = listener.bind()
+    serving = asyncio.create_task(listener.serve())
+    loop = asyncio.get_running_loop()
+    transport, _ = await loop.create_connection(
+        asyncio.Protocol, address.host, address.port, ssl=client_context(directory)
+    )
+    transport.pause_reading()
+    await until(link.lost.done)
+    transport.abort()
+    serving.cancel()
+    await asyncio.wait([serving])
+
+
+async def test_a_link_can_be_given_up_in_the_moment_between_its_end_and_hearing_of_it(directory):
+    """A client that the replicas just had shut out printed a traceback of each of its links when it ended."""
+    async with client_port(directory) as (port, _, address):
+        link, transport = await dialled(directory, address)
+        port.close()
+        async with asyncio.timeout(10):
+            while not transport.is_closing():  # noqa: ASYNC110 (nobody signals it)
+                await asyncio.sleep(0)
+        assert not link.lost.done()
+        link.abort("")
+        await link.lost
+
+
+async def test_a_link_lets_go_of_its_connection_at_its_end(directory):
+    """Its buffers and TLS state are 100 kB, which a closed client held until the garbage collector came."""
+    async with client_port(directory) as (port, _, address):
+        link, transport = await dialled(directory, address)
+        held = weakref.ref(transport)
+        del transport
+        port.close()
+        await link.lost
+        await until(lambda: held() is None)
+
+
+async def test_what_waits_for_a_slow_reader_is_copied_and_encrypted_piece_by_piece(directory):
+    """When it read again, 8 MiB at once took 70 ms, in which the replica did nothing else."""
+
+    class Transport:
+        def __init__(self) -> None:
+            self.written: list[int] = []
+
+        def write(self, data: bytes) -> None:
+            self.written.append(len(data))
+            link.pause_writing()  # that is too much unsent
+
+        def get_extra_info(self, name: str) -> None:
+            return None
+
+    config = load_replica(directory / "replica-0", {})
+    limits = Limits.of(config.cluster.parameters)
+    subject = Subject(config.cluster.cluster, Role.REPLICA, "0")
+    settings = LinkSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=8 << 20)
+    link = Link(peer_network(directory, 0, Inbox(lambda: None)), settings)
+    link.pause_writing()
+    for number in range(8):
+        link.send(bytes([number]) * (1 << 20))
+    transport = Transport()
+    link._transport = cast("asyncio.Transport", transport)
+    for pieces in range(1, 9):
+        link.resume_writing()
+        assert transport.written == pieces * [1 << 20]
+
+
+async def test_many_clients_that_do_not_read_share_the_memory_that_few_may_have(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.clients.OUTBOUND_ALL_BYTES_MAX", 4000)
+    async with client_port(directory) as (port, _, address):
+        links = [await connect(address, client_context(directory)) for _ in range(4)]
+        await until(lambda: len(port) == 4)
+        (client,) = port._clients.values()
+        reads, does_not = client.links[:2]
+        does_not.pause_writing()  # as its transport says when too much is unsent
+        for _ in range(50):
+            port.send_on(reads, bytes(100))
+            port.send_on(does_not, bytes(100))
+        assert (reads.dropped, does_not.dropped) == (0, 40)
+        for _, writer in links:
+            writer.close()
+
+
+async def test_a_frame_larger_than_the_bound_is_sent_alone(directory):
+    config = load_replica(directory / "replica-0", {})
+    limits = Limits.of(config.cluster.parameters)
+    subject = Subject(config.cluster.cluster, Role.REPLICA, "0")
+    settings = LinkSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=10)
+    link = Link(peer_network(directory, 0, Inbox(lambda: None)), settings)
+    link.send(bytes(100))
+    assert link.dropped == 0
+
+
+async def test_answers_go_to_the_link_that_the_session_sent_from(directory):
+    async with client_port(directory) as (port, inbox, address):
+        links = [await connect(address, client_context(directory)) for _ in range(2)]
+        for number, (_, writer) in enumerate(links):
+            writer.write(HELLO + replace_nonce(number))
+        await until(lambda: len(inbox) == 2)
+        frames = sorted(inbox.take(from_replicas=0, from_clients=2), key=lambda frame: frame.body)
+        key = frames[0].source.key
+        for session, frame in enumerate(frames, start=10):
+            port.remember(key, session, frame.link)
+        assert list(port.route(key, 10)) == [frames[0].link]
+        assert list(port.route(key, 11)) == [frames[1].link]
+        assert set(port.route(key, 12)) == {frames[0].link, frames[1].link}
+        links[0][1].close()
+        await until(lambda: len(port) == 1)
+        assert list(port.route(key, 10)) == [frames[1].link]
+        links[1][1].close()
+
+
+def replace_nonce(number: int) -> bytes:
+    return QUERY[:7] + bytes([number]) + QUERY[8:]
+
+
+def test_settings_name_the_sender_in_hello(directory):
+    config = load_replica(directory / "replica-0", {})
+    limits = Limits.of(config.cluster.parameters)
+    subject = Subject(config.cluster.cluster, Role.REPLICA, "0")
+    settings = LinkSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=1)
+    expected = Hello(config.cluster.cluster, 0, Role.REPLICA, "0")
+    assert settings.hello == encode_frame(expected)
+    assert settings.hello != encode_frame(replace(expected, name="1"))
+
+
+async def test_a_link_sends_a_large_frame_once_while_the_peer_does_not_read(directory):
+    """Against real TCP: what the transport took is not yet with the peer, which must say so itself."""
+    received = Inbox(lambda: None)
+    one, two = peer_network(directory, 0, Inbox(lambda: None)), peer_network(directory, 1, received)
+    frame = encode_frame(Bodies((Batch(1, (), ()),) * 8000))
+    async with serving(one, two):
+        await until(lambda: one.is_connected(1))
+        for _ in range(50):
+            one.send(1, frame)
+            one.flush()
+        await until(lambda: len(received) > 0)
+        one.send(1, small := encode_frame(Status(0, True, 1, 0, 0)))
+        one.flush()
+        await until(lambda: any(f.body == small[6:] for s in two._sources.values() for f in s.frames))
+        assert len(received) == 2
+
+
+async def test_a_long_frame_counts_as_coming_in_until_it_gets_stuck(directory, monkeypatch):
+    network = peer_network(directory, 0, Inbox(lambda: None))
+    address = network.listener.bind()
+    async with serving(network):
+        _, writer = await connect(address, replica_contexts(directory, 1)[1])
+        frame = encode_frame(Bodies((Batch(1, (), ()),) * 200))
+        writer.write(encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1")) + frame[:-1])
+        monkeypatch.setattr("bft.net.connection._STEADY_BYTES_PER_S", 1)
+        await until(lambda: network.is_sending(1))
+        monkeypatch.setattr("bft.net.connection._STEADY_BYTES_PER_S", 1 << 60)
+        assert not network.is_sending(1)
+        monkeypatch.setattr("bft.net.connection._STEADY_BYTES_PER_S", 1)
+        writer.write(frame[-1:])
+        await until(lambda: not network.is_sending(1))
+        writer.close()

@@ -1,0 +1,53 @@
+"""What monitoring is told of a status."""
+
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+from prometheus_client import CollectorRegistry
+
+from bft.node import metrics
+
+MONITORING = Path(__file__).parents[3] / "deploy" / "monitoring"
+
+
+def exported(**changes: Any) -> CollectorRegistry:
+    """The metrics of a replica that did nothing yet, but for these parts of its status."""
+    status: dict[str, Any] = dict.fromkeys([*metrics._GAUGES, *metrics._COUNTERS], 0)
+    status |= {name: {} for name in (*metrics._BY_LABEL, "queues", "phase_us")}
+    status |= {"evidence": [], "peers": [], "log": {"syncs": 0, "sync_s": 0.0, "bytes": 0}}
+    status |= {"disk": {"free_bytes": 1, "short": 0}}
+    status |= {"stable_checkpoint": {"seq": 0}, "active": True, "silence": ""}
+    status |= {"store": {"bytes": 0, "bytes_max": 1}, "quotas": [{"of": "a", "unit": "keys", "used": 0, "most": 1}]}
+    registry = CollectorRegistry()
+    registry.register(metrics.StatusCollector(lambda: status | changes))
+    return registry
+
+
+def test_only_a_replica_that_votes_is_active():
+    assert exported().get_sample_value("bft_active") == 1
+    assert exported(active=False).get_sample_value("bft_active") == 0
+    assert exported(silence="lost its disk").get_sample_value("bft_active") == 0
+
+
+@pytest.mark.parametrize("file", ["alerts.yml", "grafana.json"])
+def test_alerts_and_dashboard_ask_for_metrics_that_exist(file):
+    some = {name: {"any": 1} for name in (*metrics._BY_LABEL, "queues", "phase_us")}
+    registry = exported(**some, peers=[{"id": 1, "connected": True, "dropped_frames": 0}])
+    told = {sample.name for family in registry.collect() for sample in family.samples}
+    asked = set(re.findall(r"\bbft_\w+", (MONITORING / file).read_text()))
+    assert asked
+    assert asked <= told
+
+
+def test_an_alert_sees_the_first_rejection_because_the_count_began_at_zero():
+    (reason,) = re.findall(r'reason="([^"]+)"', (MONITORING / "alerts.yml").read_text())
+    assert exported().get_sample_value("bft_rejections_total", {"reason": reason}) == 0
+    assert exported(rejections={reason: 3}).get_sample_value("bft_rejections_total", {"reason": reason}) == 3
+
+
+def test_each_alert_has_two_samples_to_compare_when_prometheus_asks_once_a_minute():
+    ranges = re.findall(r"total\[(\d+)m\]", (MONITORING / "alerts.yml").read_text())
+    assert ranges
+    assert min(map(int, ranges)) >= 2

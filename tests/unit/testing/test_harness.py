@@ -1,0 +1,76 @@
+"""`Desk` executes a service as a replica does, and shows its author more than a client would see."""
+
+import doctest
+
+import pytest
+
+import bft
+from bft.service import ApplicationError, Context, ReadContext, StateMachine
+from bft.testing import Desk
+from bft.testing import harness as desk
+
+
+class Halves(StateMachine):
+    """Writes, and then fails for all that is no even number."""
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        ctx.store.put(b"last", operation)
+        if int(operation) % 2:
+            raise ApplicationError("odd", "no half")
+        return b"%d" % (int(operation) // 2)
+
+    def query(self, ctx: ReadContext, operation: bytes) -> bytes:
+        return ctx.store.get(operation) or b"nothing"
+
+
+def test_the_example_in_the_docstring_does_what_it_says():
+    ran = doctest.testmod(desk)
+    assert ran.attempted > 0
+    assert ran.failed == 0
+
+
+def test_a_refusal_comes_as_to_a_client_and_undoes_what_was_written():
+    table = Desk(Halves())
+    assert table.call(b"8") == b"4"
+    with pytest.raises(ApplicationError, match="odd: no half"):
+        table.call(b"7")
+    assert table.query(b"last") == b"8"
+
+
+def test_a_bug_of_the_service_is_the_cause_of_the_internal_error():
+    with pytest.raises(ApplicationError, match="internal: ValueError") as caught:
+        Desk(Halves()).call(b"seven")
+    assert "seven" in str(caught.value.__cause__)
+
+
+def test_an_earlier_bug_is_not_the_cause_of_a_later_error():
+    table = Desk(Halves())
+    with pytest.raises(ApplicationError):
+        table.call(b"seven")
+    with pytest.raises(ApplicationError) as caught:
+        table.call(b"7")
+    assert isinstance(caught.value.__cause__, ApplicationError)
+
+
+class Mistaken(StateMachine):
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        raise bft.ApplicationError("odd", "no half")
+
+
+def test_a_service_that_raises_the_clients_error_is_told_which_one_to_raise():
+    with pytest.raises(ApplicationError, match=r"internal: .* raise bft\.service\.ApplicationError"):
+        Desk(Mistaken()).call(b"7")
+
+
+class Vault(StateMachine):
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        ctx.require("teller")
+        return b"open"
+
+
+def test_a_role_opens_what_a_service_protects_by_it():
+    desk = Desk(Vault())
+    desk.grant("alice", "teller")
+    assert desk.call(b"open", client="alice") == b"open"
+    with pytest.raises(ApplicationError, match="bob does not have the role teller"):
+        desk.call(b"open", client="bob")

@@ -2,7 +2,7 @@
 
 There are four kinds, which are never mixed.  A peer's fault (`InvalidMessage` here, `Rejection` in the core) is counted
 and never reaches a user.  A user's mistake is a `BftError`.  A failure of the machine is a `BftError` too, with an exit
-code of its own.  Our own bug raises through `bft.core.invariants` and stops the replica.
+code of its own.  Our own bug raises through `bft.invariants` and stops the replica.
 """
 
 import errno

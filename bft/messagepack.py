@@ -160,3 +160,8 @@ def _counter(calls_max: int) -> Callable[..., object]:
         return container
 
     return count
+
+
+def bytes_of(number: int) -> bytes:
+    """A number of more than 64 bits, as MessagePack has none."""
+    return number.to_bytes((number.bit_length() + 7) // 8, "big")

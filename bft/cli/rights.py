@@ -227,7 +227,7 @@ def _under(prefix: bytes) -> str:
 
 
 def _described(keys: tuple[bytes, bytes | None]) -> str:
-    from bft.governance.access_control import described
+    from bft.service.grants import described
 
     return described(*keys)
 

@@ -122,7 +122,7 @@ class Client(KeyValueClient):
     async def call(self, operation: bytes, *, timeout: float | None = None) -> Result:
         """Submit one operation of the cluster's service; return the result that f+1 replicas agree on.
 
-        >>> from bft.service import kv
+        >>> from bft import kv
         >>> result = await client.call(kv.encode_put(b"greeting", b"hello"))
         >>> kv.decode_put(result.value) > 0, result.seq > 0
         (True, True)
@@ -174,7 +174,7 @@ class Client(KeyValueClient):
         ``fast_reads`` and a quorum agrees in time; the result's ``consistency`` says which it was.  So the service must
         accept the operation both in ``apply`` and in ``query``.
 
-        >>> from bft.service import kv
+        >>> from bft import kv
         >>> revision = await client.put(b"greeting", b"hello")
         >>> read = await client.query(kv.encode_get(b"greeting"))
         >>> kv.decode_get(read.value).value, read.consistency
@@ -227,7 +227,7 @@ class Client(KeyValueClient):
         One replica answers, and another one if the proof does not hold, is older than ``max_age`` seconds or does not
         come.  Raises NoProof when no replica helps, as before the first checkpoint.
 
-        >>> from bft.service import kv
+        >>> from bft import kv
         >>> for _ in range(20):  # a checkpoint is taken every 4 batches here
         ...     revision = await client.put(b"greeting", b"hello")
         >>> stored = await client.prove_stored(kv.stored_key(b"greeting"))

@@ -39,7 +39,8 @@ from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.governance.administrators import CA_DECIDES, Administrators
 from bft.governance.versions import FIRST, Versions
 from bft.protocol.parameters import MS, Parameters
-from bft.service.state_machine import STORE_BYTES_MAX, ApplicationError
+from bft.service import ApplicationError
+from bft.service.state_machine import STORE_BYTES_MAX
 from bft_crypto.certificates import is_name
 from bft_crypto.keys import InvalidKey, PublicKey
 from bft_crypto.signatures import Domain

@@ -23,8 +23,8 @@ from bft.core.checkpoints import Checkpoints
 from bft.core.context import Context, CurrentView
 from bft.core.effects import Rejection
 from bft.core.equivocation import EquivocationDetector
+from bft.core.execution import Execution
 from bft.core.ordering import Ordering
-from bft.execution.executor import Execution
 from bft.protocol.messages import (
     Authenticated,
     Checkpoint,

@@ -24,8 +24,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from bft.core.context import Context
+from bft.core.execution import Execution
 from bft.core.message_log import Log
-from bft.execution.executor import Execution
 from bft.protocol.messages import NULL_DIGEST, Batch, CertifiedBatch, ReplicaId, Seq, Status
 
 _HELD_BACK_MAX_NS = 30_000_000_000  # a primary may lose this much, and three quarters of its time as primary
@@ -145,14 +145,14 @@ class AgreedClock:
 
     def on_state(self) -> None:
         """The state came from the log, from a snapshot or from peers: nothing tells how much time has passed since."""
-        if not self._execution.time_ns:
+        if not self._execution.executor.time_ns:
             return
         if self._offset_ns is None:
             # Earlier readings are forgotten, and the last one may be ahead of them by what ``accepts`` allows.
-            self._offset_ns = self._execution.time_ns - 2 * self._slack_ns - self._context.now_ns
+            self._offset_ns = self._execution.executor.time_ns - 2 * self._slack_ns - self._context.now_ns
             self._learns_until_ns = self._context.now_ns + self._context.parameters.idle_status_interval_ns
             self.enter_view()
-        self._count_from(self._execution.time_ns)
+        self._count_from(self._execution.executor.time_ns)
 
     def _count_from(self, clock_ns: int) -> None:
         """No more time has passed than since this reading, nor than since any earlier one."""

@@ -19,9 +19,9 @@ from bft.core.effects import (
 )
 from bft.core.events import Instant
 from bft.core.evidence import EvidenceBook, proves
-from bft.core.invariants import invariant
 from bft.core.ports import Signer
 from bft.core.quorum import Quorums
+from bft.invariants import invariant
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,

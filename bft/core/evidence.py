@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from bft.core.effects import Record
 from bft.core.new_view import valid_view_change
 from bft.core.quorum import Quorums
 from bft.core.statements import statements_in
-from bft.execution.convictions import Convictions
 from bft.protocol.messages import (
     Authenticated,
     Checkpoint,
@@ -18,6 +17,7 @@ from bft.protocol.messages import (
     Prepare,
     PrePrepare,
     ReplicaId,
+    Seq,
     Statement,
     ViewChange,
 )
@@ -98,9 +98,9 @@ class EvidenceBook:
         """We hold a proof."""
         return replica in self._by_replica
 
-    def note_recorded(self, convictions: Convictions) -> None:
+    def note_recorded(self, convictions: Mapping[ReplicaId, Seq]) -> None:
         """The state that we adopted convicts these replicas."""
-        self.replicas.update(replica for replica, _ in convictions)
+        self.replicas.update(convictions)
 
     def __iter__(self) -> Iterator[Evidence]:
         return iter(self._by_replica.values())

@@ -27,9 +27,9 @@ from __future__ import annotations
 
 from bft.core.checkpoints import Checkpoints
 from bft.core.context import Context, CurrentView
+from bft.core.execution import Execution
 from bft.core.ordering import Ordering
 from bft.core.view_change import ViewChanges
-from bft.execution.executor import Execution
 from bft.protocol.messages import ReplicaId, Seq, Status, View
 from bft.protocol.parameters import SECOND
 from bft.scheduling.request_pool import PendingRequests

@@ -5,7 +5,7 @@ Handlers record; ``_advance`` tests the paper's predicates and fires each transi
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from bft.core import effects
@@ -13,9 +13,8 @@ from bft.core.clock import AgreedClock
 from bft.core.context import Context, CurrentView
 from bft.core.effects import Rejection
 from bft.core.evidence import evidence_of, proves
-from bft.core.invariants import invariant
 from bft.core.message_log import Log, Slot
-from bft.execution.convictions import Convictions
+from bft.invariants import invariant
 from bft.protocol.messages import (
     EVIDENCE_IN_BATCH_MAX,
     NULL_DIGEST,
@@ -87,7 +86,7 @@ class Ordering:
     # --- handlers; the caller has checked that the message is for the current view and between the watermarks
 
     def on_proposal(
-        self, sender: ReplicaId, proposal: Proposal, *, convictions: Convictions, may_be_empty: bool
+        self, sender: ReplicaId, proposal: Proposal, *, convictions: Mapping[ReplicaId, Seq], may_be_empty: bool
     ) -> bool:
         """A proposal of the current primary; True if it is accepted."""
         header = proposal.header
@@ -279,7 +278,7 @@ class Ordering:
     # --- inner workings
 
     def _reject_batch(
-        self, proposal: Proposal, *, fresh: bool, convictions: Convictions, may_be_empty: bool
+        self, proposal: Proposal, *, fresh: bool, convictions: Mapping[ReplicaId, Seq], may_be_empty: bool
     ) -> Rejection | None:
         """Why the batch does not belong to the header or, for a fresh proposal, why no correct primary makes it."""
         batch = proposal.batch
@@ -297,15 +296,15 @@ class Ordering:
             return Rejection.CLOCK
         return None
 
-    def _is_for_the_record(self, batch: Batch, seq: Seq, convictions: Convictions) -> bool:
+    def _is_for_the_record(self, batch: Batch, seq: Seq, convictions: Mapping[ReplicaId, Seq]) -> bool:
         """Whether no earlier batch recorded these proofs; a correct primary proposes no others (``unrecorded``)."""
         quorums, parameters = self._context.quorums, self._context.parameters
         return len(batch.evidence) <= EVIDENCE_IN_BATCH_MAX and all(
-            proves(evidence, quorums, parameters) and not convictions.precede(seq, evidence.accused)
+            proves(evidence, quorums, parameters) and convictions.get(evidence.accused, seq) >= seq
             for evidence in batch.evidence
         )
 
-    def unrecorded(self, *, last_executed: Seq, convictions: Convictions) -> tuple[Evidence, ...]:
+    def unrecorded(self, *, last_executed: Seq, convictions: Mapping[ReplicaId, Seq]) -> tuple[Evidence, ...]:
         """As primary, the proofs to put on record with the next batch.
 
         These are proofs that are neither in our state nor in a batch between our state and the next sequence number.

@@ -5,11 +5,24 @@ Each port is deterministic and does no I/O that the protocol could observe.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from collections.abc import Mapping, Sequence
+from enum import Enum, auto
+from typing import Protocol, TypeVar
 
-from bft.governance.versions import Versions
-from bft.protocol.messages import Authenticated, ClientKey, Digest, Seq, SignedMessage
+from msgspec import Struct
+
+from bft.protocol.messages import (
+    Authenticated,
+    Batch,
+    ClientKey,
+    Digest,
+    Outcome,
+    ReplicaId,
+    Request,
+    Seq,
+    SignedMessage,
+)
+from bft.scheduling.fair_share import Party
 
 S = TypeVar("S", bound=SignedMessage)
 
@@ -22,109 +35,85 @@ class Signer(Protocol):
         ...
 
 
-class Admitted(NamedTuple):
-    """The content of a client's certificate."""
+class Disposition(Enum):
+    """The outcome that executing a request would have."""
 
-    name: str  # which the CA vouches for
-    serial: int  # by which the CA revokes it
-    is_administrator: bool = False
-
-
-class RevokedCertificates(NamedTuple):
-    """The content of a list of revoked certificates."""
-
-    number: int  # positive; a newer list has a higher one
-    serials: frozenset[int]
+    FRESH = auto()
+    EXECUTED = auto()
+    OUTSIDE_WINDOW = auto()
+    UNKNOWN_SESSION = auto()
 
 
-class Admission(Protocol):
-    """Judges what the cluster's CA signed; a pure function of its arguments and the CA."""
+class ExecutedBatch(Struct, frozen=True):
+    """The results of executing one batch."""
 
-    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> Admitted | None:
-        """None when the certificate does not admit this key at this time."""
+    outcomes: tuple[Outcome, ...]  # one for each request, in order; if the results grew too large, the rest waits
+    costs: tuple[int, ...]  # of each request: bytes of results, or as many as its work took the time of
+    operations: int  # executed for the first time
+    convicted: tuple[ReplicaId, ...] = ()  # for the first time
+
+
+class Executor(Protocol):
+    """The replicated state machine, the paper's ``execute``: a function of the batches so far.  OSDI'99 §4.1
+
+    `bft.execution` has the implementation, with sessions, admin commands and the service.
+    """
+
+    last_executed: Seq
+    time_ns: int  # the agreed clock: strictly increasing from batch to batch
+
+    def execute(self, batch: Batch) -> ExecutedBatch:
+        """Execute the batch that committed at ``last_executed + 1``."""
         ...
 
-    def revoked(self, encoded: bytes) -> RevokedCertificates | None:
-        """None when this is no list that the CA signed."""
-        ...
-
-    def changes_replica(self, order: bytes, *, time_ns: int) -> bool:
-        """Whether the CA orders at this time a change to a replica, after which the others go on."""
-        ...
-
-    def appointed(self, order: bytes, *, time_ns: int) -> bytes | None:
-        """The administrators who decide in the CA's place, as it orders at this time; None when it does not."""
-        ...
-
-
-class Application(Protocol):
-    """The replicated state: the service's records and the framework's own, under one Merkle root."""
-
-    def apply_all(
-        self, operations: Sequence[bytes], *, client: ClientKey, client_name: str, seq: Seq, time_ns: int, room: int
-    ) -> tuple[list[bytes], int]:
-        """Execute in order until the results, or the work for them, fill ``room`` bytes.
-
-        The encoded results, and the work, in bytes of results; functions of the state and the operations.
-        Never raises for anything an operation does.
-        """
-        ...
-
-    def change_rights(self, order: bytes, *, client_name: str, is_administrator: bool) -> bytes:
-        """Execute an order about who may do what, and return the encoded result."""
-        ...
-
-    def upgrade(self, order: bytes, *, client_name: str, is_administrator: bool) -> bytes:
-        """Execute an order to switch to the next versions of execution, and return the encoded result."""
-        ...
-
-    def knows(self, order: bytes) -> bool:
-        """Whether this code could go on after an order to upgrade."""
-        ...
-
-    def finish_batch(self) -> None:
-        """After each batch.  Raises UnknownVersion if this code does not know by which rules to go on."""
-        ...
-
-    @property
-    def versions(self) -> Versions:
-        """The versions of execution in force."""
-        ...
-
-    def may_change_rights(self, client_name: str, *, is_administrator: bool) -> bool:
-        """Whether orders about who may do what are taken from this client now."""
-        ...
-
-    @property
-    def due_ns(self) -> int | None:
-        """When time alone changes the state, on the agreed clock; None: it does not."""
-        ...
-
-    def pass_time(self, *, seq: Seq, time_ns: int) -> None:
-        """Execute a batch without requests."""
-        ...
-
-    def put_system(self, key: bytes, value: bytes | None) -> None:
-        """Write (None: delete) a framework record; part of the hashed state."""
-        ...
-
-    def get_system(self, key: bytes) -> bytes | None: ...
-
-    def range_system(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Framework records whose key starts with ``prefix``, in key order."""
-        ...
-
-    def checkpoint(self, seq: Seq) -> Digest:
-        """Fold all changes into the tree, keep that tree for ``seq``, return its root."""
-        ...
-
-    def hash_cold(self, *, at_least: int) -> None:
-        """Fold the changed keys into the tree that have not changed again since the last call, if they are so many."""
+    def checkpoint(self) -> Digest:
+        """The root of the state after ``last_executed``; the state stays readable for state transfer until released."""
         ...
 
     def root(self) -> Digest:
-        """Root of the state now; depends on its content alone, not on when it is asked for."""
+        """The root of the state after ``last_executed``; asking changes no later root."""
         ...
+
+    def adopt(self, seq: Seq) -> None:
+        """Continue from checkpoint ``seq``, whose state a snapshot or a state transfer has just brought."""
+        ...
+
+    def judge(self, request: Request) -> Disposition:
+        """The outcome that executing the request would have now."""
+        ...
+
+    def last_reply(self, request: Authenticated[Request]) -> Outcome:
+        """The outcome for a client that repeats an executed request."""
+        ...
+
+    def can_be_proposed(self, request: Request) -> bool:
+        """Whether this replica helps to order the request."""
+        ...
+
+    def party_of(self, client: ClientKey) -> Party:
+        """The tenant whose fair share pays for the client's requests."""
+        ...
+
+    def is_due(self, clock_ns: int) -> bool:
+        """Whether time alone changes the state by this reading of the agreed clock, so that an empty batch is due."""
+        ...
+
+    @property
+    def epoch_end(self) -> Seq | None:
+        """The last sequence number of this epoch; None while no reconfiguration is under way."""
+        ...
+
+    @property
+    def session_count(self) -> int: ...
+
+    @property
+    def convictions(self) -> Mapping[ReplicaId, Seq]:
+        """For each replica on record as faulty: the sequence number of the first proof."""
+        ...
+
+
+class TransferableState(Protocol):
+    """The Merkle trees of the executor's checkpoints, as state transfer sends and receives them.  TOCS'02 §5.2"""
 
     def release_below(self, seq: Seq, *, keep: frozenset[Seq]) -> None:
         """Let go of the checkpoints below ``seq``, but for those in ``keep``."""

@@ -9,9 +9,9 @@ from bft.core.amnesia import AmnesiaGuard
 from bft.core.checkpoints import Checkpoints
 from bft.core.context import Context
 from bft.core.effects import Record
+from bft.core.execution import Execution
 from bft.core.ordering import Ordering
 from bft.core.view_change import ViewChanges
-from bft.execution.executor import Execution
 from bft.protocol.messages import Batch, CertifiedBatch, CheckpointCertificate, Digest, Seq
 
 
@@ -92,5 +92,5 @@ def replay(  # noqa: C901, PLR0912 - one case a record type
         seq = execution.last_executed
         if seq % context.parameters.checkpoint_interval == 0:
             # Not compared with our own vote: if they differ, the state was wrong then or is now, and certificates tell.
-            passed.append((seq, execution.checkpoint()))
+            passed.append((seq, execution.executor.checkpoint()))
     return passed

@@ -30,23 +30,21 @@ from bft.core.events import (
     Tick,
 )
 from bft.core.evidence import proves
-from bft.core.invariants import invariant
+from bft.core.execution import Execution
 from bft.core.leadership_transfer import Resignation
 from bft.core.new_view import starting_checkpoint
 from bft.core.ordering import Ordering
-from bft.core.ports import Admission, Application, Signer
+from bft.core.ports import Disposition, Executor, Signer, TransferableState
 from bft.core.quorum import Quorums
 from bft.core.rejoin_help import AmnesiacHelper, Favour, StragglerHelper
+from bft.core.replies import send_replies
 from bft.core.retransmission import Retransmission
 from bft.core.slow_primary import SlowPrimaryDetector
 from bft.core.state_transfer import CatchUp, Repair, StateServer
 from bft.core.suspicion import Suspicion
 from bft.core.timers import Deadlines, Timer
 from bft.core.view_change import ViewChanges
-from bft.execution.executor import Execution
-from bft.execution.sessions import Disposition
-from bft.governance.administrators import Administrators
-from bft.governance.versions import Versions
+from bft.invariants import invariant
 from bft.protocol.messages import (
     NULL_DIGEST,
     Authenticated,
@@ -79,14 +77,10 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
-from bft.scheduling.fair_share import FairShare, Party
-from bft.scheduling.request_pool import PendingRequests
+from bft.scheduling.fair_share import FairShare
+from bft.scheduling.request_pool import PendingRequests, PoolVerdict
 
 _DIFFERENCES_TOLD = 4  # how many keys of a repaired state are named
-# So many changed keys are hashed before the checkpoint, because otherwise every client would wait for all its work at
-# once.  Fewer wait for the checkpoint, and so do those that changed in the latest batches: they may change again.
-_HASHED_TOGETHER = 4096
-_HASHED_EVERY = 8  # batches, at the most often
 
 
 class Replica:
@@ -101,16 +95,17 @@ class Replica:
         id: ReplicaId,  # noqa: A002 - the paper's word
         parameters: Parameters,
         signer: Signer,
-        admission: Admission,
-        application: Application,
+        executor: Executor,
+        state: TransferableState,
     ) -> None:
         self._context = context = Context(id, parameters, signer)
         self._current = current = CurrentView(parameters.begins.view)
-        self._application = application
+        self._executor = executor
+        self._state = state
         self._early = EarlyMessages(parameters)
         self._ahead = EarlyMessages(parameters)  # proposals whose clock we cannot accept yet
-        self._execution = Execution(context, admission, application)
-        self._pending = PendingRequests(context, self._execution.sessions.party_of)
+        self._execution = Execution(parameters, executor)
+        self._pending = PendingRequests(parameters, context, executor.party_of)
         self._clock = AgreedClock(context, self._execution)
         self._ordering = Ordering(context, current, self._clock)
         self._checkpoints = Checkpoints(context)
@@ -118,8 +113,8 @@ class Replica:
         self._suspicion = Suspicion(context, current, self._pending)
         self._slow_primary = SlowPrimaryDetector(context, self._pending)
         self._equivocation = EquivocationDetector(context)
-        self._catch_up = CatchUp(context, application)
-        self._state_server = StateServer(context, application)
+        self._catch_up = CatchUp(context, state)
+        self._state_server = StateServer(context, state)
         self._repair = Repair(parameters)
         self._retransmission = Retransmission(
             context,
@@ -266,14 +261,25 @@ class Replica:
     def _on_request(self, origin: ClientKey | ReplicaId, request: Authenticated[Request]) -> None:
         """A request, from its client or relayed by a backup."""
         # While our state is wrong, so are the sessions in it.
-        verdict = Disposition.FRESH if self._repair.under_way else self._execution.judge(request.message)
+        verdict = Disposition.FRESH if self._repair.under_way else self._executor.judge(request.message)
         if verdict is Disposition.EXECUTED:
             self._reply_again(origin, request)
         elif verdict is Disposition.OUTSIDE_WINDOW:
             self._context.refuse(origin, request, Rejection.OUTSIDE_WINDOW)
-        elif not self._execution.can_be_proposed(request.message):
+        elif not self._executor.can_be_proposed(request.message):
             self._context.refuse(origin, request, Rejection.TOO_NEW)
-        elif self._pending.add(request, origin=origin) and isinstance(origin, bytes):
+        else:
+            self._wait_for(origin, request)
+
+    def _wait_for(self, origin: ClientKey | ReplicaId, request: Authenticated[Request]) -> None:
+        """Put a request into the pool; a backup also relays a client's request to the primary."""
+        verdict = self._pending.add(request, origin=origin)
+        self._context.is_counted = verdict is PoolVerdict.ACCEPTED
+        if verdict is PoolVerdict.CONFLICTING:
+            self._context.refuse(origin, request, Rejection.CONFLICTING)
+        elif verdict is PoolVerdict.OVERLOADED:
+            self._context.refuse(origin, request, Rejection.OVERLOADED)
+        elif isinstance(origin, bytes):
             self._retransmission.relay(request)
 
     def _reply_again(self, origin: ClientKey | ReplicaId, request: Authenticated[Request]) -> None:
@@ -283,8 +289,8 @@ class Replica:
         """
         self._context.reject(origin, request, Rejection.ALREADY_EXECUTED)
         if isinstance(origin, bytes):
-            outcome = self._execution.cached(request) or self._execution.discarded(request)
-            self._context.answer(self._execution.replies((outcome,), view=self.view, seq=outcome.seq))
+            outcome = self._executor.last_reply(request)
+            send_replies(self._context, (outcome,), view=self.view, seq=outcome.seq)
 
     def _propose_next(self) -> bool:
         """As primary, propose all that is pending as soon as it is worth a batch; False: there is nothing to propose.
@@ -303,7 +309,7 @@ class Replica:
         )
         if not can_propose:
             return False
-        proofs = self._ordering.unrecorded(last_executed=self.last_executed, convictions=self._execution.convictions)
+        proofs = self._ordering.unrecorded(last_executed=self.last_executed, convictions=self._executor.convictions)
         if not (self._is_worth_a_batch() or proofs or self._owes_empty_batch()):
             return False
         batch = self._next_batch(proofs)
@@ -335,9 +341,9 @@ class Replica:
             return True  # one after the other would take a busy cluster too long
         if in_flight:
             return False
-        is_due = self._execution.is_due(self._clock.read_ns())  # a quorum may have measured less time
+        is_due = self._executor.is_due(self._clock.read_ns())  # a quorum may have measured less time
         return self._amnesiac_helper.wants_batch(following) or (
-            is_due and self._execution.is_due(self._clock.propose_ns(self._ordering.log))
+            is_due and self._executor.is_due(self._clock.propose_ns(self._ordering.log))
         )
 
     def _on_proposal(self, sender: ReplicaId, proposal: Proposal) -> None:
@@ -350,7 +356,9 @@ class Replica:
             return
         batch = proposal.batch
         lacks_earlier = self._ordering.follows_missing_body(header.seq, last_executed=self.last_executed)
-        if lacks_earlier or self._clock.is_soon(batch) or self._execution.is_early(batch):
+        # This replica may refuse an upgrade only because the replica is behind.
+        is_refused = not all(self._executor.can_be_proposed(request.message) for request in batch.requests)
+        if lacks_earlier or self._clock.is_soon(batch) or is_refused:
             self._ahead.keep(sender, proposal)
             return
         wanted = (
@@ -358,12 +366,12 @@ class Replica:
             or self._amnesiac_helper.wants_batch(header.seq)
             or self._execution.wants_batch(header.seq)
             or header.seq <= self._amnesia.until
-            or self._execution.is_due(batch.clock_ns)
+            or self._executor.is_due(batch.clock_ns)
         )
         is_null = batch.digest == NULL_DIGEST  # only a NEW-VIEW proposes that
         may_be_empty = wanted or (not is_null and self._amnesiac_helper.tolerates_batch(sender))
         if not self._ordering.on_proposal(
-            sender, proposal, convictions=self._execution.convictions, may_be_empty=may_be_empty
+            sender, proposal, convictions=self._executor.convictions, may_be_empty=may_be_empty
         ):
             return
         if not (wanted or batch.evidence):
@@ -408,7 +416,7 @@ class Replica:
         """The requests of an accepted batch that are still to be executed."""
         if seq <= self.last_executed:
             return []
-        return [request for request in batch.requests if not self._execution.already_executed(request.message)]
+        return [request for request in batch.requests if not self.has_executed(request.message)]
 
     # --- execution and checkpoints (OSDI'99 §4.2, §4.3)
 
@@ -431,7 +439,7 @@ class Replica:
         seq, requests = certified.seq, certified.batch.requests
         waited_ns = self._pending.longest_wait_ns(requests) if self._suspicion.is_doubled else None
         self._pending.on_executed(requests, executed.costs)
-        self._context.answer(self._execution.replies(executed.outcomes, view=self.view, seq=seq))
+        send_replies(self._context, executed.outcomes, view=self.view, seq=seq)
         self._slow_primary.on_executed(seq)
         self._context.note(effects.Executed(seq, certified.view, certified.batch, executed.operations))
         for accused in executed.convicted:
@@ -442,13 +450,11 @@ class Replica:
             self._suspicion.on_progress(waited_ns)
         if seq % self._context.parameters.checkpoint_interval == 0:
             self._take_checkpoint(seq)
-        elif seq % _HASHED_EVERY == 0:
-            self._application.hash_cold(at_least=_HASHED_TOGETHER)
 
     def _take_checkpoint(self, seq: Seq) -> None:
-        self._checkpoints.take(seq, self._execution.checkpoint())
+        self._checkpoints.take(seq, self._executor.checkpoint())
         self._repair_if_diverged()
-        self._execution.trim_archive(self.stable.seq, settled=self._catch_up.executed_by_all)
+        self._execution.archive.trim(self.stable.seq, settled=self._catch_up.executed_by_all)
         self._state_server.release(min(seq, self.stable.seq))
         self._check_stable(seq)
 
@@ -492,7 +498,7 @@ class Replica:
         passed = self._ordering.advance(certificate.seq, last_executed=self.last_executed)
         self._pending.pass_over(passed)
         self._catch_up.note_stable(certificate)
-        self._execution.trim_archive(certificate.seq, settled=self._catch_up.executed_by_all)
+        self._execution.archive.trim(certificate.seq, settled=self._catch_up.executed_by_all)
         self._state_server.release(certificate.seq)
         self._truncate_log()
         self._repair_if_diverged()
@@ -581,7 +587,7 @@ class Replica:
         bodies = self._view_changes.take_bodies()
         again = []
         for header in message.pre_prepares:
-            if (certified := self._execution.archived(header.message.seq)) is not None:
+            if (certified := self._execution.archive.get(header.message.seq)) is not None:
                 same = certified.batch.digest == header.message.digest
                 invariant(same, f"new view {message.view} re-proposes another batch at executed {header.message.seq}")
                 bodies[certified.batch.digest] = certified.batch
@@ -602,7 +608,7 @@ class Replica:
                 self._pending.add_proposed(self._owed(slot.batch, slot.seq))
 
     def _has_body(self, seq: Seq, digest: Digest) -> bool:
-        executed = self._execution.archived(seq)
+        executed = self._execution.archive.get(seq)
         return self._ordering.has_body(seq, digest) or (executed is not None and executed.batch.digest == digest)
 
     def _on_bodies(self, sender: ReplicaId, message: Bodies) -> None:
@@ -632,7 +638,7 @@ class Replica:
     # --- restart
 
     def recover(self, records: Iterable[Record], snapshot: CheckpointCertificate) -> None:
-        """Before ``Start``: continue from a snapshot, which the application holds, and the log written since.
+        """Before ``Start``: continue from a snapshot, which the state holds, and the log written since.
 
         A snapshot from before this epoch is of no use but to be brought up to date.  Raises InvariantViolated when the
         two cannot belong together.
@@ -655,7 +661,7 @@ class Replica:
             view_changes=self._view_changes,
             amnesia=self._amnesia,
         )
-        self._context.guilty.note_recorded(self._execution.convictions)
+        self._context.guilty.note_recorded(self._executor.convictions)
 
     def _on_start(self) -> None:
         self._clock.on_state()
@@ -740,7 +746,7 @@ class Replica:
         self._clock.on_state()
         self._checkpoints.take(target.seq, target.root)
         self._forget_settled()
-        self._context.guilty.note_recorded(self._execution.convictions)
+        self._context.guilty.note_recorded(self._executor.convictions)
         for certified in again:
             if self._repair.under_way or self._execution.is_over:
                 break
@@ -753,7 +759,7 @@ class Replica:
         nonce.  Or we accepted them before we knew their session, and their numbers lie outside its window.
         """
         for request in self._pending.requests():
-            if self._execution.judge(request.message) in (Disposition.EXECUTED, Disposition.OUTSIDE_WINDOW):
+            if self._executor.judge(request.message) in (Disposition.EXECUTED, Disposition.OUTSIDE_WINDOW):
                 self._pending.remove(request.message.id)
 
     def _repair_if_diverged(self) -> None:
@@ -782,7 +788,7 @@ class Replica:
         """The repaired state takes the place of ours; what we executed after it is to be executed again."""
         self._readable_from = max(self._readable_from, self.last_executed)
         again = self._execution.replace(seq)
-        found = self._application.differences(_DIFFERENCES_TOLD)
+        found = self._state.differences(_DIFFERENCES_TOLD)
         # At another checkpoint, what was executed in between would differ as well.
         differences = tuple(effects.Difference(*each) for each in found) if seq == self._repair.seq else ()
         self._context.note(effects.Repaired(seq, differences))
@@ -870,10 +876,6 @@ class Replica:
         """How much of this replica's time each client takes; the shell charges them."""
         return self._pending.shares
 
-    def party_of(self, client: ClientKey) -> Party:
-        """Under what the shares count this client."""
-        return self._execution.sessions.party_of(client)
-
     @property
     def id(self) -> ReplicaId:
         return self._context.id
@@ -905,11 +907,6 @@ class Replica:
         return self._resignation.is_missed
 
     @property
-    def versions(self) -> Versions:
-        """The versions of execution in force."""
-        return self._application.versions
-
-    @property
     def last_executed(self) -> Seq:
         return self._execution.last_executed
 
@@ -931,7 +928,7 @@ class Replica:
     @property
     def state_root(self) -> Digest:
         """Merkle root of the state after ``last_executed``; costs what changed since it was last computed."""
-        return self._execution.root()
+        return self._executor.root()
 
     @property
     def transferring(self) -> bool:
@@ -958,7 +955,7 @@ class Replica:
 
     def has_executed(self, request: Request) -> bool:
         """Whether the client asks again for a result."""
-        return self._execution.already_executed(request)
+        return self._executor.judge(request) is Disposition.EXECUTED
 
     @property
     def silence(self) -> str:
@@ -986,22 +983,7 @@ class Replica:
     @property
     def convictions(self) -> dict[ReplicaId, Seq]:
         """Replicas on record as proven faulty, and since which sequence number."""
-        return dict(self._execution.convictions)
-
-    @property
-    def revoked(self) -> frozenset[int]:
-        """Serial numbers of the revoked certificates; the same object until they change."""
-        return self._execution.orders.revocations.serials
-
-    @property
-    def revocations(self) -> bytes:
-        """The CA's signed list of revoked certificates; empty: there is none."""
-        return self._execution.orders.revocations.encoded
-
-    @property
-    def administrators(self) -> Administrators:
-        """Those who decide, and the clients that they admitted; the same object until they change."""
-        return self._execution.orders.administrators
+        return dict(self._executor.convictions)
 
     def is_redundant(self, vote: Prepare | Commit) -> bool:
         """Whether a vote, not yet verified, could change nothing here, so that its signature need not be checked.
@@ -1044,7 +1026,7 @@ class Replica:
             "bodies": self._ordering.log.bodies,
             "held": len(self._early) + len(self._ahead),
             "pending": len(self._pending),
-            "sessions": len(self._execution.sessions),
+            "sessions": self._executor.session_count,
         }
 
     @property

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 
 from bft.core.checkpoints import Checkpoints
 from bft.core.context import Context, CurrentView
+from bft.core.execution import Execution
 from bft.core.message_log import Slot
 from bft.core.ordering import Ordering
 from bft.core.suspicion import Suspicion
 from bft.core.view_change import ViewChanges
-from bft.execution.executor import Execution
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -180,7 +180,7 @@ class Retransmission:
             self._current.active,
             self._execution.last_executed,
             self._checkpoints.stable.seq,
-            self._execution.oldest_archived,
+            self._execution.archive.oldest or self._execution.last_executed + 1,
             self._context.guilty.accused,
             clock_ns,
         )
@@ -291,7 +291,7 @@ class Retransmission:
 
     def on_fetch_batches(self, sender: ReplicaId, message: FetchBatches) -> None:
         """Serve certified batches out of the archive."""
-        found = self._execution.archive_after(message.after, self._context.parameters.transfer_bytes_max)
+        found = self._execution.archive.after(message.after, self._context.parameters.transfer_bytes_max)
         self._context.send(sender, Batches(found))
 
     def on_fetch_bodies(self, sender: ReplicaId, message: FetchBodies) -> None:
@@ -300,7 +300,7 @@ class Retransmission:
         size = 0
         held = self._ordering.bodies()
         for digest in message.digests[:_FETCHED_BODIES]:
-            batch = held.get(digest) or self._execution.archived_body(digest)
+            batch = held.get(digest) or self._execution.archive.body(digest)
             if batch is not None and (not found or size + batch.size <= self._context.parameters.transfer_bytes_max):
                 found.append(batch)
                 size += batch.size

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from bft.core import effects
 from bft.core.context import Context
 from bft.core.effects import Rejection
-from bft.core.ports import Application
+from bft.core.ports import TransferableState
 from bft.protocol.messages import (
     Batches,
     CertifiedBatch,
@@ -62,9 +62,9 @@ class Source:
 class CatchUp:
     """The side that asks."""
 
-    def __init__(self, context: Context, application: Application) -> None:
+    def __init__(self, context: Context, state: TransferableState) -> None:
         self._context = context
-        self._application = application
+        self._state = state
         others = [peer for peer in range(context.quorums.n) if peer != context.id]
         # The peer that was asked about the state longest ago comes first.
         self._sources = {peer: Source() for peer in others}
@@ -180,12 +180,12 @@ class CatchUp:
 
     def begin(self, target: CheckpointCertificate) -> None:
         """Collect the state behind a stable checkpoint; nodes that were collected for an earlier target are kept."""
-        self._application.begin_sync(target.seq, target.root)
+        self._state.begin_sync(target.seq, target.root)
         self._aim_at(target)
 
     def begin_repair(self, target: CheckpointCertificate) -> Digest:
         """Collect the state that replaces our own wrong one; returns the root of what our own really holds."""
-        root = self._application.begin_repair(target.seq, target.root)
+        root = self._state.begin_repair(target.seq, target.root)
         self._aim_at(target)
         return root
 
@@ -226,11 +226,11 @@ class CatchUp:
         self.begin(self._milestone if use_milestone else newest)
 
     def finished(self) -> CheckpointCertificate | None:
-        """The certificate whose state the application has adopted just now; once."""
-        if self._target is None or not self._application.sync_complete():
+        """The certificate whose state the executor's state has adopted just now; once."""
+        if self._target is None or not self._state.sync_complete():
             return None
         target = self._target
-        self._application.finish_sync()
+        self._state.finish_sync()
         if target.seq % milestones(self._context.parameters):
             self._targets_gone = 0
         self._target = None
@@ -250,13 +250,13 @@ class CatchUp:
             self._context.reject(sender, chunk, Rejection.NOT_WANTED)
             return
         answers_earlier = bool(chunk.nodes) and set(question.paths).isdisjoint(path for path, _ in chunk.nodes)
-        accepted = {path: len(code) for path, code in chunk.nodes if self._application.accept_node(path, code)}
+        accepted = {path: len(code) for path, code in chunk.nodes if self._state.accept_node(path, code)}
         if answers_earlier and not accepted:  # a copy of an earlier answer: that to this question may still come
             self._context.reject(sender, chunk, Rejection.NOT_WANTED)
             return
         if not answers_earlier:
             del self._questions[sender]
-            self._application.requeue_nodes([path for path in question.paths if path not in accepted])
+            self._state.requeue_nodes([path for path in question.paths if path not in accepted])
         self._nodes_received += len(accepted)
         self._bytes_received += sum(accepted.values())
         if accepted:
@@ -267,14 +267,14 @@ class CatchUp:
         elif not (chunk.nodes and (question.is_late or question.is_overtaken)):
             source.is_useless = True
         self._note_progress(target)
-        if self._application.sync_complete():
+        if self._state.sync_complete():
             return
         self._ask_nodes()
         if not accepted:
             self._context.reject(sender, chunk, Rejection.NOT_WANTED)
 
     def _note_progress(self, target: CheckpointCertificate) -> None:
-        _, wanted = self._application.sync_progress()
+        _, wanted = self._state.sync_progress()
         received, size = self._nodes_received, self._bytes_received
         self._context.note(effects.CatchingUp(target.seq, received, size, wanted, self._since_ns))
 
@@ -299,7 +299,7 @@ class CatchUp:
         for peer, question in self._questions.items():
             if not question.is_late and question.asked_ns + timeout_ns <= now_ns:
                 question.is_late = self._sources[peer].is_slow = True
-                self._application.requeue_nodes(question.paths)
+                self._state.requeue_nodes(question.paths)
         self._timeouts += 1
         if self._left_may_be_faulty:  # every source gets another chance
             self._aim_at_next(newest, executed=executed)
@@ -325,7 +325,7 @@ class CatchUp:
         prompt = [peer for peer in useful if not self._sources[peer].is_slow]
         able = prompt if len(prompt) > self._context.quorums.f else useful  # all prompt ones may be faulty
         idle = [peer for peer in able if (q := self._questions.get(peer)) is None or q.is_late]
-        missing = self._application.missing_nodes(self._context.parameters.transfer_nodes_max * len(idle))
+        missing = self._state.missing_nodes(self._context.parameters.transfer_nodes_max * len(idle))
         for index, peer in enumerate(idle[: len(missing)]):
             paths = tuple(missing[index :: len(idle)])
             self._questions[peer] = Question(paths, self._context.now_ns)
@@ -334,11 +334,11 @@ class CatchUp:
 
 
 class StateServer:
-    """The side that answers, out of checkpoints that the application still holds."""
+    """The side that answers, out of checkpoints that the state still holds."""
 
-    def __init__(self, context: Context, application: Application) -> None:
+    def __init__(self, context: Context, state: TransferableState) -> None:
         self._context = context
-        self._application = application
+        self._state = state
         # By reader, with one entry for all backups: the checkpoint that is read, and until when it is kept, monotonic.
         self._leases: dict[int, tuple[Seq, int]] = {}
         self._behind_until_ns = 0  # a peer that says it is behind is thought to be so until then, monotonic
@@ -357,7 +357,7 @@ class StateServer:
 
     def _answer(self, reader: int, message: FetchState) -> StateChunk:
         paths = message.paths[: self._context.parameters.transfer_nodes_max]
-        nodes = self._application.read_nodes(message.seq, paths, self._context.parameters.transfer_bytes_max)
+        nodes = self._state.read_nodes(message.seq, paths, self._context.parameters.transfer_bytes_max)
         if nodes:
             self._leases[reader] = (message.seq, self._context.now_ns + _SERVE_LEASE_NS)
         return StateChunk(message.seq, tuple(nodes or ()))
@@ -369,7 +369,7 @@ class StateServer:
         keep = {seq for seq, _ in self._leases.values()}
         if now_ns < self._behind_until_ns:
             keep.add(stable - stable % milestones(self._context.parameters))
-        self._application.release_below(stable, keep=frozenset(keep))
+        self._state.release_below(stable, keep=frozenset(keep))
 
 
 def milestones(parameters: Parameters) -> int:

@@ -5,56 +5,49 @@ Every change happens while a batch executes, so it is the same at every correct 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
-from bft.core.ports import Application
 from bft.messagepack import pack_strict, unpack
 from bft.protocol.messages import Authenticated, Evidence, ReplicaId, Seq
+from bft.state.system_records import SystemRecord, SystemRecords
 
-_PREFIX = b"evidence/"
 
-
-class Convictions:
+class Convictions(Mapping[ReplicaId, Seq]):
     """The sequence number at which the first proof against each replica was executed; later ones are no-ops."""
 
     def __init__(self) -> None:
         self._at: dict[ReplicaId, Seq] = {}  # at most one a replica
 
-    def __contains__(self, replica: ReplicaId) -> bool:
-        return replica in self._at
+    def __getitem__(self, replica: ReplicaId) -> Seq:
+        return self._at[replica]
 
-    def __iter__(self) -> Iterator[tuple[ReplicaId, Seq]]:
-        return iter(sorted(self._at.items()))
+    def __iter__(self) -> Iterator[ReplicaId]:
+        return iter(sorted(self._at))
 
-    def precede(self, seq: Seq, replica: ReplicaId) -> bool:
-        """Whether a batch before ``seq`` convicted this replica, so that a further proof changes nothing."""
-        return self._at.get(replica, seq) < seq
+    def __len__(self) -> int:
+        return len(self._at)
 
-    def record(self, evidence: Evidence, *, seq: Seq, application: Application) -> bool:
+    def record(self, evidence: Evidence, *, seq: Seq, records: SystemRecords) -> bool:
         """Execute one piece of evidence; True for the first against a replica."""
         if evidence.accused in self._at:
             return False
         self._at[evidence.accused] = seq
         record = pack_strict([seq, *_signed(evidence.first), *_signed(evidence.second)])
-        application.put_system(_key(evidence.accused), record)
+        records.put(SystemRecord.CONVICTION, record, evidence.accused.to_bytes(8))
         return True
 
-    def forget(self, replica: ReplicaId, application: Application) -> None:
+    def forget(self, replica: ReplicaId, records: SystemRecords) -> None:
         """Another replica has this number now, or none."""
         if self._at.pop(replica, None) is not None:
-            application.put_system(_key(replica), None)
+            records.put(SystemRecord.CONVICTION, None, replica.to_bytes(8))
 
-    def load(self, application: Application) -> None:
+    def load(self, records: SystemRecords) -> None:
         """Take them over from the replicated state.
 
         A quorum certified it, so this is as good as the proofs, which STATUS brings (``EvidenceBook``).
         """
-        records = application.range_system(_PREFIX)
-        self._at = {int.from_bytes(key[len(_PREFIX) :], "big"): _seq_of(record) for key, record in records}
-
-
-def _key(replica: ReplicaId) -> bytes:
-    return _PREFIX + replica.to_bytes(8, "big")
+        found = records.items(SystemRecord.CONVICTION)
+        self._at = {int.from_bytes(replica): _seq_of(record) for replica, record in found}
 
 
 def _signed(statement: Authenticated[object]) -> tuple[str, bytes, bytes]:

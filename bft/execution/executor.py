@@ -6,84 +6,63 @@ alone, so it is the same at every correct replica.
 
 from __future__ import annotations
 
-from collections import OrderedDict
-
-from msgspec import Struct
-
-from bft.core.context import Context
 from bft.core.effects import Rejection
-from bft.core.invariants import invariant
-from bft.core.ports import Admission, Application
+from bft.core.ports import Disposition, ExecutedBatch
 from bft.execution.convictions import Convictions
-from bft.execution.sessions import Disposition, Session, Sessions, seq_position
+from bft.execution.replicated_state import ReplicatedState
+from bft.execution.sessions import Session, Sessions, seq_position
 from bft.governance.admin_commands import Author, Orders, Times
+from bft.governance.ports import Admission
 from bft.protocol.messages import (
     Authenticated,
     Batch,
-    BatchResult,
-    CertifiedBatch,
+    ClientKey,
     Digest,
     Outcome,
-    ReplicaId,
-    Reply,
     ReplyStatus,
     Request,
     RequestKind,
     Seq,
-    View,
 )
-from bft.protocol.parameters import SECOND
-from bft_crypto import merkle
+from bft.protocol.parameters import SECOND, Parameters
+from bft.scheduling.fair_share import Party
+from bft.state.system_records import SystemRecord
 
-_WALL_KEY = b"clock"  # proofs of the state show it
-_CLOCK_KEY = b"agreed-clock"
 _NOT_ADMITTED = Rejection.NOT_ADMITTED.encode()
+# So many changed keys are hashed before the checkpoint, because otherwise every client would wait for all its work at
+# once.  Fewer wait for the checkpoint, and so do those that changed in the latest batches: they may change again.
+_HASHED_TOGETHER = 4096
+_HASHED_EVERY = 8  # batches, at the most often
 _IDLE_NS = SECOND // 2  # so long after a batch, the primary proposes an empty one if something is due
 
 
-class ExecutedBatch(Struct, frozen=True):
-    """The results of executing one batch."""
+class BatchExecutor:
+    """The replicated state machine: agreed clock, sessions, admin commands, service.  The core's `Executor`."""
 
-    outcomes: tuple[Outcome, ...]  # one for each request, in order; if the results grew too large, the rest waits
-    costs: tuple[int, ...]  # of each request: bytes of results, or as many as its work took the time of
-    operations: int  # executed for the first time
-    convicted: tuple[ReplicaId, ...] = ()  # for the first time
-
-
-class Execution:
-    """The replicated state machine: last executed sequence number, agreed clock, sessions, service."""
-
-    def __init__(self, context: Context, admission: Admission, application: Application) -> None:
-        self._context = context
+    def __init__(self, parameters: Parameters, admission: Admission, state: ReplicatedState) -> None:
+        self._parameters = parameters
         self._admission = admission
-        self._application = application
-        self._archive: OrderedDict[Seq, CertifiedBatch] = OrderedDict()  # ascending, contiguous, to serve laggards
-        self._archived_at: dict[Digest, Seq] = {}  # where each batch of the archive was executed last
-        self._archive_bytes = 0
-        self.sessions = Sessions(context.parameters)
+        self.state = state
+        self.sessions = Sessions(parameters)
         self.convictions = Convictions()
-        self.orders = Orders(admission, application, context.parameters, self.sessions)
+        self.orders = Orders(admission, state, parameters, self.sessions.has_administrator)
         self.last_executed: Seq = 0
         self.time_ns = 0  # the agreed clock: strictly increasing from batch to batch
         self.wall_ns = 0  # the wall clock of the latest batch's primary: judges certificates and registrations
         self._work = 0  # of the latest request, in bytes of results
 
-    def execute(self, certified: CertifiedBatch) -> ExecutedBatch:
-        """Execute the next batch; only ``last_executed + 1`` may come."""
-        seq = certified.seq
-        invariant(seq == self.last_executed + 1, f"executing {seq} after {self.last_executed}")
-        invariant(not self.is_over, f"executing {seq} after the end of the epoch")
-        batch = certified.batch
+    def execute(self, batch: Batch) -> ExecutedBatch:
+        """Execute the batch that committed at ``last_executed + 1``."""
+        seq = self.last_executed + 1
         self.time_ns = max(self.time_ns + 1, batch.clock_ns)
         self.wall_ns = batch.time_ns or self.wall_ns
         self.last_executed = seq
-        self._archive_batch(certified)
         if not batch.requests:
-            self._application.pass_time(seq=seq, time_ns=self.time_ns)
+            self.state.pass_time(seq=seq, time_ns=self.time_ns)
         outcomes: list[Outcome] = []
         costs: list[int] = []
         operations = 0
-        room = self._context.parameters.batch_result_bytes_max
+        room = self._parameters.batch_result_bytes_max
         for index, request in enumerate(batch.requests):
             if room <= 0:
                 break
@@ -95,9 +74,11 @@ class Execution:
         convicted = tuple(
             evidence.accused
             for evidence in batch.evidence
-            if self.convictions.record(evidence, seq=seq, application=self._application)
+            if self.convictions.record(evidence, seq=seq, records=self.state.records)
         )
-        self._application.finish_batch()
+        self.state.finish_batch()
+        if seq % _HASHED_EVERY == 0 and seq % self._parameters.checkpoint_interval:
+            self.state.hash_cold(at_least=_HASHED_TOGETHER)
         return ExecutedBatch(tuple(outcomes), tuple(costs), operations, convicted)
 
     def can_be_proposed(self, request: Request) -> bool:
@@ -114,133 +95,55 @@ class Execution:
         return (
             session is not None
             and self.orders.may_upgrade(Author(session.client, session.name, session.is_administrator))
-            and self._application.knows(upgrade)
+            and self.state.knows(upgrade)
         )
 
-    def is_early(self, batch: Batch) -> bool:
-        """Whether a batch holds an upgrade that this replica refuses now, perhaps only because it is behind."""
-        return not all(self.can_be_proposed(request.message) for request in batch.requests)
+    @property
+    def epoch_end(self) -> Seq | None:
+        """The last sequence number of this epoch; None while no reconfiguration is under way."""
+        return self.orders.succession.last_seq
 
     @property
-    def is_over(self) -> bool:
-        """Whether the last batch of this epoch is executed: nothing may be executed after it."""
-        last_seq = self.orders.succession.last_seq
-        return last_seq is not None and self.last_executed >= last_seq
+    def session_count(self) -> int:
+        return len(self.sessions)
 
-    def wants_batch(self, seq: Seq) -> bool:
-        """Whether an empty batch brings the end of this epoch nearer."""
-        last_seq = self.orders.succession.last_seq
-        return last_seq is not None and seq <= last_seq
+    def party_of(self, client: ClientKey) -> Party:
+        """The tenant whose fair share pays for the client's requests."""
+        return self.sessions.party_of(client)
 
     def is_due(self, clock_ns: int) -> bool:
         """Whether time alone changes the state by then, and no batch was executed shortly before."""
-        due_ns = self._application.due_ns
+        due_ns = self.state.due_ns
         return due_ns is not None and clock_ns >= max(due_ns, self.time_ns + _IDLE_NS)
 
     def checkpoint(self) -> Digest:
         """Root of the state after ``last_executed``, held for state transfer until released."""
         self._flush()
-        return self._application.checkpoint(self.last_executed)
+        return self.state.checkpoint(self.last_executed)
 
     def root(self) -> Digest:
         """Root of the state after ``last_executed``."""
         self._flush()
-        return self._application.root()
+        return self.state.root()
 
     def _flush(self) -> None:
         """Write the framework's records into the hashed state; the result does not depend on when that happens."""
-        self.sessions.flush(self._application)
-        self._application.put_system(_WALL_KEY, self.wall_ns.to_bytes(8, "big"))
-        self._application.put_system(_CLOCK_KEY, self.time_ns.to_bytes(8, "big"))
+        self.sessions.flush(self.state.records)
+        self.state.records.put(SystemRecord.WALL_CLOCK, self.wall_ns.to_bytes(8, "big"))
+        self.state.records.put(SystemRecord.AGREED_CLOCK, self.time_ns.to_bytes(8, "big"))
 
     def adopt(self, seq: Seq) -> None:
-        """The application holds the state of checkpoint ``seq``: continue from there."""
-        invariant(seq >= self.last_executed, f"state transfer back from {self.last_executed} to {seq}")
-        self._continue_from(seq)
-
-    def replace(self, seq: Seq) -> list[CertifiedBatch]:
-        """As ``adopt``, in place of a wrong state; returns the batches after ``seq``, which must be executed again.
-
-        It returns none if the archive has dropped the next one, as it may once a later checkpoint is stable.
-        """
-        again: list[CertifiedBatch] = []
-        while (certified := self._archive.get(seq + len(again) + 1)) is not None:
-            again.append(certified)
-        self._continue_from(seq)
-        return again
-
-    def _continue_from(self, seq: Seq) -> None:
+        """The state is now the state of checkpoint ``seq``: continue from there."""
         self.last_executed = seq
-        wall = self._application.get_system(_WALL_KEY) or b""
-        clock = self._application.get_system(_CLOCK_KEY) or b""
+        wall = self.state.records.get(SystemRecord.WALL_CLOCK) or b""
+        clock = self.state.records.get(SystemRecord.AGREED_CLOCK) or b""
         self.time_ns, self.wall_ns = int.from_bytes(clock, "big"), int.from_bytes(wall, "big")
-        self.sessions.load(self._application)
-        self.convictions.load(self._application)
-        begins = self._context.parameters.begins
+        self.sessions.load(self.state.records)
+        self.convictions.load(self.state.records)
+        begins = self._parameters.begins
         if seq == begins.seq and begins.changed is not None:  # before the first batch, so at every replica alike
-            self.convictions.forget(begins.changed, self._application)
+            self.convictions.forget(begins.changed, self.state.records)
         self.orders.load()
-        self._archive.clear()
-        self._archived_at.clear()
-        self._archive_bytes = 0
-
-    def replies(self, outcomes: tuple[Outcome, ...], *, view: View, seq: Seq) -> list[Reply]:
-        """One signature for all outcomes; each reply carries its Merkle path.  A mute replica gives no replies."""
-        if not outcomes or self._context.mute:
-            return []
-        root, paths = merkle.all_proofs([outcome.leaf for outcome in outcomes])
-        result = self._context.sign(BatchResult(view, seq, root, self._context.id))
-        count = len(outcomes)
-        return [Reply(outcomes[index], result, index, count, paths[index]) for index in range(count)]
-
-    def archived(self, seq: Seq) -> CertifiedBatch | None:
-        return self._archive.get(seq)
-
-    def archived_body(self, digest: Digest) -> Batch | None:
-        """An executed batch by its digest."""
-        seq = self._archived_at.get(digest)
-        return None if seq is None else self._archive[seq].batch
-
-    @property
-    def oldest_archived(self) -> Seq:
-        """Lowest sequence number that can be served; ``last_executed + 1`` when there is none."""
-        return next(iter(self._archive), self.last_executed + 1)
-
-    def archive_after(self, after: Seq, bytes_max: int) -> tuple[CertifiedBatch, ...]:
-        """Consecutive certified batches after ``after``, at least one if there is any, up to a size."""
-        found: list[CertifiedBatch] = []
-        size = 0
-        seq = after + 1
-        while (certified := self._archive.get(seq)) is not None:
-            size += certified.batch.size
-            if found and (size > bytes_max or len(found) >= self._context.parameters.window):
-                break
-            found.append(certified)
-            seq += 1
-        return tuple(found)
-
-    def _archive_batch(self, certified: CertifiedBatch) -> None:
-        self._archive[self.last_executed] = certified
-        self._archived_at[certified.batch.digest] = self.last_executed
-        self._archive_bytes += certified.batch.size
-
-    def trim_archive(self, stable: Seq, *, settled: Seq) -> None:
-        """Keep the archive within its limits, but keep every batch above the stable checkpoint.
-
-        A laggard can transfer the state of the checkpoint instead of older batches, but nothing replaces the later
-        ones.  ``settled``: every peer says that it has executed the batches up to here, so few of them are kept.
-        """
-        limits = self._context.parameters
-        while self._archive:
-            seq, oldest = next(iter(self._archive.items()))
-            bytes_max = limits.archive_settled_bytes_max if seq <= settled else limits.archive_bytes_max
-            is_full = len(self._archive) > limits.archive_batches_max or self._archive_bytes > bytes_max
-            if seq > stable or not is_full:
-                break
-            del self._archive[seq]
-            if self._archived_at[oldest.batch.digest] == seq:
-                del self._archived_at[oldest.batch.digest]
-            self._archive_bytes -= oldest.batch.size
 
     def _execute_request(self, request: Authenticated[Request], *, position: int) -> tuple[Outcome, int]:
         """The request's outcome and how many operations it executed for the first time."""
@@ -254,13 +157,13 @@ class Execution:
             return self._answer_again(request, disposition), 0
         if message.kind != RequestKind.APPLICATION:
             return self._carry_out(request, session, position=position), 1
-        results, self._work = self._application.apply_all(
+        results, self._work = self.state.apply_all(
             message.operations,
             client=message.client,
             client_name=session.name,
             seq=self.last_executed,
             time_ns=self.time_ns,
-            room=self._context.parameters.result_bytes_max,
+            room=self._parameters.result_bytes_max,
         )
         outcome = self._outcome(request, ReplyStatus.EXECUTED, tuple(results))
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
@@ -317,12 +220,12 @@ class Execution:
     def _answer_again(self, request: Authenticated[Request], disposition: Disposition) -> Outcome:
         """A deterministic no-op: the cached outcome, or why there is none."""
         if disposition is Disposition.EXECUTED:
-            return self.cached(request) or self._outcome(request, ReplyStatus.RESULT_DISCARDED, ())
+            return self._cached(request) or self._outcome(request, ReplyStatus.RESULT_DISCARDED, ())
         if disposition is Disposition.OUTSIDE_WINDOW:
             return self._outcome(request, ReplyStatus.OUTSIDE_WINDOW, ())
         return self._outcome(request, ReplyStatus.UNKNOWN_SESSION, ())
 
-    def cached(self, request: Authenticated[Request]) -> Outcome | None:
+    def _cached(self, request: Authenticated[Request]) -> Outcome | None:
         """The outcome cached for the request's id, which is that of the first request ordered with this id."""
         message = request.message
         if message.kind == RequestKind.REGISTER:
@@ -331,14 +234,16 @@ class Execution:
         session = self.sessions.find(message)
         return None if session is None else session.outcomes.get(message.number)
 
-    def discarded(self, request: Authenticated[Request]) -> Outcome:
-        """The answer for an executed request whose outcome is gone: it names no sequence number.
+    def last_reply(self, request: Authenticated[Request]) -> Outcome:
+        """The cached outcome of an executed request or, if the outcome is gone, an answer without a sequence number.
 
         All replicas that executed the request say the same, so a client that lost the first replies does not ask for
         ever.
         """
         m = request.message
-        return Outcome(m.client, m.session, m.number, request.digest, 0, ReplyStatus.RESULT_DISCARDED, ())
+        return self._cached(request) or Outcome(
+            m.client, m.session, m.number, request.digest, 0, ReplyStatus.RESULT_DISCARDED, ()
+        )
 
     def judge(self, request: Request) -> Disposition:
         """The outcome that executing the request would have now.
@@ -349,9 +254,6 @@ class Execution:
             return self.sessions.judge(request)
         is_known = self.sessions.registered(request) is not None or self.sessions.gave_way(request)
         return Disposition.EXECUTED if is_known else Disposition.FRESH
-
-    def already_executed(self, request: Request) -> bool:
-        return self.judge(request) is Disposition.EXECUTED
 
     def _outcome(self, request: Authenticated[Request], status: ReplyStatus, results: tuple[bytes, ...]) -> Outcome:
         message = request.message

@@ -6,14 +6,17 @@ from hashlib import sha256
 from itertools import accumulate, islice
 from typing import Final, NamedTuple, Protocol
 
-from bft.governance.access_control import ROOT, Rights, shown
+from bft.governance.access_control import Rights
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
+from bft.service import ApplicationError, Context, Poll, ReadContext, StateMachine
+from bft.service.grants import ROOT, shown
 from bft.service.results import encode_all_ok, encode_error, encode_ok
-from bft.service.state_machine import STORE_BYTES_MAX, ApplicationError, Context, Poll, ReadContext, StateMachine
+from bft.service.state_machine import STORE_BYTES_MAX
 from bft.state.keyspace import ReadView
 from bft.state.quotas import Limits, Usage
 from bft.state.scrub import Scrub
-from bft.state.store import Store, application_key, is_application_key, system_key
+from bft.state.store import Store, application_key, is_application_key
+from bft.state.system_records import SystemRecord, SystemRecords
 from bft.state.transfer import StateSync
 from bft.state.trie import MerkleTrie
 
@@ -27,44 +30,26 @@ _BUGS: Final = (Exception, SystemExit)  # of a service; argparse exits for text 
 _NO_SPACE: Final = encode_error(
     "no_space", "the store is full: delete something, or have an administrator raise its limit"
 )
-_LIMIT_KEY: Final = b"execution/store_bytes_max"  # system record of the initial limit; not there: the default
-_POSITION_KEY: Final = b"execution/position"  # system record; the core uses other names
 _POSITION: Final = struct.Struct(">QQQLL")  # `_Position`, then the `Versions` in force
-_POSITION_RECORD: Final = system_key(_POSITION_KEY)
-_RIGHTS_KEY: Final = b"rights"  # system record; see `Rights`
-_RESTORED_KEY: Final = b"execution/restored"  # system record of a cluster that began with a backup
 _RESTORED: Final = struct.Struct(">QQ")  # `Context.lost_revisions`
-_KEPT_PREFIXES: Final = (system_key(b"audit/"), system_key(b"proposal/"))  # records of the core
 _RESTORED_APART: Final = 10**9  # revisions, at least
-_KEPT_AT_GENESIS: Final = (
-    _POSITION_RECORD,
-    system_key(_LIMIT_KEY),
-    system_key(_RIGHTS_KEY),
-    system_key(_RESTORED_KEY),
-    system_key(b"clock"),  # the core's two times
-    system_key(b"agreed-clock"),
-    system_key(b"administrators"),
-)
 
 
 def restored_content(items: Iterable[tuple[bytes, bytes]], *, now_ns: int) -> dict[bytes, bytes]:
-    """Return what a new cluster begins with when it gets a backup: the service's keys, the rights, the time, the count.
+    """Return the state with which a cluster begins that is restored from a backup's items.
 
-    Not the sessions: a session's id is its place in the order of the old cluster, and the new cluster counts from 1.
+    The state has the service's keys, and the system records that survive a restore (`SystemRecord`).  Raises ValueError
+    for a system record that this code does not know.
 
     Clients may remember revisions that the old cluster gave out after the backup.  So that no revision gets a second
     meaning, the new cluster begins to count at the present time in microseconds: no cluster executes a million
     operations a second, so its parent, and an earlier restored one, never got so far.
     """
-    content = {
-        key: value
-        for key, value in items
-        if is_application_key(key) or key in _KEPT_AT_GENESIS or key.startswith(_KEPT_PREFIXES)
-    }
-    position, versions = _read_position(content.get(_POSITION_RECORD))
+    content = {key: value for key, value in items if is_application_key(key) or SystemRecord.of(key).survives_restore}
+    position, versions = _read_position(content.get(SystemRecord.POSITION.trie_key()))
     last = max(now_ns // 1000, position.operations + _RESTORED_APART)
-    content[_POSITION_RECORD] = _position_record(position._replace(operations=last, seq=0), versions)
-    content[system_key(_RESTORED_KEY)] = _RESTORED.pack(position.operations + 1, last + 1)
+    content[SystemRecord.POSITION.trie_key()] = _position_record(position._replace(operations=last, seq=0), versions)
+    content[SystemRecord.LOST_REVISIONS.trie_key()] = _RESTORED.pack(position.operations + 1, last + 1)
     return content
 
 
@@ -117,6 +102,7 @@ class ReplicatedState:
         )
         self._service: Final = service
         self._store: Final = Store(service.uncounted)
+        self.records: Final = SystemRecords(self._store.system)
         self.initial_store_bytes_max = STORE_BYTES_MAX  # as configured; once a state is adopted, as agreed
         self.known_versions = Versions(NEWEST, service.version)  # by this code
         self.versions = self.known_versions  # in force; as configured until a state is adopted
@@ -359,7 +345,7 @@ class ReplicatedState:
         except _BUGS as bug:  # ours, the same on every replica; the rights are as they were
             return self._failed(bug)
         if rights is not self._rights:
-            self._store.system.set(_RIGHTS_KEY, rights.record)
+            self.records.put(SystemRecord.ACCESS_CONTROL, rights.record)
             self._enforce(rights)
         return encode_ok(answer)
 
@@ -448,22 +434,6 @@ class ReplicatedState:
         except _BUGS:  # as above
             return False
 
-    # --- records of the framework -----------------------------------------------------------------------------------
-
-    def put_system(self, key: bytes, value: bytes | None) -> None:
-        """Write (None: remove) a record that is part of the replicated state but out of the service's reach."""
-        self._store.system.set(key, value)
-
-    def get_system(self, key: bytes) -> bytes | None:
-        return self._store.system.get(key)
-
-    def range_system(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records whose key starts with `prefix`, in key order."""
-        for key, value in self._store.system.range(prefix):
-            if not key.startswith(prefix):
-                return
-            yield key, value
-
     # --- checkpoints ------------------------------------------------------------------------------------------------
 
     def checkpoint(self, seq: int) -> bytes:
@@ -481,9 +451,9 @@ class ReplicatedState:
     def root(self) -> bytes:
         """Return the root of the state now.  It depends on the content alone, not on earlier calls."""
         position = _Position(self._operations, self._last_seq, self._last_time_ns)
-        self._store.system.set(_POSITION_KEY, _position_record(position, self.versions))
+        self.records.put(SystemRecord.POSITION, _position_record(position, self.versions))
         if self.initial_store_bytes_max != STORE_BYTES_MAX:
-            self._store.system.set(_LIMIT_KEY, self.initial_store_bytes_max.to_bytes(8))
+            self.records.put(SystemRecord.INITIAL_STORE_LIMIT, self.initial_store_bytes_max.to_bytes(8))
         return self._store.checkpoint()
 
     def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:
@@ -635,11 +605,11 @@ class ReplicatedState:
             self._fetched.forget()
 
     def _adopt(self, seq: int, trie: MerkleTrie) -> None:
-        record = self._store.system_record_in(trie, _POSITION_KEY)
+        record = trie.get(SystemRecord.POSITION.trie_key())
         position, versions = _read_position(record)
-        limit = self._store.system_record_in(trie, _LIMIT_KEY)
-        restored = self._store.system_record_in(trie, _RESTORED_KEY)
-        rights = self._store.system_record_in(trie, _RIGHTS_KEY)
+        limit = trie.get(SystemRecord.INITIAL_STORE_LIMIT.trie_key())
+        restored = trie.get(SystemRecord.LOST_REVISIONS.trie_key())
+        rights = trie.get(SystemRecord.ACCESS_CONTROL.trie_key())
         self._store.load(trie)
         self._enforce(Rights(rights or b""))
         if limit is not None:

@@ -9,27 +9,16 @@ from __future__ import annotations
 from collections import Counter, OrderedDict
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from enum import Enum, auto
 
-from bft.core.ports import Application
+from bft.core.ports import Disposition
 from bft.governance.administrators import Administrators
-from bft.messagepack import pack_strict, unpack
+from bft.messagepack import bytes_of, pack_strict, unpack
 from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
 from bft.protocol.parameters import Parameters
 from bft.scheduling.fair_share import NAMELESS, Party
+from bft.state.system_records import SystemRecord, SystemRecords
 
-_PREFIX = b"session/"
-_GAVE_WAY = b"evicted/"
 _OUTCOME_BYTES = 128  # what a cached outcome counts besides its results
-
-
-class Disposition(Enum):
-    """The outcome that executing a request would have."""
-
-    FRESH = auto()
-    EXECUTED = auto()
-    OUTSIDE_WINDOW = auto()
-    UNKNOWN_SESSION = auto()
 
 
 @dataclass(slots=True)
@@ -226,29 +215,29 @@ class Sessions:
             if not administrators.admits(session.name, session.client, is_administrator=session.is_administrator):
                 self._evict(session)
 
-    def flush(self, application: Application) -> None:
+    def flush(self, records: SystemRecords) -> None:
         """Write the changes into the replicated state."""
         for session_id in self._dirty:
             session = self._by_id.get(session_id)
-            application.put_system(_key(session_id), None if session is None else _encode(session))
+            records.put(SystemRecord.SESSION, None if session is None else _encode(session), session_id.to_bytes(8))
         for client in self._dirty_clients:
             known = self._gave_way.get(client)
-            application.put_system(_GAVE_WAY + client, None if known is None else pack_strict(known))
+            records.put(SystemRecord.EVICTED_SESSIONS, None if known is None else pack_strict(known), client)
         self._dirty.clear()
         self._dirty_clients.clear()
 
-    def load(self, application: Application) -> None:
+    def load(self, records: SystemRecords) -> None:
         """Take the table over from the replicated state."""
         self._by_id.clear()
         self._of_client.clear()
         self._dirty.clear()
         self._dirty_clients.clear()
         self.outcome_bytes = 0
-        sessions = [_decode(value) for _, value in application.range_system(_PREFIX)]
+        sessions = [_decode(value) for _, value in records.items(SystemRecord.SESSION)]
         for session in sorted(sessions, key=lambda s: s.last_used):
             self._insert(session)
         self._gave_way = {
-            key.removeprefix(_GAVE_WAY): tuple(unpack(known)) for key, known in application.range_system(_GAVE_WAY)
+            client: tuple(unpack(known)) for client, known in records.items(SystemRecord.EVICTED_SESSIONS)
         }
 
     def _forget_outcomes(self, sessions: Collection[Session], *, most: int) -> None:
@@ -293,10 +282,6 @@ def _size(outcome: Outcome) -> int:
     return _OUTCOME_BYTES + outcome.result_bytes
 
 
-def _key(session_id: SessionId) -> bytes:
-    return _PREFIX + session_id.to_bytes(8, "big")
-
-
 def _encode(session: Session) -> bytes:
     outcomes = [
         [number, o.session, o.number, o.request_digest, o.seq, int(o.status), list(o.results)]
@@ -305,11 +290,6 @@ def _encode(session: Session) -> bytes:
     s = session
     fields = [s.id, s.client, s.name, s.nonce, s.contiguous, bytes_of(s.window), s.last_used]
     return pack_strict([*fields, outcomes, bytes_of(s.serial), s.is_administrator])
-
-
-def bytes_of(number: int) -> bytes:
-    """A number of more than 64 bits, as MessagePack has none."""
-    return number.to_bytes((number.bit_length() + 7) // 8, "big")
 
 
 def _decode(value: bytes) -> Session:

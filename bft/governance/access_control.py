@@ -4,78 +4,19 @@ The words are those of etcd's role-based access control.  All of this is one rec
 only while a batch executes, so every correct replica refuses the same operations.
 """
 
-from bisect import bisect_right
-from collections.abc import Iterable
-from operator import itemgetter
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final
 
 from bft.messagepack import pack_strict, unpack, unpack_bounded
-from bft.service.state_machine import ApplicationError
+from bft.service import DENIED, ApplicationError, Grants
+from bft.service.grants import ACCESSES, ROOT, Range, described
 from bft.state.quotas import QUOTAS_MAX, Limits
 
-ROOT: Final = "root"  # the role that may do everything, and alone may change rights
 TOGETHER: Final = ""  # the name for what several administrators have approved; no certificate has it
 RECORD_BYTES_MAX: Final = 1 << 20
 NAME_LENGTH_MAX: Final = 64
 KEY_BYTES_MAX: Final = 4096
 STORE_LIMIT_MAX: Final = 1 << 40  # bytes
-DENIED: Final = "permission_denied"
 _GRANTS_MAX: Final = 4096  # names whose grants are kept ready
-
-Access: TypeAlias = Literal["read", "write"]
-Range: TypeAlias = tuple[bytes, bytes | None]  # start <= key < end; None: to the last key
-_ACCESSES: Final[dict[str, tuple[Access, ...]]] = {
-    "read": ("read",),
-    "write": ("write",),
-    "readwrite": ("read", "write"),
-}
-_EVERYTHING: Final[Range] = (b"", None)
-
-
-class Grants:
-    """The rights of one name while rights are on."""
-
-    __slots__ = ("_ranges", "_roles", "name")
-
-    def __init__(self, name: str, roles: frozenset[str], permissions: Iterable[tuple[Range, str]]) -> None:
-        self.name: Final = name
-        self._roles: Final = roles
-        held = [(_EVERYTHING, "readwrite")] if ROOT in roles else list(permissions)
-        self._ranges: Final = {
-            access: _united([keys for keys, granted in held if access in _ACCESSES[granted]])
-            for access in _ACCESSES["readwrite"]
-        }
-
-    def may(self, access: Access, start: bytes, end: bytes | None) -> bool:
-        """Whether every key with start <= key < end is granted; several permissions may cover the range together."""
-        granted = self.around(access, start)
-        if granted is None:
-            return False
-        last = granted[1]
-        return last is None or (end is not None and end <= last)
-
-    def around(self, access: Access, key: bytes) -> Range | None:
-        """Return the longest range with this key that is granted as a whole; None if the key is not."""
-        starts, ends = self._ranges[access]
-        place = bisect_right(starts, key) - 1
-        if place < 0:
-            return None
-        last = ends[place]
-        return (starts[place], last) if last is None or key < last else None
-
-    def permit(self, access: Access, start: bytes, end: bytes | None) -> None:
-        """Raise ApplicationError unless `may`; it names the right that is missing."""
-        if not self.may(access, start, end):
-            raise ApplicationError(DENIED, f"{self.name} has no right to {access} {described(start, end)}")
-
-    @property
-    def writes(self) -> bool:
-        """Whether the name may write any key at all."""
-        return bool(self._ranges["write"][0])
-
-    def holds(self, role: str) -> bool:
-        """Whether the name has this role; root has every role."""
-        return role in self._roles or ROOT in self._roles
 
 
 class Rights:
@@ -197,7 +138,7 @@ class Rights:
                 del self.roles[role]
                 self.users = _without_empty({name: held - {role} for name, held in self.users.items()})
             case ["grant-permission", str(role), str(access), bytes(start), bytes() | None as end]:
-                if access not in _ACCESSES or len(start) > KEY_BYTES_MAX or not _is_range(start, end):
+                if access not in ACCESSES or len(start) > KEY_BYTES_MAX or not _is_range(start, end):
                     raise ApplicationError("bad_operation", "a permission is read, write or readwrite, and a range")
                 self._permissions(role)[start, end] = access
             case ["revoke-permission", str(role), bytes(start), bytes() | None as end]:
@@ -218,22 +159,6 @@ class Rights:
 def encode_order(*words: str | bytes | int | None) -> bytes:
     """Return an order about rights as `Rights.execute` takes it: a command of `bft rights` and its operands."""
     return pack_strict(words)
-
-
-def described(start: bytes, end: bytes | None) -> str:
-    """A range of keys in an error or a table; the same on every replica."""
-    if end == start + b"\0":
-        return shown(start)
-    if end is None:
-        return f"{shown(start)} and all keys after it" if start else "all keys"
-    if start and start[:-1] == end[:-1] and start[-1:] < end[-1:] == bytes([start[-1] + 1]):
-        return f"all keys that begin with {shown(start)}"
-    return f"the keys from {shown(start)} to {shown(end)}"
-
-
-def shown(key: bytes) -> str:
-    """A key in an error; the same on every replica."""
-    return repr(key[:NAME_LENGTH_MAX])[1:] + "..." * (len(key) > NAME_LENGTH_MAX)
 
 
 def _decode(operation: bytes) -> list[Any]:
@@ -267,17 +192,3 @@ def _without_empty(users: dict[str, frozenset[str]]) -> dict[str, frozenset[str]
 def _order(keys: Range) -> tuple[bytes, bool, bytes]:
     start, end = keys
     return start, end is None, end or b""
-
-
-def _united(ranges: Iterable[Range]) -> tuple[list[bytes], list[bytes | None]]:
-    """Starts and ends, ascending, of the ranges without their overlaps; those that touch become one."""
-    starts: list[bytes] = []
-    ends: list[bytes | None] = []
-    for start, end in sorted(ranges, key=itemgetter(0)):
-        last = ends[-1] if ends else b""
-        if starts and (last is None or start <= last):
-            ends[-1] = None if last is None or end is None else max(last, end)
-        else:
-            starts.append(start)
-            ends.append(end)
-    return starts, ends

@@ -9,29 +9,29 @@ out when enough of them have approved it.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
-from bft.core.invariants import invariant
-from bft.core.ports import Admission, Application
-from bft.execution.sessions import Sessions, bytes_of
 from bft.governance.access_control import TOGETHER, encode_order
-from bft.governance.administrators import ADMINISTRATORS_KEY, Administrators, decode
+from bft.governance.administrators import Administrators, decode
 from bft.governance.audit_trail import AuditTrail
 from bft.governance.pending_commands import Proposal, Proposals, encode_proposals
+from bft.governance.ports import Admission, GovernedState
 from bft.governance.reconfiguration import Succession
 from bft.governance.revocations import Revocations
-from bft.messagepack import pack_strict
+from bft.invariants import invariant
+from bft.messagepack import bytes_of, pack_strict
 from bft.protocol.messages import Authenticated, ClientKey, Request, RequestKind, Seq
 from bft.protocol.parameters import Parameters
+from bft.service import ApplicationError
 from bft.service.results import encode_error, encode_ok
-from bft.service.state_machine import ApplicationError
+from bft.state.system_records import SystemRecord
 
 _NO_LIST = encode_error("no_revocations", "this is no list of revoked certificates that the cluster's CA signed")
 _NOT_TOLD = encode_error(
     "permission_denied",
     "the audit trail takes the role root, or an administrator's certificate while access control is disabled",
 )
-_RIGHTS = b"rights"  # the record that `Application.change_rights` writes
 _NO_CHANGE = encode_error(
     "no_change",
     "the cluster's CA did not sign this change of a present replica, or the signature has expired: is the signer's "
@@ -82,24 +82,30 @@ class Orders:
     """Carries out orders, and holds what they changed outside the service's state."""
 
     def __init__(
-        self, admission: Admission, application: Application, parameters: Parameters, sessions: Sessions
+        self,
+        admission: Admission,
+        state: GovernedState,
+        parameters: Parameters,
+        has_administrator: Callable[[str, ClientKey], bool],
     ) -> None:
+        """``has_administrator``: whether an administrator with a name and a key has a session."""
         self._admission = admission
-        self._application = application
-        self._sessions = sessions
+        self._state = state
+        self._records = state.records
+        self._has_administrator = has_administrator
         self.revocations = Revocations()
         self.succession = Succession(parameters)
         self.trail = AuditTrail()
-        self.administrators = Administrators(application.get_system(ADMINISTRATORS_KEY) or b"")
+        self.administrators = Administrators(self._records.get(SystemRecord.ADMINISTRATORS) or b"")
         self.proposals = Proposals()
 
     def load(self) -> None:
         """Take over from the replicated state what earlier orders changed."""
-        self.revocations.load(self._application, self._admission)
-        self.succession.load(self._application)
-        self.trail.load(self._application)
-        self.administrators = Administrators(self._application.get_system(ADMINISTRATORS_KEY) or b"")
-        self.proposals.load(self._application)
+        self.revocations.load(self._records, self._admission)
+        self.succession.load(self._records)
+        self.trail.load(self._records)
+        self.administrators = Administrators(self._records.get(SystemRecord.ADMINISTRATORS) or b"")
+        self.proposals.load(self._records)
 
     def execute(self, request: Authenticated[Request], by: Author, at: Times) -> Done:
         """Carry out the order in a request, or do with a proposal what the request says."""
@@ -122,7 +128,7 @@ class Orders:
         """Whether this client can order an upgrade, or propose one where several administrators decide."""
         if self.administrators.threshold:
             return self.administrators.decides(client.name, client.key)
-        return self._application.may_change_rights(client.name, is_administrator=client.is_administrator)
+        return self._state.may_change_rights(client.name, is_administrator=client.is_administrator)
 
     def _is_question(self, kind: RequestKind, order: bytes) -> bool:
         """Whether a request changes nothing, so that nobody has to approve it."""
@@ -130,7 +136,7 @@ class Orders:
 
     def _decide(self, request: Authenticated[Request], by: Author, at: Times) -> Done:
         """An administrator proposes, approves, withdraws, or asks for all proposals.  Raises ApplicationError."""
-        deciding, proposals, application = self.administrators, self.proposals, self._application
+        deciding, proposals, records = self.administrators, self.proposals, self._records
         words = decode(request.message.operations[0])
         if not deciding.decides(by.name, by.key):
             if words == ["show"]:  # everybody may know who decides
@@ -148,15 +154,15 @@ class Orders:
                 proposal = proposals.find(digest, time_ns=at.clock_ns)
                 if proposal.proposer != by.name:
                     raise ApplicationError("permission_denied", f"only {proposal.proposer} withdraws this proposal")
-                proposals.close(proposal, _WITHDRAWN, application)
+                proposals.close(proposal, _WITHDRAWN, records)
             case ["approve", bytes(digest)]:
                 proposal = proposals.find(digest, time_ns=at.clock_ns)
-                proposals.approve(proposal, request, by.name, application)
+                proposals.approve(proposal, request, by.name, records)
             case ["propose", int(kind), bytes(order), int(valid_ns)]:
                 if kind == RequestKind.ADMISSION:
                     deciding.changed(order)  # what can never be carried out is refused at once
                 proposal = Proposal.new(kind, order, by.name, now_ns=at.clock_ns, valid_ns=valid_ns)
-                proposals.propose(proposal, request, application)
+                proposals.propose(proposal, request, records)
             case _:
                 raise ApplicationError("bad_operation", "this is no request about proposals")
         work = 0
@@ -171,9 +177,9 @@ class Orders:
         others = tuple([other for other in proposal.approvals if other != name])
         by = Author(deciding.deciding[name], name, is_administrator=True, approved_by=others)
         done = self.carry_out(proposal.kind, proposal.order, by, seq=at.seq, time_ns=at.wall_ns)
-        self.proposals.close(proposal, done.result, self._application)
+        self.proposals.close(proposal, done.result, self._records)
         if self.administrators.deciding != deciding.deciding or self.administrators.threshold != deciding.threshold:
-            self.proposals.on_other_administrators(self.administrators, proposal, self._application)
+            self.proposals.on_other_administrators(self.administrators, proposal, self._records)
         return done.work
 
     def carry_out(self, kind: RequestKind, order: bytes, by: Author, *, seq: Seq, time_ns: int) -> Done:
@@ -186,7 +192,7 @@ class Orders:
                 by=by.name,
                 approved_by=by.approved_by,
                 time_ns=time_ns,
-                application=self._application,
+                records=self._records,
             )
         return done
 
@@ -209,7 +215,7 @@ class Orders:
         listed = self._admission.revoked(order)
         before = self.revocations.serials
         if listed is not None:
-            self.revocations.replace(order, listed, self._application)
+            self.revocations.replace(order, listed, self._records)
         result = _NO_LIST if listed is None else encode_ok(self.revocations.encoded)
         added = sorted(self.revocations.serials - before)
         return Done(
@@ -217,15 +223,15 @@ class Orders:
         )
 
     def _upgrade(self, order: bytes, by: Author) -> Done:
-        before = str(self._application.versions).encode()
-        result = self._application.upgrade(order, client_name=self._ruler(by), is_administrator=by.is_administrator)
+        before = str(self._state.versions).encode()
+        result = self._state.upgrade(order, client_name=self._ruler(by), is_administrator=by.is_administrator)
         return Done(result, change=order if result == encode_ok(order) != encode_ok(before) else b"")
 
     def _change_replica(self, order: bytes, seq: Seq, time_ns: int) -> Done:
         """Execute the CA's order, from any client; the answer is the last sequence number of this epoch."""
         if not self._admission.changes_replica(order, time_ns=time_ns):
             return Done(_NO_CHANGE)
-        last_seq = self.succession.change_replica(order, seq, self._application)
+        last_seq = self.succession.change_replica(order, seq, self._records)
         return Done(_CHANGING) if last_seq is None else Done(encode_ok(last_seq.to_bytes(8, "big")), change=order)
 
     def _admit(self, order: bytes, by: Author) -> Done:
@@ -237,7 +243,7 @@ class Orders:
         except ApplicationError as error:
             return Done(encode_error(error.code, error.message))
         self.administrators = after
-        self._application.put_system(ADMINISTRATORS_KEY, self.administrators.record)
+        self._records.put(SystemRecord.ADMINISTRATORS, self.administrators.record)
         return Done(encode_ok(b""), change=order)
 
     def _require_able(self, after: Administrators, by: Author) -> None:
@@ -247,8 +253,7 @@ class Orders:
         this change itself knows its own next key.
         """
         signers = (by.name, *by.approved_by) if self.administrators.threshold else ()
-        has_shown = self._sessions.has_administrator
-        able = [name for name, key in after.deciding.items() if name in signers or has_shown(name, key)]
+        able = [name for name, key in after.deciding.items() if name in signers or self._has_administrator(name, key)]
         if len(able) < after.threshold:
             raise ApplicationError(
                 "locked_out",
@@ -261,15 +266,13 @@ class Orders:
         return TOGETHER if self.administrators.decides(by.name, by.key) else by.name
 
     def _change_rights(self, order: bytes, by: Author) -> Done:
-        before = self._application.get_system(_RIGHTS)
-        result = self._application.change_rights(
-            order, client_name=self._ruler(by), is_administrator=by.is_administrator
-        )
-        is_changed = self._application.get_system(_RIGHTS) != before
+        before = self._records.get(SystemRecord.ACCESS_CONTROL)
+        result = self._state.change_rights(order, client_name=self._ruler(by), is_administrator=by.is_administrator)
+        is_changed = self._records.get(SystemRecord.ACCESS_CONTROL) != before
         return Done(result, _COST_OF_RIGHTS * max(len(order), len(result)), order if is_changed else b"")
 
     def _tell(self, after: bytes, by: Author, time_ns: int) -> Done:
         """Answer a question for the audit trail, from those who could change rights."""
-        if not self._application.may_change_rights(self._ruler(by), is_administrator=by.is_administrator):
+        if not self._state.may_change_rights(self._ruler(by), is_administrator=by.is_administrator):
             return Done(_NOT_TOLD)
         return Done(encode_ok(self.trail.after(int.from_bytes(after[:8]), time_ns=time_ns)))

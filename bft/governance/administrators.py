@@ -11,9 +11,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from bft.messagepack import pack_strict, unpack, unpack_bounded
 from bft.protocol.messages import ClientKey
-from bft.service.state_machine import ApplicationError
+from bft.service import ApplicationError
 
-ADMINISTRATORS_KEY: Final = b"administrators"  # system record
 ADMINISTRATORS_MAX: Final = 12
 _RECORD_BYTES_MAX: Final = 1 << 19  # about ten thousand clients
 _CLIENTS_MAX: Final = _RECORD_BYTES_MAX // 32

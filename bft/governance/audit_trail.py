@@ -10,13 +10,12 @@ from collections import deque
 from itertools import islice
 from typing import Final
 
-from bft.core.ports import Application
 from bft.messagepack import pack_strict, unpack
+from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.digests import sha256
 
 BYTES_MAX: Final = 4 << 20  # of all records; then the oldest ones go
 ANSWER_BYTES_MAX: Final = 1 << 19  # of records in one answer; a single one may go past it
-_PREFIX: Final = b"audit/"
 
 
 class AuditTrail:
@@ -35,7 +34,7 @@ class AuditTrail:
         by: str,
         approved_by: tuple[str, ...] = (),
         time_ns: int,
-        application: Application,
+        records: SystemRecords,
     ) -> None:
         """Record that an order changed something.
 
@@ -48,9 +47,9 @@ class AuditTrail:
         record = pack_strict([self._last, before, time_ns, by, " ".join(approved_by).encode(), kind, change])
         self._records.append(record)
         self._bytes += len(record)
-        application.put_system(_key(self._last), record)
+        records.put(SystemRecord.AUDIT_TRAIL, record, _suffix(self._last))
         while self._bytes > BYTES_MAX and len(self._records) > 1:
-            application.put_system(_key(self._last - len(self._records) + 1), None)
+            records.put(SystemRecord.AUDIT_TRAIL, None, _suffix(self._last - len(self._records) + 1))
             self._bytes -= len(self._records.popleft())
 
     def after(self, number: int, *, time_ns: int) -> bytes:
@@ -68,12 +67,12 @@ class AuditTrail:
             records.append(record)
         return pack_strict([time_ns, self._last, *records])
 
-    def load(self, application: Application) -> None:
+    def load(self, records: SystemRecords) -> None:
         """Take the records over from the replicated state."""
-        self._records = deque(record for _, record in application.range_system(_PREFIX))
+        self._records = deque(record for _, record in records.items(SystemRecord.AUDIT_TRAIL))
         self._last = unpack(self._records[-1])[0] if self._records else 0
         self._bytes = sum(map(len, self._records))
 
 
-def _key(number: int) -> bytes:
-    return _PREFIX + number.to_bytes(8, "big")
+def _suffix(number: int) -> bytes:
+    return number.to_bytes(8, "big")

@@ -13,13 +13,13 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from bft.core.ports import Application
 from bft.governance.administrators import Administrators, decode
 from bft.messagepack import pack_strict, unpack
 from bft.protocol.messages import Authenticated, Digest, Request, RequestKind
 from bft.protocol.parameters import SECOND
+from bft.service import ApplicationError
 from bft.service.results import Error, decode_result, encode_error, encode_ok
-from bft.service.state_machine import ApplicationError
+from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.digests import tagged
 
 ORDER_BYTES_MAX: Final = 16 << 10
@@ -27,7 +27,6 @@ ORDER_BYTES_MAX: Final = 16 << 10
 OF_ONE_MAX: Final = 32
 OF_ONE_BYTES_MAX: Final = 32 << 10  # of their orders
 VALID_NS_MAX: Final = 30 * 86_400 * SECOND
-_PREFIX: Final = b"proposal/"
 _TAG: Final = b"bft-proposal-v1"
 _VOID: Final = encode_error("void", "the administrators changed before it was approved: propose it again")
 # `expel` takes the place of REVOKE: a list of the CA alone shuts nobody out.
@@ -108,9 +107,9 @@ class Proposals:
     def __init__(self) -> None:
         self._held: dict[Digest, Proposal] = {}
 
-    def load(self, application: Application) -> None:
+    def load(self, records: SystemRecords) -> None:
         """Take them over from the replicated state."""
-        found = [Proposal.decode(record) for _, record in application.range_system(_PREFIX)]
+        found = [Proposal.decode(record) for _, record in records.items(SystemRecord.PENDING_COMMAND)]
         self._held = {proposal.digest: proposal for proposal in found}
 
     def __iter__(self) -> Iterator[Proposal]:
@@ -120,13 +119,13 @@ class Proposals:
         """
         return iter(sorted(self._held.values(), key=lambda proposal: (proposal.since_ns, proposal.digest)))
 
-    def propose(self, proposal: Proposal, request: Authenticated[Request], application: Application) -> None:
+    def propose(self, proposal: Proposal, request: Authenticated[Request], records: SystemRecords) -> None:
         """Keep a new proposal, which its proposer approves.  Raises ApplicationError."""
         if proposal.digest in self._held:
             raise ApplicationError("proposed_already", "the same command was proposed at the same time")
-        self._make_room(proposal, application)
+        self._make_room(proposal, records)
         self._held[proposal.digest] = proposal
-        self.approve(proposal, request, proposal.proposer, application)
+        self.approve(proposal, request, proposal.proposer, records)
 
     def find(self, digest: bytes, *, time_ns: int) -> Proposal:
         """Return an open proposal.  Raises ApplicationError."""
@@ -138,20 +137,20 @@ class Proposals:
             raise ApplicationError("proposal_over", f"the proposal of {proposal.proposer} {why}")
         return proposal
 
-    def approve(self, proposal: Proposal, request: Authenticated[Request], name: str, application: Application) -> None:
+    def approve(self, proposal: Proposal, request: Authenticated[Request], name: str, records: SystemRecords) -> None:
         """Note an administrator's approval; a second one of the same administrator counts as one."""
         message = request.message
         signed = Approval(name, message.session, message.number, message.acked, request.signature)
         proposal.approvals.setdefault(name, signed)
-        self._write(proposal, application)
+        self._write(proposal, records)
 
-    def close(self, proposal: Proposal, outcome: bytes, application: Application) -> None:
+    def close(self, proposal: Proposal, outcome: bytes, records: SystemRecords) -> None:
         """The order was carried out with this encoded result, or never will be."""
         is_error = isinstance(decode_result(outcome), Error)
         proposal.outcome = outcome if is_error else encode_ok(b"")  # the answer may be long, and nobody needs it later
-        self._write(proposal, application)
+        self._write(proposal, records)
 
-    def on_other_administrators(self, now: Administrators, cause: Proposal, application: Application) -> None:
+    def on_other_administrators(self, now: Administrators, cause: Proposal, records: SystemRecords) -> None:
         """End what is open, because an approval counts only among the administrators of its time.
 
         The proposals of somebody who decides no more make room, except the one that is the ``cause``.
@@ -160,9 +159,9 @@ class Proposals:
             if proposal is cause:
                 continue
             if proposal.proposer not in now.deciding:
-                self._remove(proposal, application)
+                self._remove(proposal, records)
             elif not proposal.outcome:
-                self.close(proposal, _VOID, application)
+                self.close(proposal, _VOID, records)
 
     def upgrade_in(self, request: Request) -> bytes | None:
         """Return the order to upgrade that this request gives, proposes or approves, or None.
@@ -180,7 +179,7 @@ class Proposals:
                     return proposal.order if proposal.kind is RequestKind.UPGRADE and not proposal.outcome else None
         return None
 
-    def _make_room(self, new: Proposal, application: Application) -> None:
+    def _make_room(self, new: Proposal, records: SystemRecords) -> None:
         """Let the proposer's oldest proposals go that are over.  Raises ApplicationError, and changes nothing."""
         own = [held for held in self if held.proposer == new.proposer]
         over = [held for held in own if not held.is_open(new.since_ns)]
@@ -195,14 +194,14 @@ class Proposals:
             count, size = count - 1, size - len(over[going].order)
             going += 1
         for held in over[:going]:
-            self._remove(held, application)
+            self._remove(held, records)
 
-    def _remove(self, proposal: Proposal, application: Application) -> None:
+    def _remove(self, proposal: Proposal, records: SystemRecords) -> None:
         del self._held[proposal.digest]
-        application.put_system(_PREFIX + proposal.digest, None)
+        records.put(SystemRecord.PENDING_COMMAND, None, proposal.digest)
 
-    def _write(self, proposal: Proposal, application: Application) -> None:
-        application.put_system(_PREFIX + proposal.digest, proposal.encode())
+    def _write(self, proposal: Proposal, records: SystemRecords) -> None:
+        records.put(SystemRecord.PENDING_COMMAND, proposal.encode(), proposal.digest)
 
 
 def encode_decision(*words: str | bytes | int) -> bytes:

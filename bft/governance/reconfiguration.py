@@ -10,11 +10,10 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final
 
-from bft.core.ports import Application
 from bft.protocol.messages import Seq
 from bft.protocol.parameters import Parameters
+from bft.state.system_records import SystemRecord, SystemRecords
 
-CHANGE_KEY: Final = b"next-epoch"
 SEQ: Final = Struct(">Q")
 
 
@@ -27,7 +26,7 @@ class Succession:
         self.change = b""  # as the CA signed it; empty: the epoch goes on
         self.last_seq: Seq | None = None  # of this epoch, because of the change
 
-    def change_replica(self, order: bytes, seq: Seq, application: Application) -> Seq | None:
+    def change_replica(self, order: bytes, seq: Seq, records: SystemRecords) -> Seq | None:
         """Execute at ``seq`` an order after which the others go on; return the last sequence number of this epoch.
 
         None if there was such an order in this epoch.
@@ -36,13 +35,13 @@ class Succession:
             return None
         self.change = order
         self.last_seq = -(-seq // self._interval) * self._interval
-        application.put_system(CHANGE_KEY, SEQ.pack(self.last_seq) + order)
+        records.put(SystemRecord.NEXT_EPOCH, SEQ.pack(self.last_seq) + order)
         return self.last_seq
 
-    def load(self, application: Application) -> None:
+    def load(self, records: SystemRecords) -> None:
         """Take the change over from the replicated state."""
         self.change, self.last_seq = b"", None
-        record = application.get_system(CHANGE_KEY)
+        record = records.get(SystemRecord.NEXT_EPOCH)
         if record is not None:
             (last_seq,) = SEQ.unpack_from(record)
             if last_seq > self._begins_at:  # otherwise it is the order that made this epoch

@@ -5,10 +5,10 @@ Every change happens while a batch executes, so it is the same at every correct 
 
 from __future__ import annotations
 
-from bft.core.invariants import invariant
-from bft.core.ports import Admission, Application, RevokedCertificates
+from bft.governance.ports import Admission, RevokedCertificates
+from bft.invariants import invariant
+from bft.state.system_records import SystemRecord, SystemRecords
 
-_KEY = b"revocations"
 _NONE = RevokedCertificates(0, frozenset())
 
 
@@ -24,7 +24,7 @@ class Revocations:
         """The same object until another list takes its place."""
         return self._latest.serials
 
-    def replace(self, encoded: bytes, listed: RevokedCertificates, application: Application) -> bool:
+    def replace(self, encoded: bytes, listed: RevokedCertificates, records: SystemRecords) -> bool:
         """Execute a list that the CA signed; True if it is newer than the one before, and takes its place.
 
         The number alone does not tell, because an old copy of the CA's directory may have signed more lists since.
@@ -32,12 +32,12 @@ class Revocations:
         if listed.number <= self._latest.number or not listed.serials >= self._latest.serials:
             return False
         self._latest, self.encoded = listed, encoded
-        application.put_system(_KEY, encoded)
+        records.put(SystemRecord.REVOCATIONS, encoded)
         return True
 
-    def load(self, application: Application, admission: Admission) -> None:
+    def load(self, records: SystemRecords, admission: Admission) -> None:
         """Take it over from the replicated state, which a quorum certified."""
-        self.encoded = application.get_system(_KEY) or b""
+        self.encoded = records.get(SystemRecord.REVOCATIONS) or b""
         listed = admission.revoked(self.encoded) if self.encoded else _NONE
         invariant(listed is not None, "the state holds a list of revoked certificates that the CA did not sign")
         self._latest = listed or _NONE

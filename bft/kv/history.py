@@ -18,7 +18,7 @@ import struct
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from bft.service.state_machine import ReadStore, ReadWriteStore
+from bft.service import ReadStore, ReadWriteStore
 
 SEGMENT_BYTES: Final = 4096
 ANSWER_BYTES_MAX: Final = 256 << 10  # of events in one answer; one revision's may go past it

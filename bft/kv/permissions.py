@@ -3,10 +3,9 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from bft.governance.access_control import DENIED, Access, Grants
 from bft.kv.table import View
 from bft.kv.types import OF_LEASE, Opcode
-from bft.service.state_machine import ApplicationError
+from bft.service import DENIED, Access, ApplicationError, Grants
 
 _Need = tuple[Access, bytes, bytes | None]
 _EVERYTHING: Final = (b"", None)

@@ -38,7 +38,7 @@ from bft.kv.types import (
     Target,
 )
 from bft.messagepack import pack, pack_strict, typed_reader, unpack_bounded
-from bft.service.state_machine import ApplicationError, Context, Poll, ReadContext, ReadStore, StateMachine
+from bft.service import ApplicationError, Context, Poll, ReadContext, ReadStore, StateMachine
 
 HISTORY_REVISIONS: Final = 10_000
 HISTORY_BYTES: Final = 32 << 20

@@ -32,8 +32,15 @@ from bft.kv.history import (
     extent_of,
 )
 from bft.kv.types import KEY_BYTES_MAX, OF_LEASE, VALUE_BYTES_MAX, Entry, prefix_end
-from bft.service.state_machine import CLOCK_ERROR_NS, ApplicationError, Context, ReadContext, ReadStore, ReadWriteStore
-from bft.state.keyspace import OPERATION_WORK_MAX
+from bft.service import (
+    CLOCK_ERROR_NS,
+    OPERATION_WORK_MAX,
+    ApplicationError,
+    Context,
+    ReadContext,
+    ReadStore,
+    ReadWriteStore,
+)
 
 TABLE: Final = b"k"
 EXPIRE_MAX: Final = 64  # entries and leases that are over and that one operation removes; readers see no others either

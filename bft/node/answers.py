@@ -19,7 +19,7 @@ from bft.node.watches import Watches
 from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import FetchState, Refusal, Seq
 from bft.scheduling.fair_share import FairShare
-from bft.service.state_machine import Poll
+from bft.service import Poll
 
 _NO_RIGHT: Final = encode_frame(Refusal(0, 0, Rejection.NO_RIGHT))
 _EARLY_BYTES_MAX: Final = 256 << 10  # of one link's questions that wait

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from shlex import quote
 
 from bft.config import ClusterConfig, ReplicaConfig, read_file
-from bft.core.ports import Admitted, RevokedCertificates
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage
+from bft.governance.ports import Admitted, RevokedCertificates
 from bft.proofs.epochs import ordered_change
 from bft.protocol.messages import ClientKey
 from bft_crypto import tls

@@ -30,9 +30,8 @@ from bft.core.events import (
 )
 from bft.core.replica import Replica
 from bft.errors import ConfigurationError, InvalidMessage, VerificationFailed
+from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.administrators import ADMINISTRATORS_KEY
-from bft.governance.versions import Versions
 from bft.net.clients import OUTBOUND_BYTES_MAX as CLIENT_OUTBOUND_BYTES_MAX
 from bft.net.clients import ClientPort
 from bft.net.connection import Link, LinkSettings
@@ -46,14 +45,14 @@ from bft.node.gate import ClientQuery, Gate, Opened, StateQuestion
 from bft.node.identity import CertificateAdmission, load_identity
 from bft.node.observations import Observations
 from bft.node.outgoing import Outgoing, Round
-from bft.node.phases import Phase, Phases
+from bft.node.phases import Phase
 from bft.node.recovery import go_on, recover
 from bft.node.schedule import Schedule
 from bft.node.scrub import Scrubber
 from bft.node.service_bugs import ServiceBugs
 from bft.node.snapshots import SnapshotWriter
 from bft.node.spare_time import SpareTime
-from bft.node.status import status_of
+from bft.node.status import StatusReport
 from bft.node.useless_frames import UselessFrames
 from bft.node.watches import Watches
 from bft.proofs.epochs import Epochs, certificate_in, make_link
@@ -68,8 +67,9 @@ from bft.protocol.messages import (
     Seq,
     StableCheckpoint,
 )
+from bft.service import StateMachine
 from bft.service.loader import ServiceNotFound, load_service
-from bft.service.state_machine import StateMachine
+from bft.state.system_records import SystemRecord
 from bft.storage.directory import DataDirectory, Recovered
 from bft.storage.wal_format import Identity
 
@@ -151,15 +151,16 @@ class Node:
         self._epochs = epochs or Epochs((cluster,))
         self._estate = estate
         self._state = _new_state(cluster, make_state) if estate is None else estate.state
+        admission = CertificateAdmission(cluster.domain, identity.ca_der, cluster)
+        self._executor = BatchExecutor(cluster.parameters, admission, self._state)
         verified = VerifiedStatements()
         self._core = make_replica(
             id=config.id,
             parameters=cluster.parameters,
             signer=(signer := KeySigner(identity.key, cluster.domain, verified)),
-            admission=CertificateAdmission(cluster.domain, identity.ca_der, cluster),
-            application=self._state,
+            executor=self._executor,
+            state=self._state,
         )
-        self._signer = signer
         # `recovered` is not kept: it may hold hundreds of megabytes of batches, which the core frees as it goes on.
         self._data, recovered = _open_data(config, estate, limits)
         if estate is None:  # only now: beside data of another format, the versions in cluster.toml mean something else
@@ -216,7 +217,6 @@ class Node:
             shares=self._core.shares,
         )
         authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, verified=verified)
-        self._authenticator = authenticator
         core = self._core
         self._gate = Gate(authenticator, self._clients, core.is_redundant, core.expects)
         fast_reads = cluster.parameters.fast_reads
@@ -230,7 +230,22 @@ class Node:
         self._free_memory = FreeMemory()
         self._useless = UselessFrames(self._peers.sources)
         self.counters: Final = self._observations.counters
-        self._started_ns = time.monotonic_ns()
+        self._status = StatusReport(
+            config=config,
+            core=core,
+            executor=self._executor,
+            data=self._data,
+            snapshots=self._snapshots,
+            scrubber=self._scrubber,
+            peers=self._peers,
+            clients=self._clients,
+            inbox=self._inbox,
+            gate=self._gate,
+            outgoing=self._outgoing,
+            signer=signer,
+            authenticator=authenticator,
+            observations=self._observations,
+        )
         if recovered is None:
             go_on(config.cluster.parameters.begins, core=self._core, state=self._state, snapshots=self._snapshots)
         else:
@@ -249,12 +264,17 @@ class Node:
 
     def status(self) -> dict[str, Any]:
         """The replica's condition, as administrators see it."""
-        return status_of(self)
+        return self._status.document()
 
     @property
     def core(self) -> Replica:
         """The protocol's state, to be read only."""
         return self._core
+
+    @property
+    def executor(self) -> BatchExecutor:
+        """The replicated state machine, to be read only."""
+        return self._executor
 
     @property
     def peers(self) -> PeerNetwork:
@@ -277,67 +297,9 @@ class Node:
         return self._data
 
     @property
-    def store(self) -> dict[str, int]:
-        """How much the service holds, and how much it may hold."""
-        return {"bytes": self._state.store_bytes, "bytes_max": self._state.store_bytes_max}
-
-    @property
-    def quotas(self) -> list[dict[str, Any]]:
-        """What is used and what may be: bytes and keys under some prefixes, and limits of the service."""
-        under_prefixes = [
-            (prefix.decode(errors="backslashreplace"), unit, used, most)
-            for prefix, usage, limits in self._state.quotas
-            for unit, used, most in zip(usage._fields, usage, limits, strict=True)
-            if most is not None
-        ]
-        return [
-            {"of": of, "unit": unit, "used": used, "most": most}
-            for of, unit, used, most in (*under_prefixes, *self._state.nearly_full)
-        ]
-
-    @property
-    def known_versions(self) -> Versions:
-        """The newest versions of execution that this code knows."""
-        return self._state.known_versions
-
-    @property
     def saved_seq(self) -> Seq:
         """The checkpoint whose state is on disk; 0: none is."""
         return self._snapshots.saved_seq
-
-    @property
-    def scrubs(self) -> dict[str, int]:
-        """Passes over the state in memory and on disk, and what they found."""
-        memory, disk = self._scrubber, self._snapshots
-        return {
-            "memory": memory.passes,
-            "memory_damaged": memory.found,
-            "saved": disk.scrubs,
-            "saved_damaged": disk.damaged,
-        }
-
-    @property
-    def transfer(self) -> dict[str, int | float] | None:
-        """How far state transfer is; None without one."""
-        return self._observations.transfer.document(time.monotonic_ns()) if self._core.transferring else None
-
-    @property
-    def uptime_s(self) -> float:
-        return (time.monotonic_ns() - self._started_ns) / 1e9
-
-    @property
-    def phases(self) -> Phases:
-        return self._outgoing.phases
-
-    @property
-    def signatures(self) -> dict[str, int]:
-        """How many this replica made, and how many of others it verified."""
-        return {"made": self._signer.made, "verified": self._authenticator.verifications}
-
-    @property
-    def queues(self) -> dict[str, int]:
-        """Waiting frames and rounds."""
-        return {"inbox": len(self._inbox), "rounds_waiting_for_disk": len(self._outgoing)}
 
     # --- life
 
@@ -496,7 +458,8 @@ class Node:
 
     def _shut_out(self) -> None:
         """Close the links of revoked clients, also before each read: one round may execute a list and later writes."""
-        self._clients.shut_out(self._core.revoked, self._core.administrators)
+        governance = self._executor.orders
+        self._clients.shut_out(governance.revocations.serials, governance.administrators)
 
     def _refuse_for_lack_of_room(self, request: Request, size: int) -> list[Effect]:
         """Refuse a large request while the disk is short of room.  Small ones go on: among them are deletes."""
@@ -516,7 +479,7 @@ class Node:
         if total := sum(sizes.values()):
             now_ns, core = time.monotonic_ns(), self._core
             for client, size in sizes.items():
-                core.shares.charge(core.party_of(client), (now_ns - began_ns) * size // total, now_ns=now_ns)
+                core.shares.charge(self._executor.party_of(client), (now_ns - began_ns) * size // total, now_ns=now_ns)
 
     # --- effects
 
@@ -662,7 +625,7 @@ def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedSt
     state.on_bug = ServiceBugs()
     state.initial_store_bytes_max = cluster.store_bytes_max
     if cluster.administrators.threshold:  # until a state is adopted, which has its own
-        state.put_system(ADMINISTRATORS_KEY, cluster.administrators.record)
+        state.records.put(SystemRecord.ADMINISTRATORS, cluster.administrators.record)
     return state
 
 

@@ -2,80 +2,130 @@
 
 import os
 import time
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass, field
+from typing import Any
 
 from bft import __version__
 from bft.codec import encode_body
+from bft.codec.auth import Authenticator, KeySigner
+from bft.config import ReplicaConfig
+from bft.core.replica import Replica
+from bft.execution.executor import BatchExecutor
+from bft.net.clients import ClientPort
+from bft.net.inbox import Inbox
+from bft.net.peers import PeerNetwork
+from bft.node.gate import Gate
+from bft.node.observations import Observations
+from bft.node.outgoing import Outgoing
+from bft.node.scrub import Scrubber
+from bft.node.snapshots import SnapshotWriter
+from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
 
-if TYPE_CHECKING:
-    from bft.node.node import Node
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StatusReport:
+    """Reads the parts of one node, and changes no part."""
 
-def status_of(node: "Node") -> dict[str, Any]:
-    """Everything as JSON: numbers, texts, lists and objects."""
-    core, counters, config = node.core, node.counters, node.config
-    log = node.data.log
-    return {
-        "id": core.id,
-        "cluster": config.cluster.cluster,
-        "epoch": config.cluster.epoch,
-        "version": __version__,
-        "execution": {"in_force": str(core.versions), "known": str(node.known_versions)},
-        "pid": os.getpid(),
-        "uptime_s": round(node.uptime_s, 3),
-        "time": round(time.time(), 3),
-        "durability": str(config.durability),
-        "view": core.view,
-        "primary": core.primary,
-        "active": core.active,
-        "last_executed": core.last_executed,
-        "stable_checkpoint": {"seq": core.stable.seq, "root": core.stable.root.hex()},
-        "saved_state": node.saved_seq,
-        "scrubs": node.scrubs,
-        "state_root": core.state_root.hex(),
-        "store": node.store,
-        "quotas": node.quotas,
-        "transferring": core.transferring,
-        "transfer": node.transfer,
-        "repairing": core.repairing,
-        "divergences": counters.divergences,
-        "silence": core.silence,
-        "executed_operations": counters.executed_operations,
-        "executed_requests": counters.executed_requests,
-        "executed_batches": counters.executed_batches,
-        "queries": counters.queries,
-        "view_changes": counters.view_changes,
-        "rejections": dict(counters.rejections),
-        "invalid_frames": dict(node.gate.invalid),
-        "redundant_votes": node.gate.redundant,
-        "received_frames": dict(node.gate.received),
-        "refused_connections": {
-            "peer": dict(node.peers.listener.refused),
-            "client": dict(node.clients.listener.refused),
-        },
-        "closed_links": {"peer": node.peers.closed_for_cause, "client": node.clients.closed_for_cause},
-        "evidence": [
-            {"accused": evidence.accused, "frame": encode_body(evidence)[1].hex()} for evidence in core.evidence
-        ],
-        "convictions": {str(accused): seq for accused, seq in core.convictions.items()},
-        "revocations": sha256(core.revocations).hex() if core.revocations else "",
-        "peers": [
-            {
-                "id": peer,
-                "connected": node.peers.is_connected(peer),
-                "trouble": node.peers.trouble(peer),
-                "dropped_frames": node.peers.dropped(peer),
-            }
-            for peer in node.peers.dialers
-        ],
-        "clients": len(node.clients),
-        "queues": node.queues | core.sizes,
-        "traffic": {"peer": node.peers.traffic.document(), "client": node.clients.traffic.document()},
-        "signatures": node.signatures,
-        "rounds": counters.rounds,
-        "frames": counters.frames,
-        "phase_us": node.phases.medians_us(),
-        "disk": {"free_bytes": node.data.free_bytes, "short": int(node.data.is_short_of_room)},
-        "log": {"syncs": log.syncs, "sync_s": round(log.sync_ns / 1e9, 6), "bytes": log.bytes_written},
-    }
+    config: ReplicaConfig
+    core: Replica
+    executor: BatchExecutor
+    data: DataDirectory
+    snapshots: SnapshotWriter
+    scrubber: Scrubber
+    peers: PeerNetwork
+    clients: ClientPort
+    inbox: Inbox
+    gate: Gate
+    outgoing: Outgoing
+    signer: KeySigner
+    authenticator: Authenticator
+    observations: Observations
+    started_ns: int = field(default_factory=time.monotonic_ns)
+
+    def document(self) -> dict[str, Any]:
+        """The status as JSON: numbers, texts, lists and objects."""
+        core, counters, config = self.core, self.observations.counters, self.config
+        state, log = self.executor.state, self.data.log
+        revocations = self.executor.orders.revocations.encoded
+        return {
+            "id": core.id,
+            "cluster": config.cluster.cluster,
+            "epoch": config.cluster.epoch,
+            "version": __version__,
+            "execution": {"in_force": str(state.versions), "known": str(state.known_versions)},
+            "pid": os.getpid(),
+            "uptime_s": round((time.monotonic_ns() - self.started_ns) / 1e9, 3),
+            "time": round(time.time(), 3),
+            "durability": str(config.durability),
+            "view": core.view,
+            "primary": core.primary,
+            "active": core.active,
+            "last_executed": core.last_executed,
+            "stable_checkpoint": {"seq": core.stable.seq, "root": core.stable.root.hex()},
+            "saved_state": self.snapshots.saved_seq,
+            "scrubs": {
+                "memory": self.scrubber.passes,
+                "memory_damaged": self.scrubber.found,
+                "saved": self.snapshots.scrubs,
+                "saved_damaged": self.snapshots.damaged,
+            },
+            "state_root": core.state_root.hex(),
+            "store": {"bytes": state.store_bytes, "bytes_max": state.store_bytes_max},
+            "quotas": self._quotas(),
+            "transferring": core.transferring,
+            "transfer": self.observations.transfer.document(time.monotonic_ns()) if core.transferring else None,
+            "repairing": core.repairing,
+            "divergences": counters.divergences,
+            "silence": core.silence,
+            "executed_operations": counters.executed_operations,
+            "executed_requests": counters.executed_requests,
+            "executed_batches": counters.executed_batches,
+            "queries": counters.queries,
+            "view_changes": counters.view_changes,
+            "rejections": dict(counters.rejections),
+            "invalid_frames": dict(self.gate.invalid),
+            "redundant_votes": self.gate.redundant,
+            "received_frames": dict(self.gate.received),
+            "refused_connections": {
+                "peer": dict(self.peers.listener.refused),
+                "client": dict(self.clients.listener.refused),
+            },
+            "closed_links": {"peer": self.peers.closed_for_cause, "client": self.clients.closed_for_cause},
+            "evidence": [
+                {"accused": evidence.accused, "frame": encode_body(evidence)[1].hex()} for evidence in core.evidence
+            ],
+            "convictions": {str(accused): seq for accused, seq in core.convictions.items()},
+            "revocations": sha256(revocations).hex() if revocations else "",
+            "peers": [
+                {
+                    "id": peer,
+                    "connected": self.peers.is_connected(peer),
+                    "trouble": self.peers.trouble(peer),
+                    "dropped_frames": self.peers.dropped(peer),
+                }
+                for peer in self.peers.dialers
+            ],
+            "clients": len(self.clients),
+            "queues": {"inbox": len(self.inbox), "rounds_waiting_for_disk": len(self.outgoing), **core.sizes},
+            "traffic": {"peer": self.peers.traffic.document(), "client": self.clients.traffic.document()},
+            "signatures": {"made": self.signer.made, "verified": self.authenticator.verifications},
+            "rounds": counters.rounds,
+            "frames": counters.frames,
+            "phase_us": self.outgoing.phases.medians_us(),
+            "disk": {"free_bytes": self.data.free_bytes, "short": int(self.data.is_short_of_room)},
+            "log": {"syncs": log.syncs, "sync_s": round(log.sync_ns / 1e9, 6), "bytes": log.bytes_written},
+        }
+
+    def _quotas(self) -> list[dict[str, Any]]:
+        """What is used and what may be: bytes and keys under some prefixes, and limits of the service."""
+        under_prefixes = [
+            (prefix.decode(errors="backslashreplace"), unit, used, most)
+            for prefix, usage, limits in self.executor.state.quotas
+            for unit, used, most in zip(usage._fields, usage, limits, strict=True)
+            if most is not None
+        ]
+        return [
+            {"of": of, "unit": unit, "used": used, "most": most}
+            for of, unit, used, most in (*under_prefixes, *self.executor.state.nearly_full)
+        ]

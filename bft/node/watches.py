@@ -16,8 +16,8 @@ from bft.net.clients import ClientPort
 from bft.net.connection import Link
 from bft.protocol.messages import Seq
 from bft.scheduling.fair_share import FairShare
+from bft.service import Poll
 from bft.service.results import encode_error
-from bft.service.state_machine import Poll
 
 WAIT_MAX_S: Final = 30.0
 WATCHES_MAX: Final = 4096

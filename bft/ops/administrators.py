@@ -12,7 +12,7 @@ from bft.errors import ConfigurationError
 from bft.governance.administrators import Administrators, encode_admission
 from bft.ops.approvals import COMMAND_VALID_NS
 from bft.ops.certificates import CertificateRegistry
-from bft.service.state_machine import ApplicationError
+from bft.service import ApplicationError
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role
 

@@ -10,7 +10,7 @@ from bft.client import connect
 from bft.client.admin import StateReader
 from bft.client.identity import identity_directory, load_identity
 from bft.config import ClusterConfig
-from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.errors import ConfigurationError, EnvironmentFailure, Outdated
 from bft.execution.replicated_state import restored_content
 from bft.kv import encode_status
 from bft.ops.progress import TransferProgress, ignore
@@ -63,7 +63,10 @@ def restore_backup(file: Path, epochs: Epochs, directory: Path, plan: Plan) -> t
     """
     config = epochs.current
     found = verify_backup(file, epochs)
-    content = restored_content(found.state.items(), now_ns=time.time_ns())
+    try:
+        content = restored_content(found.state.items(), now_ns=time.time_ns())
+    except ValueError as error:
+        raise Outdated(f"{file}: {error}: restore the backup with the bft that made it") from error
     root = MerkleTrie().update(content).root
     plan = replace(plan, service=config.service, store_bytes_max=config.store_bytes_max)
     made = create_cluster(directory, plan, Genesis(root, content, config.service_options, config.parameters))

@@ -4,7 +4,6 @@ import re
 from contextlib import suppress
 from typing import Any, Final
 
-from bft.governance.access_control import described
 from bft.governance.administrators import Administrators
 from bft.governance.pending_commands import Proposal
 from bft.kv import prefix_end
@@ -12,8 +11,9 @@ from bft.messagepack import unpack
 from bft.ops.escaping import plain
 from bft.proofs.epochs import Change
 from bft.protocol.messages import RequestKind
+from bft.service import ApplicationError
+from bft.service.grants import described
 from bft.service.results import Error, decode_result
-from bft.service.state_machine import ApplicationError
 from bft_crypto.ca_commands import ORDER_SIZE
 
 _ID_LENGTH: Final = 12

@@ -15,13 +15,14 @@ from typing import Final, TypeVar
 from bft.config import Address, ClusterConfig, ReplicaEntry, dump_replica, read_file
 from bft.config.cluster import Option
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
-from bft.governance.administrators import ADMINISTRATORS_KEY, CA_DECIDES, Administrators
+from bft.governance.administrators import CA_DECIDES, Administrators
 from bft.governance.versions import FIRST, NEWEST, Versions
 from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, CLUSTER_FILE, replica_directory
 from bft.protocol.parameters import ORIGIN, Parameters
+from bft.service import ApplicationError
 from bft.service.loader import KEY_VALUE, ServiceNotFound, load_service, parts_of
-from bft.service.state_machine import STORE_BYTES_MAX, ApplicationError
-from bft.state.store import system_key
+from bft.service.state_machine import STORE_BYTES_MAX
+from bft.state.system_records import SystemRecord
 from bft.storage.backup import write_genesis
 from bft.storage.directory import begin
 from bft.storage.files import sync_directory, sync_tree
@@ -95,7 +96,11 @@ def create_cluster(directory: Path, plan: Plan, genesis: Genesis | None = None) 
 
 def _administrators_of(genesis: Genesis | None) -> Administrators:
     """Those who decide together in the state that the cluster begins with."""
-    return CA_DECIDES if genesis is None else Administrators(genesis.content.get(system_key(ADMINISTRATORS_KEY), b""))
+    return (
+        CA_DECIDES
+        if genesis is None
+        else Administrators(genesis.content.get(SystemRecord.ADMINISTRATORS.trie_key(), b""))
+    )
 
 
 def _add_administrators(staging: Path, authority: CertificateAuthority, plan: Plan) -> Administrators:

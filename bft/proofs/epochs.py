@@ -20,7 +20,7 @@ from bft.config import Address, ClusterConfig, ReplicaConfig, ReplicaEntry, load
 from bft.config.cluster import FILE_NAME
 from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage, VerificationFailed
-from bft.governance.reconfiguration import CHANGE_KEY, SEQ
+from bft.governance.reconfiguration import SEQ
 from bft.messagepack import pack
 from bft.proofs.certified_state import (
     decode_checkpoints,
@@ -33,7 +33,7 @@ from bft.proofs.certified_state import (
 from bft.proofs.envelope import Kind, blobs, flat_items, save_whole, statement_in
 from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, View
 from bft.protocol.parameters import Beginning
-from bft.state.store import system_key
+from bft.state.system_records import SystemRecord
 from bft.state.trie import MerkleTrie
 from bft_crypto.ca_commands import ORDER_SIZE, Order, is_given, named_in
 from bft_crypto.certificates import InvalidCertificate, authority_of_pem, read_authority
@@ -50,7 +50,7 @@ _LINKS_MAX: Final = 1 << 16
 _KIND: Final = Kind("list of epochs", "bft-epochs", b"bft-epochs-v1")
 _TAG: Final = b"bft-change-v1"
 _ADDRESS_BYTES_MAX: Final = 300
-_RECORD: Final = system_key(CHANGE_KEY)
+_RECORD: Final = SystemRecord.NEXT_EPOCH.trie_key()
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,11 +24,12 @@ from bft.proofs.certified_state import (
 from bft.proofs.envelope import FILE_BYTES_MAX, Kind, flat_items, save_whole
 from bft.proofs.epochs import Epochs, keys_of
 from bft.protocol.messages import CheckpointCertificate, ReplicaId, Seq
-from bft.state.store import application_key, system_key
+from bft.state.store import application_key
+from bft.state.system_records import SystemRecord
 from bft.state.trie import MerkleTrie
 
 _TIME_BYTES: Final = 8
-_CLOCK: Final = system_key(b"clock")  # where the core stores the time of the last batch
+_CLOCK: Final = SystemRecord.WALL_CLOCK.trie_key()  # the time of the last batch
 _KIND: Final = Kind("proof", "bft-proof", b"bft-proof-v1")
 _BEGINNING: Final = _KIND.wrap(b"")[: 1 + 1 + len(_KIND.magic)]  # one byte each for array and text, then the text
 

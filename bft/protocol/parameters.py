@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from bft.service.state_machine import CLOCK_ERROR_NS
-
 MS = 1_000_000  # nanoseconds
 SECOND = 1_000 * MS
+CLOCK_ERROR_NS = 1_500 * MS  # between two readings of the agreed clock, this much less time may have passed
 
 
 @dataclass(frozen=True, slots=True)

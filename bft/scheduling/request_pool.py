@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
+from enum import Enum, auto
 from itertools import islice
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 
 from msgspec import Struct
 
-from bft.core.context import Context
-from bft.core.effects import Rejection
 from bft.protocol.messages import Authenticated, ClientKey, ReplicaId, Request, RequestId, RequestKind
+from bft.protocol.parameters import Parameters
 from bft.scheduling.fair_share import NAMELESS, FairShare, Party
 
 Origin: TypeAlias = ClientKey | ReplicaId | None  # the link on which a request came; None: an accepted proposal
@@ -26,6 +26,21 @@ _DEAREST = 1 << 20  # the rest after a request has a bound, so what it costs bey
 _DEAR_KEPT = 256  # clients with dear requests; those that have left go first
 _MAY_UPGRADE = (RequestKind.UPGRADE, RequestKind.PROPOSAL)
 _OPERATION_BYTES = 1000  # to execute an operation takes as long as to store so many bytes
+
+
+class MonotonicClock(Protocol):
+    """The time of the event that the replica handles."""
+
+    now_ns: int
+
+
+class PoolVerdict(Enum):
+    """The pool's answer to a request."""
+
+    ACCEPTED = auto()  # the first copy from this origin
+    REPEATED = auto()  # this origin brought the request before; the request stays in the pool
+    CONFLICTING = auto()  # the pool holds another request with the same id
+    OVERLOADED = auto()
 
 
 class RoundRobin:
@@ -121,10 +136,10 @@ class PendingRequests:
     its client asks again.
     """
 
-    def __init__(self, context: Context, party_of: Callable[[ClientKey], Party]) -> None:
-        self._context = context
+    def __init__(self, parameters: Parameters, clock: MonotonicClock, party_of: Callable[[ClientKey], Party]) -> None:
+        self._clock = clock
         self._party_of = party_of
-        self._parameters = context.parameters
+        self._parameters = parameters
         self._by_id: OrderedDict[RequestId, PendingRequest] = OrderedDict()  # in order of hearing
         self._unproposed: OrderedDict[RequestId, None] = OrderedDict()  # in order of hearing
         self._turns = RoundRobin()  # the unproposed ones, in the order of proposing
@@ -146,27 +161,24 @@ class PendingRequests:
 
     # --- taking requests in
 
-    def add(self, request: Authenticated[Request], *, origin: ClientKey | ReplicaId) -> bool:
-        """Owe this request's execution; False if it was refused.  One that is known already is still owed."""
+    def add(self, request: Authenticated[Request], *, origin: ClientKey | ReplicaId) -> PoolVerdict:
+        """Owe this request's execution, unless the request conflicts with another or exceeds a limit."""
         request_id = request.message.id
         known = self._by_id.get(request_id)
         if known is not None:
             if known.request.digest != request.digest:
-                self._context.refuse(origin, request, Rejection.CONFLICTING)
-                return False
-            self._context.is_counted = origin not in known.brought_by
-            if origin not in known.brought_by:
-                known.brought_by += (origin,)
+                return PoolVerdict.CONFLICTING
             self._also_wanted_by(origin, known)
-            return True
+            if origin in known.brought_by:
+                return PoolVerdict.REPEATED
+            known.brought_by += (origin,)
+            return PoolVerdict.ACCEPTED
         party = self._party_of(request.message.client)
         is_too_much = party != NAMELESS and self._owes_too_much(party, _size(request))
         if is_too_much or not self._make_room(len(request.payload), origin):
-            self._context.refuse(origin, request, Rejection.OVERLOADED)
-            return False
+            return PoolVerdict.OVERLOADED
         self._insert(request, request_id, origin=origin, proposed=False).brought_by = (origin,)
-        self._context.is_counted = True
-        return True
+        return PoolVerdict.ACCEPTED
 
     def add_proposed(self, requests: Iterable[Authenticated[Request]]) -> None:
         """These are in an accepted proposal of the current view."""
@@ -240,7 +252,7 @@ class PendingRequests:
     @property
     def ready_ns(self) -> int | None:
         """When the first client that rests may be served again; None if no request waits for that."""
-        resting = self.shares.resting(self._context.now_ns)
+        resting = self.shares.resting(self._clock.now_ns)
         waiting = [until_ns for party, until_ns in resting.items() if self._account_of(party).unproposed]
         return min(waiting, default=None)
 
@@ -249,7 +261,7 @@ class PendingRequests:
         if not self.shares.is_contended:
             return set()
         full = [party for party, account in self._accounts.items() if account.in_flight >= _IN_FLIGHT_MAX]
-        return {*self.shares.resting(self._context.now_ns), *full}
+        return {*self.shares.resting(self._clock.now_ns), *full}
 
     def take(self) -> tuple[Authenticated[Request], ...]:
         """Unproposed requests, one of each origin in turn, up to the limits of a batch; they now count as proposed."""
@@ -298,7 +310,7 @@ class PendingRequests:
             if not share[0]:
                 del self._of_origin[gone.origin]
         if oldest is not None and oldest not in by_id:
-            self.oldest_since_ns = self._context.now_ns
+            self.oldest_since_ns = self._clock.now_ns
 
     def on_executed(self, requests: Sequence[Authenticated[Request]], costs: Sequence[int]) -> None:
         """The first of a batch's requests were executed, each with so many bytes of results, or work that took as long.
@@ -362,7 +374,7 @@ class PendingRequests:
         self._unproposed.clear()
         for account in self._accounts.values():
             account.unproposed = 0
-        now_ns = self._context.now_ns
+        now_ns = self._clock.now_ns
         for entry in self._by_id.values():
             entry.heard_ns = now_ns
             entry.shown_ns, entry.held_against = None, False
@@ -375,7 +387,7 @@ class PendingRequests:
         """Note that we relay the request now to the primary, which may not have known it before."""
         entry = self._by_id.get(request.message.id)
         if entry is not None and entry.shown_ns is None:
-            entry.shown_ns = self._context.now_ns
+            entry.shown_ns = self._clock.now_ns
 
     def judge(self, batch: Sequence[Authenticated[Request]], *, in_turn: bool, shown_by_ns: int) -> bool | None:
         """Whether an accepted proposal shows a late primary; None if it shows nothing either way.
@@ -404,7 +416,7 @@ class PendingRequests:
 
     def _may_be_held_back(self, account: Account) -> bool:
         """The primary may let this client wait for others, so its requests say nothing about the primary."""
-        may_rest = self.shares.may_rest_elsewhere(account.party, self._context.now_ns)
+        may_rest = self.shares.may_rest_elsewhere(account.party, self._clock.now_ns)
         is_dear = account.party in self._costs or account.owed >= _IN_FLIGHT_MAX
         return may_rest or (is_dear and self.shares.is_contended)
 
@@ -423,7 +435,7 @@ class PendingRequests:
     def longest_wait_ns(self, requests: Iterable[Authenticated[Request]]) -> int | None:
         """How long the first of these has waited in this view; None: we knew them from their proposal alone."""
         known = [self._by_id.get(request.message.id) for request in requests]
-        waits = [self._context.now_ns - entry.heard_ns for entry in known if entry and entry.origin is not None]
+        waits = [self._clock.now_ns - entry.heard_ns for entry in known if entry and entry.origin is not None]
         return max(waits, default=None)
 
     # --- reading
@@ -468,7 +480,7 @@ class PendingRequests:
             entry.in_flight = entry.size + self._costs.get(account.party, 0)
             account.in_flight += entry.in_flight
             if account.in_flight >= _IN_FLIGHT_MAX and account.dear_since_ns is None:
-                account.dear_since_ns = self._context.now_ns
+                account.dear_since_ns = self._clock.now_ns
 
     def _clear_in_flight(self, entry: PendingRequest) -> None:
         """It is in no proposal any more."""
@@ -504,10 +516,10 @@ class PendingRequests:
         self, request: Authenticated[Request], request_id: RequestId, *, origin: Origin, proposed: bool
     ) -> PendingRequest:
         if not self._by_id:
-            self.oldest_since_ns = self._context.now_ns
+            self.oldest_since_ns = self._clock.now_ns
         party = self._party_of(request.message.client)
         account = self._accounts.get(party) or self._accounts.setdefault(party, Account(party))
-        entry = PendingRequest(request, request_id, _size(request), self._context.now_ns, origin, account, proposed)
+        entry = PendingRequest(request, request_id, _size(request), self._clock.now_ns, origin, account, proposed)
         self._by_id[request_id] = entry
         if not proposed:
             self._set_unproposed(entry)

@@ -1,5 +1,29 @@
-"""The plug-in API of replicated services, the replicated store beneath them, and the built-in key-value service."""
+"""Everything that the author of a replicated service imports; `bft.testing` has the tools for the tests."""
 
-from bft.service.state_machine import ApplicationError, Context, ReadContext, StateMachine
+from bft.protocol.parameters import CLOCK_ERROR_NS
+from bft.service.errors import ApplicationError
+from bft.service.grants import DENIED, Access, Grants
+from bft.service.state_machine import (
+    OPERATION_WORK_MAX,
+    Context,
+    Poll,
+    ReadContext,
+    ReadStore,
+    ReadWriteStore,
+    StateMachine,
+)
 
-__all__ = ["ApplicationError", "Context", "ReadContext", "StateMachine"]
+__all__ = [
+    "CLOCK_ERROR_NS",
+    "DENIED",
+    "OPERATION_WORK_MAX",
+    "Access",
+    "ApplicationError",
+    "Context",
+    "Grants",
+    "Poll",
+    "ReadContext",
+    "ReadStore",
+    "ReadWriteStore",
+    "StateMachine",
+]

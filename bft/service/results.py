@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from bft.messagepack import pack_strict, unpack_bounded
-from bft.service.state_machine import CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX
+from bft.service.errors import CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX
 
 _OK: Final = b"\x00"
 _ERROR: Final = b"\x01"

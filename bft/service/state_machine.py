@@ -1,4 +1,4 @@
-"""The interface between a replicated service and the framework: `StateMachine`, its contexts, its one error type.
+"""The interface between a replicated service and the framework: `StateMachine` and its contexts.
 
 A service is a deterministic function over `ctx.store`.  Everything that it may depend on is in the context and in the
 operation; it keeps nothing between calls except in the store, and reads no clock, randomness or file.
@@ -6,36 +6,14 @@ operation; it keeps nothing between calls except in the store, and reads no cloc
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
-if TYPE_CHECKING:
-    from bft.governance.access_control import Grants
+from bft.service.errors import ApplicationError
+from bft.service.grants import Grants
 
-CODE_LENGTH_MAX: Final = 32
-MESSAGE_LENGTH_MAX: Final = 256
 NO_QUERIES: Final = "no_queries"
+OPERATION_WORK_MAX: Final = 32 << 20  # of one operation or query; see `ReadStore`
 STORE_BYTES_MAX: Final = 1 << 30  # what a service may hold, unless cluster.toml or an administrator says otherwise
-
-
-class ApplicationError(Exception):
-    """A service raises this to refuse an operation: its writes are rolled back, the client gets `code` and `message`.
-
-    `code` is 1..32 printable ASCII characters; a message beyond 256 characters is cut.
-    """
-
-    def __init__(self, code: str, message: str = "") -> None:
-        if not (0 < len(code) <= CODE_LENGTH_MAX and code.isascii() and code.isprintable()):
-            raise ValueError(f"an error code is 1..{CODE_LENGTH_MAX} printable ASCII characters, not {code!r}")
-        super().__init__(code, message)
-        self.code: Final = code
-        # A lone surrogate has no UTF-8 form and would fail when the result is encoded.
-        self.message: Final = message.encode("utf-8", "backslashreplace").decode()[:MESSAGE_LENGTH_MAX]
-
-    def __str__(self) -> str:
-        return f"{self.code}: {self.message}" if self.message else self.code
-
-
-CLOCK_ERROR_NS: Final = 1_500_000_000  # between two readings of the agreed clock, this much less time may have passed
 
 
 class ReadStore(Protocol):
@@ -84,7 +62,7 @@ class _Asked:
     __slots__ = ("client", "client_name", "grants", "version")
     client: bytes  # raw 32-byte Ed25519 public key
     client_name: str  # as its certificate says
-    grants: "Grants | None"  # on keys; None while rights are off, when every client may use every key
+    grants: Grants | None  # on keys; None while rights are off, when every client may use every key
     version: int  # of the service's rules, in force at every replica: see `StateMachine.version`
 
     def require(self, role: str) -> None:
@@ -113,7 +91,7 @@ class Context(_Asked):
         revision: int,
         *,
         lost_revisions: range,
-        grants: "Grants | None" = None,
+        grants: Grants | None = None,
         version: int = 1,
     ) -> None:
         self.store: Final = store
@@ -145,7 +123,7 @@ class ReadContext(_Asked):
         seq: int,
         *,
         lost_revisions: range,
-        grants: "Grants | None" = None,
+        grants: Grants | None = None,
         version: int = 1,
     ) -> None:
         self.store: Final = store

@@ -11,12 +11,13 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.administrators import ADMINISTRATORS_KEY, Administrators, decode, encode_admission
+from bft.governance.administrators import Administrators, decode, encode_admission
 from bft.governance.pending_commands import Proposal, decode_proposals, encode_decision
 from bft.protocol.messages import Authenticated, Batch, ClientKey, Digest, Request, RequestKind, Seq
 from bft.service.results import Ok, decode_result
 from bft.sim.scheduler import SECOND
 from bft.sim.symbolic import symbolic_name
+from bft.state.system_records import SystemRecord
 
 _DECIDES = 0.3  # of a client's requests
 _VALID_NS = 5 * SECOND
@@ -112,10 +113,10 @@ class Decisions:
         if seq <= self._judged_until:
             return None
         self._judged_until = seq
-        ruled = state.get_system(ADMINISTRATORS_KEY), state.get_system(b"rights")
+        ruled = state.records.get(SystemRecord.ADMINISTRATORS), state.records.get(SystemRecord.ACCESS_CONTROL)
         if ruled == self._ruled:
             return None
-        records = [record for _, record in state.range_system(b"proposal/")]
+        records = [record for _, record in state.records.items(SystemRecord.PENDING_COMMAND)]
         done = [proposal for proposal in map(Proposal.decode, records) if proposal.outcome == b"\0"]
         fresh = [proposal for proposal in done if proposal.digest not in self._judged]
         if self._ruled is not None and not fresh:

@@ -22,10 +22,10 @@ from bft.core.effects import (
     TruncateLog,
 )
 from bft.core.events import ClientRequest, Event, Received, Resign, SnapshotSaved, Start, StateDamaged, Tick
-from bft.core.invariants import InvariantViolated
 from bft.core.replica import Replica
-from bft.governance.administrators import ADMINISTRATORS_KEY
+from bft.execution.executor import BatchExecutor
 from bft.governance.versions import UnknownVersion
+from bft.invariants import InvariantViolated
 from bft.protocol.messages import (
     Authenticated,
     Batches,
@@ -51,6 +51,7 @@ from bft.sim.network import Address
 from bft.sim.observed_state import ObservedState
 from bft.sim.scheduler import Scheduler
 from bft.sim.symbolic import Registry, SymbolicAdmission, SymbolicSigner
+from bft.state.system_records import SystemRecord
 from bft.state.trie import MerkleTrie
 
 _INBOX_MAX = 20_000  # of a paused process; more is dropped, as full socket buffers would
@@ -171,7 +172,7 @@ class Host:
         self.clock = self._new_clock()
         self.state = ObservedState(self._store_bytes_max, old_code=self.old_code)
         if self._administrators:
-            self.state.put_system(ADMINISTRATORS_KEY, self._administrators)
+            self.state.records.put(SystemRecord.ADMINISTRATORS, self._administrators)
         self._releases: deque[_Release] = deque()
         self._awaited = 0  # messages wait until so many log entries are durable
         self._written = 0  # so many are to be synced; the rest are late records
@@ -191,12 +192,13 @@ class Host:
                 chance=self._behaviour_random,
                 conspiracy=self._conspiracy,
             )
+        self.executor = BatchExecutor(self._parameters, SymbolicAdmission(self._parameters.begins.seq), self.state)
         core = make(
             id=self.id,
             parameters=self._parameters,
             signer=self._signer,
-            admission=SymbolicAdmission(self._parameters.begins.seq),
-            application=self.state,
+            executor=self.executor,
+            state=self.state,
         )
         self.core = core
         return core

@@ -226,7 +226,7 @@ class Simulation(Carrier):
         """All have the new code now, and nobody is left behind."""
         self.clients[0].upgrade()
         self._settle()
-        versions = {host.core.versions for host in self.correct if host.core is not None}
+        versions = {host.state.versions for host in self.correct if host.core is not None}
         if versions != {UPGRADED}:
             what = f"after the upgrade replicas execute by {', '.join(map(str, versions))}"
             raise Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar, cast
 
-from bft.core.ports import Admitted, RevokedCertificates
+from bft.governance.ports import Admitted, RevokedCertificates
 from bft.messagepack import pack_strict
 from bft.protocol.messages import (
     Authenticated,

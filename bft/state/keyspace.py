@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from sortedcontainers import SortedList
 
-from bft.service.state_machine import ApplicationError, ReadStore
+from bft.service import ApplicationError, ReadStore
 from bft.state.quotas import Excess, Limits, Quotas, Usage
 
 KEY_BYTES_MAX: Final = 4096
@@ -19,7 +19,6 @@ _RANGE_CHUNK_MAX: Final = 128
 _STALE_MAX: Final = 4096  # keys by which the index may be behind after an operation
 
 # --- work: one unit is about 5 ns of processor time, or one byte of a result ------------------------------------------
-OPERATION_WORK_MAX: Final = 32 << 20
 _READ_WORK: Final = 256
 _RANGE_WORK: Final = 1024
 _WRITE_WORK: Final = 2048  # the next checkpoint hashes the key's path, and the disk gets the record

@@ -3,7 +3,8 @@
 import sys
 from typing import Final
 
-from bft.state.keyspace import OPERATION_WORK_MAX, KeySpace
+from bft.service import OPERATION_WORK_MAX
+from bft.state.keyspace import KeySpace
 from bft.state.scrub import Scrub
 from bft.state.trie import Leaf, MerkleTrie
 
@@ -76,8 +77,3 @@ class Store:
             return spaces[leaf.key[:1]].settled(leaf.key, leaf.value)
 
         return Scrub(self._trie, in_use)
-
-    @staticmethod
-    def system_record_in(trie: MerkleTrie, key: bytes) -> bytes | None:
-        """Return a system record of another state than the one in use."""
-        return trie.get(_SYSTEM_PREFIX + key)

@@ -24,8 +24,8 @@ import lmdb
 
 from bft.codec import Limits
 from bft.core.effects import Stable
-from bft.core.invariants import invariant
 from bft.errors import BftError, DataDirectoryError, EnvironmentFailure, ForeignDataError, StorageFailure
+from bft.invariants import invariant
 from bft.protocol.messages import CheckpointCertificate
 from bft.protocol.parameters import Beginning
 from bft.state.trie import MerkleTrie

@@ -18,8 +18,8 @@ from typing import Any
 
 from bft.execution.replicated_state import ReplicatedState
 from bft.messagepack import pack_strict, unpack
+from bft.service import StateMachine
 from bft.service.loader import load_service, parts_of
-from bft.service.state_machine import StateMachine
 from bft.testing.harness import grant
 
 _CLIENTS = 3  # operations come from these in turn

@@ -6,9 +6,10 @@ from typing import Final
 
 from bft import errors
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.access_control import ROOT, encode_order
+from bft.governance.access_control import encode_order
+from bft.service import ApplicationError, Context, ReadContext, StateMachine
+from bft.service.grants import ROOT
 from bft.service.results import Ok, decode_result
-from bft.service.state_machine import ApplicationError, Context, ReadContext, StateMachine
 
 SECOND: Final = 10**9
 

@@ -5,8 +5,7 @@ Operations are lines of text, so that `bft call` can send them: `open NAME`, `de
 belongs to the client that opened it.
 """
 
-from bft.service import ApplicationError, Context, StateMachine
-from bft.service.state_machine import ReadWriteStore
+from bft.service import ApplicationError, Context, ReadWriteStore, StateMachine
 
 CENTRAL_BANK = "central-bank"  # as the CA certified it
 _OWNER, _BALANCE = b"owner/", b"balance/"

@@ -30,9 +30,8 @@ import bft
 from bft.config import Address, ClusterConfig, ReplicaEntry, load_cluster
 from bft.errors import VerificationFailed
 from bft.protocol.parameters import Parameters
-from bft.service import ApplicationError, Context, StateMachine
+from bft.service import ApplicationError, Context, ReadWriteStore, StateMachine
 from bft.service.results import Ok
-from bft.service.state_machine import ReadWriteStore
 
 COMMIT, ABORT = b"commit", b"abort"
 _ACCOUNT, _PROMISE, _DECISION, _DONE, _HOME = b"account/", b"promise/", b"decision/", b"done/", b"home"

@@ -10,6 +10,7 @@ from bft.core.events import ClientRequest, Event, Instant, Received, Resign, Sna
 from bft.core.new_view import headers
 from bft.core.quorum import Quorums
 from bft.core.replica import Replica
+from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue, encode_put
 from bft.protocol.messages import (
@@ -137,8 +138,8 @@ class Stage:
             id=self._me,
             parameters=self._parameters,
             signer=self._signers[self._me],
-            admission=SymbolicAdmission(),
-            application=ReplicatedState(KeyValue()),
+            executor=BatchExecutor(self._parameters, SymbolicAdmission(), state := ReplicatedState(KeyValue())),
+            state=state,
         )
 
     def do_state(self, a: Arguments) -> list[str]:

@@ -201,7 +201,7 @@ def break_cluster(home: Path) -> None:
 
 
 def upgrade_cluster(home: Path) -> None:
-    edit(home / "cluster.toml", "epoch = 0", 'epoch = 0\nexecution = "2.1"')
+    edit(home / "cluster.toml", 'ca = "ca.crt"', 'ca = "ca.crt"\nexecution = "2.1"')
 
 
 def damage_data(home: Path) -> None:

@@ -13,7 +13,6 @@ from bft.client.identity import load_identity
 from bft.codec import Query, Watch, encode_body, encode_frame
 from bft.errors import ExitCode, NoQuorum
 from bft.kv import encode_get
-from bft.node.status import status_of
 from bft.ops import observation
 from bft.ops.certificates import CertificateRegistry
 from bft.storage.backup import open_certificate
@@ -81,10 +80,10 @@ async def test_the_command_tells_the_cluster_and_mends_a_ca_directory_that_is_an
     assert f"`bft ca revoke {tmp_path}` tells it" in capfd.readouterr().err
     async with running_cluster(tmp_path) as nodes:
         assert await revoke() == ExitCode.OK
-        await until(lambda: all(len(node.core.revoked) == 1 for node in nodes))
+        await until(lambda: all(len(node.executor.orders.revocations.serials) == 1 for node in nodes))
         latest.unlink()
         assert await revoke("eve") == ExitCode.OK
-        await until(lambda: all(len(node.core.revoked) == 2 for node in nodes))
+        await until(lambda: all(len(node.executor.orders.revocations.serials) == 2 for node in nodes))
         for name in ("alice", "eve"):
             with pytest.raises(bft.NotAuthorised, match="revoked"):
                 async with bft.connect(tmp_path, identity=name, timeout=60):
@@ -102,7 +101,7 @@ async def test_an_old_copy_of_the_ca_whose_list_has_the_higher_number_lets_nobod
         sign(tmp_path, "eve")
         command = ["ca", "revoke", str(tmp_path), "mallory", "--as", "bob"]
         assert await asyncio.to_thread(main.run, command) == ExitCode.OK
-        await until(lambda: all(len(node.core.revoked) == 3 for node in nodes))
+        await until(lambda: all(len(node.executor.orders.revocations.serials) == 3 for node in nodes))
 
 
 async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_path, monkeypatch, capfd):
@@ -112,7 +111,7 @@ async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as client:
 
         async def findings() -> str:
-            documents = {node.config.entry.admin: json.dumps(status_of(node)) for node in nodes}
+            documents = {node.config.entry.admin: json.dumps(node.status()) for node in nodes}
             monkeypatch.setattr(observation, "fetch_json", lambda address, _: json.loads(documents[address]))
             await asyncio.to_thread(main.run, ["doctor", str(tmp_path)])
             told: str = capfd.readouterr().out
@@ -122,7 +121,7 @@ async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_
         revocations = sign(tmp_path, "alice")
         assert f"`bft ca revoke {tmp_path}` tells it" in await findings()
         await Admin(client).revoke(revocations)
-        await until(lambda: all(node.core.revoked for node in nodes))
+        await until(lambda: all(node.executor.orders.revocations.serials for node in nodes))
         assert "revoke" not in await findings()
         (tmp_path / "ca" / "revoked.crl").unlink()
         assert f"the next `bft ca revoke {tmp_path}` takes it over" in await findings()
@@ -187,7 +186,7 @@ async def test_a_replica_that_was_away_shuts_out_whom_the_state_that_it_fetches_
         for number in range(40):
             await client.put(b"k%d" % number, b"v")
         late = await stack.enter_async_context(running(replica_config(tmp_path, 3)))
-        await until(lambda: len(late.core.revoked) == 1)
+        await until(lambda: len(late.executor.orders.revocations.serials) == 1)
         assert late.counters.executed_batches < 40
         reader = StateReader(
             late.config.cluster,

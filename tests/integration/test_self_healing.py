@@ -66,15 +66,15 @@ async def test_a_value_that_changed_in_memory_is_found_by_the_scrub_and_repaired
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         await client.register()
         await fill(client, 2 * INTERVAL)
-        await until(lambda: agree(nodes) and all(node.scrubs["memory"] for node in nodes))
-        assert [node.scrubs["memory_damaged"] for node in nodes] == [0] * 4
+        await until(lambda: agree(nodes) and all(node.status()["scrubs"]["memory"] for node in nodes))
+        assert [node.status()["scrubs"]["memory_damaged"] for node in nodes] == [0] * 4
         held = nodes[2]._state._store.application
         key = application_key(stored_key(b"k3"))
         sound = held._data[key]
         held._data[key] = sound[:-1] + bytes([sound[-1] ^ 1])
         await until(lambda: nodes[2].counters.divergences == 1 and not nodes[2].core.repairing)
         assert held._data[key] == sound
-        assert nodes[2].scrubs["memory_damaged"] == 1
+        assert nodes[2].status()["scrubs"]["memory_damaged"] == 1
         await fill(client, 2 * INTERVAL)
         await until(lambda: agree(nodes))
 
@@ -123,8 +123,10 @@ async def test_a_bit_that_flips_in_the_saved_state_on_disk_is_found_and_written_
         await client.register()
         await client.call(encode_put(b"key", value))
         await fill(client, 3 * INTERVAL)
-        await until(lambda: agree(nodes) and nodes[2].saved_seq >= INTERVAL and nodes[2].scrubs["saved"] > 1)
-        assert [node.scrubs["saved_damaged"] for node in nodes] == [0] * 4
+        await until(
+            lambda: agree(nodes) and nodes[2].saved_seq >= INTERVAL and nodes[2].status()["scrubs"]["saved"] > 1
+        )
+        assert [node.status()["scrubs"]["saved_damaged"] for node in nodes] == [0] * 4
         file = replica_config(tmp_path, 2).data / "state" / "data.mdb"
         with structlog.testing.capture_logs() as said:
             content = file.read_bytes()
@@ -133,7 +135,7 @@ async def test_a_bit_that_flips_in_the_saved_state_on_disk_is_found_and_written_
                     disk.seek(found.end() - 1)
                     disk.write(b"D")
             await until(lambda: any(line["event"] == "the saved state was written anew" for line in said))
-        assert nodes[2].scrubs["saved_damaged"] == 1
+        assert nodes[2].status()["scrubs"]["saved_damaged"] == 1
         await fill(client, 3 * INTERVAL)
         await until(lambda: agree(nodes))
         session, number = client.session, client.number

@@ -41,6 +41,7 @@ _RIGHTS = "bft/governance/access_control.py"
 _STATE = "bft/execution/replicated_state.py"
 _KEY_VALUE = "bft/kv/service.py"
 _KEY_SPACE = "bft/state/keyspace.py"
+_GRANTS = "bft/service/grants.py"
 _QUOTAS = "bft/state/quotas.py"
 _PERMISSIONS = "bft/kv/permissions.py"
 
@@ -319,7 +320,7 @@ MUTANTS = (
         "if number > session.prefix_given(request) + self._parameters.session_window:",
         "if False:",
     ),
-    Mutant("sessions are not part of the state", _EXECUTION, "        self.sessions.flush(self._application)\n", ""),
+    Mutant("sessions are not part of the state", _EXECUTION, "        self.sessions.flush(self.state.records)\n", ""),
     Mutant(
         "the agreed clock may run backwards",
         _EXECUTION,
@@ -412,8 +413,8 @@ MUTANTS = (
     Mutant(
         "a batch may record evidence that proves nothing",
         _ORDERING,
-        "proves(evidence, quorums, parameters) and not convictions.precede(seq, evidence.accused)",
-        "not convictions.precede(seq, evidence.accused)",
+        "proves(evidence, quorums, parameters) and convictions.get(evidence.accused, seq) >= seq",
+        "convictions.get(evidence.accused, seq) >= seq",
     ),
     Mutant(
         "an old list takes the place of the latest",
@@ -509,7 +510,7 @@ MUTANTS = (
     Mutant(
         "administrators: approvals count after those who decide have changed",
         _PROPOSALS,
-        "            elif not proposal.outcome:\n                self.close(proposal, _VOID, application)\n",
+        "            elif not proposal.outcome:\n                self.close(proposal, _VOID, records)\n",
         "",
     ),
     Mutant(
@@ -521,7 +522,7 @@ MUTANTS = (
     Mutant(
         "administrators: a restart forgets the proposals",
         _ORDERS,
-        "        self.proposals.load(self._application)\n",
+        "        self.proposals.load(self._records)\n",
         "",
     ),
     Mutant("long lists cost nothing", _ORDERS, "_COST_OF_A_LIST * len(order)", "0"),
@@ -730,8 +731,8 @@ MUTANTS = (
     Mutant(
         "a replica that executes late does not compare its state",
         _REPLICA,
-        "        self._repair_if_diverged()\n        self._execution.trim_archive(",
-        "        self._execution.trim_archive(",
+        "        self._repair_if_diverged()\n        self._execution.archive.trim(",
+        "        self._execution.archive.trim(",
     ),
     Mutant(
         "executed requests still use up their client's share",
@@ -786,7 +787,7 @@ MUTANTS = (
     Mutant(
         "a restart or a state transfer forgets the revoked certificates",
         _ORDERS,
-        "        self.revocations.load(self._application, self._admission)\n",
+        "        self.revocations.load(self._records, self._admission)\n",
         "",
     ),
     Mutant(
@@ -798,13 +799,13 @@ MUTANTS = (
     Mutant(
         "a restart or a state transfer forgets that the epoch ended",
         _ORDERS,
-        "        self.succession.load(self._application)\n",
+        "        self.succession.load(self._records)\n",
         "",
     ),
     Mutant(
         "a restart or a state transfer forgets the convictions",
         _EXECUTION,
-        "        self.convictions.load(self._application)\n",
+        "        self.convictions.load(self.state.records)\n",
         "",
     ),
     Mutant(
@@ -840,13 +841,13 @@ MUTANTS = (
     ),
     Mutant(
         "rights: a range may pass over the end of its permission",
-        _RIGHTS,
+        _GRANTS,
         "return last is None or (end is not None and end <= last)",
         "return last is None or end is None or start < last",
     ),
     Mutant(
         "rights: the gap between two permissions is granted",
-        _RIGHTS,
+        _GRANTS,
         "if starts and (last is None or start <= last):",
         "if starts:",
     ),
@@ -883,7 +884,12 @@ MUTANTS = (
         "            if length > len(key):\n                return\n",
         "",
     ),
-    Mutant("rights: a restored cluster begins without them", _STATE, "    system_key(_RIGHTS_KEY),\n", ""),
+    Mutant(
+        "rights: a restored cluster begins without them",
+        "bft/state/system_records.py",
+        'b"rights", _KEPT',
+        'b"rights", _DROPPED',
+    ),
     Mutant("the store's limit stays the initial one", _STATE, "self._rights.store_bytes_max or ", ""),
     Mutant("the store's limit may be any number", _RIGHTS, " or not 0 < bytes_max <= STORE_LIMIT_MAX", ""),
     Mutant("the store's limit is not in the state", _RIGHTS, "quotas, self.store_bytes_max]", "quotas, None]"),
@@ -923,7 +929,7 @@ MUTANTS = (
     Mutant(
         "audit: everybody sees who changed what",
         "bft/governance/admin_commands.py",
-        "if not self._application.may_change_rights(self._ruler(by), is_administrator=by.is_administrator):",
+        "if not self._state.may_change_rights(self._ruler(by), is_administrator=by.is_administrator):",
         "if not by.name:",
     ),
     Mutant(
@@ -1002,13 +1008,13 @@ MUTANTS = (
     Mutant(
         "a replica votes for rules that it does not know",
         _EXECUTION,
-        "            and self._application.knows(upgrade)\n",
+        "            and self.state.knows(upgrade)\n",
         "",
     ),
     Mutant(
         "a backup votes for an upgrade that it refuses",
         _REPLICA,
-        " or self._execution.is_early(batch):",
+        " or is_refused:",
         ":",
     ),
     Mutant(

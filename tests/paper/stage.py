@@ -8,6 +8,7 @@ from bft.core import effects
 from bft.core.events import ClientRequest, Instant, Received, Start, Tick
 from bft.core.new_view import headers
 from bft.core.replica import Replica
+from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue
 from bft.protocol.messages import (
@@ -35,6 +36,11 @@ from bft.sim.symbolic import ClientSigner, Registry, SymbolicAdmission, Symbolic
 CLIENT = b"c" * 32
 
 
+def executor_of(replica: Replica) -> BatchExecutor:
+    assert isinstance(replica._executor, BatchExecutor)
+    return replica._executor
+
+
 class Stage:
     """One real replica core and handles to sign as anybody else."""
 
@@ -59,9 +65,13 @@ class Stage:
             id=self.me,
             parameters=self.parameters,
             signer=self.signers[self.me],
-            admission=SymbolicAdmission(),
-            application=ReplicatedState(self._service),
+            executor=BatchExecutor(self.parameters, SymbolicAdmission(), state := ReplicatedState(self._service)),
+            state=state,
         )
+
+    @property
+    def executor(self) -> BatchExecutor:
+        return executor_of(self.replica)
 
     # --- driving
 

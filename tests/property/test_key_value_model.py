@@ -9,8 +9,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from bft import kv
 from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range
+from bft.service import CLOCK_ERROR_NS
 from bft.service.results import Error, Ok
-from bft.service.state_machine import CLOCK_ERROR_NS
 from tests.unit.kv.kv_client import SECOND, Client
 
 HISTORY = 150

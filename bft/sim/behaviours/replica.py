@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable
 
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.events import Event, Instant, Received, Start
-from bft.core.ports import Admission, Application, Signer
+from bft.core.ports import Executor, Signer, TransferableState
 from bft.core.replica import Replica
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Authenticated, Batch, Evidence, Prepare, ReplicaId
 from bft.protocol.parameters import Parameters
-from bft.service.state_machine import Poll, StateMachine
+from bft.service import Poll, StateMachine
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.conspiracy import Conspiracy
@@ -31,13 +31,13 @@ class ByzantineReplica(Replica):
         id: ReplicaId,  # noqa: A002 - the paper's word
         parameters: Parameters,
         signer: Signer,
-        admission: Admission,
-        application: Application,
+        executor: Executor,
+        state: TransferableState,
         behaviour: Behaviour,
         chance: random.Random,
         conspiracy: Conspiracy | None = None,
     ) -> None:
-        super().__init__(id=id, parameters=parameters, signer=signer, admission=admission, application=application)
+        super().__init__(id=id, parameters=parameters, signer=signer, executor=executor, state=state)
         self._behaviour = behaviour
         self._chance = chance
         self._conspiracy = conspiracy

@@ -6,8 +6,7 @@ from bft.core.effects import Rejection, SendReply
 from bft.core.events import ClientRequest, Instant, Received
 from bft.protocol.messages import Batch, Batches, Bodies, CertifiedBatch, Prepare, Proposal, Reply, Status
 from bft.protocol.parameters import SECOND
-from bft.service import Context, StateMachine
-from bft.service.state_machine import CLOCK_ERROR_NS, ReadStore
+from bft.service import CLOCK_ERROR_NS, Context, ReadStore, StateMachine
 from tests.paper.stage import Stage, executed, rejections, sent
 from tests.unit.core.cluster import Cluster
 
@@ -66,7 +65,7 @@ class Backup(Stage):
 
     @property
     def agreed_ns(self) -> int:
-        return self.replica._execution.time_ns
+        return self.replica._executor.time_ns
 
     def status(self, replica: int, *, ahead_ns: int) -> None:
         """A peer that has executed as far says how late it is."""
@@ -150,12 +149,12 @@ def test_a_wall_clock_that_steps_does_not_move_the_agreed_clock() -> None:
     """All clocks were an hour ahead for one write, and leases of 3 s were held for an hour."""
     primary = Stage(n=4, me=0)
     primary.commit_batch(1)
-    begun_ns = primary.replica._execution.time_ns
+    begun_ns = primary.replica._executor.time_ns
     primary.now = Instant(primary.now.monotonic_ns, primary.now.wall_ns + HOUR)
     primary.commit_batch(2)
     primary.now = Instant(primary.now.monotonic_ns + 3 * SECOND, primary.now.wall_ns - HOUR + 3 * SECOND)
     primary.commit_batch(3)
-    assert primary.replica._execution.time_ns - begun_ns == 3 * SECOND
+    assert primary.replica._executor.time_ns - begun_ns == 3 * SECOND
 
 
 def test_a_batch_that_took_long_makes_the_clock_run_slow(backup: Backup) -> None:
@@ -224,7 +223,7 @@ def test_a_liar_cannot_make_a_restarted_replica_tell_too_early_a_time(backup: Ba
 def test_a_restarted_primary_does_not_propose_before_it_knows_how_much_time_has_passed() -> None:
     primary = Stage(n=4, me=0)
     primary.commit_batch(1)
-    begun_ns = primary.replica._execution.time_ns
+    begun_ns = primary.replica._executor.time_ns
     primary.wait(HOUR)
     primary.restart()
     late, right = (Status(0, True, 1, 0, 1, (), begun_ns + passed_ns) for passed_ns in (0, HOUR))
@@ -238,7 +237,7 @@ def test_a_restarted_primary_does_not_propose_before_it_knows_how_much_time_has_
 def test_a_restarted_primary_does_not_wait_for_ever_for_a_dead_replica_to_tell_the_time() -> None:
     primary = Stage(n=4, me=0)
     primary.commit_batch(1)
-    begun_ns = primary.replica._execution.time_ns
+    begun_ns = primary.replica._executor.time_ns
     primary.restart()
     primary.receive(3, Status(0, True, 1, 0, 1, (), begun_ns + HOUR))
     primary.step(ClientRequest(primary.request(2)))
@@ -289,12 +288,12 @@ def restart(cluster: Cluster, replica: int) -> None:
 def test_a_primary_that_restarts_after_an_idle_hour_has_not_lost_the_hour() -> None:
     cluster = Cluster(4)
     cluster.order(1)
-    begun_ns = cluster.stages[0].replica._execution.time_ns
+    begun_ns = cluster.stages[0].replica._executor.time_ns
     cluster.pass_time(60 * SECOND)
     restart(cluster, 0)
     cluster.order(2)
     assert cluster.executed == [2] * 4
-    assert cluster.stages[0].replica._execution.time_ns - begun_ns >= 59 * SECOND
+    assert cluster.stages[0].replica._executor.time_ns - begun_ns >= 59 * SECOND
 
 
 def test_a_liar_cannot_make_a_correct_primary_propose_a_reading_that_is_refused() -> None:
@@ -305,7 +304,7 @@ def test_a_liar_cannot_make_a_correct_primary_propose_a_reading_that_is_refused(
     now_ns = cluster.stages[0].replica._clock.read_ns()
     cluster.tell(0, Received(3, Status(0, True, 1, 0, 1, (), 1)))
     cluster.order(2)
-    assert cluster.stages[0].replica._execution.time_ns >= now_ns
+    assert cluster.stages[0].replica._executor.time_ns >= now_ns
 
 
 def test_a_cluster_whose_hosts_boot_one_after_the_other_keeps_its_primary() -> None:

@@ -51,7 +51,7 @@ def test_a_primary_that_recovers_from_a_snapshot_alone_proposes_behind_it() -> N
 
 
 def state_of(stage: Stage) -> ReplicatedState:
-    application = stage.replica._application
+    application = stage.executor.state
     assert isinstance(application, ReplicatedState)
     return application
 

@@ -18,7 +18,7 @@ class Backup:
 
     def __init__(self, batch_requests_max: int = 256) -> None:
         self._context = new_context(request_timeout_ns=SECOND, batch_requests_max=batch_requests_max)
-        self.pending = PendingRequests(self._context, lambda client: client)
+        self.pending = PendingRequests(self._context.parameters, self._context, lambda client: client)
         self.detector = SlowPrimaryDetector(self._context, self.pending)
         self._seq = 0
         self._number = 0

@@ -171,7 +171,7 @@ def test_a_distant_laggard_gets_a_state_beside_a_peer_that_sends_no_nodes() -> N
 
 def states_kept(donor: Donor) -> int:
     """How many checkpoints the replica still holds the state of."""
-    application: Any = donor.replica._application
+    application: Any = donor.executor.state
     return sum(application.root_at(seq) is not None for seq in range(donor.replica.last_executed + 1))
 
 

@@ -10,7 +10,7 @@ from bft import kv
 from bft.client import Change, Read, Result
 from bft.errors import ApplicationError, Compacted
 from bft.etcd.gateway import Gateway
-from bft.service.state_machine import ApplicationError as Refusal
+from bft.service import ApplicationError as Refusal
 from bft.testing import Desk
 
 

@@ -6,6 +6,7 @@ from bft.core.effects import Accepted, Convicted, EvidenceFound, Executed, Persi
 from bft.core.events import ClientRequest
 from bft.core.replica import Replica
 from bft.execution.convictions import Convictions
+from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue
 from bft.protocol.messages import (
@@ -64,28 +65,28 @@ def test_more_evidence_than_fits_a_batch_is_refused(backup: Stage) -> None:
 
 def test_a_second_proof_against_a_replica_changes_nothing() -> None:
     stage, application, convictions = Stage(n=4, me=1), ReplicatedState(KeyValue()), Convictions()
-    assert convictions.record(proof(stage), seq=5, application=application)
+    assert convictions.record(proof(stage), seq=5, records=application.records)
     root = application.root()
-    assert not convictions.record(proof(stage, seq=9), seq=6, application=application)
-    assert (application.root(), list(convictions)) == (root, [(3, 5)])
+    assert not convictions.record(proof(stage, seq=9), seq=6, records=application.records)
+    assert (application.root(), list(convictions.items())) == (root, [(3, 5)])
 
 
 def test_a_replica_that_transfers_the_state_learns_who_is_convicted() -> None:
     stage, application, learnt = Stage(n=4, me=1), ReplicatedState(KeyValue()), Convictions()
-    Convictions().record(proof(stage), seq=5, application=application)
-    learnt.load(application)
-    assert list(learnt) == [(3, 5)]
+    Convictions().record(proof(stage), seq=5, records=application.records)
+    learnt.load(application.records)
+    assert list(learnt.items()) == [(3, 5)]
 
 
 def test_a_replica_that_starts_from_a_snapshot_knows_who_is_convicted() -> None:
     stage, application = Stage(n=4, me=1), ReplicatedState(KeyValue())
-    Convictions().record(proof(stage), seq=5, application=application)
+    Convictions().record(proof(stage), seq=5, records=application.records)
     restarted = Replica(
         id=1,
         parameters=stage.parameters,
         signer=stage.signers[1],
-        admission=SymbolicAdmission(),
-        application=application,
+        executor=BatchExecutor(stage.parameters, SymbolicAdmission(), state := application),
+        state=state,
     )
     restarted.recover([], GENESIS)
     assert restarted.convictions == {3: 5}

@@ -16,6 +16,7 @@ from bft.service import ApplicationError, Context, ReadContext, StateMachine
 from bft.service.results import Error, Ok, decode_result, encode_error, encode_ok
 from bft.state.keyspace import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from bft.state.store import application_key
+from bft.state.system_records import SystemRecord
 from bft.state.trie import verify_proof
 
 CLIENT = b"\x07" * 32
@@ -364,7 +365,7 @@ def test_keys_that_come_and_go_are_not_remembered_when_nobody_asks_for_a_range(b
 
 @pytest.mark.parametrize("key", [b"secret", b"ssecret", b"s", b"\x00", b"\xffsecret", b"../ssecret"])
 def test_no_application_key_reaches_a_system_record(bench, key):
-    bench.state.put_system(b"secret", b"of the framework")
+    bench.state.records.put(SystemRecord.SESSION, b"of the framework", b"secret")
 
     def attack(ctx):
         assert ctx.store.get(key) is None
@@ -373,27 +374,21 @@ def test_no_application_key_reaches_a_system_record(bench, key):
         return b"".join(value for _, value in ctx.store.range())
 
     assert bench.run(attack) == Ok(b"")
-    assert bench.state.get_system(b"secret") == b"of the framework"
+    assert bench.state.records.get(SystemRecord.SESSION, b"secret") == b"of the framework"
 
 
 def test_an_unbounded_range_of_the_application_ends_before_the_system_records(bench):
-    bench.state.put_system(b"a", b"system")
+    bench.state.records.put(SystemRecord.SESSION, b"system", b"a")
     bench.put(b"\xff" * 64, b"application")
     assert bench.ask(lambda ctx: b"".join(v for _, v in ctx.store.range(reverse=True))) == Ok(b"application")
 
 
 def test_system_records_are_part_of_the_root(bench):
     before = bench.state.checkpoint(1)
-    bench.state.put_system(b"session", b"x")
+    bench.state.records.put(SystemRecord.SESSION, b"x", b"session")
     changed = bench.state.checkpoint(2)
-    bench.state.put_system(b"session", None)
+    bench.state.records.put(SystemRecord.SESSION, None, b"session")
     assert changed != before == bench.state.checkpoint(3)
-
-
-def test_a_system_range_yields_its_prefix_in_order(bench):
-    for key in (b"s/2", b"t", b"s/1", b"r", b"s/"):
-        bench.state.put_system(key, b"v")
-    assert [key for key, _ in bench.state.range_system(b"s/")] == [b"s/", b"s/1", b"s/2"]
 
 
 # --- checkpoints ----------------------------------------------------------------------------------
@@ -443,12 +438,12 @@ def test_a_key_is_provable_against_a_checkpoint(bench):
 def test_a_snapshot_restores_the_same_state(bench):
     for i in range(30):
         bench.put(b"key-%d" % i, b"v")
-    bench.state.put_system(b"session", b"x")
+    bench.state.records.put(SystemRecord.SESSION, b"x", b"session")
     root = bench.state.checkpoint(10)
     other = Bench()
     other.put(b"left over", b"v")
     assert other.state.restore(10, bench.state.snapshot_items(10)) == root == other.state.root_at(10)
-    assert other.state.get_system(b"session") == b"x"
+    assert other.state.records.get(SystemRecord.SESSION, b"session") == b"x"
     assert other.ask(lambda ctx: b"".join(k for k, _ in ctx.store.range(limit=2))) == Ok(b"key-0key-1")
 
 

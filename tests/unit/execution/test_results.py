@@ -9,6 +9,7 @@ from bft.core.effects import SendReply
 from bft.core.events import ClientRequest
 from bft.kv import Range, encode_events, encode_get, encode_put, encode_txn
 from bft.protocol.messages import Authenticated, Proposal, ReplyStatus, Request
+from bft.state.system_records import SystemRecord
 from tests.paper.stage import Stage, sent
 from tests.unit.core.requests import operation, outcomes, register
 
@@ -54,7 +55,7 @@ def test_every_record_of_the_state_fits_into_a_state_chunk() -> None:
     """Otherwise the cached results of one client could keep a laggard from transferring the state for ever."""
     stage, _ = results_of_a_bundle_of_gets(8)
     limit = Limits.of(stage.parameters).peer[MessageType.STATE_CHUNK]
-    records = stage.replica._application.range_system(b"")
+    records = [record for kind in SystemRecord for record in stage.executor.state.records.items(kind)]
     assert max(len(value) for _, value in records) <= limit
 
 

@@ -8,12 +8,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft.codec import Limits, MessageType
+from bft.core.ports import Disposition
 from bft.execution.replicated_state import ReplicatedState
-from bft.execution.sessions import Disposition, Session, Sessions
+from bft.execution.sessions import Session, Sessions
 from bft.kv import KeyValue
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.scheduling.fair_share import NAMELESS
+from bft.state.system_records import SystemRecord
 from tests.paper.stage import CLIENT, Stage
 from tests.unit.core import requests
 
@@ -281,9 +283,9 @@ def test_the_table_comes_out_of_the_replicated_state_as_it_went_in(numbers: list
         if sessions.judge(request(session, number)) is Disposition.FRESH:
             execute(sessions, session, request(session, number), position=position << 16)
     state = ReplicatedState(KeyValue())
-    sessions.flush(state)
+    sessions.flush(state.records)
     copy = table(session_window=16)
-    copy.load(state)
+    copy.load(state.records)
     assert copy.find(request(session, 1)) == session
 
 
@@ -306,8 +308,8 @@ def test_the_record_of_a_session_fits_into_an_answer_of_state_transfer() -> None
         outcome = Outcome(CLIENT, session.id, number, bytes(32), 1, ReplyStatus.EXECUTED, empty_results)
         sessions.record(session, number, outcome, acked=0, position=(number + 1) << 16)
     state = ReplicatedState(KeyValue())
-    sessions.flush(state)
-    ((_, record),) = state.range_system(b"session/")
+    sessions.flush(state.records)
+    ((_, record),) = state.records.items(SystemRecord.SESSION)
     assert len(record) < Limits.of(parameters).peer[MessageType.STATE_CHUNK]
 
 
@@ -315,9 +317,9 @@ def test_closed_sessions_are_part_of_the_state() -> None:
     sessions, state = table(sessions_per_client_max=2), ReplicatedState(KeyValue())
     for nonce in (1, 2, 3):
         opened(sessions, nonce=nonce, position=nonce << 16)
-    sessions.flush(state)
+    sessions.flush(state.records)
     restored = table(sessions_per_client_max=2)
-    restored.load(state)
+    restored.load(state.records)
     assert restored.open(register(1), name="x", serial=1, position=9 << 16, time_ns=0) is None
 
 

@@ -9,6 +9,7 @@ from bft.execution.replicated_state import ReplicatedState, restored_content
 from bft.governance.access_control import STORE_LIMIT_MAX, encode_order
 from bft.service.results import Error, Ok, decode_result
 from bft.service.state_machine import STORE_BYTES_MAX
+from bft.state.system_records import SystemRecord
 from tests.unit.kv.kv_client import SECOND, Client
 
 NO_SPACE = Error("no_space", "the store is full: delete something, or have an administrator raise its limit")
@@ -97,7 +98,7 @@ def test_a_replica_that_restarts_before_the_first_operation_has_the_configured_l
     """It went on with the default, and so with another state than the others."""
     state, restarted = ReplicatedState(kv.KeyValue()), ReplicatedState(kv.KeyValue())
     state.initial_store_bytes_max = restarted.initial_store_bytes_max = 5000
-    state.put_system(b"session", b"of a client that has only registered")
+    state.records.put(SystemRecord.SESSION, b"of a client that has only registered", b"session")
     state.checkpoint(1)
     restarted.restore(1, state.snapshot_items(1))
     assert restarted.store_bytes_max == 5000

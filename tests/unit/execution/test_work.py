@@ -12,9 +12,9 @@ from bft import kv
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue
 from bft.protocol.parameters import Parameters
-from bft.service import Context, StateMachine
+from bft.service import OPERATION_WORK_MAX, Context, StateMachine
 from bft.service.results import Error, Ok, decode_result
-from bft.state.keyspace import OPERATION_WORK_MAX
+from bft.state.system_records import SystemRecord
 
 REQUEST_BYTES_MAX = Parameters(n=4).request_bytes_max
 RESULT_BYTES_MAX = Parameters(n=4).result_bytes_max
@@ -234,9 +234,9 @@ def test_keys_expire_after_an_operation_that_did_too_much():
 
 def test_the_framework_may_always_read_its_own_records():
     state = ReplicatedState(KeyValue())
-    state.put_system(b"k", bytes(OPERATION_WORK_MAX))
+    state.records.put(SystemRecord.SESSION, bytes(OPERATION_WORK_MAX), b"k")
     for _ in range(20):
-        assert state.get_system(b"k")
+        assert state.records.get(SystemRecord.SESSION, b"k")
 
 
 def test_the_largest_transaction_on_large_values_is_within_the_limit():

@@ -13,7 +13,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from bft.execution.executor import Execution
+from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState, restored_content
 from bft.governance.access_control import Rights, encode_order
 from bft.kv import (
@@ -41,15 +41,15 @@ from bft.kv import (
 )
 from bft.kv.types import OF_LEASE
 from bft.node.identity import CertificateAdmission
-from bft.protocol.messages import Batch, CertifiedBatch, Commit, Outcome, ReplyStatus, Request, RequestKind
+from bft.protocol.messages import Batch, Outcome, ReplyStatus, Request, RequestKind
+from bft.protocol.parameters import Parameters
 from bft.service import ApplicationError, Context, StateMachine
 from bft.service.results import Error, Ok, decode_result
-from bft.sim.symbolic import ClientSigner, Registry, SymbolicSigner
+from bft.sim.symbolic import ClientSigner, Registry
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, InvalidCertificate, der_of_pem, verify_certificate
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
-from tests.unit.core.parts import new_context
 
 CLUSTER = "test-0badcafe"
 DAY_NS = 86_400 * 10**9
@@ -110,8 +110,8 @@ class Cluster:
         self.now_ns = int(authority.certificate.not_valid_before_utc.timestamp()) * 10**9 + 2 * DAY_NS
         self.state = state or ReplicatedState(service)
         self._admission = CertificateAdmission(Domain(CLUSTER, 0), self._ca)
-        self._execution = Execution(new_context(), self._admission, self.state)
-        self._later: tuple[ReplicatedState, Execution] | None = None
+        self._execution = BatchExecutor(Parameters(n=4), self._admission, self.state)
+        self._later: tuple[ReplicatedState, BatchExecutor] | None = None
         if state is not None:
             self._execution.adopt(CHECKPOINT)
             self.now_ns += 10**9  # the clients register anew
@@ -124,18 +124,16 @@ class Cluster:
 
     def order(self, name: str, *operations: bytes, kind: RequestKind = RequestKind.APPLICATION) -> Outcome:
         """The outcome of a request in a batch of its own."""
-        seq = self._execution.last_executed + 1
         is_first = kind is RequestKind.REGISTER
         client = KEYS[name].public.raw
         self._numbers[name] += not is_first
         number = self.now_ns if is_first else self._numbers[name]
         request = Request(client, 0 if is_first else self.sessions.get(name, 7), number, 0, kind, operations)
         batch = Batch(self.now_ns, (ClientSigner(Registry(4), client).sign(request),))
-        commit = SymbolicSigner(Registry(4), 0).sign(Commit(0, seq, batch.digest, 0))
-        (outcome,) = self._execution.execute(CertifiedBatch(batch, (commit,))).outcomes
+        (outcome,) = self._execution.execute(batch).outcomes
         if self._later is not None:
             _, execution = self._later
-            assert execution.execute(CertifiedBatch(batch, (commit,))).outcomes == (outcome,)
+            assert execution.execute(batch).outcomes == (outcome,)
         return outcome
 
     def take_in(self, service: StateMachine) -> None:
@@ -143,7 +141,7 @@ class Cluster:
         root, seq = self._execution.checkpoint(), self._execution.last_executed
         state = ReplicatedState(service)
         assert state.restore(seq, self.state.snapshot_items(seq)) == root
-        self._later = state, Execution(new_context(), self._admission, state)
+        self._later = state, BatchExecutor(Parameters(n=4), self._admission, state)
         self._later[1].adopt(seq)
 
     def bar(self, authority: CertificateAuthority) -> None:

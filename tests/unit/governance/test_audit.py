@@ -37,7 +37,7 @@ class Trail:
     def change(self, *changes: bytes) -> None:
         for change in changes:
             self.time_ns += 10**9
-            self.trail.add(RequestKind.RIGHTS, change, by="admin", time_ns=self.time_ns, application=self.state)
+            self.trail.add(RequestKind.RIGHTS, change, by="admin", time_ns=self.time_ns, records=self.state.records)
 
     def save(self, after: int, cluster=CLUSTER, **how) -> Receipt:
         request = Request(KEY.public.raw, SESSION, 1, 0, RequestKind.AUDIT, (after.to_bytes(8),))

@@ -12,6 +12,7 @@ from bft.ops.descriptions import in_words
 from bft.proofs.audit import Answer
 from bft.protocol.messages import RequestKind
 from bft.service.results import Ok
+from bft.state.system_records import SystemRecord
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate
 from tests.unit.governance.test_access_control import CHECKPOINT, Cluster, code
@@ -97,7 +98,7 @@ def test_the_oldest_lines_go_when_the_trail_is_full_and_leave_nothing_in_the_sta
         cluster.change("admin", "add-role", f"role-{number}")
     numbers = [line.number for line in trail(cluster).lines]
     assert numbers == [7, 8, 9, 10]
-    assert len(list(cluster.state.range_system(b"audit/"))) == 4
+    assert len(list(cluster.state.records.items(SystemRecord.AUDIT_TRAIL))) == 4
 
 
 @pytest.mark.parametrize("way", ["restart or state transfer", "restore"])

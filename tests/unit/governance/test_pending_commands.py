@@ -8,27 +8,27 @@ from typing import Any
 import msgpack
 import pytest
 
-from bft.core import ports
-from bft.execution.executor import Execution
+from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState, restored_content
+from bft.governance import ports
 from bft.governance.access_control import Rights, encode_order
-from bft.governance.administrators import ADMINISTRATORS_KEY, Administrators, decode, encode_admission
+from bft.governance.administrators import Administrators, decode, encode_admission
 from bft.governance.pending_commands import OF_ONE_MAX, ORDER_BYTES_MAX, Proposal, decode_proposals, encode_decision
 from bft.governance.versions import FIRST, Versions
 from bft.kv import KeyValue, encode_get, encode_put, stored_key
 from bft.proofs.audit import Answer
-from bft.protocol.messages import Batch, CertifiedBatch, ClientKey, Commit, Outcome, ReplyStatus, Request, RequestKind
+from bft.protocol.messages import Batch, ClientKey, Outcome, ReplyStatus, Request, RequestKind
+from bft.protocol.parameters import Parameters
 from bft.service.results import Error, Ok, decode_result
 from bft.sim.symbolic import (
     ClientSigner,
     Registry,
     SymbolicAdmission,
-    SymbolicSigner,
     symbolic_appointment,
     symbolic_change,
 )
+from bft.state.system_records import SystemRecord
 from bft_crypto.digests import sha256
-from tests.unit.core.parts import new_context
 
 BEGIN_NS = 10**18
 DAY_NS = 86_400 * 10**9
@@ -64,8 +64,8 @@ class Cluster:
             self.state.restore(0, content.items())
         elif threshold:
             deciding = Administrators.of(threshold, {name: key_of(name) for name in DECIDING})
-            self.state.put_system(ADMINISTRATORS_KEY, deciding.record)
-        self._execution = Execution(new_context(), StolenKey(), self.state)
+            self.state.records.put(SystemRecord.ADMINISTRATORS, deciding.record)
+        self._execution = BatchExecutor(Parameters(n=4), StolenKey(), self.state)
         if content is not None:
             self._execution.adopt(0)
         self.now_ns = BEGIN_NS
@@ -76,9 +76,7 @@ class Cluster:
         self.now_ns += 1
         request = Request(key_of(by), session, number, 0, kind, operations)
         batch = Batch(self.now_ns, (ClientSigner(Registry(4), request.client).sign(request),))
-        seq = self._execution.last_executed + 1
-        commit = SymbolicSigner(Registry(4), 0).sign(Commit(0, seq, batch.digest, 0))
-        (outcome,) = self._execution.execute(CertifiedBatch(batch, (commit,))).outcomes
+        (outcome,) = self._execution.execute(batch).outcomes
         return outcome
 
     def register(self, name: str, *, key: str = "", is_administrator: bool = True) -> bool:
@@ -123,7 +121,7 @@ class Cluster:
 
     @property
     def rights(self) -> Rights:
-        return Rights(self.state.get_system(b"rights") or b"")
+        return Rights(self.state.records.get(SystemRecord.ACCESS_CONTROL) or b"")
 
     def restarted(self) -> Cluster:
         """A replica that has this one's state, and goes on."""
@@ -174,11 +172,14 @@ def test_the_proposers_own_second_approval_is_not_anothers(cluster: Cluster) -> 
     ],
 )
 def test_no_administrator_gives_an_order_alone(cluster: Cluster, kind: RequestKind, order: bytes) -> None:
-    before = cluster.state.get_system(ADMINISTRATORS_KEY), cluster.state.get_system(b"revocations")
+    before = cluster.state.records.get(SystemRecord.ADMINISTRATORS), cluster.state.records.get(SystemRecord.REVOCATIONS)
     refused = cluster.call("north", kind, order)
     assert isinstance(refused, Error)
     assert refused.code == "needs_approval"
-    assert (cluster.state.get_system(ADMINISTRATORS_KEY), cluster.state.get_system(b"revocations")) == before
+    assert (
+        cluster.state.records.get(SystemRecord.ADMINISTRATORS),
+        cluster.state.records.get(SystemRecord.REVOCATIONS),
+    ) == before
     assert not cluster.rights.roles
     assert isinstance(cluster.call("north", RequestKind.APPLICATION, encode_put(b"key", b"value")), Ok)
 
@@ -471,16 +472,16 @@ def test_the_ca_lets_several_administrators_decide_in_its_place(ruled: Cluster) 
 )
 def test_the_ca_alone_decides_until_it_orders_what_can_work(ruled: Cluster, order: bytes) -> None:
     assert code(ruled.call("admin", RequestKind.ADMISSION, order))
-    assert ruled.state.get_system(ADMINISTRATORS_KEY) is None
+    assert ruled.state.records.get(SystemRecord.ADMINISTRATORS) is None
     assert ruled.call("admin", RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
 
 
 def test_a_thief_of_the_cas_key_appoints_nobody_where_several_decide(cluster: Cluster) -> None:
     seize = encode_admission("administrators", 1, pairs("north"), [])
-    before = cluster.state.get_system(ADMINISTRATORS_KEY)
+    before = cluster.state.records.get(SystemRecord.ADMINISTRATORS)
     assert code(cluster.call("north", RequestKind.ADMISSION, symbolic_appointment(seize))) == "needs_approval"
     assert cluster.decide("north", "propose", int(RequestKind.ADMISSION), seize, DAY_NS) == "bad_operation"
-    assert cluster.state.get_system(ADMINISTRATORS_KEY) == before
+    assert cluster.state.records.get(SystemRecord.ADMINISTRATORS) == before
 
 
 def test_the_threshold_rises_once_enough_administrators_have_shown_their_keys(cluster: Cluster) -> None:

@@ -8,10 +8,11 @@ import pytest
 
 from bft.core.effects import SaveSnapshot
 from bft.core.events import ClientRequest, Start
+from bft.core.execution import Execution
 from bft.core.replica import Replica
-from bft.execution.executor import Execution
+from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.reconfiguration import CHANGE_KEY, SEQ
+from bft.governance.reconfiguration import SEQ
 from bft.kv import KeyValue, encode_put
 from bft.protocol.messages import (
     Authenticated,
@@ -27,6 +28,7 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import Beginning
 from bft.service.results import Error, Ok, decode_result
 from bft.sim.symbolic import SymbolicAdmission, symbolic_change
+from bft.state.system_records import SystemRecord
 from tests.paper.stage import Stage, executed, sent
 from tests.unit.core.requests import operation, outcomes, register
 
@@ -59,7 +61,7 @@ def over(stage: Stage) -> Stage:
 
 def following(stage: Stage, *, me: int = 1, state: Any = None, **begins: Any) -> Stage:
     """The same replica in the next epoch, or another one with a state of its own."""
-    held = stage.replica._application
+    held = stage.executor.state
     assert isinstance(held, ReplicatedState)
     root = held.root_at(4) or b""
     then = Stage(n=4, me=me, begins=Beginning(4, root, **begins))
@@ -67,8 +69,8 @@ def following(stage: Stage, *, me: int = 1, state: Any = None, **begins: Any) ->
         id=me,
         parameters=then.parameters,
         signer=then.signers[me],
-        admission=SymbolicAdmission(),
-        application=held if state is None else state,
+        executor=BatchExecutor(then.parameters, SymbolicAdmission(), own := state or held),
+        state=own,
     )
     then.replica.recover((), CheckpointCertificate((), then.parameters.begins if state is None else Beginning()))
     then.step(Start())
@@ -82,7 +84,7 @@ def test_an_epoch_ends_with_the_checkpoint_after_the_order_and_nothing_waits_for
     assert not stage.replica.is_over
     assert [e.seq for e in stage.order(4, put(4)) if isinstance(e, SaveSnapshot)] == [4]
     assert stage.replica.is_over
-    record = stage.replica._application.get_system(CHANGE_KEY)
+    record = stage.executor.state.records.get(SystemRecord.NEXT_EPOCH)
     assert record == SEQ.pack(4) + CHANGE
 
 
@@ -114,12 +116,12 @@ def test_an_epoch_has_one_successor(stage: Stage) -> None:
     refused = decode_result(again.results[0])
     assert isinstance(refused, Error)
     assert refused.code == "changing"
-    assert stage.replica._application.get_system(CHANGE_KEY) == SEQ.pack(4) + CHANGE
+    assert stage.executor.state.records.get(SystemRecord.NEXT_EPOCH) == SEQ.pack(4) + CHANGE
 
 
 def test_a_replica_that_adopts_the_last_checkpoint_knows_that_the_epoch_is_over(stage: Stage) -> None:
-    replica = over(stage).replica
-    adopting = Execution(replica._context, SymbolicAdmission(), replica._application)
+    state = over(stage).executor.state
+    adopting = Execution(stage.parameters, BatchExecutor(stage.parameters, SymbolicAdmission(), state))
     adopting.adopt(4)
     assert adopting.is_over
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 
 from bft.core.replica import Replica
+from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.revocations import Revocations
 from bft.kv import KeyValue, encode_get
 from bft.protocol.messages import GENESIS, Authenticated, Outcome, ReplyStatus, Request, RequestKind
 from bft.service.results import Error, Ok, decode_result
 from bft.sim.symbolic import SymbolicAdmission, symbolic_revocations
-from tests.paper.stage import Stage
+from tests.paper.stage import Stage, executor_of
 from tests.unit.core.requests import operation, outcomes, register
 
 ALICE, BOB = b"a" * 32, b"b" * 32
@@ -31,14 +32,18 @@ def order(stage: Stage, seq: int, *requests: Authenticated[Request]) -> list[Out
     return outcomes(stage.order(seq, *requests))
 
 
+def revoked_at(replica):
+    return executor_of(replica).orders.revocations.serials
+
+
 def transferred(stage: Stage) -> Replica:
     """A replica that has the stage's state and no log."""
     replica = Replica(
         id=1,
         parameters=stage.parameters,
         signer=stage.signers[1],
-        admission=SymbolicAdmission(),
-        application=stage.replica._application,
+        executor=BatchExecutor(stage.parameters, SymbolicAdmission(), state := stage.executor.state),
+        state=state,
     )
     replica.recover([], GENESIS)
     return replica
@@ -90,12 +95,12 @@ def test_an_old_list_changes_nothing_and_is_answered_with_the_one_that_counts(st
     """Any client can bring an old list again, which must not let in those that a later one revokes."""
     newest = symbolic_revocations(3, [ALICE])
     order(stage, 2, revoke(1, newest))
-    revoked = stage.replica.revoked
+    revoked = revoked_at(stage.replica)
     olds = symbolic_revocations(2, []), symbolic_revocations(2, [ALICE, b"c" * 32]), symbolic_revocations(3, []), newest
     for number, old in enumerate(olds, start=2):
         (found,) = order(stage, number + 1, revoke(number, old))
         assert decode_result(found.results[0]) == Ok(newest)
-    assert stage.replica.revoked is revoked
+    assert revoked_at(stage.replica) is revoked
 
 
 def test_a_list_with_a_higher_number_lets_no_revoked_client_in_again(stage: Stage) -> None:
@@ -111,7 +116,7 @@ def test_a_list_with_a_higher_number_lets_no_revoked_client_in_again(stage: Stag
 def test_a_list_that_the_ca_did_not_sign_revokes_nobody(stage: Stage, garbage: bytes) -> None:
     (found,) = order(stage, 2, revoke(1, garbage))
     assert isinstance(decode_result(found.results[0]), Error)
-    assert stage.replica.revoked == frozenset()
+    assert revoked_at(stage.replica) == frozenset()
 
 
 def test_only_the_first_list_of_a_request_is_read(stage: Stage) -> None:
@@ -136,14 +141,14 @@ def test_the_same_request_again_is_answered_from_the_cache(stage: Stage) -> None
 
 def test_a_replica_that_transferred_the_state_knows_who_is_revoked(stage: Stage) -> None:
     order(stage, 2, revoke(1, symbolic_revocations(1, [ALICE])))
-    assert transferred(stage).revoked == stage.replica.revoked != frozenset()
+    assert revoked_at(transferred(stage)) == revoked_at(stage.replica) != frozenset()
 
 
 def test_a_replica_that_restarts_from_its_log_knows_who_is_revoked(stage: Stage) -> None:
     order(stage, 2, revoke(1, symbolic_revocations(1, [ALICE])))
-    revoked = stage.replica.revoked
+    revoked = revoked_at(stage.replica)
     stage.restart()
-    assert stage.replica.revoked == revoked != frozenset()
+    assert revoked_at(stage.replica) == revoked != frozenset()
     assert statuses(order(stage, 3, register(2, client=ALICE))) == [ReplyStatus.REFUSED]
 
 
@@ -154,6 +159,6 @@ def test_the_list_is_under_the_states_root() -> None:
         encoded = symbolic_revocations(1, strangers)
         listed = SymbolicAdmission().revoked(encoded)
         assert listed is not None
-        assert revocations.replace(encoded, listed, application)
+        assert revocations.replace(encoded, listed, application.records)
         roots.add(application.root())
     assert len(roots) == 3

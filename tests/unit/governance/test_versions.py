@@ -52,7 +52,7 @@ def old() -> Stage:
 
 
 def state_of(stage: Stage) -> ReplicatedState:
-    state = stage.replica._application
+    state = stage.executor.state
     assert isinstance(state, ReplicatedState)
     return state
 
@@ -73,13 +73,13 @@ def test_an_order_counts_from_the_next_batch_on(old: Stage) -> None:
         Ok(b"1"),
     ]
     assert results(outcomes(old.order(3, operation(4)))) == [Ok(b"2")]
-    assert old.replica.versions == NEXT
+    assert old.executor.state.versions == NEXT
 
 
 def test_a_repeated_order_changes_nothing(old: Stage) -> None:
     assert results(outcomes(old.order(2, upgrade(1, NEXT), upgrade(2, NEXT)))) == [Ok(b"1.2")] * 2
     assert results(outcomes(old.order(3, upgrade(3, NEXT)))) == [Ok(b"1.2")]
-    assert old.replica.versions == NEXT
+    assert old.executor.state.versions == NEXT
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_no_order_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> N
     state_of(stage).known_versions = Versions(9, 9)
     (refused,) = results(outcomes(stage.order(2, upgrade(1, wanted))))
     assert isinstance(refused, Error)
-    assert stage.replica.versions == NEXT
+    assert stage.executor.state.versions == NEXT
 
 
 def test_only_an_administrator_orders_it() -> None:

@@ -2,8 +2,8 @@
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
+from bft.service import CLOCK_ERROR_NS
 from bft.service.results import Error, Ok, decode_result
-from bft.service.state_machine import CLOCK_ERROR_NS
 
 SECOND = 10**9
 

@@ -4,7 +4,7 @@ import pytest
 
 from bft import kv
 from bft.kv.table import EXPIRE_MAX
-from bft.service.state_machine import CLOCK_ERROR_NS
+from bft.service import CLOCK_ERROR_NS
 from tests.unit.kv.kv_client import SECOND, Client
 
 

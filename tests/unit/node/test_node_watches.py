@@ -12,8 +12,8 @@ from bft.node import watches as module
 from bft.node.watches import Watches
 from bft.protocol.parameters import Parameters
 from bft.scheduling.fair_share import FairShare
+from bft.service import Poll
 from bft.service.results import Error, decode_result
-from bft.service.state_machine import Poll
 
 
 def link(client: str = "c") -> Any:

@@ -9,10 +9,10 @@ from bft.codec.auth import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaEntry
 from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage, VerificationFailed
-from bft.governance.reconfiguration import CHANGE_KEY, SEQ
+from bft.governance.reconfiguration import SEQ
 from bft.proofs.epochs import Change, Epochs, make_link
 from bft.protocol.messages import Checkpoint, CheckpointCertificate
-from bft.state.store import system_key
+from bft.state.system_records import SystemRecord
 from bft.state.trie import MerkleTrie
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.ca_commands import Order, give
@@ -53,7 +53,7 @@ class World:
         self, config: ClusterConfig, order: bytes, *, signers: int | None = None, ends_at: int = SEQUENCE
     ) -> bytes:
         state = MerkleTrie().update(
-            {system_key(CHANGE_KEY): SEQ.pack(ends_at) + order} | {b"%d" % i: b"x" for i in range(50)}
+            {SystemRecord.NEXT_EPOCH.trie_key(): SEQ.pack(ends_at) + order} | {b"%d" % i: b"x" for i in range(50)}
         )
         quorum = Quorums.of(len(config.replicas)).quorum
         return make_link(self.certificate(config, state.root, quorum if signers is None else signers), state)

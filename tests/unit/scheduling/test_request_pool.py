@@ -1,17 +1,18 @@
 """Which requests a replica keeps and proposes when there are more than it has room for."""
 
+from types import SimpleNamespace
+
 import pytest
 
-from bft.core.effects import Rejection
 from bft.governance.pending_commands import encode_decision
 from bft.protocol.messages import Request, RequestKind
-from bft.protocol.parameters import MS, SECOND
+from bft.protocol.parameters import MS, SECOND, Parameters
 from bft.scheduling.fair_share import NAMELESS
-from bft.scheduling.request_pool import PendingRequests
+from bft.scheduling.request_pool import PendingRequests, PoolVerdict
 from bft.sim.symbolic import ClientSigner, Registry
-from tests.unit.core.parts import last_rejection, new_context
 
 ALICE, BOB, CAROL = (bytes([value]) * 32 for value in (1, 2, 3))
+TAKEN = (PoolVerdict.ACCEPTED, PoolVerdict.REPEATED)
 REGISTRY = Registry(4)
 
 
@@ -24,17 +25,18 @@ def large_request(client, number, size):
 
 
 def pending(names=None, **limits):
-    return PendingRequests(new_context(**limits), lambda client: (names or {}).get(client, client))
+    return PendingRequests(
+        Parameters(n=4, **limits), SimpleNamespace(now_ns=0), lambda client: (names or {}).get(client, client)
+    )
 
 
 def offer(table, client, numbers, origin=None):
     """Whether each was taken."""
-    return [table.add(request(client, number), origin=origin or client) for number in numbers]
+    return [table.add(request(client, number), origin=origin or client) in TAKEN for number in numbers]
 
 
 def is_overloaded(table, client, number):
-    is_taken = table.add(request(client, number), origin=client)
-    return not is_taken and last_rejection(table._context) is Rejection.OVERLOADED
+    return table.add(request(client, number), origin=client) is PoolVerdict.OVERLOADED
 
 
 def numbers(requests, client):
@@ -133,7 +135,7 @@ def test_executed_requests_leave_nothing_behind():
 def test_a_client_with_ever_new_requests_gets_the_room_of_executed_ones_back():
     table = pending(pending_bytes_per_origin_max=2 * len(large_request(ALICE, 1, 1000).payload))
     for number in range(1, 20):
-        assert table.add(large_request(ALICE, number, 1000), origin=ALICE)
+        assert table.add(large_request(ALICE, number, 1000), origin=ALICE) in TAKEN
         table.remove((ALICE, 1, number - 1))
 
 
@@ -208,7 +210,7 @@ def test_a_client_that_used_up_its_share_of_the_time_waits_and_holds_up_nobody()
     assert [r.message.client for r in table.take()] == [BOB]
     assert table.take() == ()
     assert table.ready_ns is not None
-    table._context.now_ns = table.ready_ns
+    table._clock.now_ns = table.ready_ns
     assert numbers(table.take(), ALICE) == [1, 3, 2]
 
 
@@ -225,7 +227,7 @@ def test_all_keys_of_a_name_wait_when_the_name_used_up_its_share():
 
 def test_all_keys_of_a_name_together_have_one_dear_request_in_flight_beside_others():
     table = contended(BOB, "north", names={ALICE: "north", CAROL: "north"})
-    table._context.now_ns = SECOND
+    table._clock.now_ns = SECOND
     for client in (ALICE, CAROL):
         table.add(large_request(client, 1, 300_000), origin=client)
     assert [r.message.client for r in table.take()] == [ALICE]
@@ -235,7 +237,7 @@ def test_all_keys_of_a_name_together_have_one_dear_request_in_flight_beside_othe
 
 def test_beside_others_a_client_has_one_dear_request_in_flight_at_a_time():
     table = contended(BOB, ALICE)
-    table._context.now_ns = SECOND
+    table._clock.now_ns = SECOND
     for number in (1, 2):
         table.add(large_request(ALICE, number, 300_000), origin=ALICE)
     offer(table, BOB, (1, 2))
@@ -251,36 +253,36 @@ def test_after_a_dear_request_its_client_waits_for_twice_as_long_as_the_others_d
     The time of the execution was left out, so that a client with dear transactions hardly ever rested.
     """
     table = contended(ALICE, BOB)
-    table._context.now_ns = 200 * MS
+    table._clock.now_ns = 200 * MS
     for number in (1, 2):
         table.add(large_request(ALICE, number, 300_000), origin=ALICE)
     table.take()
     table.add_proposed([request(BOB, 1)])
     table.remove((ALICE, 1, 1))
-    table._context.now_ns += 60 * MS
-    table.shares.charge(ALICE, 20 * MS, now_ns=table._context.now_ns)
+    table._clock.now_ns += 60 * MS
+    table.shares.charge(ALICE, 20 * MS, now_ns=table._clock.now_ns)
     assert table.take() == ()
     assert table.ready_ns == 380 * MS
-    table._context.now_ns = 380 * MS
+    table._clock.now_ns = 380 * MS
     assert numbers(table.take(), ALICE) == [2]
 
 
 def test_a_backup_knows_that_the_primary_lets_a_client_rest_after_a_dear_request():
     """Otherwise it would take the primary for a slow one, and eight such proposals would end the view."""
     table = contended(ALICE, BOB)
-    table._context.now_ns = 200 * MS
+    table._clock.now_ns = 200 * MS
     table.add_proposed([large_request(ALICE, 1, 300_000), request(BOB, 1)])
     table.remove((ALICE, 1, 1))
-    table.shares.charge(ALICE, 20 * MS, now_ns=table._context.now_ns + 60 * MS)
+    table.shares.charge(ALICE, 20 * MS, now_ns=table._clock.now_ns + 60 * MS)
     assert table.shares.rests_until_ns(ALICE) == 380 * MS
 
 
 def test_a_backup_knows_that_a_client_may_rest_at_the_primary_though_nobody_else_asks_here():
     table = contended(ALICE, BOB)
     offer(table, ALICE, (1,))
-    table._context.now_ns = 600 * MS
+    table._clock.now_ns = 600 * MS
     assert table.oldest_may_wait
-    table._context.now_ns = 800 * MS
+    table._clock.now_ns = 800 * MS
     assert not table.oldest_may_wait
 
 
@@ -294,7 +296,7 @@ def test_a_client_alone_has_as_much_in_flight_as_it_likes():
 
 def test_a_client_whose_last_request_was_dear_is_expected_to_have_more_such():
     table = contended(BOB, ALICE)
-    table._context.now_ns = SECOND
+    table._clock.now_ns = SECOND
     table.note_cost(ALICE, 900_000)
     offer(table, ALICE, (1, 2))
     offer(table, BOB, (1, 2))
@@ -303,7 +305,7 @@ def test_a_client_whose_last_request_was_dear_is_expected_to_have_more_such():
 
 def test_dear_requests_among_cheap_ones_are_expected_until_there_were_several_cheap_ones():
     table = contended(BOB, ALICE)
-    table._context.now_ns = SECOND
+    table._clock.now_ns = SECOND
     table.note_cost(ALICE, 900_000)
     table.note_cost(ALICE, 10)
     offer(table, ALICE, (1, 2))
@@ -332,11 +334,11 @@ def test_clients_that_left_after_a_dear_request_are_forgotten_in_the_end():
 
 def test_requests_under_invented_keys_neither_shut_out_a_new_client_nor_let_it_wait():
     """They count as one client, of which a flood has more than any client may have."""
-    table = PendingRequests(new_context(), lambda _: NAMELESS)
+    table = PendingRequests(Parameters(n=4), SimpleNamespace(now_ns=0), lambda _: NAMELESS)
     table.shares.charge("named", MS, now_ns=0)
     for number in range(64):
         flood = Request(ALICE, 1, number, 0, RequestKind.APPLICATION, (b"",) * 1024)
-        assert table.add(ClientSigner(REGISTRY, ALICE).sign(flood), origin=3)
+        assert table.add(ClientSigner(REGISTRY, ALICE).sign(flood), origin=3) in TAKEN
     table.take()
     assert offer(table, BOB, (1,)) == [True]
     assert numbers(table.take(), BOB) == [1]
@@ -344,11 +346,7 @@ def test_requests_under_invented_keys_neither_shut_out_a_new_client_nor_let_it_w
 
 def test_a_request_is_news_once_on_each_link():
     table = pending()
-    news = []
-    for origin in (ALICE, 2, 2, 3, ALICE):
-        table._context.is_counted = False
-        table.add(request(ALICE, 1), origin=origin)
-        news.append(table._context.is_counted)
+    news = [table.add(request(ALICE, 1), origin=origin) is PoolVerdict.ACCEPTED for origin in (ALICE, 2, 2, 3, ALICE)]
     assert news == [True, True, False, True, False]
 
 
@@ -375,5 +373,5 @@ def test_a_proposal_that_outlasted_views_is_taken_in_again():
     table, client = pending(), b"a"
     order = ClientSigner(REGISTRY, client).sign(Request(client, 1, 1, 0, RequestKind.PROPOSAL, (b"",)))
     for _ in range(5):
-        assert table.add(order, origin=client)
+        assert table.add(order, origin=client) in TAKEN
         table.enter_view()

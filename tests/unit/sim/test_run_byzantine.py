@@ -7,6 +7,7 @@ import pytest
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.events import Event, Instant, Received, Start
 from bft.errors import ExitCode
+from bft.execution.executor import BatchExecutor
 from bft.kv import KeyValue, encode_get
 from bft.protocol.messages import Authenticated, Commit, Evidence, FetchBatches
 from bft.protocol.parameters import Parameters
@@ -23,8 +24,8 @@ def replica(behaviour: Behaviour) -> ByzantineReplica:
         id=0,
         parameters=Parameters(n=4),
         signer=SymbolicSigner(Registry(4), 0),
-        admission=SymbolicAdmission(),
-        application=ByzantineState(KeyValue(), behaviour),
+        executor=BatchExecutor(Parameters(n=4), SymbolicAdmission(), state := ByzantineState(KeyValue(), behaviour)),
+        state=state,
         behaviour=behaviour,
         chance=random.Random(0),
     )

@@ -6,6 +6,7 @@ import pytest
 
 from bft.execution.replicated_state import ReplicatedState
 from bft.kv import KeyValue
+from bft.state.system_records import SystemRecord
 from bft.storage import fetched
 from bft.storage.fetched import FetchedNodes
 
@@ -15,14 +16,14 @@ NODES = 40  # fetched before the restart
 def state_of(*numbers: int, value: bytes = b"v") -> ReplicatedState:
     state = ReplicatedState(KeyValue())
     for number in numbers:
-        state.put_system(b"k%d" % number, value)
+        state.records.put(SystemRecord.SESSION, value, b"k%d" % number)
     return state
 
 
 SOURCE = state_of(*range(200))
 ROOT = SOURCE.checkpoint(8)
 NEWER = state_of(*range(200))
-NEWER.put_system(b"k7", b"changed")
+NEWER.records.put(SystemRecord.SESSION, b"changed", b"k7")
 NEWER_ROOT = NEWER.checkpoint(16)
 
 

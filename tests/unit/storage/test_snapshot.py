@@ -18,8 +18,8 @@ import pytest
 
 from bft.codec import Limits
 from bft.codec.auth import KeySigner
-from bft.core.invariants import InvariantViolated
 from bft.errors import DataDirectoryError, StorageFailure
+from bft.invariants import InvariantViolated
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
 from bft.state.trie import MerkleTrie

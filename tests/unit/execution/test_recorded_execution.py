@@ -4,7 +4,7 @@
 and a hash of the outcomes that its clients get.  A line that differs means that replicas with old and new code would
 diverge: docs/consensus.md, "Versions of execution", says what to do.
 
-To record the file again: ``python -m tests.unit.core.test_recorded_execution``.
+To record the file again: ``python -m tests.unit.execution.test_recorded_execution``.
 """
 
 import random
@@ -13,15 +13,13 @@ from pathlib import Path
 
 from bft import kv
 from bft.codec.auth import KeySigner
-from bft.core.context import Context
-from bft.core.ports import Admitted, RevokedCertificates
-from bft.execution.executor import Execution
+from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.access_control import encode_order
+from bft.governance.ports import Admitted, RevokedCertificates
 from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range
 from bft.protocol.messages import (
     Batch,
-    CertifiedBatch,
     ClientKey,
     Commit,
     Evidence,
@@ -80,7 +78,7 @@ class Script:
             batch_result_bytes_max=8 << 10,
             session_reply_bytes_max=16 << 10,
         )
-        self.execution = Execution(Context(0, limits, REPLICA), Authority(), self.state)
+        self.execution = BatchExecutor(limits, Authority(), self.state)
         self.now_ns = START_NS
         self.sessions: dict[str, int] = {}
         self.numbers = dict.fromkeys(NAMES, 0)
@@ -110,8 +108,7 @@ class Script:
         signed = tuple([signers[request.client].sign(request) for request in requests])
         batch = Batch(self.now_ns, signed, evidence, self.now_ns - 5)
         seq = self.execution.last_executed + 1
-        commit = REPLICA.sign(Commit(0, seq, batch.digest, 0))
-        outcomes = self.execution.execute(CertifiedBatch(batch, (commit,))).outcomes
+        outcomes = self.execution.execute(batch).outcomes
         for name in NAMES:
             for outcome in outcomes:
                 if outcome.client == KEYS[name].public.raw and outcome.session == 0 and outcome.status == 0:

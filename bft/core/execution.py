@@ -1,0 +1,56 @@
+"""Committed batches are executed in sequence order, each once (OSDI'99 §4.2).
+
+Ordering, catch-up and replay all execute through this gate.  `Executor` says what a batch does.
+"""
+
+from bft.core.archive import BatchArchive
+from bft.core.ports import ExecutedBatch, Executor
+from bft.invariants import invariant
+from bft.protocol.messages import CertifiedBatch, Seq
+from bft.protocol.parameters import Parameters
+
+
+class Execution:
+    """Keeps the executor and the archive of executed batches in step."""
+
+    def __init__(self, parameters: Parameters, executor: Executor) -> None:
+        self.executor = executor
+        self.archive = BatchArchive(parameters)
+
+    @property
+    def last_executed(self) -> Seq:
+        return self.executor.last_executed
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the last batch of this epoch is executed: no later batch may be executed."""
+        end = self.executor.epoch_end
+        return end is not None and self.last_executed >= end
+
+    def wants_batch(self, seq: Seq) -> bool:
+        """Whether an empty batch at ``seq`` brings the end of this epoch nearer."""
+        end = self.executor.epoch_end
+        return end is not None and seq <= end
+
+    def execute(self, certified: CertifiedBatch) -> ExecutedBatch:
+        """Execute the next batch; only ``last_executed + 1`` may come."""
+        seq = certified.seq
+        invariant(seq == self.last_executed + 1, f"executing {seq} after {self.last_executed}")
+        invariant(not self.is_over, f"executing {seq} after the end of the epoch")
+        self.archive.add(certified)
+        return self.executor.execute(certified.batch)
+
+    def adopt(self, seq: Seq) -> None:
+        """The state is now the state of checkpoint ``seq``: continue from there."""
+        invariant(seq >= self.last_executed, f"state transfer back from {self.last_executed} to {seq}")
+        self.replace(seq)
+
+    def replace(self, seq: Seq) -> list[CertifiedBatch]:
+        """As ``adopt``, in place of a wrong state; returns the batches after ``seq``, which must be executed again.
+
+        The list is empty if the archive has dropped the next batch, which happens once a later checkpoint is stable.
+        """
+        again = self.archive.since(seq)
+        self.archive.clear()
+        self.executor.adopt(seq)
+        return again

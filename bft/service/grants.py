@@ -1,0 +1,97 @@
+"""The access rights of one client, as a service sees them in `ctx.grants`."""
+
+from bisect import bisect_right
+from collections.abc import Iterable
+from operator import itemgetter
+from typing import Final, Literal, TypeAlias
+
+from bft.service.errors import ApplicationError
+
+ROOT: Final = "root"  # the role that may do everything, and alone may change rights
+DENIED: Final = "permission_denied"
+_SHOWN_BYTES_MAX: Final = 64
+
+Access: TypeAlias = Literal["read", "write"]
+Range: TypeAlias = tuple[bytes, bytes | None]  # start <= key < end; None: to the last key
+ACCESSES: Final[dict[str, tuple[Access, ...]]] = {
+    "read": ("read",),
+    "write": ("write",),
+    "readwrite": ("read", "write"),
+}
+_EVERYTHING: Final[Range] = (b"", None)
+
+
+class Grants:
+    """The rights of one name while rights are on."""
+
+    __slots__ = ("_ranges", "_roles", "name")
+
+    def __init__(self, name: str, roles: frozenset[str], permissions: Iterable[tuple[Range, str]]) -> None:
+        self.name: Final = name
+        self._roles: Final = roles
+        held = [(_EVERYTHING, "readwrite")] if ROOT in roles else list(permissions)
+        self._ranges: Final = {
+            access: _united([keys for keys, granted in held if access in ACCESSES[granted]])
+            for access in ACCESSES["readwrite"]
+        }
+
+    def may(self, access: Access, start: bytes, end: bytes | None) -> bool:
+        """Whether every key with start <= key < end is granted; several permissions may cover the range together."""
+        granted = self.around(access, start)
+        if granted is None:
+            return False
+        last = granted[1]
+        return last is None or (end is not None and end <= last)
+
+    def around(self, access: Access, key: bytes) -> Range | None:
+        """Return the longest range with this key that is granted as a whole; None if the key is not."""
+        starts, ends = self._ranges[access]
+        place = bisect_right(starts, key) - 1
+        if place < 0:
+            return None
+        last = ends[place]
+        return (starts[place], last) if last is None or key < last else None
+
+    def permit(self, access: Access, start: bytes, end: bytes | None) -> None:
+        """Raise ApplicationError unless `may`; it names the right that is missing."""
+        if not self.may(access, start, end):
+            raise ApplicationError(DENIED, f"{self.name} has no right to {access} {described(start, end)}")
+
+    @property
+    def writes(self) -> bool:
+        """Whether the name may write any key at all."""
+        return bool(self._ranges["write"][0])
+
+    def holds(self, role: str) -> bool:
+        """Whether the name has this role; root has every role."""
+        return role in self._roles or ROOT in self._roles
+
+
+def described(start: bytes, end: bytes | None) -> str:
+    """A range of keys in an error or a table; the same on every replica."""
+    if end == start + b"\0":
+        return shown(start)
+    if end is None:
+        return f"{shown(start)} and all keys after it" if start else "all keys"
+    if start and start[:-1] == end[:-1] and start[-1:] < end[-1:] == bytes([start[-1] + 1]):
+        return f"all keys that begin with {shown(start)}"
+    return f"the keys from {shown(start)} to {shown(end)}"
+
+
+def shown(key: bytes) -> str:
+    """A key in an error; the same on every replica."""
+    return repr(key[:_SHOWN_BYTES_MAX])[1:] + "..." * (len(key) > _SHOWN_BYTES_MAX)
+
+
+def _united(ranges: Iterable[Range]) -> tuple[list[bytes], list[bytes | None]]:
+    """Starts and ends, ascending, of the ranges without their overlaps; those that touch become one."""
+    starts: list[bytes] = []
+    ends: list[bytes | None] = []
+    for start, end in sorted(ranges, key=itemgetter(0)):
+        last = ends[-1] if ends else b""
+        if starts and (last is None or start <= last):
+            ends[-1] = None if last is None or end is None else max(last, end)
+        else:
+            starts.append(start)
+            ends.append(end)
+    return starts, ends

@@ -1,0 +1,74 @@
+"""The table of system records: everything that the framework keeps in the replicated state, beside the service's keys.
+
+A record can be written only under its row of the table, so no record exists without a decision about restores.
+"""
+
+from collections.abc import Iterator
+from enum import Enum, unique
+from typing import Final
+
+from bft.state.keyspace import KeySpace
+from bft.state.store import system_key
+
+_KEPT: Final = True  # a cluster that is restored from a backup begins with the record
+_DROPPED: Final = False
+
+
+@unique
+class SystemRecord(Enum):
+    """A kind of system record.  A prefix that ends in "/" stands for many records, each with its own suffix."""
+
+    # --- execution
+    POSITION = b"execution/position", _KEPT  # the number of executed operations, and the versions in force
+    INITIAL_STORE_LIMIT = b"execution/store_bytes_max", _KEPT
+    LOST_REVISIONS = b"execution/restored", _KEPT  # see `Context.lost_revisions`
+    WALL_CLOCK = b"clock", _KEPT
+    AGREED_CLOCK = b"agreed-clock", _KEPT
+    SESSION = b"session/", _DROPPED  # a session's id is a position in the old cluster's history
+    EVICTED_SESSIONS = b"evicted/", _DROPPED
+    CONVICTION = b"evidence/", _DROPPED  # the new cluster has other replicas
+
+    # --- governance
+    ACCESS_CONTROL = b"rights", _KEPT
+    ADMINISTRATORS = b"administrators", _KEPT
+    PENDING_COMMAND = b"proposal/", _KEPT
+    AUDIT_TRAIL = b"audit/", _KEPT
+    REVOCATIONS = b"revocations", _DROPPED  # the new cluster has another CA
+    NEXT_EPOCH = b"next-epoch", _DROPPED  # the new cluster begins with epoch 0
+
+    def __init__(self, prefix: bytes, survives_restore: bool) -> None:  # noqa: FBT001 (a column of the table)
+        self.prefix: Final = prefix
+        self.survives_restore: Final = survives_restore
+
+    def trie_key(self, suffix: bytes = b"") -> bytes:
+        """The record's key in the Merkle trie, as proofs and snapshots show the key."""
+        return system_key(self.prefix + suffix)
+
+    @classmethod
+    def of(cls, trie_key: bytes) -> "SystemRecord":
+        """The kind of the record under a key of the trie.  Raises ValueError if the table has no row for the key."""
+        for kind in cls:
+            if trie_key == kind.trie_key() or (kind.prefix.endswith(b"/") and trie_key.startswith(kind.trie_key())):
+                return kind
+        raise ValueError(f"no system record has the key {trie_key[:64].hex()}")
+
+
+class SystemRecords:
+    """The system records of one state: under the state's Merkle root, and out of the service's reach."""
+
+    def __init__(self, keys: KeySpace) -> None:
+        self._keys: Final = keys
+
+    def get(self, kind: SystemRecord, suffix: bytes = b"") -> bytes | None:
+        return self._keys.get(kind.prefix + suffix)
+
+    def put(self, kind: SystemRecord, value: bytes | None, suffix: bytes = b"") -> None:
+        """Write a record; None removes the record."""
+        self._keys.set(kind.prefix + suffix, value)
+
+    def items(self, kind: SystemRecord) -> Iterator[tuple[bytes, bytes]]:
+        """Yield suffix and value of each record of a kind, in the order of the suffixes."""
+        for key, value in self._keys.range(kind.prefix):
+            if not key.startswith(kind.prefix):
+                return
+            yield key.removeprefix(kind.prefix), value

@@ -1,0 +1,36 @@
+"""The table of system records, and what a restore keeps of each."""
+
+from itertools import permutations
+
+import pytest
+
+from bft.execution.replicated_state import restored_content
+from bft.state.store import Store, system_key
+from bft.state.system_records import SystemRecord, SystemRecords
+
+WRITTEN_ANEW = (SystemRecord.POSITION, SystemRecord.LOST_REVISIONS)
+
+
+def test_no_kind_of_record_lies_under_the_prefix_of_another():
+    assert not [(a, b) for a, b in permutations(SystemRecord, 2) if a.prefix.startswith(b.prefix)]
+
+
+def test_the_records_of_one_kind_come_in_order_and_without_those_of_other_kinds():
+    records = SystemRecords(Store().system)
+    for kind in SystemRecord:
+        records.put(kind, b"other")
+    for suffix in (b"2", b"1", b""):
+        records.put(SystemRecord.CONVICTION, b"v", suffix)
+    assert list(records.items(SystemRecord.CONVICTION)) == [(b"", b"v"), (b"1", b"v"), (b"2", b"v")]
+
+
+@pytest.mark.parametrize("kind", [kind for kind in SystemRecord if kind not in WRITTEN_ANEW])
+def test_a_restore_keeps_a_record_if_and_only_if_the_table_says_so(kind):
+    key = kind.trie_key(b"7" if kind.prefix.endswith(b"/") else b"")
+    assert (key in restored_content([(key, b"value")], now_ns=0)) is kind.survives_restore
+
+
+@pytest.mark.parametrize("key", [b"of-newer-code", b"rights-of-newer-code"])
+def test_a_restore_refuses_a_record_that_is_not_in_the_table_instead_of_losing_it(key):
+    with pytest.raises(ValueError, match="no system record"):
+        restored_content([(system_key(key), b"value")], now_ns=0)

@@ -14,7 +14,7 @@ from bft.ops.escaping import plain
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from bft.proofs.audit import Gap, Line
+    from bft.proofs.audit import AuditLine, Gap
 
 
 @click.command(
@@ -53,7 +53,7 @@ def audit(*, since: "datetime | None", save: Path | None, check: Path | None, as
     click.echo(summary)
 
 
-def _is_since(line: "Line | Gap", moment: "datetime") -> bool:
+def _is_since(line: "AuditLine | Gap", moment: "datetime") -> bool:
     from datetime import UTC
 
     from bft.proofs.audit import Gap
@@ -61,7 +61,7 @@ def _is_since(line: "Line | Gap", moment: "datetime") -> bool:
     return isinstance(line, Gap) or line.time_ns >= moment.replace(tzinfo=UTC).timestamp() * 10**9
 
 
-def _row(line: "Line | Gap") -> tuple[str, str, str, str]:
+def _row(line: "AuditLine | Gap") -> tuple[str, str, str, str]:
     from bft.ops.audit_trail import moment
     from bft.ops.descriptions import in_words
     from bft.proofs.audit import Gap
@@ -72,7 +72,7 @@ def _row(line: "Line | Gap") -> tuple[str, str, str, str]:
     return str(line.number), moment(line.time_ns), by, plain(in_words(line.kind, line.change))
 
 
-def _document(line: "Line | Gap") -> dict[str, Any]:
+def _document(line: "AuditLine | Gap") -> dict[str, Any]:
     from bft.ops.descriptions import in_words
     from bft.proofs.audit import Gap
 

@@ -15,7 +15,7 @@ from bft.errors import BftError, ConfigurationError, ExitCode
 
 if TYPE_CHECKING:
     from bft.governance.administrators import Administrators
-    from bft.governance.pending_commands import Proposal
+    from bft.governance.pending_commands import PendingCommand
     from bft_crypto.certificates import Certificate
 
 _DAY_NS: Final = 86_400 * 10**9
@@ -165,13 +165,13 @@ def _propose_admission(where: dict[str, Any], *words: Any) -> NoReturn:
     make_proposal(where, RequestKind.ADMISSION, encode_admission(*words))
 
 
-def _asked(where: dict[str, Any]) -> "tuple[int, Administrators, list[Proposal]]":
+def _asked(where: dict[str, Any]) -> "tuple[int, Administrators, list[PendingCommand]]":
     from bft.governance.pending_commands import decode_proposals, encode_decision
 
     return decode_proposals(ask(where, lambda admin: admin.decide(encode_decision("show"))))
 
 
-def _find(text: str, found: "list[Proposal]", time_ns: int) -> "Proposal":
+def _find(text: str, found: "list[PendingCommand]", time_ns: int) -> "PendingCommand":
     """The open proposal whose digest begins so."""
     alike = [each for each in found if text and each.digest.hex().startswith(text)]
     if len(alike) != 1:
@@ -197,7 +197,7 @@ def _read(path: Path) -> "Certificate":
         raise ConfigurationError(f"{path}: {error}") from error
 
 
-def _document(time_ns: int, deciding: "Administrators", found: "list[Proposal]") -> dict[str, Any]:
+def _document(time_ns: int, deciding: "Administrators", found: "list[PendingCommand]") -> dict[str, Any]:
     from bft.ops.descriptions import exactly, state, what
 
     return {

@@ -13,7 +13,7 @@ from bft.service.loader import KEY_VALUE
 
 if TYPE_CHECKING:
     from bft.proofs.receipt import Verified
-    from bft.proofs.state_proof import Proven
+    from bft.proofs.state_proof import ProvenState
 
 _SHOWN_MAX: Final = 400
 _DEPTH_MAX: Final = 8  # of arrays within arrays
@@ -66,7 +66,7 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     click.echo(f"  sequence number  {verified.seq}")
 
 
-def _show_stored(proven: "Proven", service: str, *, as_json: bool) -> None:
+def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
     from datetime import UTC, datetime
 
     from bft.cli.output import print_json

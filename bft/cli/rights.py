@@ -9,7 +9,7 @@ from bft.cli.options import Words
 from bft.cli.output import Group, examples, print_json, print_table
 
 if TYPE_CHECKING:
-    from bft.governance.access_control import Rights
+    from bft.governance.access_control import AccessControl
 
 
 @click.group(
@@ -160,9 +160,9 @@ def set_store_limit(mib: int, **where: Any) -> None:
 def show(*, as_json: bool, **where: Any) -> None:
     """List roles and grants. A client without the role `root` sees its own."""
     from bft.cli.asking import ask
-    from bft.governance.access_control import Rights, encode_order
+    from bft.governance.access_control import AccessControl, encode_access_command
 
-    found = Rights(ask(where, lambda admin: admin.rights(encode_order("show"))))
+    found = AccessControl(ask(where, lambda admin: admin.rights(encode_access_command("show"))))
     if as_json:
         print_json(_document(found))
         return
@@ -190,7 +190,7 @@ def _quota(mib: float | None, keys: int | None) -> str:
     return ", ".join(filter(None, parts)) or "none"
 
 
-def _document(found: "Rights") -> dict[str, Any]:
+def _document(found: "AccessControl") -> dict[str, Any]:
     return {
         "enabled": found.enabled,
         "roles": {
@@ -234,8 +234,8 @@ def _described(keys: tuple[bytes, bytes | None]) -> str:
 
 def _change(where: dict[str, Any], *words: str | bytes | int | None) -> None:
     from bft.cli.asking import give
-    from bft.governance.access_control import encode_order
+    from bft.governance.access_control import encode_access_command
     from bft.protocol.messages import RequestKind
 
-    command = encode_order(*words)
+    command = encode_access_command(*words)
     give(where, RequestKind.RIGHTS, command, lambda admin: admin.rights(command))

@@ -13,7 +13,7 @@ from bft.client._errors import (
     NoReceipt,
     NotAuthorised,
     ResultLost,
-    UpgradeNeeded,
+    UpgradeRefused,
 )
 from bft.client._event_merger import Change
 from bft.client._kv import KeyValueClient, ProvenEntry
@@ -56,7 +56,7 @@ from bft.kv import (
     TxnResult,
 )
 from bft.proofs.receipt import Receipt, Verified
-from bft.proofs.state_proof import Proven, StateProof
+from bft.proofs.state_proof import ProvenState, StateProof
 from bft.service.results import Error, Ok
 
 __all__ = [
@@ -94,8 +94,8 @@ __all__ = [
     "NotAuthorised",
     "Ok",
     "Overloaded",
-    "Proven",
     "ProvenEntry",
+    "ProvenState",
     "Put",
     "Range",
     "RangeResult",
@@ -112,7 +112,7 @@ __all__ = [
     "Timeout",
     "TxnOperation",
     "TxnResult",
-    "UpgradeNeeded",
+    "UpgradeRefused",
     "VerificationFailed",
     "Verified",
     "connect",

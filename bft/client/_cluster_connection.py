@@ -24,7 +24,7 @@ from bft.codec.auth import Authenticator, KeySigner
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import BftError, InvalidMessage, NoQuorum, Timeout, VerificationFailed
-from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, LinkSettings
+from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, ConnectionSettings
 from bft.proofs.epochs import Epochs
 
 # Reasons of a replica that has no room for this connection, and advice for the user.
@@ -120,7 +120,7 @@ class ClusterConnection:
         return replies_needed(Quorums.of(parameters.n), fast_reads=parameters.fast_reads) if session else 1
 
     def _dial(self) -> None:
-        settings = LinkSettings(
+        settings = ConnectionSettings(
             self._cluster.domain,
             self._identity.subject,
             self._limits,
@@ -242,8 +242,8 @@ class ClusterConnection:
                         self._connections[replica].close(_FULL[refusal.reason])
                     else:
                         self.dispatcher.on_refusal(replica, refusal, now)
-                elif frame_type == MessageType.LINKS:
-                    self.follow(decode_body(frame_type, body, self._limits).unverified.links)
+                elif frame_type == MessageType.EPOCH_PROOFS:
+                    self.follow(decode_body(frame_type, body, self._limits).unverified.proofs)
                 elif frame_type == MessageType.PROOF:
                     self.stale_reads.on_proof(replica, decode_body(frame_type, body, self._limits).unverified)
                 elif frame_type == MessageType.QUERY_ANSWER:

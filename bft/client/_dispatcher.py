@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from bft.client._bundler import Bundler, PendingCall, Waiter
-from bft.client._errors import NotAuthorised, ResultLost, UpgradeNeeded
+from bft.client._errors import NotAuthorised, ResultLost, UpgradeRefused
 from bft.client._exchange import Exchange
 from bft.client._ports import Connections
 from bft.client._result import NOTHING, Result
@@ -95,7 +95,7 @@ class Dispatcher:
         # Makes the error that every call gets from now on: a new one each time, because an error keeps its traceback.
         self._failure: Callable[[bool], BftError] | None = None
         self._on_registered: list[Waiter] = []
-        self._shut_out_by: dict[str, set[ReplicaId]] = {reason: set() for reason in _SHUT_OUT}
+        self._revoked_by: dict[str, set[ReplicaId]] = {reason: set() for reason in _REVOKED}
 
     # --- what can be seen
 
@@ -183,7 +183,7 @@ class Dispatcher:
         self._quorums = Quorums.of(cluster.parameters.n)
         self._views = ViewTracker(self._quorums, cluster.parameters.begins.view)
         self._vouchers.clear()
-        self._shut_out_by = {reason: set() for reason in _SHUT_OUT}
+        self._revoked_by = {reason: set() for reason in _REVOKED}
         exchanges = list(self._under_way())
         for exchange in (*exchanges, *[each.in_place_of for each in exchanges if each.in_place_of is not None]):
             signed = signer.sign(exchange.request.message)
@@ -208,7 +208,7 @@ class Dispatcher:
 
     def on_connected(self, replica: ReplicaId, now: float) -> None:
         """Send the requests that this replica may have missed."""
-        for said_so in self._shut_out_by.values():
+        for said_so in self._revoked_by.values():
             said_so.discard(replica)
         for exchange in self._under_way():
             if exchange.attempts > 1 or replica == self.primary or not self._connections.is_up(self.primary):
@@ -257,23 +257,23 @@ class Dispatcher:
         If there is no room the client waits longer before it sends again.  A replica counts once for each sending, so a
         liar that keeps refusing does not put off the next sending for ever.
         """
-        if (said_so := self._shut_out_by.get(refusal.reason)) is not None:
+        if (said_so := self._revoked_by.get(refusal.reason)) is not None:
             said_so.add(sender)
             # A replica that is behind, or has just joined, does not know yet whom the administrators admitted.
             may_change = refusal.reason == Rejection.NOT_ADMITTED
             if len(said_so) == (self._quorums.quorum if may_change else self._quorums.weak):
-                self.close(_SHUT_OUT[refusal.reason])
+                self.close(_REVOKED[refusal.reason])
             return
         exchange = self._find(refusal.session, refusal.number)
         if exchange is None or sender in exchange.refused_by:
             return
-        is_too_new = refusal.reason == Rejection.TOO_NEW and exchange.in_place_of is None
+        is_too_new = refusal.reason == Rejection.UPGRADE_REFUSED and exchange.in_place_of is None
         if not is_too_new and refusal.reason not in _NO_ROOM:
             return
         exchange.refused_by[sender] = refusal.reason
         if len(exchange.refused_by) == self._quorums.weak:
             reasons = {*exchange.refused_by.values()}
-            if reasons == {Rejection.TOO_NEW}:
+            if reasons == {Rejection.UPGRADE_REFUSED}:
                 self._withdraw(exchange, now)
                 return
             exchange.refusal = refusal.reason if len(reasons) == 1 else Rejection.OVERLOADED
@@ -375,7 +375,7 @@ class Dispatcher:
         elif outcome.status is ReplyStatus.EXECUTED:
             self._finish(exchange, now)
             for call in exchange.calls:
-                _fail(call.waiter, UpgradeNeeded())
+                _fail(call.waiter, UpgradeRefused())
         elif outcome.status is ReplyStatus.UNKNOWN_SESSION:
             self._lose_session(now)
         elif outcome.status is ReplyStatus.RESULT_DISCARDED:
@@ -472,7 +472,7 @@ _NO_ROOM: Final[dict[str, str]] = {
     Rejection.DISK_FULL: "the replicas have no room on disk for large requests",
 }
 # Reasons of a refusal that end the client when f+1 replicas give them.
-_SHUT_OUT: Final[dict[str, Callable[[bool], BftError]]] = {
+_REVOKED: Final[dict[str, Callable[[bool], BftError]]] = {
     Rejection.REVOKED: _not_authorised("this client's certificate is revoked"),
     Rejection.NOT_ADMITTED: _not_authorised(f"{Rejection.NOT_ADMITTED}: `bft propose admit`"),
 }

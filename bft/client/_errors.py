@@ -18,7 +18,7 @@ class NotAuthorised(BftError):
         self.ambiguous = ambiguous
 
 
-class UpgradeNeeded(BftError):
+class UpgradeRefused(BftError):
     """The replicas refuse to order an upgrade; the upgrade was not executed."""
 
     def __init__(self) -> None:

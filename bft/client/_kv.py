@@ -19,7 +19,7 @@ from bft.kv import (
     TxnOperation,
     TxnResult,
 )
-from bft.proofs.state_proof import Proven, StateProof
+from bft.proofs.state_proof import ProvenState, StateProof
 
 T = TypeVar("T")
 
@@ -33,7 +33,7 @@ class ProvenEntry(NamedTuple):
     proof: StateProof  # `proof.save(path)` for `bft receipt verify`
 
 
-def entry_of(stored: Proven) -> Entry | None:
+def entry_of(stored: ProvenState) -> Entry | None:
     """The entry that a proof shows.  Raises VerificationFailed if it shows something else."""
     try:
         return None if stored.value is None else kv.decode_entry(stored.value)

@@ -10,7 +10,7 @@ from typing import Final, Protocol
 from bft.client._retry import Backoff
 from bft.config import ReplicaEntry
 from bft.errors import InvalidMessage
-from bft.net.connection import SHUTDOWN_TIMEOUT_S, Link, LinkRefused, LinkSettings
+from bft.net.connection import SHUTDOWN_TIMEOUT_S, Connection, ConnectionRefused, ConnectionSettings
 from bft.net.tcp import dial, explain, keep_alive
 from bft_crypto.certificates import Role
 
@@ -45,7 +45,7 @@ class FairReader:
     If frames are left after a turn, the connection is not read until every other one could have had as much time.
     """
 
-    def __init__(self, connection: Link, handle: Callable[[Frames], None], *, senders: int) -> None:
+    def __init__(self, connection: Connection, handle: Callable[[Frames], None], *, senders: int) -> None:
         self._connection = connection
         self._handle = handle
         self._senders = senders
@@ -98,13 +98,13 @@ class ReplicaConnection:
     """
 
     def __init__(
-        self, entry: ReplicaEntry, context: ssl.SSLContext, settings: LinkSettings, owner: ConnectionOwner
+        self, entry: ReplicaEntry, context: ssl.SSLContext, settings: ConnectionSettings, owner: ConnectionOwner
     ) -> None:
         self._entry: Final = entry
         self._context = context
         self._settings = settings
         self._owner = owner
-        self._open: Link | None = None
+        self._open: Connection | None = None
         self._reader: FairReader | None = None  # of the latest connection
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
         self._opened_at = math.inf  # the latest connection, in the loop's time
@@ -150,7 +150,7 @@ class ReplicaConnection:
 
     async def _dial_once(self) -> str:
         """Open one connection and wait for its end; return why it ended."""
-        connection = Link(self, self._settings, follow=self._owner.follow)
+        connection = Connection(self, self._settings, follow=self._owner.follow)
         try:
             transport = await dial(connection, self._entry.client, self._context)
         except OSError as error:
@@ -168,15 +168,15 @@ class ReplicaConnection:
 
     # --- the handler of the connection
 
-    def admit(self, connection: Link) -> None:
+    def admit(self, connection: Connection) -> None:
         certificate = connection.certificate
         subject = certificate.subject_identity
         if subject.role is not Role.REPLICA or subject.name != str(self._entry.id):
-            raise LinkRefused(f"at its address answers {subject.role} {subject.name}")
+            raise ConnectionRefused(f"at its address answers {subject.role} {subject.name}")
         if certificate.public_key.raw != self._entry.public_key:
-            raise LinkRefused("its key is not the one that cluster.toml pins")
+            raise ConnectionRefused("its key is not the one that cluster.toml pins")
 
-    def opened(self, connection: Link) -> None:
+    def opened(self, connection: Connection) -> None:
         self._open = connection
         self._reader = FairReader(connection, self._on_frames, senders=self._settings.limits.n)
         self.trouble = ""
@@ -184,11 +184,11 @@ class ReplicaConnection:
         if not self._is_abandoned:
             self._owner.on_up(self._entry.id)
 
-    def received(self, connection: Link, frames: Frames) -> None:
+    def received(self, connection: Connection, frames: Frames) -> None:
         if self._reader is not None:
             self._reader.add(frames)
 
-    def closed(self, connection: Link, reason: str) -> None:
+    def closed(self, connection: Connection, reason: str) -> None:
         if self._open is connection:
             self._open = None
             self.trouble = reason or "the replica closed the connection"

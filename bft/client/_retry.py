@@ -33,7 +33,7 @@ class RetryPolicy:
 
 
 class RoundTrip:
-    """Retransmission time-out from measured round trips.  RFC 6298 §2
+    """Retransmission timeout from measured round trips.  RFC 6298 §2
 
     Deviation (§2): G is 0.25 s, to tolerate a slow disk or a busy core also after many equal round trips.
     """

@@ -11,7 +11,7 @@ from bft.client._ports import Connections
 from bft.codec import Proof, Prove, encode_frame
 from bft.config import ClusterConfig
 from bft.errors import VerificationFailed
-from bft.proofs.state_proof import Proven, StateProof
+from bft.proofs.state_proof import ProvenState, StateProof
 from bft.protocol.messages import ReplicaId
 
 ANSWER_S: Final = 1.0  # after that the next replica is asked; likewise for a connection that does not come up
@@ -20,7 +20,7 @@ ANSWER_S: Final = 1.0  # after that the next replica is asked; likewise for a co
 class Stored(NamedTuple):
     """A verified proof of what was stored under a key at a stable checkpoint."""
 
-    proven: Proven
+    proven: ProvenState
     proof: StateProof  # for others
     age_s: float  # of the checkpoint, by this machine's clock
 

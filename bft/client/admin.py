@@ -1,7 +1,7 @@
 """The calls of administrators, which the commands of `bft` are made of.  An application needs none of them.
 
     async with bft.connect("demo", identity="admin") as client:
-        await Admin(client).rights(encode_order("enable"))
+        await Admin(client).rights(encode_access_command("enable"))
 
 The requests of `Admin` are ordered and executed by the cluster.  `inspect`, `connected` and `StateReader` ask a single
 replica instead.
@@ -69,11 +69,11 @@ class Admin:
     async def rights(self, order: bytes, *, timeout: float | None = None) -> bytes:
         """Ask or change who may do what, as `bft rights` does; see docs/rights.md.
 
-        >>> from bft.governance.access_control import Rights, encode_order
-        >>> Rights(await admin.rights(encode_order("show"))).enabled
+        >>> from bft.governance.access_control import Rights, encode_access_command
+        >>> Rights(await admin.rights(encode_access_command("show"))).enabled
         False
         >>> try:
-        ...     await admin.rights(encode_order("enable"))
+        ...     await admin.rights(encode_access_command("enable"))
         ... except bft.ApplicationError as error:
         ...     print(error.code)
         permission_denied
@@ -87,7 +87,7 @@ class Admin:
 
         >>> try:
         ...     await admin.upgrade("9.9")
-        ... except bft.UpgradeNeeded as error:
+        ... except bft.UpgradeRefused as error:
         ...     print(error)
         the replicas do not know that version of execution, or this client may not upgrade
 

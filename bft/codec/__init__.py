@@ -3,7 +3,7 @@
 from bft.codec.bodies import decode_body
 from bft.codec.frames import PROTOCOL_VERSION, FrameMessage, encode_body, encode_frame
 from bft.codec.limits import Limits
-from bft.codec.outside import EpochLinks, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
+from bft.codec.outside import EpochProofs, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
 from bft.codec.splitter import FrameSplitter
 from bft.codec.statements import Claim, Decoded, decode_payload, encode_payload, message_type
 from bft.codec.wire import MessageType
@@ -12,7 +12,7 @@ __all__ = [
     "PROTOCOL_VERSION",
     "Claim",
     "Decoded",
-    "EpochLinks",
+    "EpochProofs",
     "FrameMessage",
     "FrameSplitter",
     "Hello",

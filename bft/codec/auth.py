@@ -54,10 +54,10 @@ _Unknown: TypeAlias = dict[bytes, tuple[int, Authenticated[Any]]]  # claims that
 VERIFIED_MAX: Final = 65_536  # statements; half as many are enough for a full table of pending requests, and votes
 _KINDS: Final = tuple(bytes((kind,)) for kind in range(max(MessageType) + 1))
 _SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
-_NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a link and is no message of it
+_NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is no message of it
     {
         MessageType.HELLO,
-        MessageType.LINKS,
+        MessageType.EPOCH_PROOFS,
         MessageType.REPLIES,
         MessageType.REFUSAL,
         MessageType.QUERY,
@@ -156,7 +156,7 @@ class Authenticator:
     # --- between replicas
 
     def open_peer(self, sender: ReplicaId, frame_type: int, body: bytes) -> PeerMessage:
-        """The message in a frame that came on the link of replica `sender`.
+        """The message in a frame that came on the connection of replica `sender`.
 
         The core decides whether `sender` may bring a statement of another signer: some statements are relayed.
         """
@@ -183,10 +183,10 @@ class Authenticator:
     # --- the client port of a replica
 
     def open_request(self, client_key: ClientKey, body: bytes) -> Authenticated[Request]:
-        """The request in a REQUEST frame that came on the link of the client that TLS knows by `client_key`."""
+        """The request in a REQUEST frame that came on the connection of the client that TLS knows by `client_key`."""
         decoded: Decoded[Authenticated[Request]] = decode_body(MessageType.REQUEST, body, self.limits)
         if decoded.unverified.message.client != client_key:
-            raise InvalidMessage("a request of another client than the link's")
+            raise InvalidMessage("a request of another client than the connection's")
         self._verify(self._unknown(decoded.claims))
         return decoded.unverified
 
@@ -195,8 +195,8 @@ class Authenticator:
     def open_replies(self, sender: ReplicaId, body: bytes) -> tuple[Reply, ...]:
         """The replies in a REPLIES frame from replica `sender`; its own, but `result`'s signature is not verified.
 
-        The link proves the sender, and f + 1 equal outcomes from distinct links prove the outcome.  For a receipt, call
-        `verify_reply` too.
+        The connection proves the sender, and f + 1 equal outcomes from distinct connections prove the outcome.  For a
+        receipt, call `verify_reply` too.
         """
         decoded: Decoded[Replies] = decode_body(MessageType.REPLIES, body, self.limits)
         replies = decoded.unverified.replies
@@ -206,7 +206,7 @@ class Authenticator:
         return replies
 
     def open_refusal(self, body: bytes) -> Refusal:
-        """The refusal in a REFUSAL frame; unsigned, so only as good as the link."""
+        """The refusal in a REFUSAL frame; unsigned, so only as good as the connection."""
         refusal: Refusal = decode_body(MessageType.REFUSAL, body, self.limits).unverified
         return refusal
 

@@ -6,7 +6,7 @@ from types import GenericAlias
 from typing import Any, Final, cast
 
 from bft.codec.limits import (
-    EPOCH_LINKS,
+    EPOCH_PROOFS,
     NIBBLES_MAX,
     PATH_BYTES_MAX,
     PROVE_KEY,
@@ -15,7 +15,7 @@ from bft.codec.limits import (
     WATCH_OPERATION,
     Limits,
 )
-from bft.codec.outside import EpochLinks, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
+from bft.codec.outside import EpochProofs, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
 from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
 from bft.codec.statements import SIGNED_FIELDS, Decoded, Decoder
 from bft.codec.wire import (
@@ -313,9 +313,9 @@ def _inspection(_: Decoder, body: bytes) -> Inspection:
     return Inspection(natural(nonce, "nonce"), blob(status, "status", REPLY))
 
 
-def _links(_: Decoder, body: bytes) -> EpochLinks:
-    (links,) = unpack(body, fields=1, array_max=1)
-    return EpochLinks(blob(links, "links", EPOCH_LINKS))
+def _epoch_proofs(_: Decoder, body: bytes) -> EpochProofs:
+    (proofs,) = unpack(body, fields=1, array_max=1)
+    return EpochProofs(blob(proofs, "proofs", EPOCH_PROOFS))
 
 
 _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
@@ -341,7 +341,7 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.PROOF: _proof_of_state,
     MessageType.INSPECT: _inspect,
     MessageType.INSPECTION: _inspection,
-    MessageType.LINKS: _links,
+    MessageType.EPOCH_PROOFS: _epoch_proofs,
 }
 _BARE: Final = frozenset(  # frames that are one signed statement
     {

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Any, Final, TypeAlias
 
-from bft.codec.outside import EpochLinks, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
+from bft.codec.outside import EpochProofs, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
 from bft.codec.statements import message_type, signed_fields, stable_fields
 from bft.codec.wire import MessageType
 from bft.messagepack import pack
@@ -43,7 +43,7 @@ FrameMessage: TypeAlias = (
     | Proof
     | Inspect
     | Inspection
-    | EpochLinks
+    | EpochProofs
 )
 
 
@@ -131,5 +131,5 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Proof: (MessageType.PROOF, lambda m: (m.nonce, m.proof)),
     Inspect: (MessageType.INSPECT, lambda m: (m.nonce,)),
     Inspection: (MessageType.INSPECTION, lambda m: (m.nonce, m.status)),
-    EpochLinks: (MessageType.LINKS, lambda m: (m.links,)),
+    EpochProofs: (MessageType.EPOCH_PROOFS, lambda m: (m.proofs,)),
 }

@@ -30,7 +30,7 @@ REFUSAL_REASON: Final = 256
 REPLY: Final = 16 << 20  # a service's results have no limit of their own
 PATH_BYTES_MAX: Final = 64 * 32  # of an inclusion proof
 PROVE_KEY: Final = 4096  # the longest key of a store
-EPOCH_LINKS: Final = 1 << 20
+EPOCH_PROOFS: Final = 1 << 20
 WATCH_OPERATION: Final = 8192  # a replica keeps it while the watch waits
 
 
@@ -46,7 +46,8 @@ PREPARE: Final = 1 + signed(PRE_PREPARE) + INTEGER
 class Limits:
     """The bounds of one cluster.
 
-    `peer`, `client` and `sdk` name the frames that each kind of link takes, and the most bytes after the length field.
+    `peer`, `client` and `sdk` name the frames that each kind of connection takes, and the most bytes after the length
+    field.
     """
 
     n: int
@@ -118,7 +119,7 @@ class Limits:
         }
         framed: dict[int, int] = {kind: size + 2 for kind, size in bounds.items()}  # version and type
         hello: dict[int, int] = {MessageType.HELLO: HELLO + 2}
-        met: dict[int, int] = hello | {MessageType.LINKS: 1 + HEAD + EPOCH_LINKS + 2}
+        met: dict[int, int] = hello | {MessageType.EPOCH_PROOFS: 1 + HEAD + EPOCH_PROOFS + 2}
         query = 1 + INTEGER + HEAD + p.request_bytes_max
         return cls(
             parameters=p,

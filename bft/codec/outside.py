@@ -7,10 +7,10 @@ from bft_crypto.certificates import Role
 
 
 class Hello(Struct, frozen=True):
-    """HELLO: the first frame of each direction of every link; not signed, TLS vouches for the sender.
+    """HELLO: the first frame of each direction of every connection; not signed, TLS vouches for the sender.
 
-    Each side closes the link if the other one names another cluster or epoch, or an identity that its certificate does
-    not have.
+    Each side closes the connection if the other one names another cluster or epoch, or an identity that its certificate
+    does not have.
     """
 
     cluster: str
@@ -19,13 +19,13 @@ class Hello(Struct, frozen=True):
     name: str  # a replica's is its number in decimal
 
 
-class EpochLinks(Struct, frozen=True):
-    """LINKS: what leads to a later epoch; see `bft.proofs.epochs`.
+class EpochProofs(Struct, frozen=True):
+    """EPOCH_PROOFS: what leads to a later epoch; see `bft.proofs.epochs`.
 
     It answers a HELLO that names an earlier epoch, and a replica sends it to its clients before it goes on.
     """
 
-    links: bytes
+    proofs: bytes
 
 
 class Replies(Struct, frozen=True):
@@ -52,7 +52,7 @@ class QueryAnswer(Struct, frozen=True):
 class Watch(Struct, frozen=True):
     """WATCH: a QUERY whose answer may wait for up to `wait_ms` until there is news; not signed, not ordered.
 
-    The next WATCH on the link with the same `watch` replaces it: the earlier one gets no answer any more.
+    The next WATCH on the connection with the same `watch` replaces it: the earlier one gets no answer any more.
     """
 
     watch: int  # of the client's choice

@@ -11,10 +11,10 @@ _HEAD_BYTES: Final = FRAME_HEAD.size
 
 
 class FrameSplitter:
-    """Splits the bytes of one link; refuses a bad length or type before it stores the rest of the frame.
+    """Splits the bytes of one connection; refuses a bad length or type before it stores the rest of the frame.
 
-    `bounds` has the types that the link takes, and the most bytes after the length field (`Limits.peer` and so on).
-    After InvalidMessage close the link.  Holds at most one incomplete frame.
+    `bounds` has the types that the connection takes, and the most bytes after the length field (`Limits.peer` and so
+    on). After InvalidMessage close the connection.  Holds at most one incomplete frame.
     """
 
     __slots__ = ("_bounds", "_buffer", "_longest", "_wanted")
@@ -73,6 +73,6 @@ class FrameSplitter:
             raise InvalidMessage(f"the other side speaks protocol version {version}, this one {PROTOCOL_VERSION}")
         bound = self._bounds.get(frame_type)
         if bound is None:
-            raise InvalidMessage(f"a frame of type {frame_type}, which this link does not take")
+            raise InvalidMessage(f"a frame of type {frame_type}, which this connection does not take")
         if length > bound:
             raise InvalidMessage(f"a frame of type {frame_type} and {length} bytes, where {bound} are the most")

@@ -53,7 +53,7 @@ class MessageType(IntEnum):
     PROOF = 53
     INSPECT = 54
     INSPECTION = 55
-    LINKS = 56
+    EPOCH_PROOFS = 56
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:

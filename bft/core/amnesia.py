@@ -1,7 +1,7 @@
 """The amnesia guard: a replica that starts signs nothing until it knows what it said before.
 
-1. Every start begins *mute*, even one that looks like the first: the files that ``init`` made may have been deployed
-   twice. The replica follows as a learner and asks all peers with QUERY-STABLE.
+1. Every start begins *recovering*, even one that looks like the first: the files that ``init`` made may have been
+   deployed twice. The replica follows as a learner and asks all peers with QUERY-STABLE.
 2. A peer answers with the replica's own statements, as the replica signed them.  So a liar can hide some but invent
    none, and no lie makes an amnesiac of a replica that lost nothing.
 3. Once quorum - 1 peers have answered, and either all have or a short grace is over, the replica speaks again, unless
@@ -20,7 +20,7 @@ from typing import Final
 
 from bft.core import effects
 from bft.core.checkpoints import Checkpoints
-from bft.core.context import Context, CurrentView
+from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import Rejection
 from bft.core.equivocation import EquivocationDetector
 from bft.core.execution import Execution
@@ -46,7 +46,7 @@ LOST: Final = "lost its disk"  # `AmnesiaGuard.state` of an amnesiac begins so; 
 
 
 @dataclass(slots=True)
-class Answer:
+class PeerReport:
     """The position that one peer reported first; later it can only be higher."""
 
     view: View
@@ -54,11 +54,11 @@ class Answer:
 
 
 class AmnesiaGuard:
-    """The only writer of ``Context.mute``; reads the other parts."""
+    """The only writer of ``ReplicaContext.recovering``; reads the other parts."""
 
     def __init__(
         self,
-        context: Context,
+        context: ReplicaContext,
         current: CurrentView,
         *,
         ordering: Ordering,
@@ -74,10 +74,10 @@ class AmnesiaGuard:
         self._equivocation = equivocation
         self._nonce: int | None = None
         self._began_ns = 0  # monotonic
-        self._answers: dict[ReplicaId, Answer] = {}
+        self._answers: dict[ReplicaId, PeerReport] = {}
         self._answered_ns: dict[ReplicaId, int] = {}  # when each peer's question was last answered, monotonic
-        self._at_start: effects.Asked | None = None  # when we fell mute, maybe some starts ago
-        self._spoke_in: View | None = None  # the view in which we spoke again
+        self._at_start: effects.Asked | None = None  # when we fell recovering, maybe some starts ago
+        self._signed_in: View | None = None  # the view in which we spoke again
         self._left: effects.Asked | None = None  # what we knew to have said when we left that view
         self._returned_view: View = 0  # the highest view of the statements that peers returned
         self.amnesiac = False
@@ -86,22 +86,22 @@ class AmnesiaGuard:
 
     # --- starting
 
-    def restore(self, record: effects.Asked | effects.Silenced | effects.Spoke) -> None:
+    def restore(self, record: effects.Asked | effects.Amnesia | effects.SigningResumed) -> None:
         """Replay after a restart: a crash does not end the silence."""
         match record:
             case effects.Asked():
                 self._at_start = record
-            case effects.Silenced(until, above):
+            case effects.Amnesia(until, above):
                 self.amnesiac, self.until, self.above = True, until, above
-            case effects.Spoke():
+            case effects.SigningResumed():
                 self.amnesiac, self.until, self.above, self._at_start = False, 0, 0, None
 
     def begin(self, nonce: int | None, *, amnesiac: bool) -> None:
-        """Fall mute and ask; without a nonce it is certain that nothing was ever said."""
+        """Fall recovering and ask; without a nonce it is certain that nothing was ever said."""
         if nonce is None:
             return
         self._nonce, self._began_ns = nonce, self._context.now_ns
-        self._context.mute = True
+        self._context.recovering = True
         if amnesiac and not self.amnesiac:
             self._forget()
         elif self._at_start is None and not self.amnesiac:
@@ -118,8 +118,8 @@ class AmnesiaGuard:
                     peer, QueryStable(0 if peer in self._answers else self._nonce, self.until, self.above)
                 )
 
-    def on_linked(self, peer: ReplicaId) -> None:
-        """Ask this peer at once, because what was sent before there was a link is lost."""
+    def on_connected(self, peer: ReplicaId) -> None:
+        """Ask this peer at once, because what was sent before there was a connection is lost."""
         if self._nonce is not None and peer not in self._answers:
             self._context.send(peer, QueryStable(self._nonce, self.until, self.above))
 
@@ -165,7 +165,7 @@ class AmnesiaGuard:
         if any(statement.message.replica != self._context.id for statement in returned):
             self._context.reject(sender, reply, Rejection.WRONG_SIGNER)
             return False
-        self._answers[sender] = Answer(reply.view, reply.stable.seq)
+        self._answers[sender] = PeerReport(reply.view, reply.stable.seq)
         views = [s.message.view for s in returned if not isinstance(s.message, Checkpoint)]
         self._returned_view = max(self._returned_view, max(views, default=0))
         unknown = self._is_beyond if self.amnesiac else self._lacks
@@ -210,9 +210,9 @@ class AmnesiaGuard:
     def _memory_of(self, said: Statement) -> effects.Asked:
         """Our own statements, as we knew them when we can last have made this one."""
         if self._at_start is not None:
-            if self._spoke_in is None:
+            if self._signed_in is None:
                 return self._at_start
-            if not isinstance(said, Checkpoint) and said.view < self._spoke_in:
+            if not isinstance(said, Checkpoint) and said.view < self._signed_in:
                 return self._at_start
         if self._left is not None and not isinstance(said, Checkpoint | ViewChange) and said.view == self._left.view:
             return self._left
@@ -220,7 +220,7 @@ class AmnesiaGuard:
 
     def leave_view(self) -> None:
         """We are about to leave a view: note what we said there, because the log forgets it."""
-        if self._left is None and self._current.active and self._spoke_in == self._current.view:
+        if self._left is None and self._current.active and self._signed_in == self._current.view:
             self._left = self._remember()
 
     def _remember(self) -> effects.Asked:
@@ -239,10 +239,10 @@ class AmnesiaGuard:
     def _forget(self) -> None:
         """We made statements that we no longer know."""
         self.amnesiac = True
-        self._context.mute = True
+        self._context.recovering = True
         self.until = self.above = 0
-        self._context.persist(effects.Silenced(0, 0))
-        self._context.note(effects.FellSilent(0, 0))
+        self._context.persist(effects.Amnesia(0, 0))
+        self._context.note(effects.AmnesiaDetected(0, 0))
 
     def _bound(self) -> None:
         """H and V from a quorum of answers; more answers can only lower V."""
@@ -260,8 +260,8 @@ class AmnesiaGuard:
             above = max(above, self._current.view)
         if (until, above) != (self.until, self.above):
             self.until, self.above = until, above
-            self._context.persist(effects.Silenced(until, above))
-            self._context.note(effects.FellSilent(until, above))
+            self._context.persist(effects.Amnesia(until, above))
+            self._context.note(effects.AmnesiaDetected(until, above))
 
     def asked_before(self, seq: Seq) -> bool:
         """Whether the batch at ``seq`` had certainly not committed when we began to ask.
@@ -278,7 +278,7 @@ class AmnesiaGuard:
     @property
     def state(self) -> str:
         """Why the replica is silent, for people; empty while it speaks."""
-        if not self._context.mute:
+        if not self._context.recovering:
             return ""
         if not self.amnesiac:
             return f"asking what it said before: {len(self._answers)} peers answered"
@@ -287,9 +287,9 @@ class AmnesiaGuard:
             return f"{LOST}: {len(self._answers)} of {needed} peers told what it may have said"
         return f"{LOST}: silent until checkpoint {self.until} and a view above {self.above}"
 
-    def may_speak(self, *, view: View, active: bool) -> bool:
+    def may_sign(self, *, view: View, active: bool) -> bool:
         """Whether nothing that we would say in this view can contradict what we said."""
-        if not self._context.mute:
+        if not self._context.recovering:
             return True
         if self.amnesiac and not (self._past() and active and view > self.above):
             return False
@@ -298,16 +298,16 @@ class AmnesiaGuard:
         grace_ns = _GRACE_INTERVALS * self._context.parameters.status_interval_ns
         return self._unanswered == 0 or self._context.now_ns >= self._began_ns + grace_ns
 
-    def speak(self) -> None:
+    def resume_signing(self) -> None:
         """End the silence."""
-        self._context.persist(effects.Spoke())
+        self._context.persist(effects.SigningResumed())
         self._context.note(effects.Rejoined(self.amnesiac))
         if self.amnesiac:  # H and V cover what it lost, so no late answer has to show it
-            self._at_start = self._spoke_in = self._left = None
+            self._at_start = self._signed_in = self._left = None
         else:
-            self._spoke_in = self._current.view
+            self._signed_in = self._current.view
         self.amnesiac = False
-        self._context.mute = False
+        self._context.recovering = False
 
     def _past(self) -> bool:
         """Whether a stable checkpoint covers all that we may have voted on, and we hold its state."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from bft.core import effects
-from bft.core.context import Context
+from bft.core.context import ReplicaContext
 from bft.core.effects import Rejection
 from bft.core.evidence import evidence_of
 from bft.protocol.messages import (
@@ -21,7 +21,7 @@ from bft.protocol.messages import (
 class Checkpoints:
     """Collects CHECKPOINTs into certificates; knows the highest stable one, whether or not we executed that far."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: ReplicaContext) -> None:
         self._context = context
         self._votes: dict[ReplicaId, dict[Seq, Authenticated[Checkpoint]]] = {}  # see _slots_max
         self._roots: dict[Seq, Digest] = {}  # our own state's, at and above the stable checkpoint
@@ -53,10 +53,10 @@ class Checkpoints:
             self._withdrawn.add(seq)
         elif self._may_vote(seq):
             self._withdrawn.discard(seq)
-            if not self._context.mute:
+            if not self._context.recovering:
                 self._vote(seq, root)
 
-    def speak(self) -> list[Seq]:
+    def resume_signing(self) -> list[Seq]:
         """Nothing keeps us from voting any more: vote for our states above the stable checkpoint, and return where."""
         own = self._votes.get(self._context.id, {})
         owed = [seq for seq in sorted(self._roots) if self._may_vote(seq) and seq not in own]

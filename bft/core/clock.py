@@ -1,17 +1,17 @@
 """The agreed clock, by which leases end: it advances only as fast as time passes at correct replicas.
 
 The primary puts a reading of this clock into each batch.  A backup notes how far the clock lies from its own monotonic
-clock when a batch is executed, and refuses a later reading that says more time has passed since than it has measured.
-A quorum of votes holds f + 1 correct replicas, so no faulty primary can end a lease early.  Wall clocks and their
-steps do not matter.
+clock when a batch is executed, and refuses a later reading that says more time has passed since than it has measured. A
+quorum of votes holds f + 1 correct replicas, so no faulty primary can end a lease early.  Wall clocks and their steps
+do not matter.
 
 Example: replica 0 is a faulty primary.  Two seconds after the last batch it proposes a reading that is 9 seconds later.
 Replicas 1 to 3 have measured two seconds, and reject the batch.  Between batches that are in flight together, no time
 has passed: a lease in the first would otherwise end with the second.
 
-A replica that executes a batch late, because its link was down, measures too little time.  So every replica tells its
-reading with its STATUS, and counts as much time as f + 1 replicas do that have executed as far, because one of them is
-correct.  After a restart it has measured none.  Until it has heard everybody, or nobody who counts more, it neither
+A replica that executes a batch late, because its connection was down, measures too little time.  So every replica tells
+its reading with its STATUS, and counts as much time as f + 1 replicas do that have executed as far, because one of them
+is correct.  After a restart it has measured none.  Until it has heard everybody, or nobody who counts more, it neither
 tells a reading nor proposes one: with a liar's help that would become the cluster's, and an idle hour would be lost.
 
 The clock may run slow: of the time that a batch needs, it counts ``clock_slack_ns`` at most, and it does not count an
@@ -23,9 +23,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from bft.core.context import Context
+from bft.core.context import ReplicaContext
 from bft.core.execution import Execution
-from bft.core.message_log import Log
+from bft.core.message_log import MessageLog
 from bft.protocol.messages import NULL_DIGEST, Batch, CertifiedBatch, ReplicaId, Seq, Status
 
 _HELD_BACK_MAX_NS = 30_000_000_000  # a primary may lose this much, and three quarters of its time as primary
@@ -34,7 +34,7 @@ _HELD_BACK_MAX_NS = 30_000_000_000  # a primary may lose this much, and three qu
 class AgreedClock:
     """One replica's judgement of the agreed clock; the offset is that clock less this process's monotonic clock."""
 
-    def __init__(self, context: Context, execution: Execution) -> None:
+    def __init__(self, context: ReplicaContext, execution: Execution) -> None:
         self._context = context
         self._execution = execution
         self._slack_ns = context.parameters.clock_slack_ns
@@ -58,17 +58,18 @@ class AgreedClock:
 
     def tell_ns(self) -> int:
         """The reading for a STATUS; 0: not known yet."""
-        return 0 if self._context.mute or self.is_learning else self.read_ns()
+        return 0 if self._context.recovering or self.is_learning else self.read_ns()
 
     def is_soon(self, batch: Batch) -> bool:
         """Whether a batch that is refused now will be accepted before anybody suspects its primary.
 
-        On slow links some replicas measure less time than others.  A large batch should not be sent again for that.
+        On slow connections some replicas measure less time than others.  A large batch should not be sent again for
+        that.
         """
         ahead_ns = batch.clock_ns - self.read_ns() - 2 * self._slack_ns
         return self._offset_ns is not None and 0 < ahead_ns < self._context.parameters.request_timeout_ns
 
-    def propose_ns(self, log: Log) -> int:
+    def propose_ns(self, log: MessageLog) -> int:
         """As primary, the reading for the next batch in this log: one that a quorum will accept.
 
         After an outage of the whole cluster, the replica that started first has measured more time than the others.
@@ -82,7 +83,7 @@ class AgreedClock:
             reading_ns = min(reading_ns, self._context.now_ns + told[others] + self._slack_ns)
         return reading_ns
 
-    def accepts(self, batch: Batch, seq: Seq, log: Log) -> bool:
+    def accepts(self, batch: Batch, seq: Seq, log: MessageLog) -> bool:
         """Whether as much time has passed here as another primary's fresh batch says."""
         for other_seq, other in self._in_flight(log):
             earlier, later = (other, batch) if other_seq < seq else (batch, other)
@@ -95,7 +96,7 @@ class AgreedClock:
             return False
         return self._held_back_too_far_ns(batch) <= 0
 
-    def _in_flight(self, log: Log) -> list[tuple[Seq, Batch]]:
+    def _in_flight(self, log: MessageLog) -> list[tuple[Seq, Batch]]:
         """The batches that are accepted here and not executed: no time has passed since them."""
         return [
             (slot.seq, slot.batch)

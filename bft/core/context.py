@@ -39,7 +39,7 @@ from bft.protocol.parameters import Parameters
 S = TypeVar("S", bound=SignedMessage)
 
 
-class Context:
+class ReplicaContext:
     """One for each replica.  ``begin`` sets the time of an event; the parts then add to the event's effects."""
 
     __slots__ = (
@@ -47,10 +47,10 @@ class Context:
         "guilty",
         "id",
         "is_counted",
-        "mute",
         "now_ns",
         "parameters",
         "quorums",
+        "recovering",
         "signer",
         "wall_ns",
     )
@@ -60,7 +60,9 @@ class Context:
         self.parameters = parameters
         self.quorums = Quorums.of(parameters.n)
         self.signer = signer
-        self.mute = False  # True: the replica signs nothing and follows as a learner; only `AmnesiaGuard` writes it
+        self.recovering = (
+            False  # True: the replica signs nothing and follows as a learner; only `AmnesiaGuard` writes it
+        )
         self.now_ns = 0  # monotonic: timers
         self.wall_ns = 0  # wall clock: the time of proposals
         self.effects: list[Effect] = []  # of the event at hand, in order
@@ -75,8 +77,8 @@ class Context:
         return self.effects
 
     def sign(self, message: S) -> Authenticated[S]:
-        """The statement, signed by this replica; no part may ask for it while the replica is mute."""
-        invariant(not self.mute, "a mute replica signs")
+        """The statement, signed by this replica; no part may ask for it while the replica is recovering."""
+        invariant(not self.recovering, "a recovering replica signs")
         return self.signer.sign(message)
 
     # --- effects

@@ -92,9 +92,10 @@ class Proven(Struct, frozen=True, gc=False):
 
 
 class Asked(Struct, frozen=True, gc=False):
-    """Record: a start fell mute, and these are the statements that we knew to have made.
+    """Record: a start fell recovering, and these are the statements that we knew to have made.
 
-    It counts for every further start until ``Spoke``, because a mute replica learns nothing about its own statements.
+    It counts for every further start until ``SigningResumed``, because a recovering replica learns nothing about its
+    own statements.
     """
 
     view: View
@@ -105,14 +106,14 @@ class Asked(Struct, frozen=True, gc=False):
     committed: frozenset[Seq]  # COMMITs
 
 
-class Silenced(Struct, frozen=True, gc=False):
-    """Record: we lost statements of our own, and stay silent until ``Spoke``, also after the next start."""
+class Amnesia(Struct, frozen=True, gc=False):
+    """Record: we lost statements of our own, and stay silent until ``SigningResumed``, also after the next start."""
 
     until: Seq  # a checkpoint at or above everything we may have voted on; 0: not known yet
     above: View  # none of our statements is in a view above this one
 
 
-class Spoke(Struct, frozen=True, gc=False):
+class SigningResumed(Struct, frozen=True, gc=False):
     """Record: the silence of this start, or the longer one of a replica that lost its disk, is over."""
 
 
@@ -127,8 +128,8 @@ Record: TypeAlias = (
     | EnteredView
     | Proven
     | Asked
-    | Silenced
-    | Spoke
+    | Amnesia
+    | SigningResumed
 )
 
 
@@ -165,7 +166,7 @@ class SaveSnapshot(Struct, frozen=True, gc=False):
     root: Digest
 
 
-class TruncateLog(Struct, frozen=True, gc=False):
+class TruncateWal(Struct, frozen=True, gc=False):
     """Everything at or below stable checkpoint ``seq`` is covered by a durable snapshot and its certificate."""
 
     seq: Seq
@@ -196,7 +197,7 @@ class Rejection(StrEnum):
     UNANSWERABLE = "lost its disk and cannot say"
     REVOKED = "certificate revoked"
     NOT_ADMITTED = "the administrators have not admitted this name with this key"
-    TOO_NEW = "this replica does not know that version of execution, or the client may not upgrade"
+    UPGRADE_REFUSED = "this replica does not know that version of execution, or the client may not upgrade"
     NO_RIGHT = "a backup takes the role root, because access control is enabled"
 
 
@@ -231,7 +232,7 @@ class ViewChangeCause(StrEnum):
     NEW_VIEW_TIMEOUT = "no new-view in time"
     EQUIVOCATION = "the primary is a proven equivocator"
     SLOW_PRIMARY = "the primary proposes later than it could"
-    RESIGNED = "this replica was primary and is about to stop"
+    LEADERSHIP_TRANSFER = "this replica was primary and is about to stop"
     PRIMARY_LEFT = "the primary left the view"
     ALONE = "a replica was alone in a view change for long"
     JOINED = "f+1 replicas left the view"
@@ -308,7 +309,7 @@ class CatchingUp(Struct, frozen=True, gc=False):
     since_ns: int  # when it began, monotonic
 
 
-class FellSilent(Struct, frozen=True, gc=False):
+class AmnesiaDetected(Struct, frozen=True, gc=False):
     """Observation: statements of our own are lost, so we sign nothing until checkpoint ``until`` is stable.
 
     Nor do we sign in a view up to ``above``.  Both are 0 while too few peers have answered.
@@ -321,7 +322,7 @@ class FellSilent(Struct, frozen=True, gc=False):
 class Rejoined(Struct, frozen=True, gc=False):
     """Observation: we speak again."""
 
-    was_silenced: bool  # False: nothing was missing
+    was_amnesiac: bool  # False: nothing was missing
 
 
 Effect: TypeAlias = (
@@ -330,7 +331,7 @@ Effect: TypeAlias = (
     | Broadcast
     | SendReply
     | SaveSnapshot
-    | TruncateLog
+    | TruncateWal
     | Rejected
     | Executed
     | BecameStable
@@ -342,6 +343,6 @@ Effect: TypeAlias = (
     | Repaired
     | CannotRepair
     | CatchingUp
-    | FellSilent
+    | AmnesiaDetected
     | Rejoined
 )

@@ -11,7 +11,7 @@ from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from bft.core.context import Context
+from bft.core.context import ReplicaContext
 from bft.core.effects import EnteredView, Record
 from bft.core.evidence import conflict
 from bft.core.new_view import valid_view_change
@@ -83,7 +83,7 @@ class EquivocationDetector:
     them out by showing us older ones: a replica that lost its disk must get them back.  Our own are on our disk.
     """
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: ReplicaContext) -> None:
         self._context = context
         n, window = context.quorums.n, context.parameters.window
         limits: dict[type, int] = {PrePrepare: 2 * window, Prepare: 2 * window, Commit: 2 * window, Checkpoint: window}

@@ -19,7 +19,7 @@ class Instant(Struct, frozen=True, gc=False):
 class Start(Struct, frozen=True, gc=False):
     """The first event: arms the timers (after recovery, if there was any).
 
-    With a nonce the replica asks its peers what it said before, and is mute until it knows (``AmnesiaGuard``).
+    With a nonce the replica asks its peers what it said before, and is recovering until it knows (``AmnesiaGuard``).
     """
 
     nonce: int | None = None  # not used by any earlier start; None: certainly nothing was ever said
@@ -27,15 +27,15 @@ class Start(Struct, frozen=True, gc=False):
 
 
 class Received(Struct, frozen=True, gc=False):
-    """A message came on the authenticated link of replica ``sender``."""
+    """A message came on the authenticated connection of replica ``sender``."""
 
     sender: ReplicaId
     message: PeerMessage
-    arrived_ns: int | None = None  # monotonic, when it was read from the link; None: now
+    arrived_ns: int | None = None  # monotonic, when it was read from the connection; None: now
 
 
 class ClientRequest(Struct, frozen=True, gc=False):
-    """A client sent this request on its own authenticated link."""
+    """A client sent this request on its own authenticated connection."""
 
     request: Authenticated[Request]
 
@@ -56,14 +56,16 @@ class StateDamaged(Struct, frozen=True, gc=False):
     """The state on disk is not the one that we computed: a value changed by itself."""
 
 
-class Resign(Struct, frozen=True, gc=False):
+class TransferLeadership(Struct, frozen=True, gc=False):
     """The process will stop soon, as planned, once ``Replica.is_missed`` is false: another replica has to lead."""
 
 
-class Linked(Struct, frozen=True, gc=False):
-    """There are links to and from this peer now: a question reaches it, and its answer us."""
+class Connected(Struct, frozen=True, gc=False):
+    """There are connections to and from this peer now: a question reaches it, and its answer us."""
 
     peer: ReplicaId
 
 
-Event: TypeAlias = Start | Received | ClientRequest | Tick | SnapshotSaved | StateDamaged | Resign | Linked
+Event: TypeAlias = (
+    Start | Received | ClientRequest | Tick | SnapshotSaved | StateDamaged | TransferLeadership | Connected
+)

@@ -1,10 +1,10 @@
-"""A primary that is about to stop hands over first, so that a planned stop costs nobody a time-out.
+"""A primary that is about to stop hands over first, so that a planned stop costs nobody a timeout.
 
 1. It leads on until a checkpoint is stable and saved, with empty batches if there are too few requests.  A view begins
    by voting again on everything after the last stable checkpoint, and clients would wait for that.
 2. It proposes nothing more, and lets what it has proposed commit.
-3. It sends its VIEW-CHANGE for the next view, or for the one after that if the next primary is silent, mute or behind.
-   Everybody follows at once (``ViewChanges.primary_left``).
+3. It sends its VIEW-CHANGE for the next view, or for the one after that if the next primary is silent, recovering or
+   behind. Everybody follows at once (``ViewChanges.primary_left``).
 4. In the new view it shows the primary the requests that wait here, like every backup.  Once a batch is executed, the
    clients know whom to ask, and it may stop.
 
@@ -14,8 +14,8 @@ silence:
 - It ends its own view only, because the VIEW-CHANGE is signed, and that of a backup is one vote.  After that it has no
   say until it is primary again, and the correct primaries before that do not resign.  So f liars that resign without
   end cause f view changes in a row at most, in an idle cluster as in a busy one.
-- It passes over one primary at most.  Otherwise two liars could hand the view to each other for ever; with steps of
-  one or two, f of 3f + 1 replicas cannot.
+- It passes over one primary at most.  Otherwise two liars could hand the view to each other for ever; with steps of one
+  or two, f of 3f + 1 replicas cannot.
 - No moment is a bad one.  What may have committed is in the VIEW-CHANGEs, as after a crash.
 - A peer's STATUS is only a claim, and only about that peer.  A liar that claims to be fit gets a view that is its own
   in any case.
@@ -26,27 +26,27 @@ silence:
 from __future__ import annotations
 
 from bft.core.checkpoints import Checkpoints
-from bft.core.context import Context, CurrentView
+from bft.core.context import CurrentView, ReplicaContext
 from bft.core.execution import Execution
 from bft.core.ordering import Ordering
 from bft.core.view_change import ViewChanges
 from bft.protocol.messages import ReplicaId, Seq, Status, View
 from bft.protocol.parameters import SECOND
-from bft.scheduling.request_pool import PendingRequests
+from bft.scheduling.request_pool import RequestPool
 
 _CHECKPOINT_WAIT_NS = 5 * SECOND
 _COMMIT_WAIT_NS = 6 * SECOND
 
 
-class Resignation:
+class LeadershipTransfer:
     """When this replica resigns, and in whose favour; all times monotonic.  Reads the other parts."""
 
     def __init__(
         self,
-        context: Context,
+        context: ReplicaContext,
         current: CurrentView,
         *,
-        pending: PendingRequests,
+        pending: RequestPool,
         ordering: Ordering,
         execution: Execution,
         checkpoints: Checkpoints,
@@ -98,7 +98,7 @@ class Resignation:
         """Whether to leave the view now: all that was proposed is executed here, or will not be in time."""
         if self._since_ns is None or not self.has_closed:
             return False
-        if self._context.mute or not (self._current.active and self._ordering.is_primary):
+        if self._context.recovering or not (self._current.active and self._ordering.is_primary):
             return False
         is_late = self._context.now_ns >= self._since_ns + _COMMIT_WAIT_NS
         return is_late or self._execution.last_executed + 1 >= self._ordering.next_seq
@@ -106,7 +106,7 @@ class Resignation:
     @property
     def is_missed(self) -> bool:
         """Whether clients would wait if this replica stopped now: it leads, or its successor has answered nobody."""
-        if self._context.mute or self._is_needed:
+        if self._context.recovering or self._is_needed:
             return False
         if self._ordering.is_primary:
             return True
@@ -121,8 +121,8 @@ class Resignation:
     def on_status(self, sender: ReplicaId, status: Status) -> None:
         """Note whether the sender could lead: a primary that is further behind may not propose."""
         is_behind = status.last_executed + self._context.parameters.pipeline_depth < self._execution.last_executed
-        is_mute = status.clock_ns == 0
-        if status.active and not is_mute and not is_behind:
+        is_recovering = status.clock_ns == 0
+        if status.active and not is_recovering and not is_behind:
             self._fit_ns[sender] = self._context.now_ns
         else:
             self._fit_ns.pop(sender, None)

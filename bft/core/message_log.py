@@ -83,7 +83,7 @@ class Slot(Struct):
         return None
 
 
-class Log:
+class MessageLog:
     """Slots with low < seq <= low + window, so there are never more than ``window`` of them."""
 
     def __init__(self, window: int, *, low: Seq = 0) -> None:

@@ -10,10 +10,10 @@ from typing import Any
 
 from bft.core import effects
 from bft.core.clock import AgreedClock
-from bft.core.context import Context, CurrentView
+from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import Rejection
 from bft.core.evidence import evidence_of, proves
-from bft.core.message_log import Log, Slot
+from bft.core.message_log import MessageLog, Slot
 from bft.invariants import invariant
 from bft.protocol.messages import (
     EVIDENCE_IN_BATCH_MAX,
@@ -37,11 +37,11 @@ from bft.protocol.messages import (
 class Ordering:
     """Assigns batches to sequence numbers in the current view, and collects the votes on them."""
 
-    def __init__(self, context: Context, current: CurrentView, clock: AgreedClock) -> None:
+    def __init__(self, context: ReplicaContext, current: CurrentView, clock: AgreedClock) -> None:
         self._context = context
         self._clock = clock
         self._current = current
-        self.log = Log(context.parameters.window, low=context.parameters.begins.seq)
+        self.log = MessageLog(context.parameters.window, low=context.parameters.begins.seq)
         self.next_seq = self.log.low + 1  # what we would propose next as primary
         self._requests_lately = 0  # of the largest recent batch, less a quarter for each batch since
 
@@ -232,8 +232,8 @@ class Ordering:
             return None
         return Proposal(slot.header, slot.batch)
 
-    def speak(self) -> None:
-        """The replica is no longer mute: say in this view what was left unsaid."""
+    def resume_signing(self) -> None:
+        """The replica is no longer recovering: say in this view what was left unsaid."""
         for slot in self.log:
             if slot.header is None or slot.batch is None:
                 continue
@@ -328,7 +328,7 @@ class Ordering:
             return
         slot.batch = batch
         prepare = None
-        if not self.is_primary and not self._context.mute:
+        if not self.is_primary and not self._context.recovering:
             prepare = self._context.sign(Prepare(header, self._context.id))
             slot.prepares[self._context.id] = prepare
         self._context.persist(effects.Accepted(Proposal(header, batch), prepare))
@@ -344,7 +344,7 @@ class Ordering:
         me = self._context.id
         digest = header.message.digest
         quorum = self._context.quorums.quorum
-        if me not in slot.commits and 1 + len(slot.prepares) >= quorum and not self._context.mute:
+        if me not in slot.commits and 1 + len(slot.prepares) >= quorum and not self._context.recovering:
             prepares = slot.matching_prepares(digest)
             if 1 + len(prepares) >= quorum:  # the header is the primary's vote
                 slot.prepared = PreparedCertificate(header, tuple(prepares[: quorum - 1]))

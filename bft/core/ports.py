@@ -22,7 +22,7 @@ from bft.protocol.messages import (
     Seq,
     SignedMessage,
 )
-from bft.scheduling.fair_share import Party
+from bft.scheduling.fair_share import Tenant
 
 S = TypeVar("S", bound=SignedMessage)
 
@@ -90,7 +90,7 @@ class Executor(Protocol):
         """Whether this replica helps to order the request."""
         ...
 
-    def party_of(self, client: ClientKey) -> Party:
+    def tenant_of(self, client: ClientKey) -> Tenant:
         """The tenant whose fair share pays for the client's requests."""
         ...
 

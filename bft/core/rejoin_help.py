@@ -1,43 +1,42 @@
 """Healthy replicas help a peer that cannot come back alone.
 
-**A straggler** is alone in a view change.  It left a view because its link was down for one time-out, or because it
-was killed while the others were changing views, and its VIEW-CHANGE promises to say nothing in that view any more.
+**A straggler** is alone in a view change.  It left a view because its connection was down for one timeout, or because
+it was killed while the others were changing views, and its VIEW-CHANGE promises to say nothing in that view any more.
 The others need no view change, so the straggler waits for ever, and the cluster has one fault less to spare.  The
 straggler needs a NEW-VIEW.  It cannot return to the view that it left: a copy of its old VIEW-CHANGE may still begin a
 later view, and does not show what it would prepare after its return.
 
-**An amnesiac** lost its disk (see ``amnesia``).  It must stay silent until a checkpoint H is stable and it is in a
-view above V.  In an idle cluster neither comes by itself.  It needs batches up to H, empty ones if there are no
-requests, and then a later view.
+**An amnesiac** lost its disk (see ``amnesia``).  It must stay silent until a checkpoint H is stable and it is in a view
+above V.  In an idle cluster neither comes by itself.  It needs batches up to H, empty ones if there are no requests,
+and then a later view.
 
 The helpers have only the word of the peer that asks, and it may lie and ask for ever.  So the help is bounded:
 
 - One favour at a time for each peer, and none soon after the one before.
-- The primary leaves its view first, and then everybody follows at once (``ViewChanges.primary_left``).  If each
-  replica decided by its own clock, a liar could ask only some of them, and these would wait outside the view until a
-  time-out.
+- The primary leaves its view first, and then everybody follows at once (``ViewChanges.primary_left``).  If each replica
+  decided by its own clock, a liar could ask only some of them, and these would wait outside the view until a timeout.
 - The replicas go to the next view, whatever view the asker names.  An asker that names a view where no correct replica
   can be gets nothing: correct replicas are at most f + 2 above a view that a quorum began.
 - A replica that is proven guilty gets nothing.
 
 A faulty primary may refuse to help a straggler.  That costs no liveness, because f faults and the straggler together
-cause a time-out, and a time-out brings the straggler back.  An amnesiac is not helped by time-outs alone, so backups
-help it without the primary after ``straggler_wait_ns``, for 2 (f - 1) views at most: besides the amnesiac, f - 1
-replicas can be faulty, and each is primary at most twice on the way to V.
+cause a timeout, and a timeout brings the straggler back.  An amnesiac is not helped by timeouts alone, so backups help
+it without the primary after ``straggler_wait_ns``, for 2 (f - 1) views at most: besides the amnesiac, f - 1 replicas
+can be faulty, and each is primary at most twice on the way to V.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from bft.core.context import Context, CurrentView
+from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import ViewChangeCause
 from bft.core.view_change import ViewChanges
 from bft.protocol.messages import Authenticated, QueryStable, ReplicaId, Seq, Status, View, ViewChange
 
 
 @dataclass(frozen=True, slots=True)
-class Favour:
+class RequestedViewChange:
     """A view change that a peer needs."""
 
     cause: ViewChangeCause
@@ -65,7 +64,7 @@ class StragglerHelper:
     leaves.
     """
 
-    def __init__(self, context: Context, current: CurrentView, *, view_changes: ViewChanges) -> None:
+    def __init__(self, context: ReplicaContext, current: CurrentView, *, view_changes: ViewChanges) -> None:
         self._context = context
         self._current = current
         self._view_changes = view_changes
@@ -89,7 +88,7 @@ class StragglerHelper:
             if peer.together_ns >= parameters.straggler_wait_ns << parameters.straggler_doublings_max:
                 peer.doublings = peer.together_ns = 0
 
-    def view_wanted(self) -> Favour | None:
+    def view_wanted(self) -> RequestedViewChange | None:
         """As primary, the next view for a peer that waited long enough; it counts as granted."""
         view = self._current.view
         if not self._current.active or self._context.quorums.primary(view) != self._context.id:
@@ -102,7 +101,7 @@ class StragglerHelper:
                 asked = self._asked(asker, view)
                 if asked is not None:
                     self._charge(peer, view)
-                    return Favour(ViewChangeCause.ALONE, view, asked)
+                    return RequestedViewChange(ViewChangeCause.ALONE, view, asked)
         return None
 
     def on_passed_on(self, sender: ReplicaId, vote: ViewChange) -> None:
@@ -157,7 +156,7 @@ class Amnesiac:
 class AmnesiacHelper:
     """Orders empty batches and changes views for a peer that lost its disk."""
 
-    def __init__(self, context: Context, current: CurrentView) -> None:
+    def __init__(self, context: ReplicaContext, current: CurrentView) -> None:
         self._context = context
         self._current = current
         self._peers: dict[ReplicaId, Amnesiac] = {}
@@ -195,10 +194,12 @@ class AmnesiacHelper:
             unasked[:] = [now_ns, 0]
         unasked[1] += 1
 
-    def view_wanted(self, sender: ReplicaId, query: QueryStable, *, stable: Seq, others_in: View = 0) -> Favour | None:
+    def view_wanted(
+        self, sender: ReplicaId, query: QueryStable, *, stable: Seq, others_in: View = 0
+    ) -> RequestedViewChange | None:
         """The view that this peer needs, if it has passed its H and needs a higher view, or if it is the primary.
 
-        Views change from normal operation only, one by one, so no correct replica gets further than time-outs could
+        Views change from normal operation only, one by one, so no correct replica gets further than timeouts could
         take it.  V counts from the view of a correct replica, which may be alone in a view change: ``others_in`` is
         the highest view for which another peer sent its VIEW-CHANGE, and makes a V that is f + 2 higher credible.
         """
@@ -216,7 +217,7 @@ class AmnesiacHelper:
         if peer.above is None:
             peer.above = query.above
         skips_sender = quorums.primary(view + 1) == sender  # its view could only time out
-        return Favour(ViewChangeCause.LOST_DISK, view + 1 if skips_sender else view)
+        return RequestedViewChange(ViewChangeCause.LOST_DISK, view + 1 if skips_sender else view)
 
     def _is_refused(self, peer: Amnesiac) -> bool:
         """The primary had the time to help, so it is faulty, and this replica helps alone."""

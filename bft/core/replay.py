@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from bft.core import effects
 from bft.core.amnesia import AmnesiaGuard
 from bft.core.checkpoints import Checkpoints
-from bft.core.context import Context
+from bft.core.context import ReplicaContext
 from bft.core.effects import Record
 from bft.core.execution import Execution
 from bft.core.ordering import Ordering
@@ -37,7 +37,7 @@ def executed_at_most(records: Iterable[Record], snapshot: CheckpointCertificate)
 def replay(  # noqa: C901, PLR0912 - one case a record type
     records: Iterable[Record],
     *,
-    context: Context,
+    context: ReplicaContext,
     snapshot: CheckpointCertificate,
     ordering: Ordering,
     execution: Execution,
@@ -83,7 +83,7 @@ def replay(  # noqa: C901, PLR0912 - one case a record type
                 ordering.restore_headers(new_view.message.pre_prepares)
             case effects.Proven(evidence):
                 context.guilty.add(evidence)
-            case effects.Asked() | effects.Silenced() | effects.Spoke():
+            case effects.Asked() | effects.Amnesia() | effects.SigningResumed():
                 amnesia.restore(record)
     checkpoints.restore(stable, own_checkpoints)
     passed: list[tuple[Seq, Digest]] = []

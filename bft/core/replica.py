@@ -13,30 +13,30 @@ from bft.core import effects, replay
 from bft.core.amnesia import AmnesiaGuard
 from bft.core.checkpoints import Checkpoints
 from bft.core.clock import AgreedClock
-from bft.core.context import Context, CurrentView
+from bft.core.context import CurrentView, ReplicaContext
 from bft.core.early_messages import EarlyMessages
 from bft.core.effects import Effect, Record, Rejection, ViewChangeCause
 from bft.core.equivocation import EquivocationDetector
 from bft.core.events import (
     ClientRequest,
+    Connected,
     Event,
     Instant,
-    Linked,
     Received,
-    Resign,
     SnapshotSaved,
     Start,
     StateDamaged,
     Tick,
+    TransferLeadership,
 )
 from bft.core.evidence import proves
 from bft.core.execution import Execution
-from bft.core.leadership_transfer import Resignation
+from bft.core.leadership_transfer import LeadershipTransfer
 from bft.core.new_view import starting_checkpoint
 from bft.core.ordering import Ordering
 from bft.core.ports import Disposition, Executor, Signer, TransferableState
 from bft.core.quorum import Quorums
-from bft.core.rejoin_help import AmnesiacHelper, Favour, StragglerHelper
+from bft.core.rejoin_help import AmnesiacHelper, RequestedViewChange, StragglerHelper
 from bft.core.replies import send_replies
 from bft.core.retransmission import Retransmission
 from bft.core.slow_primary import SlowPrimaryDetector
@@ -78,7 +78,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Parameters
 from bft.scheduling.fair_share import FairShare
-from bft.scheduling.request_pool import PendingRequests, PoolVerdict
+from bft.scheduling.request_pool import PoolVerdict, RequestPool
 
 _DIFFERENCES_TOLD = 4  # how many keys of a repaired state are named
 
@@ -98,14 +98,14 @@ class Replica:
         executor: Executor,
         state: TransferableState,
     ) -> None:
-        self._context = context = Context(id, parameters, signer)
+        self._context = context = ReplicaContext(id, parameters, signer)
         self._current = current = CurrentView(parameters.begins.view)
         self._executor = executor
         self._state = state
         self._early = EarlyMessages(parameters)
         self._ahead = EarlyMessages(parameters)  # proposals whose clock we cannot accept yet
         self._execution = Execution(parameters, executor)
-        self._pending = PendingRequests(parameters, context, executor.party_of)
+        self._pending = RequestPool(parameters, context, executor.tenant_of)
         self._clock = AgreedClock(context, self._execution)
         self._ordering = Ordering(context, current, self._clock)
         self._checkpoints = Checkpoints(context)
@@ -136,8 +136,10 @@ class Replica:
         )
         self._amnesiac_helper = AmnesiacHelper(context, current)
         self._straggler_helper = StragglerHelper(context, current, view_changes=self._view_changes)
-        self._favour: Favour | None = None  # a peer that cannot come back alone needs another view
-        self._resignation = Resignation(
+        self._requested_view_change: RequestedViewChange | None = (
+            None  # a peer that cannot come back alone needs another view
+        )
+        self._leadership_transfer = LeadershipTransfer(
             context,
             current,
             pending=self._pending,
@@ -220,16 +222,16 @@ class Replica:
                 self._on_tick(primary_is_sending=primary_is_sending)
             case SnapshotSaved(seq):
                 self._checkpoints.saved(seq)
-                self._resignation.on_saved(seq)
-                for voted in () if self._context.mute else self._checkpoints.speak():
+                self._leadership_transfer.on_saved(seq)
+                for voted in () if self._context.recovering else self._checkpoints.resume_signing():
                     self._check_stable(voted)
-                self._truncate_log()
+                self._truncate_wal()
             case StateDamaged():
                 self._begin_repair(self.stable.root)
-            case Resign():
-                self._resignation.begin()
-            case Linked(peer):
-                self._amnesia.on_linked(peer)
+            case TransferLeadership():
+                self._leadership_transfer.begin()
+            case Connected(peer):
+                self._amnesia.on_connected(peer)
             case Start(nonce, amnesiac):
                 self._amnesia.begin(nonce, amnesiac=amnesiac)
                 self._on_start()
@@ -239,7 +241,7 @@ class Replica:
         self._change_view()
         while self._execute_next() or self._propose_next():
             pass
-        if self._resignation.is_due:  # the last batch was executed just now
+        if self._leadership_transfer.is_due:  # the last batch was executed just now
             self._change_view()
         self._arm_timers()
         self._is_settled = True
@@ -267,7 +269,7 @@ class Replica:
         elif verdict is Disposition.OUTSIDE_WINDOW:
             self._context.refuse(origin, request, Rejection.OUTSIDE_WINDOW)
         elif not self._executor.can_be_proposed(request.message):
-            self._context.refuse(origin, request, Rejection.TOO_NEW)
+            self._context.refuse(origin, request, Rejection.UPGRADE_REFUSED)
         else:
             self._wait_for(origin, request)
 
@@ -300,8 +302,8 @@ class Replica:
         can_propose = (
             self.active
             and self._ordering.is_primary
-            and not self._context.mute
-            and not self._resignation.has_closed
+            and not self._context.recovering
+            and not self._leadership_transfer.has_closed
             and not self._execution.is_over
             and (self._pending.has_unproposed or self._context.guilty.replicas or self._owes_empty_batch())
             and self._ordering.has_room(last_executed=self.last_executed)
@@ -337,7 +339,7 @@ class Replica:
             return True
         in_flight = following - 1 - self.last_executed
         several = max(1, self._context.parameters.pipeline_depth // 2)
-        if in_flight < several and self._resignation.wants_batch(following):
+        if in_flight < several and self._leadership_transfer.wants_batch(following):
             return True  # one after the other would take a busy cluster too long
         if in_flight:
             return False
@@ -445,7 +447,7 @@ class Replica:
         for accused in executed.convicted:
             self._context.note(effects.Convicted(accused, seq))
         # Requests that were waiting before the view began count first.  Otherwise a faulty primary could leave them
-        # out, have others executed, and so shrink the time-outs to less than the correct primaries after it need.
+        # out, have others executed, and so shrink the timeouts to less than the correct primaries after it need.
         if executed.outcomes and self.active and not self._pending.owes_earlier_views:
             self._suspicion.on_progress(waited_ns)
         if seq % self._context.parameters.checkpoint_interval == 0:
@@ -500,31 +502,31 @@ class Replica:
         self._catch_up.note_stable(certificate)
         self._execution.archive.trim(certificate.seq, settled=self._catch_up.executed_by_all)
         self._state_server.release(certificate.seq)
-        self._truncate_log()
+        self._truncate_wal()
         self._repair_if_diverged()
 
-    def _truncate_log(self) -> None:
+    def _truncate_wal(self) -> None:
         if (seq := self._checkpoints.truncatable()) is not None:
-            self._context.note(effects.TruncateLog(seq))
+            self._context.note(effects.TruncateWal(seq))
 
     # --- the view change (OSDI'99 §4.4)
 
     def _leave_view_if_due(self) -> None:
         """Every reason to leave a view stands here; the first that holds counts."""
         view = self.view
-        favour, self._favour = self._favour, None
-        if self.primary in self._context.guilty and not self._context.mute:
+        requested, self._requested_view_change = self._requested_view_change, None
+        if self.primary in self._context.guilty and not self._context.recovering:
             self._leave_view(ViewChangeCause.EQUIVOCATION, after=view)
         elif self._slow_primary.is_slow:
             self._leave_view(ViewChangeCause.SLOW_PRIMARY, after=view)
         elif (cause := self._suspicion.timed_out) is not None:  # for a request, or for the NEW-VIEW
             self._leave_view(cause, after=view)
-        elif favour is not None:  # a peer cannot come back alone
-            if favour.passed_on is not None:
-                self._context.broadcast(favour.passed_on)
-            self._leave_view(favour.cause, after=favour.after)
-        elif self._resignation.is_due:
-            self._leave_view(ViewChangeCause.RESIGNED, after=self._resignation.hand_over())
+        elif requested is not None:  # a peer cannot come back alone
+            if requested.passed_on is not None:
+                self._context.broadcast(requested.passed_on)
+            self._leave_view(requested.cause, after=requested.after)
+        elif self._leadership_transfer.is_due:
+            self._leave_view(ViewChangeCause.LEADERSHIP_TRANSFER, after=self._leadership_transfer.hand_over())
         elif (higher := self._view_changes.view_to_join()) is not None:  # f + 1 replicas are in higher views
             self._leave_view(ViewChangeCause.JOINED, after=higher - 1)
         elif (resignation := self._view_changes.primary_left()) is not None:
@@ -534,14 +536,14 @@ class Replica:
     def _leave_view(self, cause: ViewChangeCause, *, after: View) -> None:
         """Send the VIEW-CHANGE for the next view above ``after`` whose primary is not proven faulty.
 
-        A mute replica follows the others instead, unless nothing that it ever said can lie in that view.
+        A recovering replica follows the others instead, unless nothing that it ever said can lie in that view.
         """
         view = self._view_changes.next_view(after)
-        if self._context.mute:
-            if not self._amnesia.amnesiac or not self._amnesia.may_speak(view=view, active=True):
+        if self._context.recovering:
+            if not self._amnesia.amnesiac or not self._amnesia.may_sign(view=view, active=True):
                 return
-            self._amnesia.speak()
-            self._checkpoints.speak()
+            self._amnesia.resume_signing()
+            self._checkpoints.resume_signing()
         self._amnesia.leave_view()
         self._suspicion.leave_view()
         self._view_changes.leave(view, cause, self.stable, self._ordering.prepared_certificates())
@@ -550,8 +552,8 @@ class Replica:
 
     def _change_view(self) -> None:
         """Leave the view if there is a reason; as primary of the next one, begin it once the VIEW-CHANGEs are there."""
-        if self._context.mute and self._amnesia.may_speak(view=self.view, active=self.active):
-            self._speak()
+        if self._context.recovering and self._amnesia.may_sign(view=self.view, active=self.active):
+            self._resume_signing()
         self._leave_view_if_due()
         if self.active:
             return
@@ -672,25 +674,25 @@ class Replica:
         self._repair_if_diverged()
         self._on_status_timeout()
 
-    def _speak(self) -> None:
-        """No longer mute: say what was left unsaid, and be patient with a primary that may have waited for us."""
-        self._amnesia.speak()
+    def _resume_signing(self) -> None:
+        """No longer recovering: say what was left unsaid, and be patient with a primary that may have waited for us."""
+        self._amnesia.resume_signing()
         self._suspicion.be_patient()
         self._returning_until_ns = self._context.now_ns + self._context.parameters.straggler_wait_ns
-        self._checkpoints.speak()
+        self._checkpoints.resume_signing()
         if self.active and self.primary not in self._context.guilty:
-            self._ordering.speak()
+            self._ordering.resume_signing()
 
     def _on_query_stable(self, sender: ReplicaId, query: QueryStable) -> None:
         """A restarted peer asks what it said before; one that lost its disk also needs batches and a later view."""
-        if not self._amnesia.answer(sender, query) or self._context.mute:
+        if not self._amnesia.answer(sender, query) or self._context.recovering:
             return
         if query.nonce:
             self._retransmission.on_restart(sender)
             # The peer has not measured the time while it was down, and may be the primary.
             self._context.send(sender, self._status())
         self._amnesiac_helper.on_query(sender, query, stable=self.stable.seq)
-        self._favour = self._amnesiac_helper.view_wanted(
+        self._requested_view_change = self._amnesiac_helper.view_wanted(
             sender, query, stable=self.stable.seq, others_in=self._view_changes.highest_besides(sender)
         )
 
@@ -806,7 +808,7 @@ class Replica:
             self._arm_timers()
 
     def _arm_timers(self) -> None:
-        if self._pending or not self.active or self._catch_up.transferring or self._context.mute:
+        if self._pending or not self.active or self._catch_up.transferring or self._context.recovering:
             soon_ns = self._context.now_ns + self._context.parameters.status_interval_ns
             self._status_due_ns = min(self._status_due_ns, soon_ns)
         self._deadlines.arm(
@@ -852,7 +854,7 @@ class Replica:
             if behind and not self._catch_up.transferring:
                 self._catch_up_now()
         self._executed_at_last_status = executed
-        self._favour = self._straggler_helper.view_wanted()
+        self._requested_view_change = self._straggler_helper.view_wanted()
         busy = behind or self._pending or self._early or self._ahead or self._retransmission.has_unfinished()
         interval_ns = parameters.status_interval_ns if busy else parameters.idle_status_interval_ns
         self._status_due_ns = now_ns + interval_ns
@@ -866,7 +868,7 @@ class Replica:
         self._catch_up.on_status(sender, status)
         self._state_server.on_status(status)
         self._straggler_helper.on_status(sender, status)
-        self._resignation.on_status(sender, status)
+        self._leadership_transfer.on_status(sender, status)
         self._retransmission.on_status(sender, status)
 
     # --- what the shell and observers may read
@@ -904,7 +906,7 @@ class Replica:
     @property
     def is_missed(self) -> bool:
         """Whether clients would wait if this replica stopped now, because no other one leads yet."""
-        return self._resignation.is_missed
+        return self._leadership_transfer.is_missed
 
     @property
     def last_executed(self) -> Seq:
@@ -945,20 +947,21 @@ class Replica:
         """Whether a read may be answered from the state.
 
         The state has to be right, and no older than any that a read was answered from before: fast reads need that a
-        replica's answers never go back, not even over a restart (docs/reads.md).  A mute replica may have lost its disk
-        and does not know yet how far it was.  After the last batch of an epoch, the next epoch may have written since.
+        replica's answers never go back, not even over a restart (docs/reads.md).  A recovering replica may have lost
+        its disk and does not know yet how far it was.  After the last batch of an epoch, the next epoch may have
+        written since.
         """
         if self._execution.is_over:
             return False
         begun = max(self._readable_from, self._amnesia.until)
-        return not (self._repair.under_way or self._context.mute) and self.last_executed >= begun
+        return not (self._repair.under_way or self._context.recovering) and self.last_executed >= begun
 
     def has_executed(self, request: Request) -> bool:
         """Whether the client asks again for a result."""
         return self._executor.judge(request) is Disposition.EXECUTED
 
     @property
-    def silence(self) -> str:
+    def recovery_state(self) -> str:
         """Why the replica signs nothing, for people; empty while it speaks."""
         return self._amnesia.state
 
@@ -1004,7 +1007,7 @@ class Replica:
         """Whether the message absorbed last is one of a bounded number that a replica may send at our cost.
 
         That is a proposal or vote that its slot holds, at most two a replica in each slot and view, or the first copy
-        of a pending request on its link: a backup relays a large one though the primary may have it.
+        of a pending request on its connection: a backup relays a large one though the primary may have it.
         """
         return self._context.is_counted
 

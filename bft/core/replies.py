@@ -4,14 +4,14 @@ Deviation (§4.1): the paper signs each reply.  Here a replica signs the Merkle 
 reply carries its path to the root.
 """
 
-from bft.core.context import Context
+from bft.core.context import ReplicaContext
 from bft.protocol.messages import BatchResult, Outcome, Reply, Seq, View
 from bft_crypto import merkle
 
 
-def send_replies(context: Context, outcomes: tuple[Outcome, ...], *, view: View, seq: Seq) -> None:
+def send_replies(context: ReplicaContext, outcomes: tuple[Outcome, ...], *, view: View, seq: Seq) -> None:
     """Answer the clients of the outcomes; a recovering replica signs nothing, and so answers no client."""
-    if not outcomes or context.mute:
+    if not outcomes or context.recovering:
         return
     root, paths = merkle.all_proofs([outcome.leaf for outcome in outcomes])
     result = context.sign(BatchResult(view, seq, root, context.id))

@@ -9,7 +9,7 @@ from collections import OrderedDict
 from dataclasses import dataclass
 
 from bft.core.checkpoints import Checkpoints
-from bft.core.context import Context, CurrentView
+from bft.core.context import CurrentView, ReplicaContext
 from bft.core.execution import Execution
 from bft.core.message_log import Slot
 from bft.core.ordering import Ordering
@@ -31,7 +31,7 @@ from bft.protocol.messages import (
     View,
 )
 from bft.protocol.parameters import SECOND
-from bft.scheduling.request_pool import PendingRequests
+from bft.scheduling.request_pool import RequestPool
 
 _RESENT_SLOTS = 16  # how many unfinished slots a stalled replica repeats itself about
 _RESENT_PROPOSALS = 4
@@ -56,7 +56,7 @@ class Reminder:
 
 
 @dataclass(slots=True)
-class Position:
+class PeerPosition:
     """Where a peer said last that it stands."""
 
     view: View
@@ -71,12 +71,12 @@ class Reminders:
     that restarted, moved, or is heard again after a silence may have lost the message, so it gets the message at once.
     """
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: ReplicaContext) -> None:
         self._context = context
         self._first_ns = context.parameters.status_interval_ns
         self._silence_ns = 2 * context.parameters.idle_status_interval_ns
         self._last: dict[ReplicaId, Reminder] = {}
-        self._positions: dict[ReplicaId, Position] = {}
+        self._positions: dict[ReplicaId, PeerPosition] = {}
 
     def is_due(self, peer: ReplicaId, what: object) -> bool:
         """Whether to send it now; if so, it counts as sent."""
@@ -95,7 +95,7 @@ class Reminders:
         """Begin anew for a peer that moved, or was not heard for long."""
         now_ns = self._context.now_ns
         before = self._positions.get(peer)
-        self._positions[peer] = Position(status.view, status.active, now_ns)
+        self._positions[peer] = PeerPosition(status.view, status.active, now_ns)
         moved = before is not None and (before.view, before.active) != (status.view, status.active)
         if moved or before is None or now_ns - before.heard_ns > self._silence_ns:
             self.forget(peer)
@@ -108,11 +108,11 @@ class Reminders:
 class LargeCopies:
     """When a large batch or request may be repeated to a peer.
 
-    On a full link a copy comes later than the first one and delays everything behind it, the votes included.  So a copy
-    waits for as long as a slow link needs for the message, and the next one twice as long.
+    On a full connection a copy comes later than the first one and delays everything behind it, the votes included.  So
+    a copy waits for as long as a slow connection needs for the message, and the next one twice as long.
     """
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: ReplicaContext) -> None:
         self._context = context
         self._waits: OrderedDict[tuple[ReplicaId, Digest], tuple[int, int]] = OrderedDict()  # (until, how long)
 
@@ -147,14 +147,14 @@ class Retransmission:
 
     def __init__(
         self,
-        context: Context,
+        context: ReplicaContext,
         current: CurrentView,
         *,
         ordering: Ordering,
         execution: Execution,
         checkpoints: Checkpoints,
         view_changes: ViewChanges,
-        pending: PendingRequests,
+        pending: RequestPool,
         suspicion: Suspicion,
     ) -> None:
         self._context = context
@@ -262,7 +262,7 @@ class Retransmission:
         """As backup, show the primary the requests that it should have proposed by now: it may have missed them.
 
         On a slow network a backlog that is repeated each time would leave room for little else.  So it is repeated once
-        something was executed, because only then a full primary has room again, and otherwise twice in a time-out, in
+        something was executed, because only then a full primary has room again, and otherwise twice in a timeout, in
         case it was lost.  The requests go in order, so that the one that our timer waits for stays ahead of the others.
         """
         if self._ordering.is_primary or not self._current.active:

@@ -1,4 +1,4 @@
-"""Finds a primary that delays requests, but not long enough for a time-out.
+"""Finds a primary that delays requests, but not long enough for a timeout.
 
 A backup measures two things.  The *turn-around* of a request runs from the moment when the backup relayed it to the
 primary until a proposal arrives.  The *commit time* of a batch runs from its PRE-PREPARE to its execution: two
@@ -13,7 +13,7 @@ This can be measured only when a client sends to all replicas at once; each clie
 These do not depose a correct primary:
 
 - a slow network or slow disks: commits take longer with it;
-- this replica's own slowness: a proposal counts from when it was read from its link, however long it waits here;
+- this replica's own slowness: a proposal counts from when it was read from its connection, however long it waits here;
 - load: full batches are not judged, and the time begins with the relay, which a flood delays;
 - loss, which makes some turn-arounds long: a short one outweighs two long ones, and each request counts once;
 - a client that sends late, or to some replicas only: no turn-around gets longer;
@@ -29,9 +29,9 @@ These do not save a slow one:
 - clients that it serves at once: a batch that leaves out an overdue request does not count as prompt.
 
 Not found: a primary that fills every batch together with its own clients, or that delays single requests among many
-prompt ones.  Only the request time-out finds these.
+prompt ones.  Only the request timeout finds these.
 
-Deviation (§4.4): in the paper the time-out alone makes a backup suspect the primary.  Prime (Amir et al. 2011)
+Deviation (§4.4): in the paper the timeout alone makes a backup suspect the primary.  Prime (Amir et al. 2011)
 measures the network with pings; here the votes that are sent anyway are the measure.
 """
 
@@ -40,14 +40,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from bft.core.context import Context
+from bft.core.context import ReplicaContext
 from bft.protocol.messages import Authenticated, Request, Seq
-from bft.scheduling.request_pool import PendingRequests
+from bft.scheduling.request_pool import RequestPool
 
 _COMMITS_KEPT = 16
 _LATE_TO_CONVINCE = 8  # long turn-arounds, less two for each short one
 _TIMES_A_COMMIT = 4
-_TIMEOUT_FRACTION = 8  # a turn-around below this fraction of the request time-out is never long
+_TIMEOUT_FRACTION = 8  # a turn-around below this fraction of the request timeout is never long
 _RELAXED_MAX = 6
 _SHORT_TO_FORGIVE = 256  # short turn-arounds until less is tolerated again
 
@@ -55,7 +55,7 @@ _SHORT_TO_FORGIVE = 256  # short turn-arounds until less is tolerated again
 class SlowPrimaryDetector:
     """One backup's measurements; all times monotonic, in nanoseconds."""
 
-    def __init__(self, context: Context, pending: PendingRequests) -> None:
+    def __init__(self, context: ReplicaContext, pending: RequestPool) -> None:
         self._context = context
         self._pending = pending
         self._least_ns = context.parameters.request_timeout_ns // _TIMEOUT_FRACTION
@@ -84,7 +84,7 @@ class SlowPrimaryDetector:
     ) -> None:
         """A proposal was accepted; ``owed`` are its requests that are not executed, not yet noted as proposed.
 
-        ``arrived_ns``: when it was read from the link, by which the primary is judged.
+        ``arrived_ns``: when it was read from the connection, by which the primary is judged.
         ``patient_from_ns``: before that this replica was paused, and nobody is to blame.
         """
         if seq <= self._executed:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from bft.core import effects
-from bft.core.context import Context
+from bft.core.context import ReplicaContext
 from bft.core.effects import Rejection
 from bft.core.ports import TransferableState
 from bft.protocol.messages import (
@@ -49,7 +49,7 @@ class Question:
 
 
 @dataclass(slots=True)
-class Source:
+class TransferSource:
     """A peer that may help this replica to catch up."""
 
     status: Status | None = None  # its last one
@@ -62,12 +62,12 @@ class Source:
 class CatchUp:
     """The side that asks."""
 
-    def __init__(self, context: Context, state: TransferableState) -> None:
+    def __init__(self, context: ReplicaContext, state: TransferableState) -> None:
         self._context = context
         self._state = state
         others = [peer for peer in range(context.quorums.n) if peer != context.id]
         # The peer that was asked about the state longest ago comes first.
-        self._sources = {peer: Source() for peer in others}
+        self._sources = {peer: TransferSource() for peer in others}
         self._questions: dict[ReplicaId, Question] = {}  # the last one about the state to each, until it is answered
         self._unanswered = 0  # questions for batches in a row that brought nothing
         self._turn = 0  # rotates among the peers that hold batches
@@ -210,7 +210,7 @@ class CatchUp:
 
         Correct peers that moved on answer without nodes, and then a liar that sends node after node could hold us at
         the old target for ever.  But f liars that answer without nodes must not drive us from one target to the next
-        either.  So we first wait for the other peers' answers, though not longer than a time-out.
+        either.  So we first wait for the other peers' answers, though not longer than a timeout.
         """
         if self._target is None or newest.seq <= self._target.seq or not self._left_may_be_faulty:
             return
@@ -336,7 +336,7 @@ class CatchUp:
 class StateServer:
     """The side that answers, out of checkpoints that the state still holds."""
 
-    def __init__(self, context: Context, state: TransferableState) -> None:
+    def __init__(self, context: ReplicaContext, state: TransferableState) -> None:
         self._context = context
         self._state = state
         # By reader, with one entry for all backups: the checkpoint that is read, and until when it is kept, monotonic.

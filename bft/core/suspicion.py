@@ -2,7 +2,7 @@
 
 Two timers judge the primary, one at a time.  In normal operation the oldest pending request has to be executed in
 time. During a view change the NEW-VIEW has to come in time, counted from the moment at which a quorum sent
-VIEW-CHANGEs.  Both time-outs double with every view that fails, and shrink again with progress.
+VIEW-CHANGEs.  Both timeouts double with every view that fails, and shrink again with progress.
 
 A delay of our own is not the primary's fault: a pause of this process, messages that waited here unread, a state that
 is still being fetched.
@@ -10,23 +10,23 @@ is still being fetched.
 
 from __future__ import annotations
 
-from bft.core.context import Context, CurrentView
+from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import ViewChangeCause
 from bft.protocol.messages import RequestId, Seq, View
-from bft.scheduling.request_pool import PendingRequests
+from bft.scheduling.request_pool import RequestPool
 
 _ARRIVAL_TIMEOUTS = 4  # so many more the primary gets while what it sends is still coming in
 _HELD_BACK_TIMEOUTS = 4  # for a request of a client that the primary may let wait for others
-_BACKLOG_TIMEOUTS = 16  # a request may wait this many time-outs in all, whatever stands before it
-_BATCHES_PER_SHRINK = 32  # executed in a row before a doubled time-out is halved again
-_TIMES_A_REQUEST = 8  # a doubled time-out is halved at once if it is this many times what a request took
-_BATCHES_OF_A_GOOD_VIEW = 8  # executed in a view before its end says nothing about the time-outs
+_BACKLOG_TIMEOUTS = 16  # a request may wait this many timeouts in all, whatever stands before it
+_BATCHES_PER_SHRINK = 32  # executed in a row before a doubled timeout is halved again
+_TIMES_A_REQUEST = 8  # a doubled timeout is halved at once if it is this many times what a request took
+_BATCHES_OF_A_GOOD_VIEW = 8  # executed in a view before its end says nothing about the timeouts
 
 
 class Suspicion:
-    """The time-outs and what this replica forgives; all times monotonic, in nanoseconds."""
+    """The timeouts and what this replica forgives; all times monotonic, in nanoseconds."""
 
-    def __init__(self, context: Context, current: CurrentView, pending: PendingRequests) -> None:
+    def __init__(self, context: ReplicaContext, current: CurrentView, pending: RequestPool) -> None:
         self._context = context
         self._current = current
         self._pending = pending
@@ -36,10 +36,10 @@ class Suspicion:
         self._forgiven_at: tuple[View, RequestId | Seq] | None = None  # where we were when a pause was last forgiven
         self._delay_ns = 0  # how long the primary's latest message had waited here
         self._delay_seen_ns = 0  # when we took that message up
-        self._arriving_until_ns = 0  # while a message of the primary is coming in, no time-out is over
-        self.arrived_ns = 0  # when the message at hand was read from its link
+        self._arriving_until_ns = 0  # while a message of the primary is coming in, no timeout is over
+        self.arrived_ns = 0  # when the message at hand was read from its connection
         self.patient_from_ns = 0  # waiting counts from here at the earliest
-        self.timed_out: ViewChangeCause | None = None  # the time-out that the latest tick found to be over
+        self.timed_out: ViewChangeCause | None = None  # the timeout that the latest tick found to be over
 
     # --- how long to wait
 
@@ -55,10 +55,10 @@ class Suspicion:
         return timeout_ns << min(self._doublings, self._context.parameters.timeout_doublings_max)
 
     def on_progress(self, waited_ns: int | None) -> None:
-        """A batch with requests was executed in normal operation: shrink the time-outs, step by step.
+        """A batch with requests was executed in normal operation: shrink the timeouts, step by step.
 
         ``waited_ns``: how long this replica had known of the requests; None if it had not.  Quick requests shrink the
-        time-outs at once.  Otherwise a replica that causes a time-out now and then keeps them long in a cluster that
+        timeouts at once.  Otherwise a replica that causes a timeout now and then keeps them long in a cluster that
         has little to do.
         """
         self._executed_in_row += 1
@@ -67,11 +67,11 @@ class Suspicion:
             self._doublings = max(0, self._doublings - 1)
 
     def leave_view(self) -> None:
-        """The current view is about to be left: the time-outs double if it failed.
+        """The current view is about to be left: the timeouts double if it failed.
 
         A view failed if it never began, or if a request was overdue before the view had executed much.  An idle view
         that ends has not failed.  Otherwise a faulty replica could make an idle cluster change views until every
-        time-out is at its maximum, and then become primary.
+        timeout is at its maximum, and then become primary.
         """
         if not self._current.active or (self.is_overdue and self._executed_in_row < _BATCHES_OF_A_GOOD_VIEW):
             self._doublings = min(self._doublings + 1, self._context.parameters.timeout_doublings_max)
@@ -84,7 +84,7 @@ class Suspicion:
     # --- what is not the primary's fault
 
     def on_message(self, arrived_ns: int | None, *, from_primary: bool) -> None:
-        """A message is taken up that was read from its link at ``arrived_ns`` (None: just now)."""
+        """A message is taken up that was read from its connection at ``arrived_ns`` (None: just now)."""
         now_ns = self._context.now_ns
         self.arrived_ns = now_ns if arrived_ns is None else min(arrived_ns, now_ns)
         if from_primary:
@@ -114,18 +114,18 @@ class Suspicion:
 
     def expect_new_view(self) -> None:
         """A quorum sent VIEW-CHANGEs, so the NEW-VIEW is due; before that, others may still wait for a request."""
-        if self._new_view_due_ns is None and not self._context.mute:
+        if self._new_view_due_ns is None and not self._context.recovering:
             timeout_ns = self._doubled(self._context.parameters.view_change_timeout_ns)
             self._new_view_due_ns = self._context.now_ns + timeout_ns
 
     @property
     def new_view_due_ns(self) -> int | None:
-        if self._context.mute or self._new_view_due_ns is None:
+        if self._context.recovering or self._new_view_due_ns is None:
             return None
         return self._while_arriving(self._new_view_due_ns)
 
     def _while_arriving(self, due_ns: int) -> int:
-        """Extend a time-out while a message of the primary comes in, up to a bound: a liar could send slowly."""
+        """Extend a timeout while a message of the primary comes in, up to a bound: a liar could send slowly."""
         latest_ns = due_ns + _ARRIVAL_TIMEOUTS * self.request_timeout_ns
         return max(due_ns, min(self._arriving_until_ns, latest_ns))
 
@@ -137,18 +137,18 @@ class Suspicion:
         works it off, but a request that the primary leaves out becomes the oldest and stays it.  A second, absolute
         bound finds a primary that makes a request wait behind ever new ones.
         """
-        if not self._current.active or self._context.mute or not self._pending:
+        if not self._current.active or self._context.recovering or not self._pending:
             return None
         if self._context.quorums.primary(self._current.view) == self._context.id:
             return None
         return self._request_due_ns(delay_ns=self._delay_ns)
 
     def _request_due_ns(self, *, delay_ns: int = 0) -> int:
-        # A primary lets a client wait that asks for more than its part, after each of its requests.  Those of its link
-        # and those that backups relayed have turns, so the one that we wait for may be the fourth.
+        # A primary lets a client wait that asks for more than its part, after each of its requests.  Those of its
+        # connection and those that backups relayed have turns, so the one that we wait for may be the fourth.
         timeout_ns = self.request_timeout_ns * (_HELD_BACK_TIMEOUTS if self._pending.oldest_may_wait else 1)
         relative_ns = max(self._pending.oldest_since_ns, self.patient_from_ns) + timeout_ns
-        # While the primary's messages wait here unread, so does what we wait for: but only half a time-out long,
+        # While the primary's messages wait here unread, so does what we wait for: but only half a timeout long,
         # because a primary must not earn time by sending much.
         delayed_ns = min(relative_ns + delay_ns, self._delay_seen_ns + timeout_ns // 2)
         absolute_ns = max(self._pending.oldest_heard_ns, self.patient_from_ns) + _BACKLOG_TIMEOUTS * timeout_ns
@@ -163,9 +163,9 @@ class Suspicion:
         return bool(self._pending) and self._context.now_ns >= self._request_due_ns() - self.request_timeout_ns // 2
 
     def on_tick(self, *, primary_is_sending: bool = False) -> None:
-        """Note in ``timed_out`` which of the two time-outs is over.
+        """Note in ``timed_out`` which of the two timeouts is over.
 
-        A batch of a megabyte takes longer than a time-out on a slow link, and the primary is not to blame.
+        A batch of a megabyte takes longer than a timeout on a slow connection, and the primary is not to blame.
         """
         now_ns = self._context.now_ns
         if primary_is_sending:

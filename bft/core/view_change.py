@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from bft.core import effects, new_view
-from bft.core.context import Context, CurrentView
+from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import Rejection, ViewChangeCause
 from bft.core.evidence import evidence_of
 from bft.protocol.messages import (
@@ -25,7 +25,7 @@ from bft.protocol.messages import (
 class ViewChanges:
     """The only writer of the current view."""
 
-    def __init__(self, context: Context, current: CurrentView) -> None:
+    def __init__(self, context: ReplicaContext, current: CurrentView) -> None:
         self._context = context
         self._current = current
         self._votes: dict[ReplicaId, Authenticated[ViewChange]] = {}  # of each sender that for the highest view
@@ -107,7 +107,7 @@ class ViewChanges:
 
         A faulty primary can end its own view with it, as it can by silence.  Passed on, it ends the view for all.
         """
-        if not self._current.active or self._context.mute:
+        if not self._current.active or self._context.recovering:
             return None
         vote = self._votes.get(self._context.quorums.primary(self._current.view))
         return vote if vote is not None and vote.message.view > self._current.view else None
@@ -135,7 +135,7 @@ class ViewChanges:
         Bodies that are lacking are then in ``missing``.
         """
         view, quorums = self._current.view, self._context.quorums
-        if self._current.active or self._context.mute or quorums.primary(view) != self._context.id:
+        if self._current.active or self._context.recovering or quorums.primary(view) != self._context.id:
             return None
         votes = [v for v in self._votes.values() if v.message.view == view]
         if len(votes) < quorums.quorum or not self._undecided:

@@ -11,7 +11,7 @@ from bft.core.ports import Disposition, ExecutedBatch
 from bft.execution.convictions import Convictions
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import Session, Sessions, seq_position
-from bft.governance.admin_commands import Author, Orders, Times
+from bft.governance.admin_commands import AdminCommands, BatchTime, Issuer
 from bft.governance.ports import Admission
 from bft.protocol.messages import (
     Authenticated,
@@ -25,7 +25,7 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.protocol.parameters import SECOND, Parameters
-from bft.scheduling.fair_share import Party
+from bft.scheduling.fair_share import Tenant
 from bft.state.system_records import SystemRecord
 
 _NOT_ADMITTED = Rejection.NOT_ADMITTED.encode()
@@ -45,7 +45,7 @@ class BatchExecutor:
         self.state = state
         self.sessions = Sessions(parameters)
         self.convictions = Convictions()
-        self.orders = Orders(admission, state, parameters, self.sessions.has_administrator)
+        self.admin_commands = AdminCommands(admission, state, parameters, self.sessions.has_administrator)
         self.last_executed: Seq = 0
         self.time_ns = 0  # the agreed clock: strictly increasing from batch to batch
         self.wall_ns = 0  # the wall clock of the latest batch's primary: judges certificates and registrations
@@ -88,28 +88,28 @@ class BatchExecutor:
         do two groups of replicas execute by different rules, and no order leaves a cluster that nobody can run.  Only
         those who may give such an order have it proposed, because until a quorum knows the version it costs a view.
         """
-        upgrade = self.orders.proposals.upgrade_in(request)
+        upgrade = self.admin_commands.proposals.upgrade_in(request)
         if upgrade is None:
             return True
         session = self.sessions.find(request)
         return (
             session is not None
-            and self.orders.may_upgrade(Author(session.client, session.name, session.is_administrator))
+            and self.admin_commands.may_upgrade(Issuer(session.client, session.name, session.is_administrator))
             and self.state.knows(upgrade)
         )
 
     @property
     def epoch_end(self) -> Seq | None:
         """The last sequence number of this epoch; None while no reconfiguration is under way."""
-        return self.orders.succession.last_seq
+        return self.admin_commands.reconfiguration.last_seq
 
     @property
     def session_count(self) -> int:
         return len(self.sessions)
 
-    def party_of(self, client: ClientKey) -> Party:
+    def tenant_of(self, client: ClientKey) -> Tenant:
         """The tenant whose fair share pays for the client's requests."""
-        return self.sessions.party_of(client)
+        return self.sessions.tenant_of(client)
 
     def is_due(self, clock_ns: int) -> bool:
         """Whether time alone changes the state by then, and no batch was executed shortly before."""
@@ -143,7 +143,7 @@ class BatchExecutor:
         begins = self._parameters.begins
         if seq == begins.seq and begins.changed is not None:  # before the first batch, so at every replica alike
             self.convictions.forget(begins.changed, self.state.records)
-        self.orders.load()
+        self.admin_commands.load()
 
     def _execute_request(self, request: Authenticated[Request], *, position: int) -> tuple[Outcome, int]:
         """The request's outcome and how many operations it executed for the first time."""
@@ -156,7 +156,7 @@ class BatchExecutor:
         if disposition is not Disposition.FRESH or session is None:
             return self._answer_again(request, disposition), 0
         if message.kind != RequestKind.APPLICATION:
-            return self._carry_out(request, session, position=position), 1
+            return self._apply_admin_command(request, session, position=position), 1
         results, self._work = self.state.apply_all(
             message.operations,
             client=message.client,
@@ -169,19 +169,20 @@ class BatchExecutor:
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
         return outcome, len(results)
 
-    def _carry_out(self, request: Authenticated[Request], session: Session, *, position: int) -> Outcome:
+    def _apply_admin_command(self, request: Authenticated[Request], session: Session, *, position: int) -> Outcome:
         """Only the first operation is executed, as if its result had used up the room for all."""
         message = request.message
-        by = Author(message.client, session.name, session.is_administrator)
-        revoked, administrators = self.orders.revocations.encoded, self.orders.administrators
-        done = self.orders.execute(request, by, Times(self.last_executed, self.time_ns, self.wall_ns))
+        by = Issuer(message.client, session.name, session.is_administrator)
+        revoked, administrators = self.admin_commands.revocations.encoded, self.admin_commands.administrators
+        done = self.admin_commands.execute(request, by, BatchTime(self.last_executed, self.time_ns, self.wall_ns))
         self._work = done.work
         outcome = self._outcome(request, ReplyStatus.EXECUTED, (done.result,))
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
-        if self.orders.revocations.encoded != revoked:  # after the answer is on record: the session itself may end
-            self.sessions.close(self.orders.revocations.serials)
-        if self.orders.administrators is not administrators:
-            self.sessions.keep_admitted(self.orders.administrators)
+        # Only after the answer is on record, because the issuer's own session may end.
+        if self.admin_commands.revocations.encoded != revoked:
+            self.sessions.close(self.admin_commands.revocations.serials)
+        if self.admin_commands.administrators is not administrators:
+            self.sessions.keep_admitted(self.admin_commands.administrators)
         return outcome
 
     def _register(self, request: Authenticated[Request], *, position: int) -> tuple[Outcome, int]:
@@ -190,16 +191,16 @@ class BatchExecutor:
         if known is not None:
             again = known.outcomes.get(0)
             return again or self._outcome(request, ReplyStatus.RESULT_DISCARDED, ()), 0
-        if self.sessions.gave_way(message):
+        if self.sessions.was_evicted(message):
             return self._outcome(request, ReplyStatus.RESULT_DISCARDED, ()), 0  # its client asks anew
         certificate = message.operations[0] if len(message.operations) == 1 else b""
         admitted = self._admission.admit(certificate, client=message.client, time_ns=self.wall_ns)
         if admitted is None:
             return self._outcome(request, ReplyStatus.REFUSED, (b"certificate not acceptable",)), 0
         name, serial, is_administrator = admitted
-        if serial in self.orders.revocations.serials:
+        if serial in self.admin_commands.revocations.serials:
             return self._outcome(request, ReplyStatus.REFUSED, (b"certificate revoked",)), 0
-        if not self.orders.administrators.admits(name, message.client, is_administrator=is_administrator):
+        if not self.admin_commands.administrators.admits(name, message.client, is_administrator=is_administrator):
             return self._outcome(request, ReplyStatus.REFUSED, (_NOT_ADMITTED,)), 0
         session = self.sessions.open(
             message,
@@ -252,7 +253,7 @@ class BatchExecutor:
         """
         if request.kind != RequestKind.REGISTER:
             return self.sessions.judge(request)
-        is_known = self.sessions.registered(request) is not None or self.sessions.gave_way(request)
+        is_known = self.sessions.registered(request) is not None or self.sessions.was_evicted(request)
         return Disposition.EXECUTED if is_known else Disposition.FRESH
 
     def _outcome(self, request: Authenticated[Request], status: ReplyStatus, results: tuple[bytes, ...]) -> Outcome:

@@ -6,7 +6,7 @@ from hashlib import sha256
 from itertools import accumulate, islice
 from typing import Final, NamedTuple, Protocol
 
-from bft.governance.access_control import Rights
+from bft.governance.access_control import AccessControl
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
 from bft.service import ApplicationError, Context, Poll, ReadContext, StateMachine
 from bft.service.grants import ROOT, shown
@@ -75,7 +75,7 @@ def _read_position(record: bytes | None) -> tuple[_Position, Versions]:
     return _Position(operations, seq, time_ns), Versions(bft, service)
 
 
-class Fetched(Protocol):
+class FetchedNodeStore(Protocol):
     """Stores the nodes that a sync received, so that the next process can go on if this one ends before."""
 
     def held(self) -> Iterator[tuple[bytes | None, bytes]]:
@@ -110,7 +110,7 @@ class ReplicatedState:
         self._read_view: Final = ReadView(self._store.application)
         self._operations = 0
         self._lost_revisions = range(0)
-        self._rights = Rights()
+        self._rights = AccessControl()
         self._last_seq = 0
         self._last_time_ns = 0
         self._due_ns: int | None = None
@@ -118,7 +118,7 @@ class ReplicatedState:
         self._pinned: dict[int, MerkleTrie] = {}  # checkpoint by seq; bounded by `release_below`
         self._sync: tuple[int, StateSync] | None = None
         self._suspect: MerkleTrie | None = None  # the damaged state, during a repair
-        self._fetched: Fetched | None = None
+        self._fetched: FetchedNodeStore | None = None
         self._unfinished: StateSync | None = None  # nodes of an earlier process, until a sync uses them
 
     # --- execution ------------------------------------------------------------------------------------------------
@@ -241,10 +241,10 @@ class ReplicatedState:
             store.rollback()
             return results
         end = start + len(results)
-        is_dear = store.work > _FREE_WORK * (1 + len(results)) and (
+        is_expensive = store.work > _FREE_WORK * (1 + len(results)) and (
             store.work > _FREE_WORK + sum(map(_free_work, operations[start:end]))
         )
-        if self._is_full() or store.excess or end > len(operations) or is_dear:
+        if self._is_full() or store.excess or end > len(operations) or is_expensive:
             store.rollback()
             return None
         if sum(map(len, results)) >= room:
@@ -334,10 +334,10 @@ class ReplicatedState:
         """Return the limit of the store's size: the one that an administrator set last, otherwise the initial one."""
         return self._rights.store_bytes_max or self.initial_store_bytes_max
 
-    def change_rights(self, order: bytes, *, client_name: str, is_administrator: bool) -> bytes:
-        """Execute an ordered change of who may do what; see `Rights.execute`.  Returns the encoded result."""
+    def change_rights(self, command: bytes, *, client_name: str, is_administrator: bool) -> bytes:
+        """Execute an ordered change of who may do what; see `AccessControl.execute`.  Returns the encoded result."""
         try:
-            answer, rights = self._rights.execute(order, name=client_name, is_administrator=is_administrator)
+            answer, rights = self._rights.execute(command, name=client_name, is_administrator=is_administrator)
         except ApplicationError as error:
             return encode_error(error.code, error.message)
         except (MemoryError, RecursionError):
@@ -354,7 +354,7 @@ class ReplicatedState:
         self.versions = versions
         self._require_known_versions()
 
-    def upgrade(self, order: bytes, *, client_name: str, is_administrator: bool) -> bytes:
+    def upgrade(self, command: bytes, *, client_name: str, is_administrator: bool) -> bytes:
         """Execute an order to switch to the next versions, as `Versions` writes them.  Returns the encoded result.
 
         They are in force after this batch, so that code that does not know them can still finish it.
@@ -362,7 +362,7 @@ class ReplicatedState:
         if not self.may_change_rights(client_name, is_administrator=is_administrator):
             return encode_error("permission_denied", "an upgrade takes the right to change rights")
         try:
-            wanted = Versions.parse(order.decode("ascii"))
+            wanted = Versions.parse(command.decode("ascii"))
         except ValueError:
             return encode_error("bad_version", 'an upgrade names two versions, such as "1.2"')
         if wanted != self.versions:
@@ -371,10 +371,10 @@ class ReplicatedState:
             self._ordered_versions = wanted
         return encode_ok(str(wanted).encode())
 
-    def knows(self, order: bytes) -> bool:
+    def knows(self, command: bytes) -> bool:
         """Whether this code could go on after this order; what is no order changes nothing."""
         try:
-            return self.known_versions.includes(Versions.parse(order.decode("ascii")))
+            return self.known_versions.includes(Versions.parse(command.decode("ascii")))
         except ValueError:
             return True
 
@@ -389,10 +389,10 @@ class ReplicatedState:
             raise UnknownVersion(self.versions, self.known_versions)
 
     def may_change_rights(self, client_name: str, *, is_administrator: bool) -> bool:
-        """See `Rights.may_change`."""
+        """See `AccessControl.may_change`."""
         return self._rights.may_change(client_name, is_administrator=is_administrator)
 
-    def _enforce(self, rights: Rights) -> None:
+    def _enforce(self, rights: AccessControl) -> None:
         """Let these rights and quotas count from now on."""
         self._rights = rights
         base = self._service.quota_prefix
@@ -510,7 +510,7 @@ class ReplicatedState:
 
     # --- fetching another state ---------------------------------------------------------------------------------------
 
-    def keep_fetched(self, fetched: Fetched) -> int:
+    def keep_fetched(self, fetched: FetchedNodeStore) -> int:
         """Store what syncs receive in `fetched`; return how many nodes an earlier process left there that are valid.
 
         The next sync uses those nodes.  To be called once the state is recovered, before any sync.
@@ -611,7 +611,7 @@ class ReplicatedState:
         restored = trie.get(SystemRecord.LOST_REVISIONS.trie_key())
         rights = trie.get(SystemRecord.ACCESS_CONTROL.trie_key())
         self._store.load(trie)
-        self._enforce(Rights(rights or b""))
+        self._enforce(AccessControl(rights or b""))
         if limit is not None:
             self.initial_store_bytes_max = int.from_bytes(limit)
         elif record:  # without it the state does not have the limit yet, which is as configured

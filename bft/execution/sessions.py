@@ -15,7 +15,7 @@ from bft.governance.administrators import Administrators
 from bft.messagepack import bytes_of, pack_strict, unpack
 from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
 from bft.protocol.parameters import Parameters
-from bft.scheduling.fair_share import NAMELESS, Party
+from bft.scheduling.fair_share import ANONYMOUS, Tenant
 from bft.state.system_records import SystemRecord, SystemRecords
 
 _OUTCOME_BYTES = 128  # what a cached outcome counts besides its results
@@ -93,9 +93,9 @@ class Sessions:
         self._by_id: OrderedDict[SessionId, Session] = OrderedDict()  # in order of last_used
         self._of_client: dict[ClientKey, list[SessionId]] = {}
         # For each client that has a session: the nonces of its closed sessions, the highest ones, ascending.
-        self._gave_way: dict[ClientKey, tuple[int, ...]] = {}
+        self._evicted: dict[ClientKey, tuple[int, ...]] = {}
         self._dirty: dict[SessionId, None] = {}  # changed or evicted since the last flush
-        self._dirty_clients: dict[ClientKey, None] = {}  # likewise, of `_gave_way`
+        self._dirty_clients: dict[ClientKey, None] = {}  # likewise, of `_evicted`
         self.outcome_bytes = 0  # cached results of all sessions
 
     def __len__(self) -> int:
@@ -106,10 +106,10 @@ class Sessions:
         session = self._by_id.get(request.session)
         return session if session is not None and session.client == request.client else None
 
-    def party_of(self, client: ClientKey) -> Party:
+    def tenant_of(self, client: ClientKey) -> Tenant:
         """The client's certified name; without a session it is one of the nameless."""
         own = self._of_client.get(client)
-        return self._by_id[own[0]].name if own else NAMELESS
+        return self._by_id[own[0]].name if own else ANONYMOUS
 
     def registered(self, request: Request) -> Session | None:
         """The session that this very REGISTER opened before."""
@@ -118,9 +118,9 @@ class Sessions:
                 return self._by_id[session_id]
         return None
 
-    def gave_way(self, request: Request) -> bool:
+    def was_evicted(self, request: Request) -> bool:
         """Whether this very REGISTER opened a session that is closed, as far as we remember."""
-        return request.number in self._gave_way.get(request.client, ())
+        return request.number in self._evicted.get(request.client, ())
 
     def judge(self, request: Request) -> Disposition:
         """The outcome that executing the request (not a REGISTER) would have now; changes nothing."""
@@ -154,25 +154,25 @@ class Sessions:
         nonce, limits = request.number, self._parameters
         if nonce > time_ns + limits.registration_age_max_ns:
             return None  # would outlive all honest ones
-        gone = self._gave_way.get(request.client, ())
+        gone = self._evicted.get(request.client, ())
         if nonce in gone or (len(gone) >= limits.sessions_per_client_max and nonce < gone[0]):
             return None
         is_recent = nonce >= time_ns - limits.registration_age_max_ns
         own = self._of_client.get(request.client, ())
-        gives_way: Session | None = None
+        evicted: Session | None = None
         if len(own) >= limits.sessions_per_client_max:
-            gives_way = min([self._by_id[session_id] for session_id in own], key=lambda session: session.last_used)
-            if not is_recent and nonce < gives_way.nonce:
+            evicted = min([self._by_id[session_id] for session_id in own], key=lambda session: session.last_used)
+            if not is_recent and nonce < evicted.nonce:
                 return None
         elif len(self._by_id) >= limits.sessions_max:
-            gives_way = self._least_deserving()
+            evicted = self._least_deserving()
             if not is_recent:
                 return None
         session = Session(position, request.client, name, serial, is_administrator, nonce, last_used=position)
         self._insert(session)
         self._dirty[session.id] = None
-        if gives_way is not None:
-            self._evict(gives_way)
+        if evicted is not None:
+            self._evict(evicted)
         return session
 
     def record(self, session: Session, number: int, outcome: Outcome, *, acked: int, position: int) -> None:
@@ -221,7 +221,7 @@ class Sessions:
             session = self._by_id.get(session_id)
             records.put(SystemRecord.SESSION, None if session is None else _encode(session), session_id.to_bytes(8))
         for client in self._dirty_clients:
-            known = self._gave_way.get(client)
+            known = self._evicted.get(client)
             records.put(SystemRecord.EVICTED_SESSIONS, None if known is None else pack_strict(known), client)
         self._dirty.clear()
         self._dirty_clients.clear()
@@ -236,9 +236,7 @@ class Sessions:
         sessions = [_decode(value) for _, value in records.items(SystemRecord.SESSION)]
         for session in sorted(sessions, key=lambda s: s.last_used):
             self._insert(session)
-        self._gave_way = {
-            client: tuple(unpack(known)) for client, known in records.items(SystemRecord.EVICTED_SESSIONS)
-        }
+        self._evicted = {client: tuple(unpack(known)) for client, known in records.items(SystemRecord.EVICTED_SESSIONS)}
 
     def _forget_outcomes(self, sessions: Collection[Session], *, most: int) -> None:
         """Forget the results of the first of these sessions, least recently used first, until they fit."""
@@ -270,11 +268,11 @@ class Sessions:
         own = self._of_client[client]
         own.remove(session.id)
         if own:
-            known = sorted((*self._gave_way.get(client, ()), session.nonce))
-            self._gave_way[client] = tuple(known[-self._parameters.sessions_per_client_max :])
+            known = sorted((*self._evicted.get(client, ()), session.nonce))
+            self._evicted[client] = tuple(known[-self._parameters.sessions_per_client_max :])
         else:
             del self._of_client[client]
-            self._gave_way.pop(client, None)
+            self._evicted.pop(client, None)
         self._dirty_clients[client] = None
 
 

@@ -19,7 +19,7 @@ STORE_LIMIT_MAX: Final = 1 << 40  # bytes
 _GRANTS_MAX: Final = 4096  # names whose grants are kept ready
 
 
-class Rights:
+class AccessControl:
     """Roles, their holders, quotas and the store's limit.  An object never changes: `execute` returns the next one."""
 
     def __init__(self, record: bytes = b"") -> None:
@@ -58,17 +58,17 @@ class Rights:
             return True
         return ROOT in self.users.get(name, ()) if self.enabled else is_administrator
 
-    def execute(self, operation: bytes, *, name: str, is_administrator: bool) -> tuple[bytes, "Rights"]:
+    def execute(self, operation: bytes, *, name: str, is_administrator: bool) -> tuple[bytes, "AccessControl"]:
         """Carry out an order of `name`; return the answer and the rights from now on.  Raises ApplicationError."""
-        order = _decode(operation)
+        command = _decode(operation)
         rules = self.may_change(name, is_administrator=is_administrator)
-        if order == ["show"]:
+        if command == ["show"]:
             return (self if rules else self._seen_by(name)).record, self
         if not rules:
             needed = f"the role {ROOT}" if self.enabled else "an administrator's certificate"
             raise ApplicationError(DENIED, f"{name} has no right to change rights: that takes {needed}")
-        after = Rights(self.record)
-        after._change(order)
+        after = AccessControl(self.record)
+        after._change(command)
         if after.enabled and name != TOGETHER and ROOT not in after.users.get(name, ()):
             # So one holder of root is always left who has shown that the name is certified, and not misspelt.
             raise ApplicationError(
@@ -80,9 +80,9 @@ class Rights:
             raise ApplicationError("too_many_rights", f"all rights together have at most {RECORD_BYTES_MAX} bytes")
         return b"", after
 
-    def _seen_by(self, name: str) -> "Rights":
+    def _seen_by(self, name: str) -> "AccessControl":
         """The name's own part."""
-        seen = Rights()
+        seen = AccessControl()
         seen.enabled = self.enabled
         if (held := self.users.get(name)) is not None:
             seen.users = {name: held}
@@ -93,15 +93,15 @@ class Rights:
     def _write(self) -> None:
         """Make the record.  It depends on the content alone, and not on the order of the changes."""
         roles = [
-            [role, [[*keys, held[keys]] for keys in sorted(held, key=_order)]]
+            [role, [[*keys, held[keys]] for keys in sorted(held, key=_range_key)]]
             for role, held in sorted(self.roles.items())
         ]
         users = [[name, sorted(held)] for name, held in sorted(self.users.items())]
         quotas = [[prefix, *self.quotas[prefix]] for prefix in sorted(self.quotas)]
         self.record = pack_strict([self.enabled, roles, users, quotas, self.store_bytes_max])
 
-    def _change(self, order: list[Any]) -> None:
-        match order:
+    def _change(self, command: list[Any]) -> None:
+        match command:
             case ["enable" | "disable" as switch]:
                 self.enabled = switch == "enable"
             case ["grant-role", str(name), str(role)]:
@@ -125,10 +125,10 @@ class Rights:
             case ["set-store-limit", bytes_max]:
                 self.store_bytes_max = _store_limit(bytes_max)
             case _:
-                self._change_role(order)
+                self._change_role(command)
 
-    def _change_role(self, order: list[Any]) -> None:
-        match order:
+    def _change_role(self, command: list[Any]) -> None:
+        match command:
             case ["add-role", str(role)]:
                 if role == ROOT or role in self.roles:
                     raise ApplicationError("role_exists", f"there is a role {role} already")
@@ -156,17 +156,17 @@ class Rights:
         return self.roles[role]
 
 
-def encode_order(*words: str | bytes | int | None) -> bytes:
-    """Return an order about rights as `Rights.execute` takes it: a command of `bft rights` and its operands."""
+def encode_access_command(*words: str | bytes | int | None) -> bytes:
+    """Return an order about rights as `AccessControl.execute` takes it: a command of `bft rights` and its operands."""
     return pack_strict(words)
 
 
 def _decode(operation: bytes) -> list[Any]:
     try:
-        order = unpack_bounded(operation, array_max=5, arrays_max=1)
+        command = unpack_bounded(operation, array_max=5, arrays_max=1)
     except ValueError:
-        order = None
-    return order if type(order) is list else []
+        command = None
+    return command if type(command) is list else []
 
 
 def _name(text: str) -> str:
@@ -189,6 +189,6 @@ def _without_empty(users: dict[str, frozenset[str]]) -> dict[str, frozenset[str]
     return {name: held for name, held in users.items() if held}
 
 
-def _order(keys: Range) -> tuple[bytes, bool, bytes]:
+def _range_key(keys: Range) -> tuple[bytes, bool, bytes]:
     start, end = keys
     return start, end is None, end or b""

@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from bft.governance.access_control import TOGETHER, encode_order
+from bft.governance.access_control import TOGETHER, encode_access_command
 from bft.governance.administrators import Administrators, decode
 from bft.governance.audit_trail import AuditTrail
-from bft.governance.pending_commands import Proposal, Proposals, encode_proposals
+from bft.governance.pending_commands import PendingCommand, PendingCommands, encode_proposals
 from bft.governance.ports import Admission, GovernedState
-from bft.governance.reconfiguration import Succession
+from bft.governance.reconfiguration import Reconfiguration
 from bft.governance.revocations import Revocations
 from bft.invariants import invariant
 from bft.messagepack import bytes_of, pack_strict
@@ -53,7 +53,7 @@ _COST_OF_A_LIST = 16
 _COST_OF_RIGHTS = 4  # likewise, for each byte of a change of rights or of its answer
 
 
-class Author(NamedTuple):
+class Issuer(NamedTuple):
     """The client that gave an order, as the certificate of its session names it."""
 
     key: ClientKey
@@ -62,7 +62,7 @@ class Author(NamedTuple):
     approved_by: tuple[str, ...] = ()  # other administrators, where several decide together
 
 
-class Times(NamedTuple):
+class BatchTime(NamedTuple):
     """When an order is executed."""
 
     seq: Seq
@@ -70,7 +70,7 @@ class Times(NamedTuple):
     wall_ns: int  # the wall clock of the batch's primary
 
 
-class Done(NamedTuple):
+class CommandResult(NamedTuple):
     """What came of an order."""
 
     result: bytes  # encoded, as of an operation of the service
@@ -78,7 +78,7 @@ class Done(NamedTuple):
     change: bytes = b""  # what the audit trail tells of it: the order or a part of it; empty: it changed nothing
 
 
-class Orders:
+class AdminCommands:
     """Carries out orders, and holds what they changed outside the service's state."""
 
     def __init__(
@@ -94,62 +94,62 @@ class Orders:
         self._records = state.records
         self._has_administrator = has_administrator
         self.revocations = Revocations()
-        self.succession = Succession(parameters)
+        self.reconfiguration = Reconfiguration(parameters)
         self.trail = AuditTrail()
         self.administrators = Administrators(self._records.get(SystemRecord.ADMINISTRATORS) or b"")
-        self.proposals = Proposals()
+        self.proposals = PendingCommands()
 
     def load(self) -> None:
         """Take over from the replicated state what earlier orders changed."""
         self.revocations.load(self._records, self._admission)
-        self.succession.load(self._records)
+        self.reconfiguration.load(self._records)
         self.trail.load(self._records)
         self.administrators = Administrators(self._records.get(SystemRecord.ADMINISTRATORS) or b"")
         self.proposals.load(self._records)
 
-    def execute(self, request: Authenticated[Request], by: Author, at: Times) -> Done:
+    def execute(self, request: Authenticated[Request], by: Issuer, at: BatchTime) -> CommandResult:
         """Carry out the order in a request, or do with a proposal what the request says."""
-        kind, order = request.message.kind, request.message.operations[0]
+        kind, command = request.message.kind, request.message.operations[0]
         if kind is RequestKind.PROPOSAL:
             try:
                 return self._decide(request, by, at)
             except ApplicationError as error:
-                return Done(encode_error(error.code, error.message))
-        if self.administrators.threshold and not self._is_question(kind, order):
-            return Done(_PROPOSE_IT)
+                return CommandResult(encode_error(error.code, error.message))
+        if self.administrators.threshold and not self._is_question(kind, command):
+            return CommandResult(_PROPOSE_IT)
         if kind is RequestKind.ADMISSION:
-            appointed = self._admission.appointed(order, time_ns=at.wall_ns)
+            appointed = self._admission.appointed(command, time_ns=at.wall_ns)
             if appointed is None:  # otherwise any client could make itself the only administrator
-                return Done(_NOT_APPOINTED)
-            order = appointed
-        return self.carry_out(kind, order, by, seq=at.seq, time_ns=at.wall_ns)
+                return CommandResult(_NOT_APPOINTED)
+            command = appointed
+        return self.apply(kind, command, by, seq=at.seq, time_ns=at.wall_ns)
 
-    def may_upgrade(self, client: Author) -> bool:
+    def may_upgrade(self, client: Issuer) -> bool:
         """Whether this client can order an upgrade, or propose one where several administrators decide."""
         if self.administrators.threshold:
             return self.administrators.decides(client.name, client.key)
         return self._state.may_change_rights(client.name, is_administrator=client.is_administrator)
 
-    def _is_question(self, kind: RequestKind, order: bytes) -> bool:
+    def _is_question(self, kind: RequestKind, command: bytes) -> bool:
         """Whether a request changes nothing, so that nobody has to approve it."""
-        return kind is RequestKind.AUDIT or (kind is RequestKind.RIGHTS and order == encode_order("show"))
+        return kind is RequestKind.AUDIT or (kind is RequestKind.RIGHTS and command == encode_access_command("show"))
 
-    def _decide(self, request: Authenticated[Request], by: Author, at: Times) -> Done:
+    def _decide(self, request: Authenticated[Request], by: Issuer, at: BatchTime) -> CommandResult:
         """An administrator proposes, approves, withdraws, or asks for all proposals.  Raises ApplicationError."""
         deciding, proposals, records = self.administrators, self.proposals, self._records
         words = decode(request.message.operations[0])
         if not deciding.decides(by.name, by.key):
             if words == ["show"]:  # everybody may know who decides
-                return Done(encode_ok(encode_proposals(at.clock_ns, deciding.without_clients(), ())))
+                return CommandResult(encode_ok(encode_proposals(at.clock_ns, deciding.without_clients(), ())))
             if not deciding.threshold:
-                return Done(_ONE_ADMINISTRATOR)
+                return CommandResult(_ONE_ADMINISTRATOR)
             raise ApplicationError("permission_denied", f"{by.name} is none of the administrators who decide together")
         if len(request.message.operations) > 1:
             raise ApplicationError("bad_operation", "a request about proposals has one operation")
         match words:
             case ["show"]:
                 answer = encode_proposals(at.clock_ns, deciding, proposals)
-                return Done(encode_ok(answer))
+                return CommandResult(encode_ok(answer))
             case ["withdraw", bytes(digest)]:
                 proposal = proposals.find(digest, time_ns=at.clock_ns)
                 if proposal.proposer != by.name:
@@ -158,33 +158,33 @@ class Orders:
             case ["approve", bytes(digest)]:
                 proposal = proposals.find(digest, time_ns=at.clock_ns)
                 proposals.approve(proposal, request, by.name, records)
-            case ["propose", int(kind), bytes(order), int(valid_ns)]:
+            case ["propose", int(kind), bytes(command), int(valid_ns)]:
                 if kind == RequestKind.ADMISSION:
-                    deciding.changed(order)  # what can never be carried out is refused at once
-                proposal = Proposal.new(kind, order, by.name, now_ns=at.clock_ns, valid_ns=valid_ns)
+                    deciding.changed(command)  # what can never be carried out is refused at once
+                proposal = PendingCommand.new(kind, command, by.name, now_ns=at.clock_ns, valid_ns=valid_ns)
                 proposals.propose(proposal, request, records)
             case _:
                 raise ApplicationError("bad_operation", "this is no request about proposals")
         work = 0
         if not proposal.outcome and len(proposal.approvals) >= deciding.threshold:
-            work = self._carry_out_approved(proposal, at)
+            work = self._apply_approved(proposal, at)
         answer = encode_proposals(at.clock_ns, self.administrators.without_clients(), [proposal])
-        return Done(encode_ok(answer), work)
+        return CommandResult(encode_ok(answer), work)
 
-    def _carry_out_approved(self, proposal: Proposal, at: Times) -> int:
+    def _apply_approved(self, proposal: PendingCommand, at: BatchTime) -> int:
         """Returns the work."""
         deciding, name = self.administrators, proposal.proposer
         others = tuple([other for other in proposal.approvals if other != name])
-        by = Author(deciding.deciding[name], name, is_administrator=True, approved_by=others)
-        done = self.carry_out(proposal.kind, proposal.order, by, seq=at.seq, time_ns=at.wall_ns)
+        by = Issuer(deciding.deciding[name], name, is_administrator=True, approved_by=others)
+        done = self.apply(proposal.kind, proposal.command, by, seq=at.seq, time_ns=at.wall_ns)
         self.proposals.close(proposal, done.result, self._records)
         if self.administrators.deciding != deciding.deciding or self.administrators.threshold != deciding.threshold:
             self.proposals.on_other_administrators(self.administrators, proposal, self._records)
         return done.work
 
-    def carry_out(self, kind: RequestKind, order: bytes, by: Author, *, seq: Seq, time_ns: int) -> Done:
+    def apply(self, kind: RequestKind, command: bytes, by: Issuer, *, seq: Seq, time_ns: int) -> CommandResult:
         """Carry out one order in batch ``seq``.  ``time_ns``: the wall clock of its primary."""
-        done = self._execute(kind, order, by, seq, time_ns)
+        done = self._execute(kind, command, by, seq, time_ns)
         if done.change:
             self.trail.add(
                 kind,
@@ -196,57 +196,63 @@ class Orders:
             )
         return done
 
-    def _execute(self, kind: RequestKind, order: bytes, by: Author, seq: Seq, time_ns: int) -> Done:
+    def _execute(self, kind: RequestKind, command: bytes, by: Issuer, seq: Seq, time_ns: int) -> CommandResult:
         if kind is RequestKind.AUDIT:
-            return self._tell(order, by, time_ns)
+            return self._tell(command, by, time_ns)
         if kind is RequestKind.REVOKE:
-            return self._revoke(order)
+            return self._revoke(command)
         if kind is RequestKind.UPGRADE:
-            return self._upgrade(order, by)
+            return self._upgrade(command, by)
         if kind is RequestKind.CHANGE_REPLICA:
-            return self._change_replica(order, seq, time_ns)
+            return self._change_replica(command, seq, time_ns)
         if kind is RequestKind.ADMISSION:
-            return self._admit(order, by)
+            return self._admit(command, by)
         invariant(kind is RequestKind.RIGHTS, f"{kind!r} is no kind of order")
-        return self._change_rights(order, by)
+        return self._change_rights(command, by)
 
-    def _revoke(self, order: bytes) -> Done:
+    def _revoke(self, command: bytes) -> CommandResult:
         """Take over the CA's list of revoked certificates, from any client; the answer is the list that counts now."""
-        listed = self._admission.revoked(order)
+        listed = self._admission.revoked(command)
         before = self.revocations.serials
         if listed is not None:
-            self.revocations.replace(order, listed, self._records)
+            self.revocations.replace(command, listed, self._records)
         result = _NO_LIST if listed is None else encode_ok(self.revocations.encoded)
         added = sorted(self.revocations.serials - before)
-        return Done(
-            result, _COST_OF_A_LIST * len(order), pack_strict([bytes_of(serial) for serial in added]) if added else b""
+        return CommandResult(
+            result,
+            _COST_OF_A_LIST * len(command),
+            pack_strict([bytes_of(serial) for serial in added]) if added else b"",
         )
 
-    def _upgrade(self, order: bytes, by: Author) -> Done:
+    def _upgrade(self, command: bytes, by: Issuer) -> CommandResult:
         before = str(self._state.versions).encode()
-        result = self._state.upgrade(order, client_name=self._ruler(by), is_administrator=by.is_administrator)
-        return Done(result, change=order if result == encode_ok(order) != encode_ok(before) else b"")
+        result = self._state.upgrade(command, client_name=self._ruler(by), is_administrator=by.is_administrator)
+        return CommandResult(result, change=command if result == encode_ok(command) != encode_ok(before) else b"")
 
-    def _change_replica(self, order: bytes, seq: Seq, time_ns: int) -> Done:
+    def _change_replica(self, command: bytes, seq: Seq, time_ns: int) -> CommandResult:
         """Execute the CA's order, from any client; the answer is the last sequence number of this epoch."""
-        if not self._admission.changes_replica(order, time_ns=time_ns):
-            return Done(_NO_CHANGE)
-        last_seq = self.succession.change_replica(order, seq, self._records)
-        return Done(_CHANGING) if last_seq is None else Done(encode_ok(last_seq.to_bytes(8, "big")), change=order)
+        if not self._admission.changes_replica(command, time_ns=time_ns):
+            return CommandResult(_NO_CHANGE)
+        last_seq = self.reconfiguration.change_replica(command, seq, self._records)
+        return (
+            CommandResult(_CHANGING)
+            if last_seq is None
+            else CommandResult(encode_ok(last_seq.to_bytes(8, "big")), change=command)
+        )
 
-    def _admit(self, order: bytes, by: Author) -> Done:
+    def _admit(self, command: bytes, by: Issuer) -> CommandResult:
         """Change who is admitted and who decides."""
         try:
-            after = self.administrators.changed(order)
+            after = self.administrators.changed(command)
             if after.deciding != self.administrators.deciding or after.threshold != self.administrators.threshold:
                 self._require_able(after, by)
         except ApplicationError as error:
-            return Done(encode_error(error.code, error.message))
+            return CommandResult(encode_error(error.code, error.message))
         self.administrators = after
         self._records.put(SystemRecord.ADMINISTRATORS, self.administrators.record)
-        return Done(encode_ok(b""), change=order)
+        return CommandResult(encode_ok(b""), change=command)
 
-    def _require_able(self, after: Administrators, by: Author) -> None:
+    def _require_able(self, after: Administrators, by: Issuer) -> None:
         """Raise ApplicationError if too few of the next administrators are known to hold their keys.
 
         A wrong key could lock everybody out for good.  An administrator has shown its key by a session.  One who signed
@@ -261,18 +267,18 @@ class Orders:
                 "more of them connect first",
             )
 
-    def _ruler(self, by: Author) -> str:
+    def _ruler(self, by: Issuer) -> str:
         """The name that counts for an order about rights."""
         return TOGETHER if self.administrators.decides(by.name, by.key) else by.name
 
-    def _change_rights(self, order: bytes, by: Author) -> Done:
+    def _change_rights(self, command: bytes, by: Issuer) -> CommandResult:
         before = self._records.get(SystemRecord.ACCESS_CONTROL)
-        result = self._state.change_rights(order, client_name=self._ruler(by), is_administrator=by.is_administrator)
+        result = self._state.change_rights(command, client_name=self._ruler(by), is_administrator=by.is_administrator)
         is_changed = self._records.get(SystemRecord.ACCESS_CONTROL) != before
-        return Done(result, _COST_OF_RIGHTS * max(len(order), len(result)), order if is_changed else b"")
+        return CommandResult(result, _COST_OF_RIGHTS * max(len(command), len(result)), command if is_changed else b"")
 
-    def _tell(self, after: bytes, by: Author, time_ns: int) -> Done:
+    def _tell(self, after: bytes, by: Issuer, time_ns: int) -> CommandResult:
         """Answer a question for the audit trail, from those who could change rights."""
         if not self._state.may_change_rights(self._ruler(by), is_administrator=by.is_administrator):
-            return Done(_NOT_TOLD)
-        return Done(encode_ok(self.trail.after(int.from_bytes(after[:8]), time_ns=time_ns)))
+            return CommandResult(_NOT_TOLD)
+        return CommandResult(encode_ok(self.trail.after(int.from_bytes(after[:8]), time_ns=time_ns)))

@@ -20,11 +20,11 @@ _KEY_BYTES: Final = 32
 _ARRAYS_MORE: Final = ADMINISTRATORS_MAX + 4  # beside one for each client: those of administrators, and around them
 _NAME_LENGTH_MAX: Final = 64
 # How deep an array may be nested depends on whether msgpack has its C part: so both get one answer.
-_NO_ORDER: Final = "this is no admin command about clients or administrators"
+_NO_COMMAND: Final = "this is no admin command about clients or administrators"
 T = TypeVar("T")
 
 
-class Admitted(NamedTuple):
+class AdmittedClient(NamedTuple):
     """A client that the administrators admitted."""
 
     key: ClientKey
@@ -39,12 +39,12 @@ class Administrators:
         threshold, deciding, admitted = unpack(record) if record else (0, [], [])
         self.threshold: Final[int] = threshold  # so many approve a proposal; 0: the CA decides alone
         self.deciding: Final[Mapping[str, ClientKey]] = dict(deciding)
-        self.admitted: Final[Mapping[str, Admitted]] = {name: Admitted(*rest) for name, *rest in admitted}
+        self.admitted: Final[Mapping[str, AdmittedClient]] = {name: AdmittedClient(*rest) for name, *rest in admitted}
         self.record: Final = record
 
     @classmethod
     def of(
-        cls, threshold: int, deciding: Mapping[str, ClientKey], admitted: Mapping[str, Admitted] | None = None
+        cls, threshold: int, deciding: Mapping[str, ClientKey], admitted: Mapping[str, AdmittedClient] | None = None
     ) -> Administrators:
         """Raises ApplicationError for what could never decide, or is too much."""
         others = admitted or {}
@@ -90,15 +90,15 @@ class Administrators:
             return True
         return self.admitted.get(name) == (key, is_administrator)
 
-    def changed(self, order: bytes) -> Administrators:
+    def changed(self, command: bytes) -> Administrators:
         """Carry out an order of `encode_admission`.  Raises ApplicationError."""
         if not self.threshold:
-            return self._appointed(order)
-        match decode(order):
+            return self._appointed(command)
+        match decode(command):
             case ["admit", str(name), bytes(key), bool(is_administrator)]:
                 if name in self.deciding:
                     raise ApplicationError("is_administrator", f"{name} is an administrator already")
-                admitted = {**self.admitted, name: Admitted(key, is_administrator)}
+                admitted = {**self.admitted, name: AdmittedClient(key, is_administrator)}
                 return self.of(self.threshold, self.deciding, admitted)
             case ["expel", str(name)]:
                 if name not in self.admitted:
@@ -110,14 +110,14 @@ class Administrators:
                 admitted = {name: client for name, client in self.admitted.items() if name not in deciding}
                 return self.of(threshold, deciding, admitted)
             case _:
-                raise ApplicationError("bad_operation", _NO_ORDER)
+                raise ApplicationError("bad_operation", _NO_COMMAND)
 
-    def _appointed(self, order: bytes) -> Administrators:
+    def _appointed(self, command: bytes) -> Administrators:
         """The first who decide together; the order names all clients, because no record has them yet."""
-        match decode(order, items_max=_CLIENTS_MAX):
+        match decode(command, items_max=_CLIENTS_MAX):
             case ["administrators", int(threshold), list(pairs), list(clients)] if threshold is not True:
                 return self.of(threshold, _by_name(_pair, pairs), _by_name(_client, clients))
-        raise ApplicationError("bad_operation", _NO_ORDER)
+        raise ApplicationError("bad_operation", _NO_COMMAND)
 
 
 CA_DECIDES: Final = Administrators()
@@ -157,11 +157,11 @@ def _pair(item: Any) -> tuple[str, ClientKey]:
     match item:
         case [str(name), bytes(key)]:
             return name, key
-    raise ApplicationError("bad_operation", _NO_ORDER)
+    raise ApplicationError("bad_operation", _NO_COMMAND)
 
 
-def _client(item: Any) -> tuple[str, Admitted]:
+def _client(item: Any) -> tuple[str, AdmittedClient]:
     match item:
         case [str(name), bytes(key), bool(is_administrator)]:
-            return name, Admitted(key, is_administrator)
-    raise ApplicationError("bad_operation", _NO_ORDER)
+            return name, AdmittedClient(key, is_administrator)
+    raise ApplicationError("bad_operation", _NO_COMMAND)

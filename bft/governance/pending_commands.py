@@ -22,7 +22,7 @@ from bft.service.results import Error, decode_result, encode_error, encode_ok
 from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.digests import tagged
 
-ORDER_BYTES_MAX: Final = 16 << 10
+COMMAND_BYTES_MAX: Final = 16 << 10
 # Of one administrator, with those that are over.  So all of them fit into one answer.
 OF_ONE_MAX: Final = 32
 OF_ONE_BYTES_MAX: Final = 32 << 10  # of their orders
@@ -51,11 +51,11 @@ class Approval(NamedTuple):
 
 
 @dataclass(slots=True)
-class Proposal:
+class PendingCommand:
     """An order, and the administrators who approved it."""
 
     kind: RequestKind
-    order: bytes
+    command: bytes
     proposer: str
     since_ns: int  # on the agreed clock
     until_ns: int  # likewise; later approvals do not count
@@ -63,21 +63,21 @@ class Proposal:
     outcome: bytes = b""  # encoded, as of an operation; empty: it is not carried out, withdrawn or void
 
     @classmethod
-    def new(cls, kind: int, order: bytes, proposer: str, *, now_ns: int, valid_ns: int) -> Proposal:
+    def new(cls, kind: int, command: bytes, proposer: str, *, now_ns: int, valid_ns: int) -> PendingCommand:
         """Raises ApplicationError for what cannot be proposed."""
-        if kind not in _CAN_BE_PROPOSED or len(order) > ORDER_BYTES_MAX:
+        if kind not in _CAN_BE_PROPOSED or len(command) > COMMAND_BYTES_MAX:
             raise ApplicationError(
-                "bad_operation", f"a proposal is an admin command of at most {ORDER_BYTES_MAX} bytes"
+                "bad_operation", f"a proposal is an admin command of at most {COMMAND_BYTES_MAX} bytes"
             )
         if not 0 < valid_ns <= VALID_NS_MAX:
             raise ApplicationError("bad_operation", "a proposal waits for approvals for 30 days at most")
-        return cls(RequestKind(kind), order, proposer, now_ns, now_ns + valid_ns)
+        return cls(RequestKind(kind), command, proposer, now_ns, now_ns + valid_ns)
 
     @property
     def digest(self) -> Digest:
         """The name that an approval signs."""
         times = self.since_ns.to_bytes(8, "big"), self.until_ns.to_bytes(8, "big")
-        return tagged(_TAG, bytes((self.kind,)), self.order, self.proposer.encode(), *times)
+        return tagged(_TAG, bytes((self.kind,)), self.command, self.proposer.encode(), *times)
 
     def is_open(self, time_ns: int) -> bool:
         """Whether it can still be approved at this time."""
@@ -87,39 +87,39 @@ class Proposal:
         """Return the record of the replicated state."""
         approvals = list(self.approvals.values())
         return pack_strict(
-            [self.kind, self.order, self.proposer, self.since_ns, self.until_ns, approvals, self.outcome]
+            [self.kind, self.command, self.proposer, self.since_ns, self.until_ns, approvals, self.outcome]
         )
 
     @classmethod
-    def decode(cls, record: bytes) -> Proposal:
+    def decode(cls, record: bytes) -> PendingCommand:
         """Read what `encode` returned."""
-        kind, order, proposer, since_ns, until_ns, approvals, outcome = unpack(record)
+        kind, command, proposer, since_ns, until_ns, approvals, outcome = unpack(record)
         signed = {approval[0]: Approval(*approval) for approval in approvals}
-        return cls(RequestKind(kind), order, proposer, since_ns, until_ns, signed, outcome)
+        return cls(RequestKind(kind), command, proposer, since_ns, until_ns, signed, outcome)
 
 
-class Proposals:
+class PendingCommands:
     """Bounded for each administrator, so that none can fill the room of the others.
 
     Every change happens while a batch executes, so it is the same at every correct replica.
     """
 
     def __init__(self) -> None:
-        self._held: dict[Digest, Proposal] = {}
+        self._held: dict[Digest, PendingCommand] = {}
 
     def load(self, records: SystemRecords) -> None:
         """Take them over from the replicated state."""
-        found = [Proposal.decode(record) for _, record in records.items(SystemRecord.PENDING_COMMAND)]
+        found = [PendingCommand.decode(record) for _, record in records.items(SystemRecord.PENDING_COMMAND)]
         self._held = {proposal.digest: proposal for proposal in found}
 
-    def __iter__(self) -> Iterator[Proposal]:
+    def __iter__(self) -> Iterator[PendingCommand]:
         """Yield them, oldest first.
 
         The order depends on the content alone, so it is the same at a replica that has loaded them.
         """
         return iter(sorted(self._held.values(), key=lambda proposal: (proposal.since_ns, proposal.digest)))
 
-    def propose(self, proposal: Proposal, request: Authenticated[Request], records: SystemRecords) -> None:
+    def propose(self, proposal: PendingCommand, request: Authenticated[Request], records: SystemRecords) -> None:
         """Keep a new proposal, which its proposer approves.  Raises ApplicationError."""
         if proposal.digest in self._held:
             raise ApplicationError("proposed_already", "the same command was proposed at the same time")
@@ -127,7 +127,7 @@ class Proposals:
         self._held[proposal.digest] = proposal
         self.approve(proposal, request, proposal.proposer, records)
 
-    def find(self, digest: bytes, *, time_ns: int) -> Proposal:
+    def find(self, digest: bytes, *, time_ns: int) -> PendingCommand:
         """Return an open proposal.  Raises ApplicationError."""
         proposal = self._held.get(digest)
         if proposal is None:
@@ -137,20 +137,22 @@ class Proposals:
             raise ApplicationError("proposal_over", f"the proposal of {proposal.proposer} {why}")
         return proposal
 
-    def approve(self, proposal: Proposal, request: Authenticated[Request], name: str, records: SystemRecords) -> None:
+    def approve(
+        self, proposal: PendingCommand, request: Authenticated[Request], name: str, records: SystemRecords
+    ) -> None:
         """Note an administrator's approval; a second one of the same administrator counts as one."""
         message = request.message
         signed = Approval(name, message.session, message.number, message.acked, request.signature)
         proposal.approvals.setdefault(name, signed)
         self._write(proposal, records)
 
-    def close(self, proposal: Proposal, outcome: bytes, records: SystemRecords) -> None:
+    def close(self, proposal: PendingCommand, outcome: bytes, records: SystemRecords) -> None:
         """The order was carried out with this encoded result, or never will be."""
         is_error = isinstance(decode_result(outcome), Error)
         proposal.outcome = outcome if is_error else encode_ok(b"")  # the answer may be long, and nobody needs it later
         self._write(proposal, records)
 
-    def on_other_administrators(self, now: Administrators, cause: Proposal, records: SystemRecords) -> None:
+    def on_other_administrators(self, now: Administrators, cause: PendingCommand, records: SystemRecords) -> None:
         """End what is open, because an approval counts only among the administrators of its time.
 
         The proposals of somebody who decides no more make room, except the one that is the ``cause``.
@@ -172,18 +174,18 @@ class Proposals:
             return request.operations[0]
         if request.kind is RequestKind.PROPOSAL:
             match decode(request.operations[0]):
-                case ["propose", RequestKind.UPGRADE, bytes(order), _]:
-                    return order
+                case ["propose", RequestKind.UPGRADE, bytes(command), _]:
+                    return command
                 case ["approve", bytes(digest)] if digest in self._held:
                     proposal = self._held[digest]
-                    return proposal.order if proposal.kind is RequestKind.UPGRADE and not proposal.outcome else None
+                    return proposal.command if proposal.kind is RequestKind.UPGRADE and not proposal.outcome else None
         return None
 
-    def _make_room(self, new: Proposal, records: SystemRecords) -> None:
+    def _make_room(self, new: PendingCommand, records: SystemRecords) -> None:
         """Let the proposer's oldest proposals go that are over.  Raises ApplicationError, and changes nothing."""
         own = [held for held in self if held.proposer == new.proposer]
         over = [held for held in own if not held.is_open(new.since_ns)]
-        count, size = len(own) + 1, sum([len(held.order) for held in (*own, new)])
+        count, size = len(own) + 1, sum([len(held.command) for held in (*own, new)])
         going = 0
         while count > OF_ONE_MAX or size > OF_ONE_BYTES_MAX:
             if going == len(over):
@@ -191,16 +193,16 @@ class Proposals:
                     "too_many_proposals",
                     f"{new.proposer} has {len(own) - len(over)} open proposals: withdraw one, or wait until it is over",
                 )
-            count, size = count - 1, size - len(over[going].order)
+            count, size = count - 1, size - len(over[going].command)
             going += 1
         for held in over[:going]:
             self._remove(held, records)
 
-    def _remove(self, proposal: Proposal, records: SystemRecords) -> None:
+    def _remove(self, proposal: PendingCommand, records: SystemRecords) -> None:
         del self._held[proposal.digest]
         records.put(SystemRecord.PENDING_COMMAND, None, proposal.digest)
 
-    def _write(self, proposal: Proposal, records: SystemRecords) -> None:
+    def _write(self, proposal: PendingCommand, records: SystemRecords) -> None:
         records.put(SystemRecord.PENDING_COMMAND, proposal.encode(), proposal.digest)
 
 
@@ -212,12 +214,12 @@ def encode_decision(*words: str | bytes | int) -> bytes:
     return pack_strict(words)
 
 
-def encode_proposals(time_ns: int, administrators: Administrators, proposals: Iterable[Proposal]) -> bytes:
+def encode_proposals(time_ns: int, administrators: Administrators, proposals: Iterable[PendingCommand]) -> bytes:
     """Return what an administrator is told who asks for all proposals; `decode_proposals` reads it."""
     return pack_strict([time_ns, administrators.record, [proposal.encode() for proposal in proposals]])
 
 
-def decode_proposals(answer: bytes) -> tuple[int, Administrators, list[Proposal]]:
+def decode_proposals(answer: bytes) -> tuple[int, Administrators, list[PendingCommand]]:
     """The agreed time, those who decide, and all proposals, oldest first."""
     time_ns, administrators, proposals = unpack(answer)
-    return time_ns, Administrators(administrators), [Proposal.decode(record) for record in proposals]
+    return time_ns, Administrators(administrators), [PendingCommand.decode(record) for record in proposals]

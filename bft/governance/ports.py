@@ -7,7 +7,7 @@ from bft.protocol.messages import ClientKey
 from bft.state.system_records import SystemRecords
 
 
-class Admitted(NamedTuple):
+class CertifiedClient(NamedTuple):
     """The content of a client's certificate."""
 
     name: str  # which the CA vouches for
@@ -25,7 +25,7 @@ class RevokedCertificates(NamedTuple):
 class Admission(Protocol):
     """Judges what the cluster's CA signed; a pure function of its arguments and the CA."""
 
-    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> Admitted | None:
+    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         """None when the certificate does not admit this key at this time."""
         ...
 
@@ -33,11 +33,11 @@ class Admission(Protocol):
         """None when this is no list that the CA signed."""
         ...
 
-    def changes_replica(self, order: bytes, *, time_ns: int) -> bool:
+    def changes_replica(self, command: bytes, *, time_ns: int) -> bool:
         """Whether the CA orders at this time a change to a replica, after which the others go on."""
         ...
 
-    def appointed(self, order: bytes, *, time_ns: int) -> bytes | None:
+    def appointed(self, command: bytes, *, time_ns: int) -> bytes | None:
         """The administrators who decide in the CA's place, as it orders at this time; None when it does not."""
         ...
 
@@ -57,10 +57,10 @@ class GovernedState(Protocol):
         """Whether the client may change access control now."""
         ...
 
-    def change_rights(self, order: bytes, *, client_name: str, is_administrator: bool) -> bytes:
+    def change_rights(self, command: bytes, *, client_name: str, is_administrator: bool) -> bytes:
         """Apply an admin command about access control, and return the encoded result."""
         ...
 
-    def upgrade(self, order: bytes, *, client_name: str, is_administrator: bool) -> bytes:
+    def upgrade(self, command: bytes, *, client_name: str, is_administrator: bool) -> bytes:
         """Apply an admin command to switch to the next versions of execution, and return the encoded result."""
         ...

@@ -17,7 +17,7 @@ from bft.state.system_records import SystemRecord, SystemRecords
 SEQ: Final = Struct(">Q")
 
 
-class Succession:
+class Reconfiguration:
     """The first order that was executed; all others are no-ops, so that no epoch has two successors."""
 
     def __init__(self, parameters: Parameters) -> None:
@@ -26,16 +26,16 @@ class Succession:
         self.change = b""  # as the CA signed it; empty: the epoch goes on
         self.last_seq: Seq | None = None  # of this epoch, because of the change
 
-    def change_replica(self, order: bytes, seq: Seq, records: SystemRecords) -> Seq | None:
+    def change_replica(self, command: bytes, seq: Seq, records: SystemRecords) -> Seq | None:
         """Execute at ``seq`` an order after which the others go on; return the last sequence number of this epoch.
 
         None if there was such an order in this epoch.
         """
         if self.last_seq is not None:
             return None
-        self.change = order
+        self.change = command
         self.last_seq = -(-seq // self._interval) * self._interval
-        records.put(SystemRecord.NEXT_EPOCH, SEQ.pack(self.last_seq) + order)
+        records.put(SystemRecord.NEXT_EPOCH, SEQ.pack(self.last_seq) + command)
         return self.last_seq
 
     def load(self, records: SystemRecords) -> None:

@@ -53,7 +53,7 @@ class Extent(NamedTuple):
     compacted: int  # revision of the newest event that was removed; 0: none was
 
 
-class Found(NamedTuple):
+class ScanResult(NamedTuple):
     """Events, and the revision at which the search has to go on."""
 
     events: list[Change]
@@ -78,7 +78,7 @@ def compact(store: ReadWriteStore, revision: int) -> None:
         store.put(_TAIL, (revision - 1).to_bytes(8, "big") + record[8:])
 
 
-class History:
+class EventHistory:
     """Keeps the events of at least `revisions` revisions, or fewer if they have more than about `bytes_max`."""
 
     __slots__ = ("_bytes_max", "_revisions")
@@ -147,7 +147,7 @@ def is_unchanged(store: ReadStore, start: bytes, end: bytes | None, revision: in
     return not found.events and found.next > last
 
 
-def find(store: ReadStore, since: int, start: bytes, end: bytes | None, *, previous: bool = False) -> Found:
+def find(store: ReadStore, since: int, start: bytes, end: bytes | None, *, previous: bool = False) -> ScanResult:
     """Return the events of start <= key < end from revision `since` on, all of a revision or none.
 
     With `previous` they have what was there before.  `since` must be after the events that are gone.  Looks through a
@@ -157,14 +157,14 @@ def find(store: ReadStore, since: int, start: bytes, end: bytes | None, *, previ
     last = extent_of(store).last
     found: list[Change] = []
     if record is None or since > last:
-        return Found(found, max(since, last + 1))
+        return ScanResult(found, max(since, last + 1))
     size = scanned = latest = 0
     for body in _bodies(store, record, since):
         store.charge(_SEARCH_WORK * len(body))
         before: bytes | None = None
         for revision, key, entry in _events(body):
             if revision != latest and (scanned > SCAN_BYTES_MAX or size > ANSWER_BYTES_MAX):
-                return Found(found, revision)
+                return ScanResult(found, revision)
             latest = revision
             if not key:
                 before = entry if previous else None
@@ -174,7 +174,7 @@ def find(store: ReadStore, since: int, start: bytes, end: bytes | None, *, previ
                 size += len(key) + len(entry) + len(before or b"") + EVENT_OVERHEAD_BYTES
             before = None
         scanned += len(body)
-    return Found(found, last + 1)
+    return ScanResult(found, last + 1)
 
 
 def _bodies(store: ReadStore, record: bytes, since: int) -> Iterator[bytes]:

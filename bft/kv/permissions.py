@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from bft.kv.table import View
+from bft.kv.table import LiveView
 from bft.kv.types import OF_LEASE, Opcode
 from bft.service import DENIED, Access, ApplicationError, Grants
 
@@ -11,7 +11,7 @@ _Need = tuple[Access, bytes, bytes | None]
 _EVERYTHING: Final = (b"", None)
 
 
-def permit(view: View, opcode: int, arguments: list[Any]) -> None:
+def permit(view: LiveView, opcode: int, arguments: list[Any]) -> None:
     """Raise ApplicationError unless the client has the rights for an operation whose arguments are of the right types.
 
     The parts of a transaction are operations of their own, in both branches.
@@ -61,7 +61,7 @@ def _lease_of(opcode: int, arguments: list[Any]) -> tuple[Access, int] | None:
     return None
 
 
-def _permit_lease(view: View, grants: Grants, access: Access, end: int) -> None:
+def _permit_lease(view: LiveView, grants: Grants, access: Access, end: int) -> None:
     """A lease belongs to those who may write all its keys and, while it has none, to the client that began it.
 
     This holds for a write with the lease, too: otherwise anybody could put a key of his own there, after which the

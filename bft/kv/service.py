@@ -13,7 +13,7 @@ from bft.kv.table import (
     TABLE,
     Edit,
     Fields,
-    View,
+    LiveView,
     fields_of,
     leases_by_name,
     next_expiry_ns,
@@ -74,7 +74,7 @@ class KeyValue(StateMachine):
         if min(history_revisions, history_bytes, leases_per_name) < 1:
             raise ValueError("history_revisions, history_bytes and leases_per_name must be positive")
         self._leases_max: Final = leases_per_name
-        self._history: Final = history.History(history_revisions, history_bytes)
+        self._history: Final = history.EventHistory(history_revisions, history_bytes)
         self._applies_many: Final = type(self).apply is KeyValue.apply  # a subclass may override `apply`
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
@@ -141,12 +141,12 @@ class KeyValue(StateMachine):
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         opcode, *arguments = _decode(operation)
-        return pack_strict(_read(View(ctx), Opcode.STATUS if opcode == Opcode.POSITION else opcode, arguments))
+        return pack_strict(_read(LiveView(ctx), Opcode.STATUS if opcode == Opcode.POSITION else opcode, arguments))
 
     def poll(self, ctx: ReadContext, operation: bytes) -> Poll:
         """As `query`.  If there are no events yet, the replica asks again when the state has changed."""
         opcode, *arguments = _decode(operation)
-        view = View(ctx)
+        view = LiveView(ctx)
         result = _read(view, opcode, arguments)
         later = None
         if opcode == Opcode.EVENTS and len(result) > 1:
@@ -237,7 +237,7 @@ _FORMS: Final[dict[int, tuple[int, tuple[_Types, ...]]]] = {  # arguments: how m
 }
 
 
-def _permitted(view: View, opcode: int, arguments: list[Any]) -> list[Any]:
+def _permitted(view: LiveView, opcode: int, arguments: list[Any]) -> list[Any]:
     """As `_fitting`, if the client has the rights for it.  Every operation and every part of one passes here."""
     fitting = _fitting(opcode, arguments)
     permit(view, opcode, fitting)
@@ -259,19 +259,19 @@ def _fitting(opcode: int, arguments: list[Any]) -> list[Any]:
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
-def _read(view: View, opcode: int, arguments: list[Any]) -> Any:
+def _read(view: LiveView, opcode: int, arguments: list[Any]) -> Any:
     read = _READS.get(opcode)
     if read is None:
         raise ApplicationError("bad_operation", "not an operation of the key-value service, or not one for here")
     return read(view, *_permitted(view, opcode, arguments))
 
 
-def _get(view: View, key: bytes) -> Fields | None:
+def _get(view: LiveView, key: bytes) -> Fields | None:
     stored = view.get(key)
     return None if stored is None else fields_of(stored)
 
 
-def _range(view: View, start: bytes, end: bytes | None, limit: int) -> tuple[Any, ...]:
+def _range(view: LiveView, start: bytes, end: bytes | None, limit: int) -> tuple[Any, ...]:
     _check_limit(limit)
     items: list[tuple[Any, ...]] = []
     size = expired = 0
@@ -295,7 +295,7 @@ def _check_limit(limit: int) -> None:
         raise ApplicationError("bad_operation", f"a limit is 1..{RANGE_LIMIT_MAX}, not {limit}")
 
 
-def _lease_status(view: View, lease: int, start: bytes, limit: int) -> tuple[int, int, list[bytes], bytes | None]:
+def _lease_status(view: LiveView, lease: int, start: bytes, limit: int) -> tuple[int, int, list[bytes], bytes | None]:
     _check_limit(limit)
     end = _end_of_lease(lease)
     expires_ns, ttl_ns = view.lease(end)
@@ -309,7 +309,7 @@ def _lease_status(view: View, lease: int, start: bytes, limit: int) -> tuple[int
     return view.left_ns(expires_ns), ttl_ns, keys, None
 
 
-def _leases(view: View, first: int, limit: int) -> tuple[list[int], int | None]:
+def _leases(view: LiveView, first: int, limit: int) -> tuple[list[int], int | None]:
     _check_limit(limit)
     leases = [end - OF_LEASE for end in islice(view.leases(_end_of_lease(first)), limit + 1)]
     return leases[:limit], leases[limit] if len(leases) > limit else None
@@ -321,7 +321,7 @@ def _end_of_lease(lease: int) -> int:
     return OF_LEASE + lease
 
 
-def _events(view: View, since: int, start: bytes, end: bytes | None, *previous: bool) -> tuple[Any, ...]:
+def _events(view: LiveView, since: int, start: bytes, end: bytes | None, *previous: bool) -> tuple[Any, ...]:
     if since < 1 or len(start) > KEY_BYTES_MAX or (end is not None and len(end) > KEY_BYTES_MAX):
         raise ApplicationError("bad_operation", "events are asked for since a revision above 0, of a range of keys")
     compacted = view.extent.compacted
@@ -342,7 +342,7 @@ def _event(revision: int, key: bytes, stored: bytes, previous: bytes | None) -> 
     return revision, EventKind.PUT, key, *fields_of(stored), *before
 
 
-def _status(view: View) -> tuple[int, int, int]:
+def _status(view: LiveView) -> tuple[int, int, int]:
     last, compacted = view.extent
     return last, compacted + 1, view.expiring
 
@@ -455,7 +455,7 @@ def _transaction(
     return succeeded, results, edit.revision if len(edit.events) > changes else 0
 
 
-def _condition(view: View, compare: Any) -> tuple[Any, ...]:
+def _condition(view: LiveView, compare: Any) -> tuple[Any, ...]:
     if type(compare) is tuple and tuple(map(type, compare)) in _UNCHANGED_TYPES and compare[0] == Target.CHANGES:
         _, start, end, revision = compare
         permit(view, Opcode.EVENTS, [revision, start, end])
@@ -469,7 +469,7 @@ def _condition(view: View, compare: Any) -> tuple[Any, ...]:
     raise ApplicationError("bad_transaction", "a compare is a target, a relation, a key and what to compare with")
 
 
-def _part(view: View, operation: object) -> tuple[int, list[Any]]:
+def _part(view: LiveView, operation: object) -> tuple[int, list[Any]]:
     if type(operation) is tuple and operation and type(operation[0]) is int:
         opcode, *arguments = operation
         if opcode in _TXN_WRITES or opcode in _TXN_READS:
@@ -493,7 +493,7 @@ def _holds(edit: Edit, target: int, *condition: Any) -> bool:
     return _is_unchanged(edit, *condition) if target == Target.CHANGES else _compares(edit, target, *condition)
 
 
-def _compares(view: View, target: int, relation: int, key: bytes, operand: Any) -> bool:
+def _compares(view: LiveView, target: int, relation: int, key: bytes, operand: Any) -> bool:
     stored = view.peek(key)
     held: Any
     if target != Target.VALUE:

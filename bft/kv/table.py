@@ -152,7 +152,7 @@ def leases_by_name(store: ReadStore) -> Iterator[tuple[str, int]]:
         yield place[len(_HELD) :].decode(), int.from_bytes(record)
 
 
-class View:
+class LiveView:
     """The store as a reader sees it: without entries whose time or lease is over and that were not removed yet."""
 
     __slots__ = ("_store", "expiring", "grants", "lost_revisions", "now_ns")
@@ -229,7 +229,7 @@ class View:
         return end <= self.now_ns
 
 
-class Edit(View):
+class Edit(LiveView):
     """One operation's reads and writes; `events` is what it changed."""
 
     __slots__ = (

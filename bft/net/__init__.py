@@ -1,1 +1,1 @@
-"""TLS links between replicas and from clients.  A link hands on frames only after it knows its other end."""
+"""TLS connections between replicas and from clients. A connection hands on frames only after it knows its other end."""

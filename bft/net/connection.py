@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final, Protocol, cast
 
-from bft.codec import EpochLinks, FrameSplitter, Hello, Limits, MessageType, decode_body, encode_frame
+from bft.codec import EpochProofs, FrameSplitter, Hello, Limits, MessageType, decode_body, encode_frame
 from bft.errors import InvalidMessage
 from bft.net.in_transit import InTransit, bytes_acknowledged
 from bft_crypto.certificates import Certificate, InvalidCertificate, Subject
@@ -17,15 +17,15 @@ from bft_crypto.tls import peer_certificate
 HANDSHAKE_TIMEOUT_S: Final = 5.0
 HELLO_TIMEOUT_S: Final = 5.0
 SHUTDOWN_TIMEOUT_S: Final = 1.0
-# Reasons of a REFUSAL that a replica sends before it closes a client's new link; it names no request.
+# Reasons of a REFUSAL that a replica sends before it closes a client's new connection; it names no request.
 CLIENT_HAS_TOO_MANY: Final = "this client has too many connections"
 ALL_HAVE_TOO_MANY: Final = "too many connections"
 _STEADY_BYTES_PER_S: Final = 125_000  # a frame that comes in more slowly counts as stuck
 _WRITE_HIGH_BYTES: Final = 1 << 20  # more than this unsent: what follows waits, and may be dropped, in `_waiting`
 
 
-class LinkRefused(Exception):
-    """The other end may not have this link; `args[0]` says why, in one line.
+class ConnectionRefused(Exception):
+    """The other end may not have this connection; `args[0]` says why, in one line.
 
     `last_words` is a frame that tells the other end, after our HELLO.
     """
@@ -35,26 +35,26 @@ class LinkRefused(Exception):
         self.last_words = last_words
 
 
-class LinkHandler(Protocol):
-    """The owner of a link."""
+class ConnectionHandler(Protocol):
+    """The owner of a connection."""
 
-    def admit(self, link: "Link") -> None:
-        """Accept `link.certificate`, which TLS verified.  Raises LinkRefused."""
+    def admit(self, connection: "Connection") -> None:
+        """Accept `connection.certificate`, which TLS verified.  Raises ConnectionRefused."""
         ...
 
-    def opened(self, link: "Link") -> None:
+    def opened(self, connection: "Connection") -> None:
         """HELLO was exchanged; frames may follow."""
         ...
 
-    def received(self, link: "Link", frames: list[tuple[int, bytes]]) -> None: ...
+    def received(self, connection: "Connection", frames: list[tuple[int, bytes]]) -> None: ...
 
-    def closed(self, link: "Link", reason: str) -> None:
-        """An admitted link ended; `reason` is empty if the other end closed it."""
+    def closed(self, connection: "Connection", reason: str) -> None:
+        """An admitted connection ended; `reason` is empty if the other end closed it."""
         ...
 
 
 class Traffic:
-    """Bytes on all links of one kind, without TLS."""
+    """Bytes on all connections of one kind, without TLS."""
 
     __slots__ = ("received", "sent")
 
@@ -66,10 +66,10 @@ class Traffic:
         return {"sent": self.sent, "received": self.received}
 
 
-class LinkSettings:
-    """The settings that all links of one kind share."""
+class ConnectionSettings:
+    """The settings that all connections of one kind share."""
 
-    __slots__ = ("bounds", "domain", "hello", "limits", "links_since", "traffic", "waiting_bytes_max")
+    __slots__ = ("bounds", "domain", "epoch_proofs_since", "hello", "limits", "traffic", "waiting_bytes_max")
 
     def __init__(
         self,
@@ -79,30 +79,32 @@ class LinkSettings:
         bounds: Mapping[int, int],
         *,
         waiting_bytes_max: int,
-        links_since: Callable[[int], bytes] = lambda _: b"",
+        epoch_proofs_since: Callable[[int], bytes] = lambda _: b"",
     ) -> None:
         self.domain: Final = domain
         self.hello: Final = encode_frame(Hello(domain.cluster, domain.epoch, own.role, own.name))
         self.limits: Final = limits
         self.bounds: Final = bounds  # frame types taken, and how long
         self.waiting_bytes_max = waiting_bytes_max  # frames kept for an end that does not read
-        self.links_since: Final = links_since  # what leads from an earlier epoch to ours; empty if we do not know
+        self.epoch_proofs_since: Final = (
+            epoch_proofs_since  # what leads from an earlier epoch to ours; empty if we do not know
+        )
         self.traffic: Final = Traffic()
 
 
-class Link(asyncio.Protocol):
+class Connection(asyncio.Protocol):
     """Sends HELLO at once, and hands frames on after a HELLO that agrees with the other end's certificate.
 
-    An end that dialled from an earlier epoch gets the links to ours, for `follow`, and the connection ends.  `follow`
-    raises InvalidMessage for what leads nowhere.
+    An end that dialled from an earlier epoch gets the epoch-change proofs up to ours, for `follow`, and the connection
+    ends.  `follow` raises InvalidMessage for what leads nowhere.
     """
 
     def __init__(
-        self, handler: LinkHandler, settings: LinkSettings, *, follow: Callable[[bytes], None] | None = None
+        self, handler: ConnectionHandler, settings: ConnectionSettings, *, follow: Callable[[bytes], None] | None = None
     ) -> None:
         self._handler = handler
         self._follow = follow  # None: we did not dial
-        self._is_behind = False  # the other end is in a later epoch, and links follow its HELLO
+        self._is_behind = False  # the other end is in a later epoch, and proofs follow its HELLO
         self._refusal = ""  # why the other end is not admitted; it may be from an earlier epoch
         self._settings = settings
         self._splitter = FrameSplitter(settings.bounds)
@@ -125,14 +127,14 @@ class Link(asyncio.Protocol):
 
     @property
     def certificate(self) -> Certificate:
-        """The other end's; there is one from `LinkHandler.admit` on."""
+        """The other end's; there is one from `ConnectionHandler.admit` on."""
         if self._certificate is None:
-            raise RuntimeError("the link has no certificate yet")
+            raise RuntimeError("the connection has no certificate yet")
         return self._certificate
 
     @property
     def reason(self) -> str:
-        """Why this side closed the link."""
+        """Why this side closed the connection."""
         return self._reason
 
     @property
@@ -142,7 +144,7 @@ class Link(asyncio.Protocol):
 
     @property
     def is_receiving_steadily(self) -> bool:
-        """Whether a frame is coming in, at a rate that a slow link has."""
+        """Whether a frame is coming in, at a rate that a slow connection has."""
         took_ns = time.monotonic_ns() - self._frame_began_ns
         return self._splitter.buffered * 10**9 > took_ns * _STEADY_BYTES_PER_S
 
@@ -185,10 +187,10 @@ class Link(asyncio.Protocol):
             self._note_arrivals()
 
     def _note_arrivals(self) -> None:
-        connection = None if self._transport is None else self._transport.get_extra_info("socket")
-        if connection is not None:
+        sock = None if self._transport is None else self._transport.get_extra_info("socket")
+        if sock is not None:
             with suppress(OSError):  # the connection is gone, of which we hear a moment later
-                self._in_transit.arrived(bytes_acknowledged(connection))
+                self._in_transit.arrived(bytes_acknowledged(sock))
 
     def pause_reading(self) -> None:
         if self._transport is not None and not self._closing:
@@ -229,10 +231,10 @@ class Link(asyncio.Protocol):
             self._certificate = peer_certificate(transport.get_extra_info("ssl_object"))
             subject = self._certificate.subject_identity
             if subject.cluster != self._settings.domain.cluster:
-                raise LinkRefused(f"certificate of cluster {subject.cluster}")
+                raise ConnectionRefused(f"certificate of cluster {subject.cluster}")
             self._handler.admit(self)
-        except (LinkRefused, InvalidCertificate) as error:
-            last_words = error.last_words if isinstance(error, LinkRefused) else b""
+        except (ConnectionRefused, InvalidCertificate) as error:
+            last_words = error.last_words if isinstance(error, ConnectionRefused) else b""
             if last_words:
                 self._transport.write(self._settings.hello + last_words)
             if last_words or self._follow is not None or not self._settings.domain.epoch:
@@ -259,7 +261,7 @@ class Link(asyncio.Protocol):
                     not (self.is_open or self._is_behind)
                     and self._splitter.buffered > 4 + self._settings.bounds[MessageType.HELLO]
                 ):
-                    raise LinkRefused("the first frame is too long for a HELLO")
+                    raise ConnectionRefused("the first frame is too long for a HELLO")
                 return
             if not (self.is_open or self._is_behind):
                 self._open(*frames.pop(0))
@@ -267,7 +269,7 @@ class Link(asyncio.Protocol):
                 if frames:
                     self._be_led(*frames[0])
                 return
-        except (InvalidMessage, LinkRefused) as error:
+        except (InvalidMessage, ConnectionRefused) as error:
             self.close(str(error))
             return
         if frames:
@@ -296,25 +298,25 @@ class Link(asyncio.Protocol):
 
     def _open(self, frame_type: int, body: bytes) -> None:
         if frame_type != MessageType.HELLO:
-            raise LinkRefused(f"the first frame is of type {frame_type} and not a HELLO")
+            raise ConnectionRefused(f"the first frame is of type {frame_type} and not a HELLO")
         hello: Hello = decode_body(frame_type, body, self._settings.limits).unverified
         domain = self._settings.domain
         subject = self.certificate.subject_identity
         if hello.cluster == domain.cluster and hello.epoch < domain.epoch and self._transport is not None:
-            if links := self._settings.links_since(hello.epoch):
-                self._transport.write(encode_frame(EpochLinks(links)))
+            if proofs := self._settings.epoch_proofs_since(hello.epoch):
+                self._transport.write(encode_frame(EpochProofs(proofs)))
         elif hello.cluster == domain.cluster and hello.epoch > domain.epoch and self._follow is not None:
             self._is_behind = True
             return
         if self._refusal:
-            raise LinkRefused(self._refusal)
+            raise ConnectionRefused(self._refusal)
         if (hello.cluster, hello.epoch) != (domain.cluster, domain.epoch):
-            raise LinkRefused(
+            raise ConnectionRefused(
                 f"it is in epoch {hello.epoch} of cluster {hello.cluster}, we are in epoch {domain.epoch} of "
                 f"{domain.cluster}"
             )
         if (hello.role, hello.name) != (subject.role, subject.name):
-            raise LinkRefused(
+            raise ConnectionRefused(
                 f"its certificate is of {subject.role} {subject.name}, its HELLO of {hello.role} {hello.name}"
             )
         if self._hello_timer is not None:
@@ -325,8 +327,8 @@ class Link(asyncio.Protocol):
         self._handler.opened(self)
 
     def _be_led(self, frame_type: int, body: bytes) -> None:
-        """Follow the links to the other end's epoch, where this link has no place."""
-        if frame_type != MessageType.LINKS or self._follow is None:
-            raise LinkRefused("it is in a later epoch and shows no way there")
-        self._follow(decode_body(frame_type, body, self._settings.limits).unverified.links)
-        raise LinkRefused("it is in a later epoch, and shows the way there")
+        """Follow the proofs to the other end's epoch, where this connection has no place."""
+        if frame_type != MessageType.EPOCH_PROOFS or self._follow is None:
+            raise ConnectionRefused("it is in a later epoch and shows no way there")
+        self._follow(decode_body(frame_type, body, self._settings.limits).unverified.proofs)
+        raise ConnectionRefused("it is in a later epoch, and shows the way there")

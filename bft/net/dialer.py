@@ -1,4 +1,4 @@
-"""The outgoing link to one peer: dialled again, after random pauses that grow, as long as the replica runs."""
+"""The outgoing connection to one peer: dialled again, after random pauses that grow, as long as the replica runs."""
 
 import asyncio
 import math
@@ -12,7 +12,7 @@ from typing import Final
 import structlog
 
 from bft.config import Address
-from bft.net.connection import Link
+from bft.net.connection import Connection
 from bft.net.notices import Notices
 from bft.net.tcp import dial, explain, keep_alive
 
@@ -23,26 +23,31 @@ _log = structlog.get_logger()
 
 
 class Dialer:
-    """Keeps one link to a peer open; `link` is the current one."""
+    """Keeps one connection to a peer open; `connection` is the current one."""
 
     def __init__(
-        self, peer: int, address: Address, context: ssl.SSLContext, make_link: Callable[[], Link], notices: Notices
+        self,
+        peer: int,
+        address: Address,
+        context: ssl.SSLContext,
+        make_epoch_proof: Callable[[], Connection],
+        notices: Notices,
     ) -> None:
         self.peer: Final = peer
         self._address = address
         self._context = context
-        self._make_link = make_link
+        self._make_connection = make_epoch_proof
         self._notices = notices
         self._pause_s = PAUSE_MIN_S
-        self._opened_at = math.inf  # the latest link
+        self._opened_at = math.inf  # the latest connection
         self._hurry = asyncio.Event()
-        self._dropped_before = 0  # on links that are gone
-        self.link: Link | None = None
+        self._dropped_before = 0  # on connections that are gone
+        self.connection: Connection | None = None
         self.trouble = "not connected yet"  # empty while connected
 
-    def opened(self, link: Link) -> None:
-        """The link is ready for frames."""
-        self.link = link
+    def opened(self, connection: Connection) -> None:
+        """The connection is ready for frames."""
+        self.connection = connection
         self.trouble = ""
         self._opened_at = time.monotonic()
         self._notices.settle(f"peer {self.peer}")
@@ -51,7 +56,7 @@ class Dialer:
     @property
     def dropped(self) -> int:
         """Frames that were given up because the peer does not read."""
-        return self._dropped_before + (0 if self.link is None else self.link.dropped)
+        return self._dropped_before + (0 if self.connection is None else self.connection.dropped)
 
     def hurry(self) -> None:
         """The peer just dialled us, so it is there: dial now."""
@@ -81,19 +86,19 @@ class Dialer:
             self._pause_s = min(self._pause_s * 2, PAUSE_MAX_S)
 
     async def _dial_once(self) -> str:
-        """Dial, and wait until the link ends; returns why it did."""
-        link = self._make_link()
+        """Dial, and wait until the connection ends; returns why it did."""
+        connection = self._make_connection()
         try:
-            transport = await dial(link, self._address, self._context)
+            transport = await dial(connection, self._address, self._context)
         except OSError as error:
             return explain(error)
         try:
             keep_alive(transport.get_extra_info("socket"))
-            await link.lost
+            await connection.lost
         except OSError as error:
             return explain(error)
         finally:
-            self.link = None
-            self._dropped_before += link.dropped
-            link.close()
-        return link.reason or "the peer closed the connection"
+            self.connection = None
+            self._dropped_before += connection.dropped
+            connection.close()
+        return connection.reason or "the peer closed the connection"

@@ -1,7 +1,7 @@
 """Which large frames are still on their way on one connection, so that no copy is queued behind the first.
 
 The protocol repeats what may have been lost, several times a second.  TCP loses nothing while a connection lasts: on a
-full link a copy brings nothing and delays everything behind it, the votes included.
+full connection a copy brings nothing and delays everything behind it, the votes included.
 """
 
 import socket
@@ -13,7 +13,7 @@ from typing import Final
 
 LARGE_BYTES: Final = 16 << 10  # smaller frames cost less to repeat than to remember
 # The other end may have refused a frame that arrived, so a copy may follow, but only after a pause of so many times the
-# time that the frame took.  Copies never take more than a fifth of a link.
+# time that the frame took.  Copies never take more than a fifth of a connection.
 PAUSE: Final = 4
 _REMEMBERED_MAX: Final = 256
 _RECORD_BYTES: Final = 16 << 10  # of TLS, at most
@@ -28,7 +28,7 @@ class InTransit:
     def __init__(self) -> None:
         # By hash, which is salted anew in each process: no attacker can make two frames that are taken for one.
         self._queued_ns: dict[int, int] = {}  # when; the frames that are on their way
-        self._rests_until_ns: OrderedDict[int, int] = OrderedDict()  # frames that arrived
+        self._throttled_until_ns: OrderedDict[int, int] = OrderedDict()  # frames that arrived
         self.frames: deque[tuple[int, int]] = deque()  # with the transport or the network: (where it ends, frame)
         self._given_bytes = 0  # to the transport, as TLS sends them
 
@@ -38,7 +38,7 @@ class InTransit:
             return True
         now_ns = time.monotonic_ns()
         key = hash(frame)
-        if key in self._queued_ns or now_ns < self._rests_until_ns.get(key, 0):
+        if key in self._queued_ns or now_ns < self._throttled_until_ns.get(key, 0):
             return False
         self._queued_ns[key] = now_ns
         return True
@@ -62,13 +62,13 @@ class InTransit:
         while self.frames and self.frames[0][0] <= count:
             _, key = self.frames.popleft()
             took_ns = now_ns - self._queued_ns.pop(key, now_ns)
-            self._rests_until_ns[key] = now_ns + PAUSE * took_ns
-            self._rests_until_ns.move_to_end(key)
-            if len(self._rests_until_ns) > _REMEMBERED_MAX:
-                self._rests_until_ns.popitem(last=False)
+            self._throttled_until_ns[key] = now_ns + PAUSE * took_ns
+            self._throttled_until_ns.move_to_end(key)
+            if len(self._throttled_until_ns) > _REMEMBERED_MAX:
+                self._throttled_until_ns.popitem(last=False)
 
 
-def bytes_acknowledged(connection: socket.socket) -> int:
+def bytes_acknowledged(sock: socket.socket) -> int:
     """How many bytes the other end of a TCP connection acknowledged.  Raises OSError."""
-    info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_ACKED_AT + _BYTES_ACKED.size)
+    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_ACKED_AT + _BYTES_ACKED.size)
     return int(_BYTES_ACKED.unpack_from(info, _BYTES_ACKED_AT)[0])

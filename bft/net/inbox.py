@@ -1,7 +1,7 @@
 """Frames that wait for the node: one bounded queue for each sender, served in turn.
 
-When a queue is full, the node stops reading the sender's link until half of the queue is served, and TCP slows the
-sender down.  Replicas and clients have separate circles, so that many clients cannot crowd out the replicas' votes.
+When a queue is full, the node stops reading the sender's connection until half of the queue is served, and TCP slows
+the sender down.  Replicas and clients have separate circles, so that many clients cannot crowd out the replicas' votes.
 
 Turns alone are not fair, because frames differ: the answer to a question of 8 bytes takes as long as hundreds of votes.
 So a sender's turns in a round end when they took long, and a sender that took more than its share of the time rests.  A
@@ -16,14 +16,14 @@ from typing import Final
 
 from msgspec import Struct
 
-from bft.net.connection import Link
+from bft.net.connection import Connection
 from bft.scheduling.fair_share import FairShare
 
 TURNS_NS: Final = 2_000_000  # of one replica in a round; the last turn may go past it
 CLIENT_TURNS_NS: Final = 10_000_000  # of one client: long enough for what it sends at once to become one batch
 CHARGED_PART: Final = 4  # all replicas together may take this part of the time (1 / 4) with frames that are charged
 SAVED_NS: Final = 12_000_000_000  # a replica that took nothing for so long may take its share of that at once
-REST_MAX_NS: Final = 500_000_000  # shorter than any time-out, even after a NEW-VIEW that took long
+THROTTLE_MAX_NS: Final = 500_000_000  # shorter than any timeout, even after a NEW-VIEW that took long
 # A byte, to decrypt and split it, or to encrypt and send it.  A long frame that nobody asked for costs nothing else,
 # and a question for the state or for batches hardly anything but the answer.
 READING_NS: Final = 4
@@ -32,8 +32,8 @@ READING_NS: Final = 4
 class Frame(Struct, frozen=True):
     """A frame and where it is from."""
 
-    source: "Source"
-    link: Link
+    source: "Sender"
+    connection: Connection
     type: int
     body: bytes
     arrived_ns: int  # monotonic
@@ -45,8 +45,8 @@ class Frame(Struct, frozen=True):
         return self.arrived_ns + self.source.demanded_ns - self.demanded_ns
 
 
-class Source:
-    """One sender: a replica, or a client with all its links."""
+class Sender:
+    """One sender: a replica, or a client with all its connections."""
 
     __slots__ = (
         "bytes_max",
@@ -59,7 +59,7 @@ class Source:
         "name",
         "paused",
         "replica",
-        "rests_until_ns",
+        "throttled_until_ns",
         "waiting_bytes",
         "was_useful",
     )
@@ -72,12 +72,12 @@ class Source:
         self.bytes_max: Final = bytes_max
         self.frames: deque[Frame] = deque()
         self.waiting_bytes = 0
-        self.paused: list[Link] = []  # not read from until there is room
+        self.paused: list[Connection] = []  # not read from until there is room
         self.was_useful = False  # whether the latest frame brought the protocol on; the node says so
         self.demanded_ns = 0  # the time that its useless frames took so far
         self.charged_ns = 0  # for so much of that it was charged
         self.demanded_bytes = 0  # of useless frames that it was not charged for, and of the answers
-        self.rests_until_ns = 0  # monotonic; the further in the past, the more it may take at once
+        self.throttled_until_ns = 0  # monotonic; the further in the past, the more it may take at once
 
     @property
     def has_room(self) -> bool:
@@ -87,8 +87,8 @@ class Source:
         """Its frame, of so many bytes with the answer, took so long; so many senders may each take as much."""
         now_ns = time.monotonic_ns()
         cost_ns = took_ns + size * READING_NS
-        until_ns = max(self.rests_until_ns, now_ns - SAVED_NS) + CHARGED_PART * senders * cost_ns
-        self.rests_until_ns = min(until_ns, now_ns + REST_MAX_NS)
+        until_ns = max(self.throttled_until_ns, now_ns - SAVED_NS) + CHARGED_PART * senders * cost_ns
+        self.throttled_until_ns = min(until_ns, now_ns + THROTTLE_MAX_NS)
 
 
 class Inbox:
@@ -97,8 +97,8 @@ class Inbox:
     def __init__(self, wake: Callable[[], None], shares: FairShare | None = None) -> None:
         self._wake = wake
         self._shares = shares or FairShare()
-        self._replicas: deque[Source] = deque()  # those with frames, next one first
-        self._clients: deque[Source] = deque()
+        self._replicas: deque[Sender] = deque()  # those with frames, next one first
+        self._clients: deque[Sender] = deque()
         self.took_out_ns = 0  # when the latest frame was taken out, monotonic
 
     def __len__(self) -> int:
@@ -106,19 +106,19 @@ class Inbox:
 
     def __bool__(self) -> bool:
         """Whether a sender may be served now."""
-        return self.rest_ns == 0
+        return self.throttle_ns == 0
 
     def has_frames(self) -> bool:
         """Whether any frame waits, even if its sender rests."""
         return bool(self._replicas or self._clients)
 
     @property
-    def rest_ns(self) -> int | None:
+    def throttle_ns(self) -> int | None:
         """How long until a sender with frames may be served; None: no sender has any."""
         if not self.has_frames():
             return None
         until_ns = min(
-            [self._rests_until_ns(source) for circle in (self._clients, self._replicas) for source in circle]
+            [self._throttled_until_ns(source) for circle in (self._clients, self._replicas) for source in circle]
         )
         return max(0, until_ns - time.monotonic_ns())
 
@@ -126,30 +126,30 @@ class Inbox:
         """Something else than its frames took time for the clients of this name."""
         self._shares.charge(client, took_ns, now_ns=time.monotonic_ns(), asked=False)
 
-    def put(self, source: Source, link: Link, frames: list[tuple[int, bytes]]) -> None:
-        """Queue frames of one sender; stops reading its link when that fills the queue."""
+    def put(self, source: Sender, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
+        """Queue frames of one sender; stops reading its connection when that fills the queue."""
         if not source.frames:
             (self._clients if source.replica is None else self._replicas).append(source)
         now_ns = time.monotonic_ns()
         for type_, body in frames:
-            source.frames.append(Frame(source, link, type_, body, now_ns, source.demanded_ns))
+            source.frames.append(Frame(source, connection, type_, body, now_ns, source.demanded_ns))
             source.waiting_bytes += len(body)
         is_full = len(source.frames) >= source.items_max or source.waiting_bytes >= source.bytes_max
-        if is_full and link not in source.paused:
-            link.pause_reading()
-            source.paused.append(link)
+        if is_full and connection not in source.paused:
+            connection.pause_reading()
+            source.paused.append(connection)
         self._wake()
 
-    def forget(self, source: Source, link: Link) -> None:
-        """The link is closed: drop its frames, so that a sender that connects again and again fills only one queue."""
+    def forget(self, source: Sender, connection: Connection) -> None:
+        """Drop a closed connection's frames, so that a sender that connects again and again fills only one queue."""
         if not source.frames:
             return
-        source.frames = deque(frame for frame in source.frames if frame.link is not link)
+        source.frames = deque(frame for frame in source.frames if frame.connection is not connection)
         source.waiting_bytes = sum(len(frame.body) for frame in source.frames)
         if not source.frames:
             (self._clients if source.replica is None else self._replicas).remove(source)
-        if link in source.paused:
-            source.paused.remove(link)
+        if connection in source.paused:
+            source.paused.remove(connection)
         _resume(source)
 
     def take(self, *, from_replicas: int, from_clients: int, longer_alone: int = 1) -> Iterator[Frame]:
@@ -166,10 +166,10 @@ class Inbox:
         of_clients = self._serve(self._clients, times * from_clients, turns_ns=times * CLIENT_TURNS_NS)
         return chain(of_replicas, of_clients)
 
-    def _serve(self, circle: deque[Source], limit: int, *, turns_ns: int) -> Iterator[Frame]:
+    def _serve(self, circle: deque[Sender], limit: int, *, turns_ns: int) -> Iterator[Frame]:
         if not circle:
             return
-        left_ns: dict[Source, int] = {}  # of its turns
+        left_ns: dict[Sender, int] = {}  # of its turns
         self.took_out_ns = time.monotonic_ns()
         try:
             while circle and limit:
@@ -194,25 +194,25 @@ class Inbox:
                         source.demanded_bytes += len(frame.body)
         finally:
             if circle is self._clients:
-                for source, rest_ns in left_ns.items():
-                    self._shares.charge(source.name, turns_ns - rest_ns, now_ns=self.took_out_ns)
+                for source, throttle_ns in left_ns.items():
+                    self._shares.charge(source.name, turns_ns - throttle_ns, now_ns=self.took_out_ns)
 
-    def _next(self, circle: deque[Source], left_ns: dict[Source, int], now_ns: int) -> Source | None:
+    def _next(self, circle: deque[Sender], left_ns: dict[Sender, int], now_ns: int) -> Sender | None:
         """The first that neither rests nor has had its turns.
 
         A source that is served once takes all its turns: a round for each of its frames would cost more than they do.
         """
         for source in circle:
-            if left_ns[source] > 0 if source in left_ns else self._rests_until_ns(source) <= now_ns:
+            if left_ns[source] > 0 if source in left_ns else self._throttled_until_ns(source) <= now_ns:
                 return source
         return None
 
-    def _rests_until_ns(self, source: Source) -> int:
-        return source.rests_until_ns if source.replica is not None else self._shares.rests_until_ns(source.name)
+    def _throttled_until_ns(self, source: Sender) -> int:
+        return source.throttled_until_ns if source.replica is not None else self._shares.throttled_until_ns(source.name)
 
 
-def _resume(source: Source) -> None:
+def _resume(source: Sender) -> None:
     if source.paused and source.has_room:
-        for link in source.paused:
-            link.resume_reading()
+        for connection in source.paused:
+            connection.resume_reading()
         source.paused.clear()

@@ -1,4 +1,4 @@
-"""A listening port, with a bounded number of connections that are not open links yet.
+"""A listening port, with a bounded number of connections that are not open connections yet.
 
 The TLS handshake may take 5 s, and so may the HELLO after it.
 """
@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from bft.config import Address
-from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Link
+from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Connection
 from bft.net.notices import Notices
 from bft.net.tcp import cannot_listen, explain, keep_alive, listen
 
@@ -22,15 +22,20 @@ _OUT_OF_DESCRIPTORS_PAUSE_S: Final = 0.1
 
 
 class Listener:
-    """Accepts connections and makes a link of each that completes its handshake."""
+    """Accepts connections and makes a connection of each that completes its handshake."""
 
     def __init__(
-        self, name: str, address: Address, context: ssl.SSLContext, make_link: Callable[[], Link], notices: Notices
+        self,
+        name: str,
+        address: Address,
+        context: ssl.SSLContext,
+        make_epoch_proof: Callable[[], Connection],
+        notices: Notices,
     ) -> None:
         self._name = name
         self._address = address
         self._context = context
-        self._make_link = make_link
+        self._make_connection = make_epoch_proof
         self._notices = notices
         self._socket: socket.socket | None = None
         self._half_open: dict[asyncio.Task[None], str] = {}  # the host of each, oldest first
@@ -39,7 +44,7 @@ class Listener:
     def bind(self, inherited: socket.socket | None = None) -> Address:
         """Listen, and return the address.  Raises EnvironmentFailure if it cannot be used.
 
-        `inherited` listens there already: see `bequeath`.
+        `inherited` listens there already: see `detach`.
         """
         try:
             listening = self._socket = inherited or listen(self._address)
@@ -48,7 +53,7 @@ class Listener:
         host, port = listening.getsockname()[:2]
         return Address(host, port)
 
-    def bequeath(self) -> socket.socket | None:
+    def detach(self) -> socket.socket | None:
         """A socket that goes on listening when this listener ends; until another one takes it, connections wait."""
         return None if self._socket is None else self._socket.dup()
 
@@ -64,7 +69,7 @@ class Listener:
                 while True:
                     await _arrival(listening)
                     try:
-                        connection, place = listening.accept()
+                        sock, place = listening.accept()
                     except BlockingIOError:  # it is gone again
                         continue
                     except OSError as error:
@@ -72,13 +77,13 @@ class Listener:
                         self.refused[os.strerror(error.errno or 0)] += 1
                         await asyncio.sleep(_OUT_OF_DESCRIPTORS_PAUSE_S)
                         continue
-                    connection.setblocking(False)
+                    sock.setblocking(False)
                     host = str(place[0])
                     if not self._make_room(host):
                         self.refused["too many half-open connections"] += 1
-                        connection.close()
+                        sock.close()
                         continue
-                    task = handshakes.create_task(self._begin_link(connection, host))
+                    task = handshakes.create_task(self._begin_connection(sock, host))
                     self._half_open[task] = host
                     task.add_done_callback(self._on_begun)
         finally:
@@ -104,35 +109,35 @@ class Listener:
     def _on_begun(self, task: asyncio.Task[None]) -> None:
         self._half_open.pop(task, None)
 
-    async def _begin_link(self, connection: socket.socket, host: str) -> None:
+    async def _begin_connection(self, sock: socket.socket, host: str) -> None:
         """From the handshake until frames may pass, or never will."""
-        link = self._make_link()
+        connection = self._make_connection()
         try:
-            keep_alive(connection)
+            keep_alive(sock)
             transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: link,
-                connection,
+                lambda: connection,
+                sock,
                 ssl=self._context,
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
                 ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
             )
         except asyncio.CancelledError:
-            link.on_handshake_cancelled()
+            connection.on_handshake_cancelled()
             raise
-        except OSError as error:  # TLS errors and time-outs are OSErrors
-            connection.close()
+        except OSError as error:  # TLS errors and timeouts are OSErrors
+            sock.close()
             self.refused["TLS handshake"] += 1
             self._notices.warn(
                 f"{self._name} {host}", "TLS handshake failed", port=self._name, host=host, reason=explain(error)
             )
             return
-        if link.reason:
+        if connection.reason:
             self.refused["identity"] += 1
             self._notices.warn(
-                f"{self._name} {host}", "connection refused", port=self._name, host=host, reason=link.reason
+                f"{self._name} {host}", "connection refused", port=self._name, host=host, reason=connection.reason
             )
         try:
-            await link.begun
+            await connection.begun
         except asyncio.CancelledError:
             transport.abort()
             raise

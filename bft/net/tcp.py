@@ -11,19 +11,19 @@ from typing import Final
 
 from bft.config import Address
 from bft.errors import EnvironmentFailure
-from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Link
+from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Connection
 
 _CONNECT_TIMEOUT_S: Final = 10.0
 _BACKLOG: Final = 256
 _LISTENS: Final = "0A"  # of a socket's states in /proc/net/tcp
 
 
-async def dial(link: Link, address: Address, context: ssl.SSLContext) -> asyncio.Transport:
-    """Connect `link` to `address`.  Raises OSError, also for TLS errors and time-outs."""
+async def dial(connection: Connection, address: Address, context: ssl.SSLContext) -> asyncio.Transport:
+    """Connect `connection` to `address`.  Raises OSError, also for TLS errors and timeouts."""
     async with asyncio.timeout(_CONNECT_TIMEOUT_S):
         try:
             transport, _ = await asyncio.get_running_loop().create_connection(
-                lambda: link,
+                lambda: connection,
                 address.host,
                 address.port,
                 ssl=context,
@@ -31,7 +31,7 @@ async def dial(link: Link, address: Address, context: ssl.SSLContext) -> asyncio
                 ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
             )
         except asyncio.CancelledError:
-            link.on_handshake_cancelled()
+            connection.on_handshake_cancelled()
             raise
     return transport
 
@@ -53,19 +53,19 @@ def listen(address: Address) -> socket.socket:
     return listening
 
 
-def keep_alive(connection: socket.socket | None) -> None:
+def keep_alive(sock: socket.socket | None) -> None:
     """No delay for small frames; a peer that vanished is noticed within about 15 s.
 
     A transport that the other end already closed has no socket (None); there is nothing to do then.  Raises OSError.
     """
-    if connection is None:
+    if sock is None:
         return
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 5)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 5)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 2)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 15_000)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 5)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 5)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 2)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 15_000)
 
 
 def cannot_listen(port: str, address: Address, error: OSError) -> EnvironmentFailure:

@@ -12,7 +12,7 @@ from bft.core.events import Instant
 from bft.core.replica import Replica
 from bft.execution.replicated_state import ReplicatedState
 from bft.net.clients import ClientPort
-from bft.net.connection import Link
+from bft.net.connection import Connection
 from bft.node.gate import ClientQuery, StateQuestion
 from bft.node.outgoing import Round
 from bft.node.watches import Watches
@@ -22,7 +22,7 @@ from bft.scheduling.fair_share import FairShare
 from bft.service import Poll
 
 _NO_RIGHT: Final = encode_frame(Refusal(0, 0, Rejection.NO_RIGHT))
-_EARLY_BYTES_MAX: Final = 256 << 10  # of one link's questions that wait
+_EARLY_BYTES_MAX: Final = 256 << 10  # of one connection's questions that wait
 _EARLY_OVERHEAD_BYTES: Final = 256  # of each
 _EARLY_NS: Final = 2_000_000  # of a round, to answer them: meanwhile the replicas' messages wait
 
@@ -47,10 +47,13 @@ class Answers:
         self._clients = clients
         self._status = status
         self._shares = shares
-        # Questions to answer when a batch is executed; links in order of their turns, and how much memory each takes.
-        self._early: OrderedDict[Link, deque[tuple[Seq, Query]]] = OrderedDict()
-        self._early_bytes: Counter[Link] = Counter()
-        self._questions: dict[Link, FetchState] = {}  # of administrators who make a backup: the latest of each link
+        # Questions to answer when a batch is executed; connections in order of their turns, and how much memory each
+        # takes.
+        self._early: OrderedDict[Connection, deque[tuple[Seq, Query]]] = OrderedDict()
+        self._early_bytes: Counter[Connection] = Counter()
+        self._questions: dict[
+            Connection, FetchState
+        ] = {}  # of administrators who make a backup: the latest of each connection
         self.watches: Final = Watches(clients, self._poll, wake, shares)
         self.took_ns = 0  # the questions of this round; the node sets it back
 
@@ -66,50 +69,58 @@ class Answers:
 
     def ask(self, question: StateQuestion) -> None:
         """Keep a question for a backup until `serve` answers it."""
-        self._questions[question.link] = question.message
+        self._questions[question.connection] = question.message
 
     def answer(self, question: ClientQuery, round_: Round) -> None:
         """Answer from the present state, if there is an answer yet.  It leaves after the records of that state."""
         began_ns = time.monotonic_ns()
-        link, query = question
+        connection, query = question
         if isinstance(query, Inspect):  # at once: the disk that the round waits for may be what is wrong
-            self._clients.send_on(link, encode_frame(Inspection(query.nonce, self._status())))
+            self._clients.send_on(connection, encode_frame(Inspection(query.nonce, self._status())))
             self._clients.flush()
         elif isinstance(query, Prove):
-            round_.to_links.append((link, encode_frame(Proof(query.nonce, self._proof(link, query.key)))))
+            round_.to_connections.append(
+                (connection, encode_frame(Proof(query.nonce, self._proof(connection, query.key))))
+            )
         elif isinstance(query, Watch):
             if self._core.readable:
-                self.watches.take(link, query, self._core.last_executed)
+                self.watches.take(connection, query, self._core.last_executed)
                 self._clients.flush()  # nothing else may be waiting, and then no `serve` follows
             else:
-                self.watches.hold(link, query)
+                self.watches.hold(connection, query)
         elif not self._core.readable:
             pass  # the client asks others
         else:
-            self._take_query(link, query, round_)
+            self._take_query(connection, query, round_)
         self.took_ns += time.monotonic_ns() - began_ns
 
-    def _take_query(self, link: Link, query: Query, round_: Round) -> None:
+    def _take_query(self, connection: Connection, query: Query, round_: Round) -> None:
         """Answer once everything is executed that was prepared before, so that no quorum of answers misses a write.
 
         With `fast_reads` the writes see to that: docs/reads.md.
         """
         until = self._core.last_executed if self._cluster.parameters.fast_reads else self._core.last_prepared
         if until <= self._core.last_executed:
-            self._answer_query(link, query, round_)
-        elif self._early_bytes[link] + _size(query) <= _EARLY_BYTES_MAX:  # otherwise the client has its read ordered
-            self._early.setdefault(link, deque()).append((until, query))
-            self._early_bytes[link] += _size(query)
+            self._answer_query(connection, query, round_)
+        elif (
+            self._early_bytes[connection] + _size(query) <= _EARLY_BYTES_MAX
+        ):  # otherwise the client has its read ordered
+            self._early.setdefault(connection, deque()).append((until, query))
+            self._early_bytes[connection] += _size(query)
 
     @property
     def early_due_ns(self) -> int | None:
         """When the next query that waited for a batch may be answered, monotonic; None if none may be."""
         executed = self._core.last_executed
-        due = [self._rests_until_ns(link) for link, waiting in self._early.items() if waiting[0][0] <= executed]
+        due = [
+            self._throttled_until_ns(connection)
+            for connection, waiting in self._early.items()
+            if waiting[0][0] <= executed
+        ]
         return min(due, default=None)
 
     def answer_early(self, round_: Round) -> None:
-        """Answer queries that waited for what is executed now: one of each link in turn, for a bounded time.
+        """Answer queries that waited for what is executed now: one of each connection in turn, for a bounded time.
 
         A client may have a thousand of them, which together would hold up the replica for seconds.
         """
@@ -117,33 +128,35 @@ class Answers:
             return
         began_ns = now_ns = time.monotonic_ns()
         executed = self._core.last_executed
-        able = deque(link for link in self._early if self._rests_until_ns(link) <= now_ns)
+        able = deque(connection for connection in self._early if self._throttled_until_ns(connection) <= now_ns)
         while able and now_ns < began_ns + _EARLY_NS:
-            link = able.popleft()
-            waiting = self._early[link]
+            connection = able.popleft()
+            waiting = self._early[connection]
             if waiting[0][0] > executed:
                 continue
             _, query = waiting.popleft()
-            self._early_bytes[link] -= _size(query)
+            self._early_bytes[connection] -= _size(query)
             if waiting:
-                self._early.move_to_end(link)
-                able.append(link)
+                self._early.move_to_end(connection)
+                able.append(connection)
             else:
-                del self._early[link], self._early_bytes[link]
+                del self._early[connection], self._early_bytes[connection]
             if self._core.readable:
-                self._answer_query(link, query, round_)
+                self._answer_query(connection, query, round_)
             ended_ns = time.monotonic_ns()
-            self._shares.charge(_name(link), ended_ns - now_ns, now_ns=ended_ns)
+            self._shares.charge(_name(connection), ended_ns - now_ns, now_ns=ended_ns)
             now_ns = ended_ns
 
-    def _rests_until_ns(self, link: Link) -> int:
-        return self._shares.rests_until_ns(_name(link))
+    def _throttled_until_ns(self, connection: Connection) -> int:
+        return self._shares.throttled_until_ns(_name(connection))
 
-    def _answer_query(self, link: Link, query: Query, round_: Round) -> None:
-        certificate = link.certificate
+    def _answer_query(self, connection: Connection, query: Query, round_: Round) -> None:
+        certificate = connection.certificate
         name = certificate.subject_identity.name
         result = self._state.query(query.operation, client=certificate.public_key.raw, client_name=name)
-        round_.to_links.append((link, encode_frame(QueryAnswer(query.nonce, self._core.last_executed, result))))
+        round_.to_connections.append(
+            (connection, encode_frame(QueryAnswer(query.nonce, self._core.last_executed, result)))
+        )
 
     def serve(self, now: Instant) -> None:
         """Tell watches the news, and answer one question for a backup: more at once would delay everybody."""
@@ -151,31 +164,33 @@ class Answers:
             self.watches.serve(self._core.last_executed)
         self._clients.flush()
         if self._questions:
-            link, question = next(iter(self._questions.items()))
-            del self._questions[link]
+            connection, question = next(iter(self._questions.items()))
+            del self._questions[connection]
             # Checked only now, because the replica may have executed a change of rights while the question waited.
-            has_right = self._state.shows_everything(_name(link))
-            self._clients.send_on(link, encode_frame(self._core.read_state(question, now)) if has_right else _NO_RIGHT)
+            has_right = self._state.shows_everything(_name(connection))
+            self._clients.send_on(
+                connection, encode_frame(self._core.read_state(question, now)) if has_right else _NO_RIGHT
+            )
             self._clients.flush()
 
-    def forget(self, link: Link) -> None:
-        """The link is closed."""
-        self.watches.drop(link)
-        self._questions.pop(link, None)
-        self._early.pop(link, None)
-        self._early_bytes.pop(link, None)
+    def forget(self, connection: Connection) -> None:
+        """The connection is closed."""
+        self.watches.drop(connection)
+        self._questions.pop(connection, None)
+        self._early.pop(connection, None)
+        self._early_bytes.pop(connection, None)
 
-    def _proof(self, link: Link, key: bytes) -> bytes:
+    def _proof(self, connection: Connection, key: bytes) -> bytes:
         """A proof of the key at the latest stable checkpoint; empty if there is no such state or the key is private."""
-        name = _name(link)
+        name = _name(connection)
         stable = self._core.stable
         state = self._state.trie_at(stable.seq) if stable.seq else None
         if state is None or state.root != stable.root or not self._state.provable(key, client_name=name):
             return b""
         return StateProof.of(self._cluster, stable, state, key).encode()
 
-    def _poll(self, link: Link, operation: bytes) -> Poll:
-        certificate = link.certificate
+    def _poll(self, connection: Connection, operation: bytes) -> Poll:
+        certificate = connection.certificate
         name = certificate.subject_identity.name
         return self._state.poll(operation, client=certificate.public_key.raw, client_name=name)
 
@@ -184,5 +199,5 @@ def _size(query: Query) -> int:
     return _EARLY_OVERHEAD_BYTES + len(query.operation)
 
 
-def _name(link: Link) -> str:
-    return link.certificate.subject_identity.name
+def _name(connection: Connection) -> str:
+    return connection.certificate.subject_identity.name

@@ -14,7 +14,7 @@ from bft.codec.auth import Authenticator
 from bft.core.events import ClientRequest, Event, Received
 from bft.errors import InvalidMessage
 from bft.net.clients import ClientPort
-from bft.net.connection import Link
+from bft.net.connection import Connection
 from bft.net.inbox import Frame
 from bft.protocol.messages import (
     Authenticated,
@@ -43,16 +43,16 @@ _NAMES: Final = {int(kind): kind.name for kind in MessageType}
 
 
 class ClientQuery(NamedTuple):
-    """A client's query, and the link for the answer."""
+    """A client's query, and the connection for the answer."""
 
-    link: Link
+    connection: Connection
     query: Query | Watch | Prove | Inspect
 
 
 class StateQuestion(NamedTuple):
-    """An administrator asks for nodes of a checkpoint, to save a backup; and the link for the answer."""
+    """An administrator asks for nodes of a checkpoint, to save a backup; and the connection for the answer."""
 
-    link: Link
+    connection: Connection
     message: FetchState
 
 
@@ -60,7 +60,7 @@ Opened: TypeAlias = Event | ClientQuery | StateQuestion | None
 
 
 class Gate:
-    """Authenticates frames.  A frame that is refused is counted, and its link closed.
+    """Authenticates frames.  A frame that is refused is counted, and its connection closed.
 
     Open a frame only after the core consumed the one before, because that decides whether a vote is redundant.
     """
@@ -91,7 +91,7 @@ class Gate:
             return self._open_client(frame) if sender is None else self._open_peer(frame, sender)
         except InvalidMessage as error:
             self.invalid[name] += 1
-            frame.link.close(f"{name}: {error}")
+            frame.connection.close(f"{name}: {error}")
             return None
 
     def _open_peer(self, frame: Frame, sender: int) -> Event | None:
@@ -116,19 +116,23 @@ class Gate:
     def _open_client(self, frame: Frame) -> Event | ClientQuery | StateQuestion:
         if frame.type == MessageType.REQUEST:
             request = self._open_request(frame.source.key, frame.body)
-            self._clients.remember(frame.source.key, answer_key(request), frame.link)
+            self._clients.remember(frame.source.key, answer_key(request), frame.connection)
             return ClientRequest(request)
         if frame.type in (MessageType.QUERY, MessageType.WATCH, MessageType.PROVE):
-            return ClientQuery(frame.link, decode_body(frame.type, frame.body, self._authenticator.limits).unverified)
+            return ClientQuery(
+                frame.connection, decode_body(frame.type, frame.body, self._authenticator.limits).unverified
+            )
         if frame.type == MessageType.INSPECT:
-            if frame.link.certificate.subject_identity.role is not Role.ADMIN:
+            if frame.connection.certificate.subject_identity.role is not Role.ADMIN:
                 raise InvalidMessage("only an administrator reads the status")
-            return ClientQuery(frame.link, decode_body(frame.type, frame.body, self._authenticator.limits).unverified)
+            return ClientQuery(
+                frame.connection, decode_body(frame.type, frame.body, self._authenticator.limits).unverified
+            )
         if frame.type == MessageType.FETCH_STATE:
-            if frame.link.certificate.subject_identity.role is not Role.ADMIN:
+            if frame.connection.certificate.subject_identity.role is not Role.ADMIN:
                 raise InvalidMessage("only an administrator reads the whole state")
             question = decode_body(frame.type, frame.body, self._authenticator.limits).unverified
-            return StateQuestion(frame.link, question)
+            return StateQuestion(frame.connection, question)
         raise InvalidMessage("a client sends requests, queries and watches")
 
     def _open_request(self, client: ClientKey, body: bytes) -> Authenticated[Request]:
@@ -144,6 +148,6 @@ class Gate:
 
 
 def answer_key(request: Authenticated[Request]) -> int:
-    """The number by which an answer finds its link: the session, or a registration's nonce."""
+    """The number by which an answer finds its connection: the session, or a registration's nonce."""
     message = request.message
     return message.number if message.kind is RequestKind.REGISTER else message.session

@@ -8,11 +8,11 @@ from shlex import quote
 
 from bft.config import ClusterConfig, ReplicaConfig, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage
-from bft.governance.ports import Admitted, RevokedCertificates
+from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.proofs.epochs import ordered_change
 from bft.protocol.messages import ClientKey
 from bft_crypto import tls
-from bft_crypto.ca_commands import ORDER_SIZE, Order, is_given, named_in
+from bft_crypto.ca_commands import COMMAND_SIZE, CaCommand, is_given, named_in
 from bft_crypto.certificates import (
     Certificate,
     ExpiredCertificate,
@@ -91,7 +91,7 @@ class CertificateAdmission:
         self._ca_der = ca_der
         self._cluster = cluster
 
-    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> Admitted | None:
+    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         """The client that holds this key; None if the certificate does not admit it."""
         try:
             found = verify_certificate(certificate, self._ca_der, cluster=self._domain.cluster, at_time_ns=time_ns)
@@ -100,7 +100,7 @@ class CertificateAdmission:
         subject = found.subject_identity
         if subject.role not in (Role.CLIENT, Role.ADMIN) or found.public_key.raw != client:
             return None
-        return Admitted(subject.name, found.serial, subject.role is Role.ADMIN)
+        return CertifiedClient(subject.name, found.serial, subject.role is Role.ADMIN)
 
     def revoked(self, encoded: bytes) -> RevokedCertificates | None:
         """The certificates that this list revokes; None if our CA did not sign the list."""
@@ -110,25 +110,25 @@ class CertificateAdmission:
             return None
         return RevokedCertificates(found.number, found.serials)
 
-    def changes_replica(self, order: bytes, *, time_ns: int) -> bool:
+    def changes_replica(self, command: bytes, *, time_ns: int) -> bool:
         """Whether our CA orders at this time a change to this epoch's replicas that they can make while they work."""
         if self._cluster is None:
             return False
         try:
-            ordered_change(order, self._cluster, read_authority(self._ca_der).public_raw, at_time_ns=time_ns)
+            ordered_change(command, self._cluster, read_authority(self._ca_der).public_raw, at_time_ns=time_ns)
         except InvalidMessage:
             return False
         return True
 
-    def appointed(self, order: bytes, *, time_ns: int) -> bytes | None:
+    def appointed(self, command: bytes, *, time_ns: int) -> bytes | None:
         """The administrators who decide from now on as our CA orders at this time; None if it did not order it."""
-        signed, administrators = order[:ORDER_SIZE], order[ORDER_SIZE:]
-        if not self._is_given(signed, Order.APPOINT, time_ns) or named_in(signed) != sha256(administrators):
+        signed, administrators = command[:COMMAND_SIZE], command[COMMAND_SIZE:]
+        if not self._is_given(signed, CaCommand.APPOINT, time_ns) or named_in(signed) != sha256(administrators):
             return None
         return administrators
 
-    def _is_given(self, encoded: bytes, order: Order, time_ns: int) -> bool:
-        return is_given(encoded, self._domain, read_authority(self._ca_der).public_raw, order, at_time_ns=time_ns)
+    def _is_given(self, encoded: bytes, command: CaCommand, time_ns: int) -> bool:
+        return is_given(encoded, self._domain, read_authority(self._ca_der).public_raw, command, at_time_ns=time_ns)
 
 
 def _check_own(config: ReplicaConfig, certificate: Certificate, *, is_pinned: bool) -> None:

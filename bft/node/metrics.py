@@ -30,7 +30,7 @@ _BY_LABEL: Final = {
     "rejections": ("reason", "Messages that the protocol rejected"),
     "invalid_frames": ("type", "Frames that were malformed or forged"),
     "received_frames": ("type", "Frames received"),
-    "closed_links": ("port", "Links closed for what came on them"),
+    "closed_connections": ("port", "Connections closed for what came on them"),
 }
 # Told from the start, because Prometheus sees no increase in a series that begins with the first rejections.
 _NO_REJECTIONS: Final = dict.fromkeys(map(str, Rejection), 0)
@@ -95,7 +95,7 @@ class StatusCollector(Collector):
             for value, count in status[name].items():
                 family.add_metric([value], count)
             yield family
-        connected = GaugeMetricFamily("bft_peer_connected", "1 if linked both ways", labels=["peer"])
+        connected = GaugeMetricFamily("bft_peer_connected", "1 if connected both ways", labels=["peer"])
         dropped = CounterMetricFamily("bft_peer_dropped_frames", "Frames given up", labels=["peer"])
         for peer in status["peers"]:
             connected.add_metric([str(peer["id"])], int(peer["connected"]))

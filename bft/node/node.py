@@ -1,4 +1,4 @@
-"""One replica: rounds that feed the core, with links, log and snapshots around it."""
+"""One replica: rounds that feed the core, with connections, log and snapshots around it."""
 
 import asyncio
 import json
@@ -11,22 +11,22 @@ from typing import Any, Final, TypeAlias
 
 import structlog
 
-from bft.codec import EpochLinks, Limits, encode_frame
+from bft.codec import EpochProofs, Limits, encode_frame
 from bft.codec.auth import Authenticator, KeySigner, VerifiedStatements
 from bft.config import Address, ClusterConfig, ReplicaConfig
 from bft.core import effects as fx
 from bft.core.effects import Effect, Rejection
 from bft.core.events import (
     ClientRequest,
+    Connected,
     Event,
     Instant,
-    Linked,
     Received,
-    Resign,
     SnapshotSaved,
     Start,
     StateDamaged,
     Tick,
+    TransferLeadership,
 )
 from bft.core.replica import Replica
 from bft.errors import ConfigurationError, InvalidMessage, VerificationFailed
@@ -34,7 +34,7 @@ from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.net.clients import OUTBOUND_BYTES_MAX as CLIENT_OUTBOUND_BYTES_MAX
 from bft.net.clients import ClientPort
-from bft.net.connection import Link, LinkSettings
+from bft.net.connection import Connection, ConnectionSettings
 from bft.net.inbox import Frame, Inbox
 from bft.net.notices import Notices
 from bft.net.peers import OUTBOUND_BYTES_MAX as PEER_OUTBOUND_BYTES_MAX
@@ -46,7 +46,7 @@ from bft.node.identity import CertificateAdmission, load_identity
 from bft.node.observations import Observations
 from bft.node.outgoing import Outgoing, Round
 from bft.node.phases import Phase
-from bft.node.recovery import go_on, recover
+from bft.node.recovery import advance_epoch, recover
 from bft.node.schedule import Schedule
 from bft.node.scrub import Scrubber
 from bft.node.service_bugs import ServiceBugs
@@ -55,7 +55,7 @@ from bft.node.spare_time import SpareTime
 from bft.node.status import StatusReport
 from bft.node.useless_frames import UselessFrames
 from bft.node.watches import Watches
-from bft.proofs.epochs import Epochs, certificate_in, make_link
+from bft.proofs.epochs import Epochs, certificate_in, make_epoch_proof
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -75,7 +75,7 @@ from bft.storage.wal_format import Identity
 
 
 @dataclass(frozen=True, slots=True)
-class Estate:
+class EpochHandoff:
     """What a node leaves to the one of the next epoch in the same process, so that clients hardly wait.
 
     To open the data again would take time that grows with the state.
@@ -98,10 +98,10 @@ class Estate:
 class NextEpoch(Exception):
     """The replica's epoch is over: a node with the present one of `epochs` takes the place of this one."""
 
-    def __init__(self, epochs: Epochs, estate: Estate | None, *, amnesiac: bool) -> None:
+    def __init__(self, epochs: Epochs, handoff: EpochHandoff | None, *, amnesiac: bool) -> None:
         super().__init__(f"epoch {epochs.current.epoch} has begun")
         self.epochs: Final = epochs
-        self.estate: Final = estate  # None: the replica was behind, or lost its disk
+        self.handoff: Final = handoff  # None: the replica was behind, or lost its disk
         self.amnesiac: Final = amnesiac  # it may have forgotten what it said in the next epoch, too
 
 
@@ -117,7 +117,8 @@ _REPEATED_BYTES: Final = 1 << 18  # of a round, for results that clients ask for
 _OPERATION_BYTES: Final = 1000  # to execute an operation takes as long as to store so many bytes
 _REGISTRATION_OPERATIONS: Final = 20  # and a registration as long as so many operations
 _PROGRESS: Final = (fx.Executed, fx.CatchingUp)  # a frame that has such effects was useful
-# When all replicas are stopped together, the links to the others close within this time, and nobody needs another view.
+# When all replicas are stopped together, the connections to the others close within this time, and nobody needs another
+# view.
 _TOGETHER_S: Final = 0.2
 _HANDOVER_MAX_S: Final = 8.0  # two seconds more than the core takes to resign; supervisors kill after 10 s or later
 _HANDOVER_POLL_S: Final = 0.01
@@ -137,11 +138,11 @@ class Node:
         make_replica: ReplicaFactory = Replica,
         make_state: StateFactory = ReplicatedState,
         epochs: Epochs | None = None,
-        estate: Estate | None = None,
+        handoff: EpochHandoff | None = None,
     ) -> None:
         """Read keys, load the service, recover.  Raises the errors of `bft.errors`; needs a running event loop.
 
-        `epochs` end with that of `config.cluster`.  `estate` is there if the epoch before ended in this process just
+        `epochs` end with that of `config.cluster`.  `handoff` is there if the epoch before ended in this process just
         now.
         """
         self.config: Final = config
@@ -149,8 +150,8 @@ class Node:
         identity = load_identity(config)
         limits = Limits.of(cluster.parameters)
         self._epochs = epochs or Epochs((cluster,))
-        self._estate = estate
-        self._state = _new_state(cluster, make_state) if estate is None else estate.state
+        self._handoff = handoff
+        self._state = _new_state(cluster, make_state) if handoff is None else handoff.state
         admission = CertificateAdmission(cluster.domain, identity.ca_der, cluster)
         self._executor = BatchExecutor(cluster.parameters, admission, self._state)
         verified = VerifiedStatements()
@@ -162,8 +163,8 @@ class Node:
             state=self._state,
         )
         # `recovered` is not kept: it may hold hundreds of megabytes of batches, which the core frees as it goes on.
-        self._data, recovered = _open_data(config, estate, limits)
-        if estate is None:  # only now: beside data of another format, the versions in cluster.toml mean something else
+        self._data, recovered = _open_data(config, handoff, limits)
+        if handoff is None:  # only now: beside data of another format, the versions in cluster.toml mean something else
             self._state.begin_by(cluster.versions)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
         self._schedule = Schedule(self._run_round)
@@ -179,29 +180,29 @@ class Node:
             listen=config.listen_peer,
             server_context=identity.server_context,
             client_context=identity.client_context,
-            settings=LinkSettings(
+            settings=ConnectionSettings(
                 cluster.domain,
                 identity.subject,
                 limits,
                 limits.peer,
                 waiting_bytes_max=PEER_OUTBOUND_BYTES_MAX,
-                links_since=self._epochs.since,
+                epoch_proofs_since=self._epochs.since,
             ),
             inbox=self._inbox,
             notices=notices,
             follow=self._follow,
-            on_linked=self._on_linked,
+            on_connected=self._on_connected,
         )
         self._clients = ClientPort(
             listen=config.listen_client,
             server_context=identity.server_context,
-            settings=LinkSettings(
+            settings=ConnectionSettings(
                 cluster.domain,
                 identity.subject,
                 limits,
                 limits.client,
                 waiting_bytes_max=CLIENT_OUTBOUND_BYTES_MAX,
-                links_since=self._epochs.since,
+                epoch_proofs_since=self._epochs.since,
             ),
             inbox=self._inbox,
             notices=notices,
@@ -247,12 +248,14 @@ class Node:
             observations=self._observations,
         )
         if recovered is None:
-            go_on(config.cluster.parameters.begins, core=self._core, state=self._state, snapshots=self._snapshots)
+            advance_epoch(
+                config.cluster.parameters.begins, core=self._core, state=self._state, snapshots=self._snapshots
+            )
         else:
             recover(config, self._data, recovered, core=self._core, state=self._state, snapshots=self._snapshots)
         self._saved_seq = self._snapshots.saved_seq
         self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
-        self._has_left = False  # `run` has said so, and the next node takes the estate
+        self._has_left = False  # `run` has said so, and the next node takes the handoff
         if self._state.initial_store_bytes_max != cluster.store_bytes_max:
             _log.warning(
                 "store_bytes_max in cluster.toml has no effect: `bft rights set-store-limit` changes the limit",
@@ -305,8 +308,8 @@ class Node:
 
     def bind(self) -> tuple[Address, Address]:
         """Listen for peers and for clients; returns both addresses.  Raises EnvironmentFailure."""
-        peer_port = None if self._estate is None else self._estate.peer_port
-        client_port = None if self._estate is None else self._estate.client_port
+        peer_port = None if self._handoff is None else self._handoff.peer_port
+        client_port = None if self._handoff is None else self._handoff.client_port
         return self._peers.listener.bind(peer_port), self._clients.listener.bind(client_port)
 
     async def run(self) -> None:
@@ -335,11 +338,11 @@ class Node:
             await asyncio.sleep(_TOGETHER_S)
         if not self._is_missed():
             return
-        self._local.append(Resign())
+        self._local.append(TransferLeadership())
         self._schedule.wake()
         self._snapshots.hurry()
         until = time.monotonic() + _HANDOVER_MAX_S
-        while self._is_missed() and time.monotonic() < until:  # noqa: ASYNC110 (the core and the links change it)
+        while self._is_missed() and time.monotonic() < until:  # noqa: ASYNC110 (the core and the connections change it)
             await asyncio.sleep(_HANDOVER_POLL_S)
         await asyncio.sleep(_HANDOVER_POLL_S)  # the requests that waited here go to the new primary
 
@@ -349,19 +352,19 @@ class Node:
         return self._core.is_missed and others >= self._core.quorums.quorum
 
     async def close(self) -> None:
-        """Write what waits, close all links, release the data directory."""
+        """Write what waits, close all connections, release the data directory."""
         if self._outgoing.failure is None:
             await self._outgoing.drain()
         self._peers.close()
         self._clients.close()
         self._answers.watches.close()
-        await asyncio.to_thread(self._snapshots.close)  # a save may take long, and the links are to close now
+        await asyncio.to_thread(self._snapshots.close)  # a save may take long, and the connections are to close now
         self._outgoing.close()
-        estate = self._over.result().estate if self._over.done() and not self._over.cancelled() else None
-        if estate is None:
+        handoff = self._over.result().handoff if self._over.done() and not self._over.cancelled() else None
+        if handoff is None:
             await self._data.close()
         elif not self._has_left:  # it was told to stop at the same moment
-            await estate.close()
+            await handoff.close()
 
     # --- one round
 
@@ -391,14 +394,14 @@ class Node:
         """Send what the round that began then has to say; returns as `_run_round`."""
         self._settle(now)
         if self._answers.has_questions():
-            self._shut_out()
+            self._close_revoked()
             self._answers.answer_early(self._round)
         if self._round:
             self._submit()
         if self._answers:
             self._answers.serve(self._now())
         if self._core.is_over:
-            self._go_on()
+            self._advance_epoch()
         self.counters.rounds += 1
         if self._useless.worked(time.monotonic_ns() - now.monotonic_ns):
             self._useless.charge(primary=self._core.primary)
@@ -406,11 +409,11 @@ class Node:
 
     def _next_due_ns(self) -> int | None:
         """0 if there is more to do; otherwise when a sender has rested or the core has a deadline."""
-        rest_ns = self._inbox.rest_ns
-        if rest_ns == 0 or self._local or self._answers:
+        throttle_ns = self._inbox.throttle_ns
+        if throttle_ns == 0 or self._local or self._answers:
             return 0
-        rested_ns = None if rest_ns is None else time.monotonic_ns() + rest_ns
-        due = (self._core.next_deadline_ns, rested_ns, self._answers.early_due_ns)
+        throttle_ends_ns = None if throttle_ns is None else time.monotonic_ns() + throttle_ns
+        due = (self._core.next_deadline_ns, throttle_ends_ns, self._answers.early_due_ns)
         return min([due_ns for due_ns in due if due_ns is not None], default=None)
 
     def _consume(self, frame: Frame, opened: Opened, now: Instant) -> None:
@@ -436,7 +439,7 @@ class Node:
             self._repeated_bytes += sum(_result_bytes(e.reply) for e in effects if isinstance(e, fx.SendReply))
         elif isinstance(opened, ClientQuery):
             self.counters.queries += 1
-            self._shut_out()
+            self._close_revoked()
             self._answers.answer(opened, self._round)
         elif isinstance(opened, StateQuestion):
             self._answers.ask(opened)
@@ -456,16 +459,16 @@ class Node:
             self._outgoing.on_tick()
         self._gather(effects, began_ns)
 
-    def _shut_out(self) -> None:
-        """Close the links of revoked clients, also before each read: one round may execute a list and later writes."""
-        governance = self._executor.orders
-        self._clients.shut_out(governance.revocations.serials, governance.administrators)
+    def _close_revoked(self) -> None:
+        """Disconnect revoked clients, also before each read: one round may execute a revocation and later writes."""
+        governance = self._executor.admin_commands
+        self._clients.close_revoked(governance.revocations.serials, governance.administrators)
 
     def _refuse_for_lack_of_room(self, request: Request, size: int) -> list[Effect]:
         """Refuse a large request while the disk is short of room.  Small ones go on: among them are deletes."""
         if size <= _SMALL_BYTES or self._has_room:
             return []
-        self._has_room = not self._data.is_short_of_room  # once is enough: a round writes only when it ends
+        self._has_room = not self._data.is_short_of_space  # once is enough: a round writes only when it ends
         if self._has_room or self._core.has_executed(request):
             return []
         return [
@@ -479,7 +482,7 @@ class Node:
         if total := sum(sizes.values()):
             now_ns, core = time.monotonic_ns(), self._core
             for client, size in sizes.items():
-                core.shares.charge(self._executor.party_of(client), (now_ns - began_ns) * size // total, now_ns=now_ns)
+                core.shares.charge(self._executor.tenant_of(client), (now_ns - began_ns) * size // total, now_ns=now_ns)
 
     # --- effects
 
@@ -488,11 +491,11 @@ class Node:
         round_, self._round = self._round, Round()
         has_time = round_.entries and not self._inbox.has_frames()
         self._outgoing.submit(round_, spare_ns=self._spare_time.expected_ns() if has_time else 0)
-        self._shut_out()
+        self._close_revoked()
         if round_.truncated is not None:  # after the certificate that allows it went to the log
             self._data.truncate(round_.truncated)
-            links = (self._peers.traffic, self._clients.traffic)
-            self._free_memory.give_back(sum([link.sent + link.received for link in links]))
+            connections = (self._peers.traffic, self._clients.traffic)
+            self._free_memory.give_back(sum([connection.sent + connection.received for connection in connections]))
 
     def _gather(self, effects: list[Effect], began_ns: int) -> None:
         """Add the records and messages of these effects to the round; work on them began at that time."""
@@ -518,7 +521,7 @@ class Node:
                     # None if a later checkpoint of this round is stable already: then that one is saved.
                     if (state := self._state.trie_at(seq)) is not None:
                         self._snapshots.want(seq, state)
-                case fx.TruncateLog(seq):
+                case fx.TruncateWal(seq):
                     round_.truncated = seq
                 case _:
                     self._observations.note(effect, in_view=self._core.view)
@@ -541,47 +544,47 @@ class Node:
         self._local.append(StateDamaged())
         self._schedule.wake()
 
-    def _on_linked(self, peer: int) -> None:
-        self._local.append(Linked(peer))
+    def _on_connected(self, peer: int) -> None:
+        self._local.append(Connected(peer))
         self._schedule.wake()
 
-    def _on_client_closed(self, link: Link) -> None:
-        self._answers.forget(link)
+    def _on_client_closed(self, connection: Connection) -> None:
+        self._answers.forget(connection)
 
     # --- the next epoch
 
-    def _go_on(self) -> None:
+    def _advance_epoch(self) -> None:
         """Go on in the next epoch once the last checkpoint of this one is certified and on disk."""
         self._snapshots.hurry()
         stable = self._core.stable
         state = self._state.trie_at(stable.seq)
         is_ready = self._saved_seq >= stable.seq >= self._core.last_executed and not self._core.repairing
         if is_ready and state is not None and not self._over.done():
-            epochs = self._epochs.extended((make_link(stable, state),))
-            self._clients.tell_all(encode_frame(EpochLinks(epochs.since(self.config.cluster.epoch))))
+            epochs = self._epochs.extended((make_epoch_proof(stable, state),))
+            self._clients.tell_all(encode_frame(EpochProofs(epochs.since(self.config.cluster.epoch))))
             self._over.set_result(NextEpoch(epochs, self._leave(), amnesiac=self._core.is_amnesiac))
 
-    def _leave(self) -> Estate | None:
+    def _leave(self) -> EpochHandoff | None:
         if self._core.is_amnesiac:
             return None
-        peer_port, client_port = self._peers.listener.bequeath(), self._clients.listener.bequeath()
+        peer_port, client_port = self._peers.listener.detach(), self._clients.listener.detach()
         is_first = self._is_first_here() or self._core.asked_before(self._core.stable.seq)
-        return Estate(self._state, self._data, peer_port, client_port, is_first)
+        return EpochHandoff(self._state, self._data, peer_port, client_port, is_first)
 
     def _is_first_here(self) -> bool:
         """Whether no earlier process of this replica can have said anything in this epoch."""
-        return self._estate is not None and self._estate.is_first
+        return self._handoff is not None and self._handoff.is_first
 
-    def _follow(self, links: bytes) -> None:
-        """A peer is in a later epoch, to which these links lead.  Raises InvalidMessage if they do not."""
+    def _follow(self, proofs: bytes) -> None:
+        """A peer is in a later epoch, to which these proofs lead.  Raises InvalidMessage if they do not."""
         try:
-            epochs = self._epochs.follow(links)
+            epochs = self._epochs.follow(proofs)
         except VerificationFailed as error:
             raise InvalidMessage(str(error)) from error
         if self._core.is_over and not (self._core.is_amnesiac or self._core.repairing):
-            # The next epoch may need our copy of the state, so it goes to disk first (`_go_on`).  The others have left,
-            # and no longer tell that the checkpoint is stable.
-            certificate = certificate_in(epochs.links[len(self._epochs.links)], self.config.cluster)
+            # The next epoch may need our copy of the state, so it goes to disk first (`_advance_epoch`).  The others
+            # have left, and no longer tell that the checkpoint is stable.
+            certificate = certificate_in(epochs.proofs[len(self._epochs.proofs)], self.config.cluster)
             others = [vote.message.replica for vote in certificate.checkpoints if vote.message.replica != self._core.id]
             self._local.append(Received(others[0], StableCheckpoint(certificate)))
             self._schedule.wake()
@@ -608,10 +611,12 @@ class Node:
         return Start(1 + secrets.randbits(63), self._is_amnesiac)
 
 
-def _open_data(config: ReplicaConfig, estate: Estate | None, limits: Limits) -> tuple[DataDirectory, Recovered | None]:
-    if estate is not None:
-        estate.data.enter_epoch(limits)
-        return estate.data, None
+def _open_data(
+    config: ReplicaConfig, handoff: EpochHandoff | None, limits: Limits
+) -> tuple[DataDirectory, Recovered | None]:
+    if handoff is not None:
+        handoff.data.enter_epoch(limits)
+        return handoff.data, None
     identity = Identity(config.cluster.cluster, config.id)
     return DataDirectory.open(config.data, config.first_start, identity, config.durability, limits)
 
@@ -647,8 +652,10 @@ def _sizes_by_client(batches: list[Batch], answers: list[fx.SendReply]) -> dict[
 def _size_of(request: Authenticated[Request]) -> int:
     """The cost of executing a request, in bytes that cost as much to store."""
     message = request.message
-    is_dear = message.kind is RequestKind.REGISTER  # it brings a certificate to verify
-    return len(request.payload) + _OPERATION_BYTES * (_REGISTRATION_OPERATIONS if is_dear else len(message.operations))
+    is_expensive = message.kind is RequestKind.REGISTER  # it brings a certificate to verify
+    return len(request.payload) + _OPERATION_BYTES * (
+        _REGISTRATION_OPERATIONS if is_expensive else len(message.operations)
+    )
 
 
 def _result_bytes(reply: Reply | Refusal) -> int:

@@ -45,10 +45,10 @@ class Observations:
                 _log.error("replica proven faulty", accused=evidence.accused, conflicting=kind)
             case fx.Convicted(accused, seq):
                 _log.error("on record as faulty", accused=accused, seq=seq)
-            case fx.FellSilent(until, above):
+            case fx.AmnesiaDetected(until, above):
                 _log.warning("what this replica said before is lost: it signs nothing", until=until, above_view=above)
-            case fx.Rejoined(was_silenced):
-                _log.info("rejoined" if was_silenced else "remembers what it said before", view=in_view)
+            case fx.Rejoined(was_amnesiac):
+                _log.info("rejoined" if was_amnesiac else "remembers what it said before", view=in_view)
             case fx.CatchingUp():
                 self.transfer.advanced(effect, time.monotonic_ns())
             case fx.Diverged(seq, ours, certified):

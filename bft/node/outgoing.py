@@ -15,12 +15,12 @@ from bft.codec import Replies, encode_frame
 from bft.core.effects import SendReply
 from bft.errors import StorageFailure
 from bft.net.clients import ClientPort
-from bft.net.connection import Link
+from bft.net.connection import Connection
 from bft.net.peers import PeerNetwork
 from bft.node.phases import Phase, Phases
 from bft.protocol.messages import Outcome, PeerMessage, Refusal, ReplicaId, Reply, ReplyStatus, Seq
-from bft.storage.records import Entry, RecordType
-from bft.storage.wal import RecordLog
+from bft.storage.records import RecordType, WalEntry
+from bft.storage.wal import Wal
 
 ROUNDS_MAX: Final = 4  # more rounds than these do not wait for the disk: the core waits too
 WAITING_BYTES_MAX: Final = 32 << 20  # of frames in these rounds
@@ -34,23 +34,23 @@ _LATE: Final = frozenset({RecordType.COMMITTED})
 class Round(Struct):
     """The records and messages of one round, encoded already, so that encoding overlaps the disk's work."""
 
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[WalEntry] = field(default_factory=list)
     to_peers: list[tuple[ReplicaId | None, bytes]] = field(default_factory=list)  # None: to all others
     to_clients: list[tuple[bytes, int, bytes]] = field(default_factory=list)  # client, session, frame
-    to_links: list[tuple[Link, bytes]] = field(default_factory=list)  # answers to queries
+    to_connections: list[tuple[Connection, bytes]] = field(default_factory=list)  # answers to queries
     executed: list[Seq] = field(default_factory=list)  # batches that this round executed
     truncated: Seq | None = None  # once these entries are in the log, it needs nothing up to here
 
     def __bool__(self) -> bool:
         """Whether it did anything."""
         return bool(
-            self.entries or self.to_peers or self.to_clients or self.to_links or self.executed or self.truncated
+            self.entries or self.to_peers or self.to_clients or self.to_connections or self.executed or self.truncated
         )
 
     @property
     def frame_bytes(self) -> int:
         """The memory that its frames take until they are sent."""
-        return sum([len(sent[-1]) for part in (self.to_peers, self.to_clients, self.to_links) for sent in part])
+        return sum([len(sent[-1]) for part in (self.to_peers, self.to_clients, self.to_connections) for sent in part])
 
 
 class Outgoing:
@@ -58,7 +58,7 @@ class Outgoing:
 
     def __init__(
         self,
-        log: RecordLog,
+        log: Wal,
         peers: PeerNetwork,
         clients: ClientPort,
         wake: Callable[[], None],
@@ -74,7 +74,7 @@ class Outgoing:
         self._peers = peers
         self._clients = clients
         self._wake = wake
-        self._unwritten: list[Entry] = []  # late records: written with the next urgent records, or by `write_late`
+        self._unwritten: list[WalEntry] = []  # late records: written with the next urgent records, or by `write_late`
         self._is_quiet = True  # no urgent record came since the last tick
         self._waiting: deque[tuple[asyncio.Future[None], Round]] = deque()
         self._waiting_bytes = 0  # of frames
@@ -119,13 +119,13 @@ class Outgoing:
             round_.to_clients.append((client, session, encode_frame(Replies(tuple(replies)))))
 
     def _remember_session(self, registered: Outcome) -> None:
-        """Answers to the new session go to the link that sent its registration, if it came to this replica.
+        """Answers to the new session go to the connection that sent its registration, if it came to this replica.
 
-        The client may have other links here, of other processes.
+        The client may have other connections here, of other processes.
         """
-        link = self._clients.link_of(registered.client, registered.number)
-        if link is not None and registered.results:
-            self._clients.remember(registered.client, int.from_bytes(registered.results[0], "big"), link)
+        connection = self._clients.connection_of(registered.client, registered.number)
+        if connection is not None and registered.results:
+            self._clients.remember(registered.client, int.from_bytes(registered.results[0], "big"), connection)
 
     def submit(self, round_: Round, *, spare_ns: int = 0) -> None:
         """Send the round after its records are on disk.  Raises StorageFailure.
@@ -155,7 +155,7 @@ class Outgoing:
             self._waiting_bytes += round_.frame_bytes
             self._waiting[-1][1].to_peers.extend(round_.to_peers)
             self._waiting[-1][1].to_clients.extend(round_.to_clients)
-            self._waiting[-1][1].to_links.extend(round_.to_links)
+            self._waiting[-1][1].to_connections.extend(round_.to_connections)
             self._waiting[-1][1].executed.extend(round_.executed)
         else:
             self._send(round_)
@@ -233,8 +233,11 @@ class Outgoing:
                 self._peers.broadcast(frame)
             else:
                 self._peers.send(to, frame)
-        for link, frame in round_.to_links:  # before replies, which may be from a newer state of the same round
-            self._clients.send_on(link, frame)
+        for (
+            connection,
+            frame,
+        ) in round_.to_connections:  # before replies, which may be from a newer state of the same round
+            self._clients.send_on(connection, frame)
         for client, session, frame in round_.to_clients:
             self._clients.send(client, session, frame)
         for seq in round_.executed:

@@ -17,7 +17,7 @@ from bft import __version__
 from bft.codec import Limits
 from bft.config import Address, ReplicaConfig
 from bft.errors import InvalidMessage, Removed, VerificationFailed
-from bft.net.connection import Link, LinkRefused, LinkSettings
+from bft.net.connection import Connection, ConnectionRefused, ConnectionSettings
 from bft.net.dialer import Dialer
 from bft.net.listener import Listener
 from bft.net.notices import Notices
@@ -37,30 +37,30 @@ def is_inside(epochs: Epochs, replica: int, key: bytes) -> bool:
 
 
 class _Door:
-    """The handler of links that others dial: nobody is let in, but all are shown the way."""
+    """The handler of connections that others dial: nobody is let in, but all are shown the way."""
 
-    def admit(self, link: Link) -> None:
-        raise LinkRefused("this replica is not one of the present ones")
+    def admit(self, connection: Connection) -> None:
+        raise ConnectionRefused("this replica is not one of the present ones")
 
-    def opened(self, link: Link) -> None:
+    def opened(self, connection: Connection) -> None:
         pass
 
-    def received(self, link: Link, frames: list[tuple[int, bytes]]) -> None:
+    def received(self, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
         pass
 
-    def closed(self, link: Link, reason: str) -> None:
+    def closed(self, connection: Connection, reason: str) -> None:
         pass
 
 
 class _Dialled(_Door):
-    """The handler of links to a present replica, which has nothing to say in this epoch."""
+    """The handler of connections to a present replica, which has nothing to say in this epoch."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
 
-    def admit(self, link: Link) -> None:
-        if link.certificate.public_key.raw != self._key:
-            raise LinkRefused("its key is not the pinned one")
+    def admit(self, connection: Connection) -> None:
+        if connection.certificate.public_key.raw != self._key:
+            raise ConnectionRefused("its key is not the pinned one")
 
 
 class Outside:
@@ -105,13 +105,13 @@ class Outside:
     async def _serve(self) -> NoReturn:
         cluster, identity, notices = self._config.cluster, self._identity, Notices()
         limits = Limits.of(cluster.parameters)
-        settings = LinkSettings(
+        settings = ConnectionSettings(
             cluster.domain,
             identity.subject,
             limits,
             limits.peer,
             waiting_bytes_max=0,
-            links_since=self._epochs.since,
+            epoch_proofs_since=self._epochs.since,
         )
         async with asyncio.TaskGroup() as tasks:
             for name, address in (("peer", self._config.listen_peer), ("client", self._config.listen_client)):
@@ -123,20 +123,22 @@ class Outside:
                     tasks.create_task(dialler.run())
         raise AssertionError("these tasks run until they are cancelled")
 
-    def _dialler(self, peer: int, address: Address, key: bytes, settings: LinkSettings, notices: Notices) -> Dialer:
+    def _dialler(
+        self, peer: int, address: Address, key: bytes, settings: ConnectionSettings, notices: Notices
+    ) -> Dialer:
         handler = _Dialled(key)
         return Dialer(
             peer,
             address,
             self._identity.client_context,
-            lambda: Link(handler, settings, follow=self._follow),
+            lambda: Connection(handler, settings, follow=self._follow),
             notices,
         )
 
-    def _follow(self, links: bytes) -> None:
+    def _follow(self, proofs: bytes) -> None:
         """Raises InvalidMessage."""
         try:
-            epochs = self._epochs.follow(links)
+            epochs = self._epochs.follow(proofs)
         except VerificationFailed as error:
             raise InvalidMessage(str(error)) from error
         if not self._found.done():
@@ -155,7 +157,7 @@ class Outside:
 
 
 def _listener(
-    name: str, address: Address, context: ssl.SSLContext, settings: LinkSettings, notices: Notices
+    name: str, address: Address, context: ssl.SSLContext, settings: ConnectionSettings, notices: Notices
 ) -> Listener:
     door = _Door()
-    return Listener(name, address, context, lambda: Link(door, settings), notices)
+    return Listener(name, address, context, lambda: Connection(door, settings), notices)

@@ -22,7 +22,7 @@ class Phase(IntEnum):
     PREPARED = 1
     COMMITTED = 2
     EXECUTED = 3
-    REPLIED = 4  # its records are on disk, its replies handed to the links
+    REPLIED = 4  # its records are on disk, its replies handed to the connections
 
 
 class Phases:

@@ -61,7 +61,7 @@ def recover(
         _log.info("the state transfer goes on where it was before the restart", nodes_received=nodes)
 
 
-def go_on(begins: Beginning, *, core: Replica, state: ReplicatedState, snapshots: SnapshotWriter) -> None:
+def advance_epoch(begins: Beginning, *, core: Replica, state: ReplicatedState, snapshots: SnapshotWriter) -> None:
     """Bring a new core to where an epoch begins, with the state of the process, which is on disk."""
     certificate = CheckpointCertificate((), begins)
     if (held := state.trie_at(begins.seq)) is not None:

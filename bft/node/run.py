@@ -23,7 +23,7 @@ from bft.node import logs as telemetry
 from bft.node.allocator import keep_large_blocks, return_free_pages
 from bft.node.identity import load_identity
 from bft.node.monitoring_port import AdminServer
-from bft.node.node import Estate, NextEpoch, Node, ReplicaFactory, StateFactory
+from bft.node.node import EpochHandoff, NextEpoch, Node, ReplicaFactory, StateFactory
 from bft.node.outside import Outside, is_inside
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
 from bft.storage.directory import note_lost
@@ -34,8 +34,8 @@ _SWITCH_INTERVAL_S: Final = 0.0005
 # Reference counts free the messages, which are trees, so the collector hardly ever has to look at everything.  It stops
 # the replica while it looks, and all replicas together, because they allocate alike: so it takes few objects at a time.
 _COLLECTOR_THRESHOLDS: Final = (2_000, 5, 5_000)
-# 512 links of clients, half-open ones, peers and administrators come near 1024, the default of many systems.  If the
-# next segment of the log cannot be opened then, the replica stops.
+# 512 connections of clients, half-open ones, peers and administrators come near 1024, the default of many systems.  If
+# the next segment of the log cannot be opened then, the replica stops.
 _OPEN_FILES: Final = 4096
 _log = structlog.get_logger()
 
@@ -76,7 +76,7 @@ def collect_in_small_steps() -> None:
 
 
 def allow_open_files() -> None:
-    """Raise the limit on open files to what all links can need, as far as the system allows."""
+    """Raise the limit on open files to what all connections can need, as far as the system allows."""
     granted, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _OPEN_FILES if most == resource.RLIM_INFINITY else min(_OPEN_FILES, most)
     if granted != resource.RLIM_INFINITY and granted < wanted:
@@ -95,24 +95,24 @@ async def serve(
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     epochs = known_epochs(config)
-    estate: Estate | None = None
+    handoff: EpochHandoff | None = None
     while not stop.is_set():
         config = replace(config, cluster=epochs.current)
         identity = load_identity(config, is_pinned=False)
-        inherited, estate = estate, None
-        if is_inside(epochs, config.id, identity.key.public.raw) or not (config.joins or epochs.links):
+        inherited, handoff = handoff, None
+        if is_inside(epochs, config.id, identity.key.public.raw) or not (config.joins or epochs.proofs):
             try:
                 await _serve_epoch(config, stop, epochs, inherited, make_replica=make_replica, make_state=make_state)
             except NextEpoch as following:
-                epochs, estate = following.epochs, following.estate
+                epochs, handoff = following.epochs, following.handoff
                 note_lost(config.data, lost=following.amnesiac)
         else:
             if inherited is not None:
                 await inherited.close()
             epochs = await _unless(stop, Outside(config, identity, epochs).run()) or epochs
         epochs.save(config.data / KNOWN_EPOCHS)  # from here on this replica says nothing in an earlier one
-    if estate is not None:
-        await estate.close()
+    if handoff is not None:
+        await handoff.close()
 
 
 async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> Epochs | None:
@@ -131,13 +131,13 @@ async def _serve_epoch(
     config: ReplicaConfig,
     stop: asyncio.Event,
     epochs: Epochs,
-    estate: Estate | None,
+    handoff: EpochHandoff | None,
     *,
     make_replica: ReplicaFactory,
     make_state: StateFactory,
 ) -> None:
     """Serve until told to stop.  Raises also NextEpoch."""
-    node = Node(config, make_replica=make_replica, make_state=make_state, epochs=epochs, estate=estate)
+    node = Node(config, make_replica=make_replica, make_state=make_state, epochs=epochs, handoff=handoff)
     admin = AdminServer(config.listen_admin, node.status)
     try:
         node.bind()

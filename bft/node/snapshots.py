@@ -12,7 +12,7 @@ import structlog
 from bft.errors import StorageFailure
 from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq
 from bft.state.trie import MerkleTrie
-from bft.storage.disk_space import NoRoom
+from bft.storage.disk_space import DiskFull
 from bft.storage.snapshot import SnapshotStore
 
 # After a save the writer rests this many times as long as the save took, so that it needs at most a fifth of one core.
@@ -100,7 +100,7 @@ class SnapshotWriter:
             began = time.monotonic()
             try:
                 await asyncio.get_running_loop().run_in_executor(self._worker, self._save, certificate, state)
-            except NoRoom as error:
+            except DiskFull as error:
                 _log.warning("the state is not saved, and the log grows: delete data, or free room", error=str(error))
                 self._wanted.setdefault(certificate.seq, state)  # there may be no later one: an epoch can end here
                 asyncio.get_running_loop().call_later(_AGAIN_S, self._advance)

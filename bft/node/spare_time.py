@@ -10,14 +10,14 @@ _PERIOD_NS: Final = 100_000_000
 # The thread is busy, but has nothing to do at this moment: a sync this short costs less than a change of threads.
 SPARE_NS: Final = 500_000
 # The thread is mostly idle: everything waits for the sync anyway.  A sync that takes longer goes to the other thread,
-# so that links are served meanwhile.
+# so that connections are served meanwhile.
 SPARE_WHEN_LIGHT_NS: Final = 20_000_000
 
 
 class SpareTime:
     """Predicts from the last tenth of a second: a thread that used less than half of a core will not need more soon.
 
-    It counts processor time, because waiting for the disk, or for a core that other processes use, is no work.
+    It counts CPU time, because waiting for the disk, or for a core that other processes use, is no work.
     """
 
     def __init__(self) -> None:

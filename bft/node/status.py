@@ -47,7 +47,7 @@ class StatusReport:
         """The status as JSON: numbers, texts, lists and objects."""
         core, counters, config = self.core, self.observations.counters, self.config
         state, log = self.executor.state, self.data.log
-        revocations = self.executor.orders.revocations.encoded
+        revocations = self.executor.admin_commands.revocations.encoded
         return {
             "id": core.id,
             "cluster": config.cluster.cluster,
@@ -77,7 +77,7 @@ class StatusReport:
             "transfer": self.observations.transfer.document(time.monotonic_ns()) if core.transferring else None,
             "repairing": core.repairing,
             "divergences": counters.divergences,
-            "silence": core.silence,
+            "silence": core.recovery_state,
             "executed_operations": counters.executed_operations,
             "executed_requests": counters.executed_requests,
             "executed_batches": counters.executed_batches,
@@ -91,7 +91,7 @@ class StatusReport:
                 "peer": dict(self.peers.listener.refused),
                 "client": dict(self.clients.listener.refused),
             },
-            "closed_links": {"peer": self.peers.closed_for_cause, "client": self.clients.closed_for_cause},
+            "closed_connections": {"peer": self.peers.closed_for_cause, "client": self.clients.closed_for_cause},
             "evidence": [
                 {"accused": evidence.accused, "frame": encode_body(evidence)[1].hex()} for evidence in core.evidence
             ],
@@ -113,7 +113,7 @@ class StatusReport:
             "rounds": counters.rounds,
             "frames": counters.frames,
             "phase_us": self.outgoing.phases.medians_us(),
-            "disk": {"free_bytes": self.data.free_bytes, "short": int(self.data.is_short_of_room)},
+            "disk": {"free_bytes": self.data.free_bytes, "short": int(self.data.is_short_of_space)},
             "log": {"syncs": log.syncs, "sync_s": round(log.sync_ns / 1e9, 6), "bytes": log.bytes_written},
         }
 

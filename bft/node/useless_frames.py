@@ -9,7 +9,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from bft.net.inbox import Source
+from bft.net.inbox import Sender
 from bft.protocol.messages import ReplicaId
 
 _CHARGED_EVERY_NS: Final = 10_000_000
@@ -18,7 +18,7 @@ _CHARGED_EVERY_NS: Final = 10_000_000
 class UselessFrames:
     """Those of one replica's peers, each of which may take as much as the others."""
 
-    def __init__(self, peers: Sequence[Source]) -> None:
+    def __init__(self, peers: Sequence[Sender]) -> None:
         self._peers = peers
         self._worked_ns = 0  # by the clock, since the processor's time was read
         self._processor_ns = time.process_time_ns()

@@ -13,7 +13,7 @@ from typing import Final
 
 from bft.codec import QueryAnswer, Watch, encode_frame
 from bft.net.clients import ClientPort
-from bft.net.connection import Link
+from bft.net.connection import Connection
 from bft.protocol.messages import Seq
 from bft.scheduling.fair_share import FairShare
 from bft.service import Poll
@@ -22,14 +22,14 @@ from bft.service.results import encode_error
 WAIT_MAX_S: Final = 30.0
 WATCHES_MAX: Final = 4096
 WATCHES_PER_NAME_MAX: Final = 1024  # of all clients with one certified name
-WATCHES_PER_LINK_MAX: Final = 128
+WATCHES_PER_CONNECTION_MAX: Final = 128
 ASKED_AGAIN_MAX: Final = 32  # a round
 SERVING_NS: Final = 10_000_000  # of a round; the next one goes on with the others
 SWEEP_S: Final = 0.25  # how often we look for watches whose time is over
 _NEVER: Final = -1  # `asked_at` of a watch that was not asked yet
 _TOO_MANY: Final = encode_error("too_many_watches", "this replica holds as many watches as it can: end some, try later")
 
-Ask = Callable[[Link, bytes], Poll]
+Ask = Callable[[Connection, bytes], Poll]
 
 
 @dataclass(slots=True)
@@ -41,7 +41,7 @@ class _Waiting:
 
 
 class Watches:
-    """The waiting queries of all links of one replica."""
+    """The waiting queries of all connections of one replica."""
 
     def __init__(self, clients: ClientPort, ask: Ask, wake: Callable[[], None], shares: FairShare) -> None:
         """`ask` asks the service; `wake` brings a round, and with it `serve`; `shares` says which clients rest."""
@@ -49,10 +49,10 @@ class Watches:
         self._ask = ask
         self._wake = wake
         self._shares = shares
-        self.waiting: OrderedDict[tuple[Link, int], _Waiting] = OrderedDict()  # asked longest ago first
-        self._of_link: dict[Link, set[int]] = {}
+        self.waiting: OrderedDict[tuple[Connection, int], _Waiting] = OrderedDict()  # asked longest ago first
+        self._of_connection: dict[Connection, set[int]] = {}
         self._of_name: Counter[str] = Counter()
-        self._passed_over: set[tuple[Link, int]] = set()  # their clients rested; the next sweep asks them
+        self._passed_over: set[tuple[Connection, int]] = set()  # their clients rested; the next sweep asks them
         self._sweep: asyncio.TimerHandle | None = None
         self._is_sweep_due = False
         self.refused = 0  # because there were too many
@@ -67,26 +67,26 @@ class Watches:
         first = next(iter(self.waiting.values()), None)
         return first is not None and first.asked_at != executed
 
-    def take(self, link: Link, watch: Watch, executed: Seq) -> None:
+    def take(self, connection: Connection, watch: Watch, executed: Seq) -> None:
         """Answer the watch now, or let it wait."""
-        self._forget(link, watch.watch)
-        answer, later = self._ask(link, watch.operation)
+        self._forget(connection, watch.watch)
+        answer, later = self._ask(connection, watch.operation)
         if later is None or watch.wait_ms == 0:
-            self._answer(link, watch.nonce, executed, answer)
-        elif not link.is_open:
+            self._answer(connection, watch.nonce, executed, answer)
+        elif not connection.is_open:
             return
-        elif self._make_room(link, executed):
-            self._keep(link, watch, later, executed)
+        elif self._make_room(connection, executed):
+            self._keep(connection, watch, later, executed)
         else:
             self.refused += 1
-            self._answer(link, watch.nonce, executed, _TOO_MANY)
+            self._answer(connection, watch.nonce, executed, _TOO_MANY)
 
-    def hold(self, link: Link, watch: Watch) -> None:
+    def hold(self, connection: Connection, watch: Watch) -> None:
         """The state may not be read now, as after a start.  The watch waits until it may be."""
-        self._forget(link, watch.watch)
-        if watch.wait_ms and link.is_open and self._may_wait(link) and len(self.waiting) < WATCHES_MAX:
-            self._keep(link, watch, watch.operation, _NEVER)
-            self.waiting.move_to_end((link, watch.watch), last=False)
+        self._forget(connection, watch.watch)
+        if watch.wait_ms and connection.is_open and self._may_wait(connection) and len(self.waiting) < WATCHES_MAX:
+            self._keep(connection, watch, watch.operation, _NEVER)
+            self.waiting.move_to_end((connection, watch.watch), last=False)
 
     def serve(self, executed: Seq) -> None:
         """Ask a bounded number of watches again, and answer those whose time is over."""
@@ -107,61 +107,61 @@ class Watches:
             key, waiting = next(iter(self.waiting.items()))
             if waiting.asked_at == executed or time.monotonic_ns() > until_ns:
                 break
-            if self._shares.rests_until_ns(_name(key[0])) > time.monotonic_ns():
+            if self._shares.throttled_until_ns(_name(key[0])) > time.monotonic_ns():
                 waiting.asked_at = executed
                 self.waiting.move_to_end(key)
                 self._passed_over.add(key)
             else:
                 self._ask_again(key, executed)
 
-    def drop(self, link: Link) -> None:
-        """The link is closed."""
-        for watch in tuple(self._of_link.get(link, ())):
-            self._forget(link, watch)
+    def drop(self, connection: Connection) -> None:
+        """The connection is closed."""
+        for watch in tuple(self._of_connection.get(connection, ())):
+            self._forget(connection, watch)
 
     def close(self) -> None:
         if self._sweep is not None:
             self._sweep.cancel()
 
-    def _keep(self, link: Link, watch: Watch, operation: bytes, asked_at: Seq) -> None:
+    def _keep(self, connection: Connection, watch: Watch, operation: bytes, asked_at: Seq) -> None:
         """Let the watch wait; `serve` will ask `operation`."""
         patience = min(watch.wait_ms / 1000, WAIT_MAX_S)
         deadline = asyncio.get_running_loop().time() + patience
-        self.waiting[link, watch.watch] = _Waiting(watch.nonce, operation, deadline, asked_at)
-        self._of_link.setdefault(link, set()).add(watch.watch)
-        self._of_name[_name(link)] += 1
+        self.waiting[connection, watch.watch] = _Waiting(watch.nonce, operation, deadline, asked_at)
+        self._of_connection.setdefault(connection, set()).add(watch.watch)
+        self._of_name[_name(connection)] += 1
         self._arm()
 
-    def _ask_again(self, key: tuple[Link, int], executed: Seq, *, is_last: bool = False) -> None:
-        link, watch = key
+    def _ask_again(self, key: tuple[Connection, int], executed: Seq, *, is_last: bool = False) -> None:
+        connection, watch = key
         waiting = self.waiting[key]
         began_ns = time.monotonic_ns()
-        answer, later = self._ask(link, waiting.operation)
+        answer, later = self._ask(connection, waiting.operation)
         ended_ns = time.monotonic_ns()
-        self._shares.charge(_name(link), ended_ns - began_ns, now_ns=ended_ns, asked=False)
+        self._shares.charge(_name(connection), ended_ns - began_ns, now_ns=ended_ns, asked=False)
         if later is None or is_last:
-            self._forget(link, watch)
-            self._answer(link, waiting.nonce, executed, answer)
+            self._forget(connection, watch)
+            self._answer(connection, waiting.nonce, executed, answer)
         else:
             waiting.operation, waiting.asked_at = later, executed
             self.waiting.move_to_end(key)
 
-    def _answer(self, link: Link, nonce: int, executed: Seq, result: bytes) -> None:
-        self._clients.send_on(link, encode_frame(QueryAnswer(nonce, executed, result)))
+    def _answer(self, connection: Connection, nonce: int, executed: Seq, result: bytes) -> None:
+        self._clients.send_on(connection, encode_frame(QueryAnswer(nonce, executed, result)))
 
-    def _may_wait(self, link: Link) -> bool:
-        """Whether the clients of this name, and this link, may have one more watch."""
-        held = self._of_name[_name(link)]
-        return held < WATCHES_PER_NAME_MAX and len(self._of_link.get(link, ())) < WATCHES_PER_LINK_MAX
+    def _may_wait(self, connection: Connection) -> bool:
+        """Whether the clients of this name, and this connection, may have one more watch."""
+        held = self._of_name[_name(connection)]
+        return held < WATCHES_PER_NAME_MAX and len(self._of_connection.get(connection, ())) < WATCHES_PER_CONNECTION_MAX
 
-    def _make_room(self, link: Link, executed: Seq) -> bool:
-        """Whether one more of `link` may wait.  When all places are taken, the name with most gives one up."""
-        if not self._may_wait(link):
+    def _make_room(self, connection: Connection, executed: Seq) -> bool:
+        """Whether one more of `connection` may wait.  When all places are taken, the name with most gives one up."""
+        if not self._may_wait(connection):
             return False
         if len(self.waiting) < WATCHES_MAX:
             return True
         greediest, most = self._of_name.most_common(1)[0]
-        if most <= self._of_name[_name(link)] + 1:
+        if most <= self._of_name[_name(connection)] + 1:
             return False
         other, watch = next(key for key in self.waiting if _name(key[0]) == greediest)
         self._answer(other, self.waiting[other, watch].nonce, executed, _TOO_MANY)
@@ -169,14 +169,14 @@ class Watches:
         self.refused += 1
         return True
 
-    def _forget(self, link: Link, watch: int) -> None:
-        if self.waiting.pop((link, watch), None) is None:
+    def _forget(self, connection: Connection, watch: int) -> None:
+        if self.waiting.pop((connection, watch), None) is None:
             return
-        of_link = self._of_link[link]
-        of_link.remove(watch)
-        if not of_link:
-            del self._of_link[link]
-        name = _name(link)
+        of_connection = self._of_connection[connection]
+        of_connection.remove(watch)
+        if not of_connection:
+            del self._of_connection[connection]
+        name = _name(connection)
         self._of_name[name] -= 1
         if not self._of_name[name]:
             del self._of_name[name]
@@ -191,5 +191,5 @@ class Watches:
         self._wake()
 
 
-def _name(link: Link) -> str:
-    return link.certificate.subject_identity.name
+def _name(connection: Connection) -> str:
+    return connection.certificate.subject_identity.name

@@ -52,7 +52,7 @@ async def _when_approved(
     admin = Admin(client)
     time_ns, deciding, found = decode_proposals(await admin.decide(encode_decision("show")))
     waiting = [each for each in found if each.is_open(time_ns) and each.kind is kind]
-    proposal = next((each for each in waiting if each.order[:same] == command[:same]), None)
+    proposal = next((each for each in waiting if each.command[:same] == command[:same]), None)
     if proposal is None:
         decision = encode_decision("propose", int(kind), command, VALID_NS_MAX)
         _, _, (proposal,) = decode_proposals(await admin.decide(decision))

@@ -9,7 +9,7 @@ from bft.client import connect
 from bft.client.admin import Admin
 from bft.errors import EnvironmentFailure
 from bft.ops.receipts import save_receipt
-from bft.proofs.audit import Answer, Gap, Line, follows, last_line, verified
+from bft.proofs.audit import AuditAnswer, AuditLine, Gap, follows, last_line, verified
 from bft.proofs.epochs import public_epochs
 from bft.proofs.receipt import Receipt
 
@@ -18,7 +18,7 @@ _SUFFIX: Final = ".receipt"
 
 def fetch_trail(
     cluster: Path, directory: Path | None = None, *, identity: str = "admin", timeout_s: float = 30.0
-) -> tuple[list[Line | Gap], str]:
+) -> tuple[list[AuditLine | Gap], str]:
     """Ask the cluster for all lines, or for those that `directory` lacks and save them; also returns a summary."""
     saved = None
     if directory is not None:
@@ -26,13 +26,13 @@ def fetch_trail(
         latest = max(directory.glob("*" + _SUFFIX), default=None)
         saved = None if latest is None else last_line(Receipt.load(latest))
 
-    async def ask() -> tuple[list[Line | Gap], Answer]:
-        found: list[Line | Gap] = []
+    async def ask() -> tuple[list[AuditLine | Gap], AuditAnswer]:
+        found: list[AuditLine | Gap] = []
         after = 0 if saved is None else saved.number
         async with connect(cluster, identity=identity, timeout=timeout_s) as client:
             while True:
                 result = await Admin(client).audit(after)
-                answer = Answer.decode(result.value)
+                answer = AuditAnswer.decode(result.value)
                 first = next(iter(answer.lines), None)
                 if saved is not None and not found and (answer.last < after or _differs(first, saved)):
                     raise EnvironmentFailure(
@@ -54,18 +54,18 @@ def fetch_trail(
     return found, f"{directory} has all {answer.last} changes until {moment(answer.time_ns)}"
 
 
-def _differs(first: Line | None, saved: Line) -> bool:
+def _differs(first: AuditLine | None, saved: AuditLine) -> bool:
     """Whether the cluster's next line says that the saved one is not its own."""
     return first is not None and first.number == saved.number + 1 and not follows(first, saved)
 
 
-def verify_trail(directory: Path, cluster: Path) -> tuple[list[Line | Gap], str]:
+def verify_trail(directory: Path, cluster: Path) -> tuple[list[AuditLine | Gap], str]:
     """The saved lines, proven by public keys alone, and a summary.  Raises VerificationFailed."""
     files = sorted(directory.glob("*" + _SUFFIX)) if directory.is_dir() else [directory]
     if not files:
         raise EnvironmentFailure(f"{directory}: no file there ends in {_SUFFIX}: `bft audit --save` writes them")
     found, until_ns = verified([Receipt.load(file) for file in files], public_epochs(cluster))
-    first = found[0].number if isinstance(found[0], Line) else 1
+    first = found[0].number if isinstance(found[0], AuditLine) else 1
     which = "all changes" if first == 1 else f"all changes from line {first} on,"
     return found, f"valid: these are {which} until {moment(until_ns)}"
 

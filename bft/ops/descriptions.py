@@ -5,16 +5,16 @@ from contextlib import suppress
 from typing import Any, Final
 
 from bft.governance.administrators import Administrators
-from bft.governance.pending_commands import Proposal
+from bft.governance.pending_commands import PendingCommand
 from bft.kv import prefix_end
 from bft.messagepack import unpack
 from bft.ops.escaping import plain
-from bft.proofs.epochs import Change
+from bft.proofs.epochs import ReplicaChange
 from bft.protocol.messages import RequestKind
 from bft.service import ApplicationError
 from bft.service.grants import described
 from bft.service.results import Error, decode_result
-from bft_crypto.ca_commands import ORDER_SIZE
+from bft_crypto.ca_commands import COMMAND_SIZE
 
 _ID_LENGTH: Final = 12
 _SECOND_NS: Final = 10**9
@@ -38,7 +38,7 @@ def in_words(kind: RequestKind, command: bytes) -> str:
 
 
 def _about_a_replica(command: bytes) -> str:
-    change = Change.decode(command[ORDER_SIZE:])
+    change = ReplicaChange.decode(command[COMMAND_SIZE:])
     if change.entry is None:
         return f"remove replica {change.replica}"
     return f"add replica {change.replica} at {change.entry.peer}, with key {change.entry.public_key.hex()[:16]}"
@@ -92,30 +92,30 @@ def _about_limits(command: list[Any]) -> str:
     return repr(command)
 
 
-def identifier(proposal: Proposal) -> str:
+def identifier(proposal: PendingCommand) -> str:
     """The beginning of its digest, by which people name it."""
     return proposal.digest.hex()[:_ID_LENGTH]
 
 
-def what(proposal: Proposal) -> str:
+def what(proposal: PendingCommand) -> str:
     """The command in words.  A hostile administrator may have proposed any bytes."""
     try:
-        return plain(in_words(proposal.kind, proposal.order))
+        return plain(in_words(proposal.kind, proposal.command))
     except Exception:  # noqa: BLE001 (whatever a decoder makes of them)
         return "an admin command that this version of bft cannot read: do not approve it"
 
 
-def brief(proposal: Proposal) -> str:
+def brief(proposal: PendingCommand) -> str:
     """As `what`, with the beginnings of keys, for a table."""
     return re.sub(r"\b([0-9a-f]{12})[0-9a-f]{52}\b", r"\1", what(proposal))
 
 
-def changes(proposal: Proposal, now: Administrators) -> list[str]:
+def changes(proposal: PendingCommand, now: Administrators) -> list[str]:
     """How a command changes the administrators and the admitted clients, so that no key hides in a long list."""
     if proposal.kind is not RequestKind.ADMISSION:
         return []
     try:
-        after = now.changed(proposal.order)
+        after = now.changed(proposal.command)
     except ApplicationError:
         return []
     found = [f"it takes {after.threshold} and not {now.threshold}"] if after.threshold != now.threshold else []
@@ -130,20 +130,20 @@ def changes(proposal: Proposal, now: Administrators) -> list[str]:
     return found
 
 
-def exactly(proposal: Proposal) -> str:
+def exactly(proposal: PendingCommand) -> str:
     """The whole command, of which `what` may shorten long keys."""
     kind = proposal.kind.name.lower()
     if proposal.kind in (RequestKind.RIGHTS, RequestKind.ADMISSION):
         with suppress(ValueError, TypeError):
-            return plain(f"{kind} {' '.join(map(_word, unpack(proposal.order)))}")
-    return f"{kind} {proposal.order.hex()}"
+            return plain(f"{kind} {' '.join(map(_word, unpack(proposal.command)))}")
+    return f"{kind} {proposal.command.hex()}"
 
 
 def _word(value: object) -> str:
     return value.hex() if isinstance(value, bytes) and not value.isascii() else repr(value)
 
 
-def state(proposal: Proposal, time_ns: int, deciding: Administrators) -> str:
+def state(proposal: PendingCommand, time_ns: int, deciding: Administrators) -> str:
     """What has become of it, or what it waits for."""
     if proposal.outcome:
         outcome = decode_result(proposal.outcome)
@@ -161,7 +161,7 @@ def _duration(ns: int) -> str:
     )
 
 
-def summary(proposal: Proposal, time_ns: int, deciding: Administrators) -> str:
+def summary(proposal: PendingCommand, time_ns: int, deciding: Administrators) -> str:
     """Several lines with everything that an approval is for."""
     lines = [f"proposal {identifier(proposal)} of {proposal.proposer}", f"  what:      {what(proposal)}"]
     if proposal.kind is not RequestKind.ADMISSION:  # of which `what` says all

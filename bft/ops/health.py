@@ -68,7 +68,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
     findings = (
         *_unreachable(observations),
         *_views(reachable),
-        *_links(reachable),
+        *_connections(reachable),
         *_clocks(reachable),
         *_silent(reachable),
         *_behind(reachable, quorums),
@@ -146,11 +146,11 @@ def _views(reachable: Sequence[Observation]) -> list[str]:
     return found
 
 
-def _links(reachable: Sequence[Observation]) -> list[str]:
-    """Missing links between replicas that both answer; the others are known to be down."""
+def _connections(reachable: Sequence[Observation]) -> list[str]:
+    """Missing connections between replicas that both answer; the others are known to be down."""
     up = {o.id for o in reachable}
     return [
-        f"replica {o.id} reports no link to replica {peer['id']}"
+        f"replica {o.id} reports no connection to replica {peer['id']}"
         + (f": {_quoted(peer['trouble'])}" if peer["trouble"] else "")
         for o in reachable
         for peer in o.get("peers") or []

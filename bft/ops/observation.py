@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from bft.protocol.messages import Evidence
 
 TIMEOUT_S: Final = 2.0
-_LINK_TIMEOUT_S: Final = 4.0  # with the TLS handshake, and behind what other clients ask
+_CONNECTION_TIMEOUT_S: Final = 4.0  # with the TLS handshake, and behind what other clients ask
 _ANSWER_BYTES_MAX: Final = 8 << 20
 _REFUSED: Final = "connection refused"
 
@@ -79,7 +79,7 @@ class Observation:
             "rejections": self.get("rejections"),
             "invalid_frames": self.get("invalid_frames"),
             "refused_connections": self.get("refused_connections"),
-            "closed_links": self.get("closed_links"),
+            "closed_connections": self.get("closed_connections"),
             "evidence": [proof.accused for proof in self.proofs],
             "trouble": self.trouble,
         }
@@ -130,7 +130,7 @@ class _Administrator:
         from bft.net.tcp import explain
 
         async def ask() -> Any:
-            async with asyncio.timeout(_LINK_TIMEOUT_S):
+            async with asyncio.timeout(_CONNECTION_TIMEOUT_S):
                 return await inspect(self._cluster.config, replica, self._identity)
 
         try:
@@ -207,7 +207,7 @@ def fetch_json(address: Address, path: str, *, timeout_s: float = TIMEOUT_S) -> 
 
 
 def _fetch(address: Address, path: str, until: float) -> bytes:
-    """All that is answered until then.  http.client would not do: its time-out begins anew with each byte."""
+    """All that is answered until then.  http.client would not do: its timeout begins anew with each byte."""
     received = bytearray()
     with socket.create_connection((address.host, address.port), timeout=until - time.monotonic()) as connection:
         connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())

@@ -27,7 +27,7 @@ from bft.ops.lifecycle import start
 from bft.ops.observation import observe
 from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.provisioning import PORTS_APART, make_whole
-from bft.proofs.epochs import KNOWN_EPOCHS, Change, Epochs, load_epochs
+from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, ReplicaChange, load_epochs
 from bft.protocol.messages import RequestKind
 from bft.storage.backup import open_certificate, write_genesis
 from bft.storage.directory import begin
@@ -82,7 +82,7 @@ def replica_directories(directory: Path) -> dict[ReplicaEntry, Path]:
     replicas = list(load_epochs(directory).current.replicas)
     for replica in range(len(replicas) + 1):
         joins = replica_directory(directory, replica) / _ENTRY
-        if joins.exists() and (entry := Change.decode(read_file(joins)).entry) is not None:
+        if joins.exists() and (entry := ReplicaChange.decode(read_file(joins)).entry) is not None:
             replicas[replica : replica + 1] = [entry]
     return {entry: replica_directory(directory, entry.id) for entry in replicas}
 
@@ -120,19 +120,19 @@ class _Members:
             await self._set_aside(replica_dir)
         if not replica_dir.is_dir():
             await self._make(replica_dir, self._place(replica, site), site)
-        entry = Change.decode((replica_dir / _ENTRY).read_bytes()).entry
+        entry = ReplicaChange.decode((replica_dir / _ENTRY).read_bytes()).entry
         if entry is None:
             raise ConfigurationError(
                 f"{replica_dir / _ENTRY}: names no replica: remove {replica_dir}, and give this command again"
             )
         await self._run(replica_dir, entry)
-        await self._change(Change(replica, entry, self._leader(replica)))
+        await self._change(ReplicaChange(replica, entry, self._leader(replica)))
         self._report(f"epoch {self._client.cluster.epoch}: replica {replica} at {entry.peer} is added")
 
     async def remove(self, replica: int) -> None:
         """The replica with the highest number leaves."""
         await self._others_at_work(replica)
-        await self._change(Change(replica, None, self._leader(replica)))
+        await self._change(ReplicaChange(replica, None, self._leader(replica)))
         replica_dir = replica_directory(self._directory, replica)
         if replica_dir.is_dir():
             await self._set_aside(replica_dir)
@@ -145,7 +145,7 @@ class _Members:
         primary = self._client.status().primary
         return primary if primary != changing else 0 if changing else 1
 
-    async def _change(self, change: Change) -> None:
+    async def _change(self, change: ReplicaChange) -> None:
         """Have this epoch end; return when the next one works."""
         cluster = self._client.cluster
         authority, client = self._registry.authority, self._client
@@ -233,7 +233,7 @@ class _Members:
             key.save(staging / "replica.key")
             (staging / "replica.crt").write_bytes(certificate)
             (staging / "replica.toml").write_text(dump_replica(entry.id, **settings))
-            (staging / _ENTRY).write_bytes(Change(entry.id, entry, 0).encode())
+            (staging / _ENTRY).write_bytes(ReplicaChange(entry.id, entry, 0).encode())
             begin(staging)
             self._epochs.save(staging / "data" / KNOWN_EPOCHS)
             if state is not None:

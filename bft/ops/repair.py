@@ -9,7 +9,7 @@ from bft.errors import ForeignDataError
 from bft.ops.launcher import replica_environment
 from bft.proofs.epochs import in_present_epoch
 from bft.storage import repair
-from bft.storage.directory import Lock
+from bft.storage.directory import DirectoryLock
 from bft.storage.wal_format import Identity
 
 
@@ -25,7 +25,7 @@ def repair_replica(directory: Path, *, force: bool = False, delete: bool = False
     """Set the data aside if it is damaged, or with `force`; with `delete` keep no copy.  Raises BftError."""
     config = in_present_epoch(load_replica(directory, replica_environment()))
     cluster = config.cluster
-    lock = Lock.acquire(config.data)
+    lock = DirectoryLock.acquire(config.data)
     try:
         if repair.is_lost(config.data):
             return RepairResult([], None, "it holds nothing that could be damaged: start the replica")

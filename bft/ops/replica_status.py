@@ -157,7 +157,7 @@ _STATUS: Final[dict[str, Reader]] = {
         "rejections": _counters,
         "invalid_frames": _counters,
         "refused_connections": _object({"peer": _optional(_counters), "client": _optional(_counters)}),
-        "closed_links": _counters,
+        "closed_connections": _counters,
         "convictions": _by_replica,
         "revocations": _text,
         "queues": _counters,

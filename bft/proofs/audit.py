@@ -22,7 +22,7 @@ from bft_crypto.digests import sha256
 _RECORDS_MAX: Final = 1 << 16
 
 
-class Line(NamedTuple):
+class AuditLine(NamedTuple):
     """One order that changed something."""
 
     number: int  # from 1, without a gap
@@ -55,18 +55,18 @@ class Line(NamedTuple):
         )
 
 
-class Answer(NamedTuple):
+class AuditAnswer(NamedTuple):
     """What the replicas said when they were asked for the lines after a certain one."""
 
     time_ns: int
     last: int  # number of the newest line there was
-    lines: tuple[Line, ...]  # in order; fewer than there are if they are many
+    lines: tuple[AuditLine, ...]  # in order; fewer than there are if they are many
 
     @classmethod
     def decode(cls, value: bytes) -> Self:
         """Read the answer.  Raises InvalidMessage, also if its lines do not follow one another."""
         time_ns, last, *records = flat_items(value, "answer", at_least=2, at_most=_RECORDS_MAX)
-        lines = tuple([Line.decode(blob(record, "record", FILE_BYTES_MAX)) for record in records])
+        lines = tuple([AuditLine.decode(blob(record, "record", FILE_BYTES_MAX)) for record in records])
         for earlier, later in pairwise(lines):
             if not follows(later, earlier):
                 raise InvalidMessage(f"line {later.number} does not follow line {earlier.number}")
@@ -80,7 +80,7 @@ class Gap(NamedTuple):
     last: int
 
 
-def verified(receipts: Sequence[Receipt], cluster: ClusterConfig | Epochs) -> tuple[list[Line | Gap], int]:
+def verified(receipts: Sequence[Receipt], cluster: ClusterConfig | Epochs) -> tuple[list[AuditLine | Gap], int]:
     """Return all lines of these receipts, which are in order; each is proven right, and none is left out.
 
     Likewise the time in ns since 1970 until when these are all, which the last receipt proves.
@@ -88,8 +88,8 @@ def verified(receipts: Sequence[Receipt], cluster: ClusterConfig | Epochs) -> tu
     The last receipt has to be of the epoch in `cluster`; of an earlier epoch may be those whose lines it vouches for.
     Raises VerificationFailed.
     """
-    found: list[Line | Gap] = []
-    later: tuple[Receipt, Line] | None = None  # and its first line
+    found: list[AuditLine | Gap] = []
+    later: tuple[Receipt, AuditLine] | None = None  # and its first line
     until_ns = _claimed(receipts[-1]).time_ns
     for receipt in reversed(receipts):
         answer = _claimed(receipt)
@@ -103,19 +103,19 @@ def verified(receipts: Sequence[Receipt], cluster: ClusterConfig | Epochs) -> tu
     return found[::-1], until_ns
 
 
-def last_line(receipt: Receipt) -> Line:
+def last_line(receipt: Receipt) -> AuditLine:
     """Return the last line that the receipt claims.  Raises VerificationFailed if it has none."""
     if lines := _claimed(receipt).lines:
         return lines[-1]
     raise VerificationFailed("a receipt without a line of the audit trail")
 
 
-def follows(later: Line, earlier: Line) -> bool:
+def follows(later: AuditLine, earlier: AuditLine) -> bool:
     """Whether one line is the next after another, and vouches for it."""
     return later.number == earlier.number + 1 and later.before == sha256(earlier.record)
 
 
-def _gap(earlier: Line, receipt: Receipt, first: Line, cluster: ClusterConfig | Epochs) -> Gap:
+def _gap(earlier: AuditLine, receipt: Receipt, first: AuditLine, cluster: ClusterConfig | Epochs) -> Gap:
     """The lines between two receipts.  Raises VerificationFailed if the cluster had them when it was asked."""
     after = _asked(receipt, cluster)
     if earlier.number != after or first.number <= after + 1:
@@ -125,12 +125,12 @@ def _gap(earlier: Line, receipt: Receipt, first: Line, cluster: ClusterConfig | 
     return Gap(after + 1, first.number - 1)
 
 
-def _claimed(receipt: Receipt) -> Answer:
+def _claimed(receipt: Receipt) -> AuditAnswer:
     """What the receipt says that the replicas answered."""
     try:
         result = decode_result(receipt.results[0])
         if isinstance(result, Ok):
-            return Answer.decode(result.value)
+            return AuditAnswer.decode(result.value)
     except (ValueError, InvalidMessage) as error:
         raise VerificationFailed(f"not about the audit trail: {error}") from error
     raise VerificationFailed(f"not about the audit trail: the replicas answered {result.code}")

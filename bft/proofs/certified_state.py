@@ -10,7 +10,7 @@ from bft.errors import VerificationFailed
 from bft.messagepack import pack
 from bft.proofs.envelope import FILE_BYTES_MAX, SIGNATURE_BYTES, blobs, flat_items, statement_in
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, Digest, ReplicaId, Seq
-from bft.state.trie import DEPTH_MAX, Leaf, Proof, decode_node, verify_proof
+from bft.state.trie import DEPTH_MAX, Leaf, MerkleProof, decode_node, verify_proof
 from bft_crypto.signatures import verify
 
 SignedCheckpoints: TypeAlias = tuple[tuple[bytes, bytes], ...]  # payload and signature, ascending by replica
@@ -54,7 +54,7 @@ def held(root: Digest, key: bytes, nodes: tuple[bytes, ...]) -> bytes | None:
     """The value of the key in the state with this root.  Raises VerificationFailed if the nodes do not prove it."""
     last = decode_node(nodes[-1]) if nodes else None
     value = last.value if isinstance(last, Leaf) and last.key == key else None
-    if not verify_proof(root, key, value, Proof(nodes)):
+    if not verify_proof(root, key, value, MerkleProof(nodes)):
         raise VerificationFailed("the nodes do not lead from the certified root to the key")
     return value
 

@@ -1,10 +1,10 @@
 """The epochs of a cluster: how its replicas change while it works.
 
-The replicas of one epoch agree on one change and on the checkpoint after which it counts (docs/consensus.md).  A *link*
-proves that to anybody who knows these replicas: a quorum of them signed the checkpoint, the state there names the
-change, and the cluster's CA ordered it.  So cluster.toml and the links since then lead to the present replicas.
+The replicas of one epoch agree on one change and on the checkpoint after which it counts (docs/consensus.md).  A
+*proof* proves that to anybody who knows these replicas: a quorum of them signed the checkpoint, the state there names
+the change, and the cluster's CA ordered it.  So cluster.toml and the proofs since then lead to the present replicas.
 
-    link      [checkpoints, nodes]: as in a proof of what is stored (docs/receipts.md), from the root to the record
+    proof      [checkpoints, nodes]: as in a proof of what is stored (docs/receipts.md), from the root to the record
     record    u64 sequence number of the checkpoint, order of the CA (`bft_crypto.ca_commands`), change
     change    [replica, key, peer, client, admin, view]; without key and addresses the replica leaves
 """
@@ -35,7 +35,7 @@ from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertifica
 from bft.protocol.parameters import Beginning
 from bft.state.system_records import SystemRecord
 from bft.state.trie import MerkleTrie
-from bft_crypto.ca_commands import ORDER_SIZE, Order, is_given, named_in
+from bft_crypto.ca_commands import COMMAND_SIZE, CaCommand, is_given, named_in
 from bft_crypto.certificates import InvalidCertificate, authority_of_pem, read_authority
 from bft_crypto.digests import tagged
 from bft_crypto.keys import InvalidKey, PublicKey
@@ -44,9 +44,9 @@ T = TypeVar("T")
 
 KNOWN_EPOCHS: Final = "cluster.epochs"  # in a replica's data directory
 SUFFIX: Final = ".epochs"  # in place of that of cluster.toml
-LINKS_SENT_MAX: Final = 16  # at once; the receiver asks for more
-LINK_BYTES_MAX: Final = 1 << 16
-_LINKS_MAX: Final = 1 << 16
+PROOFS_SENT_MAX: Final = 16  # at once; the receiver asks for more
+PROOF_BYTES_MAX: Final = 1 << 16
+_PROOFS_MAX: Final = 1 << 16
 _KIND: Final = Kind("list of epochs", "bft-epochs", b"bft-epochs-v1")
 _TAG: Final = b"bft-change-v1"
 _ADDRESS_BYTES_MAX: Final = 300
@@ -54,7 +54,7 @@ _RECORD: Final = SystemRecord.NEXT_EPOCH.trie_key()
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class ReplicaChange:
     """One replica joins, leaves, or gets another key or address."""
 
     replica: ReplicaId
@@ -116,27 +116,27 @@ class Change:
         return following
 
 
-def ordered_change(order: bytes, config: ClusterConfig, ca_public: bytes, *, at_time_ns: int) -> Change:
+def ordered_change(command: bytes, config: ClusterConfig, ca_public: bytes, *, at_time_ns: int) -> ReplicaChange:
     """The change that the CA orders at this time to this epoch.  Raises InvalidMessage."""
-    signed, encoded = order[:ORDER_SIZE], order[ORDER_SIZE:]
-    if not is_given(signed, config.domain, ca_public, Order.CHANGE_REPLICA, at_time_ns=at_time_ns):
+    signed, encoded = command[:COMMAND_SIZE], command[COMMAND_SIZE:]
+    if not is_given(signed, config.domain, ca_public, CaCommand.CHANGE_REPLICA, at_time_ns=at_time_ns):
         raise InvalidMessage("no order of the cluster's CA to this epoch, or its time is over")
-    change = Change.decode(encoded)
+    change = ReplicaChange.decode(encoded)
     if named_in(signed) != change.digest:
         raise InvalidMessage("the CA ordered another change")
     change.apply(config.replicas)
     return change
 
 
-def make_link(certificate: CheckpointCertificate, state: MerkleTrie) -> bytes:
-    """The link to the next epoch, from the last checkpoint of this one."""
+def make_epoch_proof(certificate: CheckpointCertificate, state: MerkleTrie) -> bytes:
+    """The proof to the next epoch, from the last checkpoint of this one."""
     return pack((encode_checkpoints(signed_checkpoints(certificate)), pack(state.prove(_RECORD).nodes)))
 
 
-def certificate_in(link: bytes, config: ClusterConfig) -> CheckpointCertificate:
-    """The last checkpoint of the epoch in `config`, from a link that `Epochs.follow` took."""
+def certificate_in(proof: bytes, config: ClusterConfig) -> CheckpointCertificate:
+    """The last checkpoint of the epoch in `config`, from a proof that `Epochs.follow` took."""
     limits = Limits.of(config.parameters)
-    checkpoints, _ = flat_items(link, "link", at_least=2, at_most=2)
+    checkpoints, _ = flat_items(proof, "proof", at_least=2, at_most=2)
     return CheckpointCertificate(
         tuple(
             [
@@ -152,7 +152,7 @@ class Epochs:
     """All epochs since the one in cluster.toml; the last is the present one, as far as is known here."""
 
     configs: tuple[ClusterConfig, ...]
-    links: tuple[bytes, ...] = ()  # each leads from one to the next
+    proofs: tuple[bytes, ...] = ()  # each leads from one to the next
 
     @property
     def current(self) -> ClusterConfig:
@@ -161,24 +161,24 @@ class Epochs:
     def since(self, epoch: int) -> bytes:
         """Links for somebody who knows this epoch; empty if there are none."""
         first = epoch - self.configs[0].epoch
-        links = self.links[first : first + LINKS_SENT_MAX] if first >= 0 else ()
-        return pack(links) if links else b""
+        proofs = self.proofs[first : first + PROOFS_SENT_MAX] if first >= 0 else ()
+        return pack(proofs) if proofs else b""
 
     def follow(self, encoded: bytes) -> Self:
-        """Go on from the present epoch along links that `since` gave.  Raises VerificationFailed."""
+        """Go on from the present epoch along proofs that `since` gave.  Raises VerificationFailed."""
         try:
-            links = blobs(encoded, "links", at_least=1, at_most=LINKS_SENT_MAX)
+            proofs = blobs(encoded, "proofs", at_least=1, at_most=PROOFS_SENT_MAX)
         except InvalidMessage as error:
-            raise VerificationFailed(f"no links to another epoch: {error}") from error
-        return self.extended(links)
+            raise VerificationFailed(f"no proofs to another epoch: {error}") from error
+        return self.extended(proofs)
 
-    def extended(self, links: Sequence[bytes]) -> Self:
-        """Go on along these links.  Raises VerificationFailed."""
+    def extended(self, proofs: Sequence[bytes]) -> Self:
+        """Go on along these proofs.  Raises VerificationFailed."""
         configs = list(self.configs)
         ca_public = _ca_public(configs[0])
-        for link in links:
-            configs.append(_next(configs[-1], link, ca_public))
-        return type(self)(tuple(configs), (*self.links, *links))
+        for proof in proofs:
+            configs.append(_next(configs[-1], proof, ca_public))
+        return type(self)(tuple(configs), (*self.proofs, *proofs))
 
     def find(self, check: Callable[[ClusterConfig], T]) -> T:
         """What `check` returns for the latest epoch in which it holds.  Raises VerificationFailed if there is none."""
@@ -194,22 +194,22 @@ class Epochs:
 
     @classmethod
     def load(cls, config: ClusterConfig, store: Path) -> Self:
-        """Go on from `config` along the links in the file `store`, if it is there.
+        """Go on from `config` along the proofs in the file `store`, if it is there.
 
         Raises VerificationFailed, or OSError if it cannot be read.
         """
         first = cls((config,))
         try:
-            links = blobs(_KIND.unwrap(_KIND.read(store)), "links", at_least=0, at_most=_LINKS_MAX)
+            proofs = blobs(_KIND.unwrap(_KIND.read(store)), "proofs", at_least=0, at_most=_PROOFS_MAX)
         except FileNotFoundError:
             return first
         except InvalidMessage as error:
             raise VerificationFailed(f"{store}: {error}") from error
-        return first.extended(links)
+        return first.extended(proofs)
 
     def save(self, store: Path) -> None:
-        """Write the links to a file, whole and durable or not at all.  Raises OSError."""
-        save_whole(store, _KIND.wrap(pack(self.links)))
+        """Write the proofs to a file, whole and durable or not at all.  Raises OSError."""
+        save_whole(store, _KIND.wrap(pack(self.proofs)))
 
 
 def load_epochs(path: Path) -> Epochs:
@@ -267,21 +267,21 @@ def keys_of(kind: Kind, cluster: ClusterConfig | Epochs | str | Path, *, named: 
 
 
 def store_beside(path: Path) -> Path:
-    """Where the links are that belong to this cluster.toml, or to the one in this directory."""
+    """Where the proofs are that belong to this cluster.toml, or to the one in this directory."""
     return (path / FILE_NAME if path.is_dir() else path).with_suffix(SUFFIX)
 
 
-def _next(config: ClusterConfig, link: bytes, ca_public: bytes) -> ClusterConfig:
-    """The epoch to which the link leads from this one.  Raises VerificationFailed."""
+def _next(config: ClusterConfig, proof: bytes, ca_public: bytes) -> ClusterConfig:
+    """The epoch to which the proof leads from this one.  Raises VerificationFailed."""
     try:
-        checkpoints, nodes = flat_items(blob(link, "link", LINK_BYTES_MAX), "link", at_least=2, at_most=2)
+        checkpoints, nodes = flat_items(blob(proof, "proof", PROOF_BYTES_MAX), "proof", at_least=2, at_most=2)
         seq, root, _ = verify_certificate(decode_checkpoints(checkpoints), config)
         record = held(root, _RECORD, decode_nodes(nodes))
         if record is None or record[: SEQ.size] != SEQ.pack(seq):
             raise VerificationFailed(f"epoch {config.epoch} goes on after checkpoint {seq}")
         change = ordered_change(record[SEQ.size :], config, ca_public, at_time_ns=0)
     except InvalidMessage as error:
-        raise VerificationFailed(f"no link from epoch {config.epoch} to the next: {error}") from error
+        raise VerificationFailed(f"no proof from epoch {config.epoch} to the next: {error}") from error
     replicas = change.apply(config.replicas)
     is_moved = change.entry is not None and change.entry.public_key in config.replica_keys
     begins = Beginning(seq, root, change.view, None if is_moved else change.replica)

@@ -35,7 +35,7 @@ _BEGINNING: Final = _KIND.wrap(b"")[: 1 + 1 + len(_KIND.magic)]  # one byte each
 
 
 @dataclass(frozen=True, slots=True)
-class Proven:
+class ProvenState:
     """The content of a verified proof."""
 
     cluster: str
@@ -111,7 +111,7 @@ class StateProof:
 
     # --- proof
 
-    def verify(self, cluster: ClusterConfig | Epochs | str | Path) -> Proven:
+    def verify(self, cluster: ClusterConfig | Epochs | str | Path) -> ProvenState:
         """Verify the proof with the public keys in ``cluster`` (its cluster.toml, or the directory).
 
         Raises VerificationFailed with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
@@ -122,7 +122,7 @@ class StateProof:
         time = held(root, _CLOCK, self.clock)
         if time is None or len(time) != _TIME_BYTES:
             raise VerificationFailed("the certified state has no agreed time")
-        return Proven(config.cluster, config.epoch, self.key, value, seq, int.from_bytes(time, "big"), signers)
+        return ProvenState(config.cluster, config.epoch, self.key, value, seq, int.from_bytes(time, "big"), signers)
 
 
 def is_state_proof(path: Path) -> bool:

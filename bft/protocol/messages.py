@@ -1,8 +1,8 @@
 """The protocol's messages, one frozen type each (Castro & Liskov, OSDI'99 §4, TOCS'02 §2-4).
 
-A statement that a replica or client signs travels as ``Authenticated[T]``.  Messages without a signature
-(``Proposal``, ``Status``, ``Fetch*`` and their answers, ``Reply``) are trusted only as far as the link they came on
-and the signed statements inside them.  Views, sequence numbers and times are unsigned 64-bit integers.
+A statement that a replica or client signs travels as ``Authenticated[T]``.  Messages without a signature (``Proposal``,
+``Status``, ``Fetch*`` and their answers, ``Reply``) are trusted only as far as the connection they came on and the
+signed statements inside them.  Views, sequence numbers and times are unsigned 64-bit integers.
 
 Messages are trees, so the garbage collector need not look at them (``gc=False``).
 """
@@ -286,9 +286,10 @@ class Evidence(Struct, frozen=True, gc=False):
 
 
 class Status(Struct, frozen=True, gc=False):
-    """STATUS: where the sender stands.  TOCS'02 §4.6 (retransmission by status messages)
+    """STATUS: where the sender stands. TOCS'02 §4.6 (retransmission by status messages)
 
-    Deviation (TOCS'02 §4.6): not signed.  It only asks for retransmissions to its sender, whom the link authenticates.
+    Deviation (TOCS'02 §4.6): not signed.  It only asks for retransmissions to its sender, whom the connection
+    authenticates.
     """
 
     view: View
@@ -347,7 +348,7 @@ class StateChunk(Struct, frozen=True, gc=False):
 class QueryStable(Struct, frozen=True, gc=False):
     """QUERY-STABLE: a replica that restarted asks what it said before, and says how long it stays silent.
 
-    TOCS'02 §4.3.2 (estimation of H_M).  Deviation: not signed; the link vouches for the asker, the nonce for the
+    TOCS'02 §4.3.2 (estimation of H_M).  Deviation: not signed; the connection vouches for the asker, the nonce for the
     answer.
     """
 

@@ -24,7 +24,7 @@ ORIGIN = Beginning()  # of a new cluster
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Parameters:
-    """Sizes, limits and time-outs of the protocol; times in nanoseconds.  Raises ValueError when they cannot work."""
+    """Sizes, limits and timeouts of the protocol; times in nanoseconds.  Raises ValueError when they cannot work."""
 
     n: int  # replicas
     begins: Beginning = ORIGIN
@@ -38,7 +38,7 @@ class Parameters:
 
     pending_requests_max: int = 16_384  # heard of and not executed
     pending_bytes_max: int = 64 << 20
-    pending_per_origin_max: int = 4_096  # from one client's link, or relayed by one replica
+    pending_per_origin_max: int = 4_096  # from one client's connection, or relayed by one replica
     pending_bytes_per_origin_max: int = 8 << 20
     result_bytes_max: int = 1 << 20  # once a request's results exceed it, its further operations are not executed
     batch_result_bytes_max: int = 4 << 20  # once those of a batch exceed it, its further requests wait for another
@@ -56,7 +56,7 @@ class Parameters:
 
     request_timeout_ns: int = 2 * SECOND  # from hearing of a request to its execution
     view_change_timeout_ns: int = 2 * SECOND  # from a quorum of VIEW-CHANGEs to the NEW-VIEW
-    timeout_doublings_max: int = 6  # both time-outs double for each failed attempt, up to this often
+    timeout_doublings_max: int = 6  # both timeouts double for each failed attempt, up to this often
     status_interval_ns: int = 200 * MS  # while something is pending
     idle_status_interval_ns: int = 1 * SECOND
     rejoin_interval_ns: int = 600 * SECOND  # between two favours to a peer that says it lost its disk

@@ -22,15 +22,15 @@ from typing import Final, TypeAlias
 
 from bft.protocol.messages import ClientKey
 
-Party: TypeAlias = str | ClientKey  # what has a part of its own, such as a client's certified name
+Tenant: TypeAlias = str | ClientKey  # what has a part of its own, such as a client's certified name
 # All clients without a session together.  A faulty replica relays requests under as many keys as it likes, and if each
 # had a part, all others would rest nearly all the time.
-NAMELESS: Final = ""
+ANONYMOUS: Final = ""
 
 WINDOW_NS: Final = 250_000_000
-# Shorter than any time-out: what a resting client asked for is still executed before somebody suspects the primary.
-REST_MAX_NS: Final = 200_000_000
-DEAR_REST_MAX_NS: Final = 400_000_000  # after a dear request
+# Shorter than any timeout: what a throttled client asked for is still executed before somebody suspects the primary.
+THROTTLE_MAX_NS: Final = 200_000_000
+EXPENSIVE_THROTTLE_MAX_NS: Final = 400_000_000  # after a dear request
 QUIET_NS: Final = 30_000_000  # by then a busy client has asked for the next thing
 _LATELY_NS: Final = 500_000_000
 
@@ -38,20 +38,20 @@ _LATELY_NS: Final = 500_000_000
 class FairShare:
     """Of one replica's time.  All times are monotonic, in nanoseconds."""
 
-    def __init__(self, waiting: Collection[Party] = ()) -> None:
+    def __init__(self, waiting: Collection[Tenant] = ()) -> None:
         """``waiting``: the clients whose requests are not executed yet, at any time."""
         self._waiting = waiting
-        self._latest: Party = ""  # the client that asked last
+        self._latest: Tenant = ""  # the client that asked last
         self._latest_ns = self._others_ns = 0  # when it did, and when any other client did
         self._began_ns = 0  # the current window
-        self._took_ns: dict[Party, int] = {}  # each client, in the current window
-        self._before_ns: dict[Party, int] = {}  # and in the window before
-        self._served: set[Party] = set()  # in one of these two
+        self._took_ns: dict[Tenant, int] = {}  # each client, in the current window
+        self._before_ns: dict[Tenant, int] = {}  # and in the window before
+        self._served: set[Tenant] = set()  # in one of these two
         self._total_ns = self._total_before_ns = 0  # of all clients
-        self._rests_until_ns: dict[Party, int] = {}
-        self._delays_since_ns: dict[Party, int] = {}  # a dear request that was executed and not charged yet
+        self._throttled_until_ns: dict[Tenant, int] = {}
+        self._delays_since_ns: dict[Tenant, int] = {}  # a dear request that was executed and not charged yet
 
-    def charge(self, client: Party, took_ns: int, *, now_ns: int, asked: bool = True) -> None:
+    def charge(self, client: Tenant, took_ns: int, *, now_ns: int, asked: bool = True) -> None:
         """Serving the client took so long.  It rests if it has more than its part and others want theirs.
 
         ``asked``: it asked for this or got an answer just now, so that it may soon ask for more.  A watch that is told
@@ -65,23 +65,23 @@ class FairShare:
         if not self._takes_more_than_its_part(client, max(took_ns, delay_ns), now_ns):
             return
         clients = self._clients
-        rested_until_ns = self._rests_until_ns.get(client, 0)
-        until_ns = max(now_ns, rested_until_ns) + 3 * took_ns * (clients - 1)
-        self._rests_until_ns[client] = max(
-            rested_until_ns,
-            min(until_ns, now_ns + REST_MAX_NS),
-            now_ns + min(delay_ns * clients, DEAR_REST_MAX_NS),
+        was_throttled_until_ns = self._throttled_until_ns.get(client, 0)
+        until_ns = max(now_ns, was_throttled_until_ns) + 3 * took_ns * (clients - 1)
+        self._throttled_until_ns[client] = max(
+            was_throttled_until_ns,
+            min(until_ns, now_ns + THROTTLE_MAX_NS),
+            now_ns + min(delay_ns * clients, EXPENSIVE_THROTTLE_MAX_NS),
         )
 
-    def delayed_others(self, client: Party, *, since_ns: int) -> None:
+    def delayed_others(self, client: Tenant, *, since_ns: int) -> None:
         """Everybody waited for a dear request of this client, from then until the next charge, which is for it.
 
         If others want their part, the client now waits longer than they did.  The time that this replica measures for
-        itself would not do: it leaves out how long peers, links and disks were busy.
+        itself would not do: it leaves out how long peers, connections and disks were busy.
         """
         self._delays_since_ns[client] = since_ns
 
-    def _takes_more_than_its_part(self, client: Party, took_ns: int, now_ns: int) -> bool:
+    def _takes_more_than_its_part(self, client: Tenant, took_ns: int, now_ns: int) -> bool:
         """Count the time; True if others want theirs, and this client has a quarter more than its part."""
         self._turn_over(now_ns)
         self._served.add(client)
@@ -103,24 +103,24 @@ class FairShare:
         most = max(len(self._took_ns), len(self._before_ns), len(self._waiting))
         return most if most > 1 else len(self._served.union(self._waiting))
 
-    def resting(self, now_ns: int) -> dict[Party, int]:
+    def throttled(self, now_ns: int) -> dict[Tenant, int]:
         """The clients that rest, and until when."""
-        if not self._rests_until_ns:
+        if not self._throttled_until_ns:
             return {}
-        resting = {client: self.rests_until_ns(client) for client in self._rests_until_ns}
-        return {client: until_ns for client, until_ns in resting.items() if until_ns > now_ns}
+        throttled = {client: self.throttled_until_ns(client) for client in self._throttled_until_ns}
+        return {client: until_ns for client, until_ns in throttled.items() if until_ns > now_ns}
 
-    def rests_until_ns(self, client: Party) -> int:
+    def throttled_until_ns(self, client: Tenant) -> int:
         """When the client may be served again, unless others ask meanwhile; in the past if it may be now."""
-        until_ns = self._rests_until_ns.get(client, 0)
+        until_ns = self._throttled_until_ns.get(client, 0)
         if len(self._waiting) > (client in self._waiting):
             return until_ns
         others_ns = self._others_ns if client == self._latest else self._latest_ns
         return min(until_ns, others_ns + QUIET_NS)
 
-    def may_rest_elsewhere(self, client: Party, now_ns: int) -> bool:
+    def may_be_throttled_elsewhere(self, client: Tenant, now_ns: int) -> bool:
         """Whether another replica, which was busy at other times, may let the client rest now."""
-        return client in self._rests_until_ns and now_ns < self._rests_until_ns[client] + _LATELY_NS
+        return client in self._throttled_until_ns and now_ns < self._throttled_until_ns[client] + _LATELY_NS
 
     def _turn_over(self, now_ns: int) -> None:
         if now_ns < self._began_ns + WINDOW_NS:
@@ -132,4 +132,6 @@ class FairShare:
         self._served = set(self._before_ns)
         self._began_ns = now_ns
         lately_ns = now_ns - _LATELY_NS
-        self._rests_until_ns = {client: until for client, until in self._rests_until_ns.items() if until > lately_ns}
+        self._throttled_until_ns = {
+            client: until for client, until in self._throttled_until_ns.items() if until > lately_ns
+        }

@@ -12,18 +12,18 @@ from msgspec import Struct
 
 from bft.protocol.messages import Authenticated, ClientKey, ReplicaId, Request, RequestId, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.scheduling.fair_share import NAMELESS, FairShare, Party
+from bft.scheduling.fair_share import ANONYMOUS, FairShare, Tenant
 
-Origin: TypeAlias = ClientKey | ReplicaId | None  # the link on which a request came; None: an accepted proposal
+Origin: TypeAlias = ClientKey | ReplicaId | None  # the connection on which a request came; None: an accepted proposal
 
 _JUDGED = 64  # how many of the oldest unproposed requests are judged; as many are relayed
 # A client with so many bytes in proposals waits for their execution while others want their share.  Otherwise a batch
 # full of the dearest requests would make everybody wait.
 _IN_FLIGHT_MAX = 1 << 18
 _OWED_MAX = 32 << 20  # bytes of one client: what the primary works off before any backup loses patience
-_DEAR = 1 << 16  # bytes of results, or work that took as long
-_DEAREST = 1 << 20  # the rest after a request has a bound, so what it costs beyond this makes no difference
-_DEAR_KEPT = 256  # clients with dear requests; those that have left go first
+_EXPENSIVE = 1 << 16  # bytes of results, or work that took as long
+_COST_MAX = 1 << 20  # the rest after a request has a bound, so what it costs beyond this makes no difference
+_EXPENSIVE_KEPT = 256  # clients with dear requests; those that have left go first
 _MAY_UPGRADE = (RequestKind.UPGRADE, RequestKind.PROPOSAL)
 _OPERATION_BYTES = 1000  # to execute an operation takes as long as to store so many bytes
 
@@ -46,7 +46,7 @@ class PoolVerdict(Enum):
 class RoundRobin:
     """Request ids in one queue for each origin, served in turn: a busy origin waits behind itself alone.
 
-    Deviation (§4.2 does not say): requests of one link keep their order, those of different links do not.
+    Deviation (§4.2 does not say): requests of one connection keep their order, those of different connections do not.
     """
 
     def __init__(self) -> None:
@@ -99,11 +99,11 @@ class RoundRobin:
 class Account(Struct, gc=False):
     """The pending requests of one client, in sum; sizes as in ``PendingRequest``."""
 
-    party: Party
+    tenant: Tenant
     owed: int = 0  # size of all; the account is closed at 0
     in_flight: int = 0  # size of those in proposals
     unproposed: int = 0  # how many are in none
-    dear_since_ns: int | None = None  # since when ``in_flight`` is as much as a client may have
+    expensive_since_ns: int | None = None  # since when ``in_flight`` is as much as a client may have
 
 
 class PendingRequest(Struct, gc=False):
@@ -120,10 +120,10 @@ class PendingRequest(Struct, gc=False):
     held_against: bool = False  # the primary already has been blamed for this one
     queued: tuple[Origin, ...] = ()  # in whose turns it may be proposed, while it is not
     in_flight: int = 0  # its size while it is in a proposal
-    brought_by: tuple[Origin, ...] = ()  # the links on which it came
+    brought_by: tuple[Origin, ...] = ()  # the connections on which it came
 
 
-class PendingRequests:
+class RequestPool:
     """Bounded in count, in bytes and for each origin; one request for each id (client, session, number).
 
     No client can crowd out another.  When all places are taken, the origin that holds most gives one up, and requests
@@ -136,19 +136,19 @@ class PendingRequests:
     its client asks again.
     """
 
-    def __init__(self, parameters: Parameters, clock: MonotonicClock, party_of: Callable[[ClientKey], Party]) -> None:
+    def __init__(self, parameters: Parameters, clock: MonotonicClock, tenant_of: Callable[[ClientKey], Tenant]) -> None:
         self._clock = clock
-        self._party_of = party_of
+        self._tenant_of = tenant_of
         self._parameters = parameters
         self._by_id: OrderedDict[RequestId, PendingRequest] = OrderedDict()  # in order of hearing
         self._unproposed: OrderedDict[RequestId, None] = OrderedDict()  # in order of hearing
         self._turns = RoundRobin()  # the unproposed ones, in the order of proposing
         self._brought = RoundRobin()  # the unproposed ones, each under the origin that brought it
         self._bytes = 0
-        self._of_origin: dict[Origin, list[int]] = {}  # [requests, bytes] that each link brought
-        self._accounts: dict[Party, Account] = {}  # of the clients that have a pending request
+        self._of_origin: dict[Origin, list[int]] = {}  # [requests, bytes] that each connection brought
+        self._accounts: dict[Tenant, Account] = {}  # of the clients that have a pending request
         # What a client's latest requests cost beyond their size; the client that had a dear one last comes last.
-        self._costs: OrderedDict[Party, int] = OrderedDict()
+        self._costs: OrderedDict[Tenant, int] = OrderedDict()
         self.shares = FairShare(self._accounts)  # the shell charges each client for the time that it takes
         self._view_since_ns = -1  # when the view began, monotonic
         self.oldest_since_ns = 0  # when the present oldest request became the oldest, monotonic
@@ -173,8 +173,8 @@ class PendingRequests:
                 return PoolVerdict.REPEATED
             known.brought_by += (origin,)
             return PoolVerdict.ACCEPTED
-        party = self._party_of(request.message.client)
-        is_too_much = party != NAMELESS and self._owes_too_much(party, _size(request))
+        tenant = self._tenant_of(request.message.client)
+        is_too_much = tenant != ANONYMOUS and self._owes_too_much(tenant, _size(request))
         if is_too_much or not self._make_room(len(request.payload), origin):
             return PoolVerdict.OVERLOADED
         self._insert(request, request_id, origin=origin, proposed=False).brought_by = (origin,)
@@ -191,15 +191,15 @@ class PendingRequests:
                 self._set_proposed(entry)
             self._mark_in_flight(entry)
 
-    def _owes_too_much(self, party: Party, size: int) -> bool:
+    def _owes_too_much(self, tenant: Tenant, size: int) -> bool:
         """Whether the primary could not work off all that this client asks for before a backup loses patience.
 
         Beside others a client rests after each dear request, so it may not have many of them waiting.
         """
-        account = self._account_of(party)
+        account = self._account_of(tenant)
         owed = account.owed + size
-        if party in self._costs and self.shares.is_contended:
-            owed += account.unproposed * min(self._costs[party], _DEAREST)
+        if tenant in self._costs and self.shares.is_contended:
+            owed += account.unproposed * min(self._costs[tenant], _COST_MAX)
         return owed > _OWED_MAX
 
     def _make_room(self, size: int, origin: Origin) -> bool:
@@ -247,21 +247,21 @@ class PendingRequests:
     @property
     def ready_count(self) -> int:
         """How many requests may be proposed now."""
-        return len(self._unproposed) - sum(self._account_of(party).unproposed for party in self._held_back())
+        return len(self._unproposed) - sum(self._account_of(tenant).unproposed for tenant in self._held_back())
 
     @property
     def ready_ns(self) -> int | None:
         """When the first client that rests may be served again; None if no request waits for that."""
-        resting = self.shares.resting(self._clock.now_ns)
-        waiting = [until_ns for party, until_ns in resting.items() if self._account_of(party).unproposed]
+        throttled = self.shares.throttled(self._clock.now_ns)
+        waiting = [until_ns for tenant, until_ns in throttled.items() if self._account_of(tenant).unproposed]
         return min(waiting, default=None)
 
-    def _held_back(self) -> set[Party]:
+    def _held_back(self) -> set[Tenant]:
         """The clients whose requests wait though there is room, because others want their share."""
         if not self.shares.is_contended:
             return set()
-        full = [party for party, account in self._accounts.items() if account.in_flight >= _IN_FLIGHT_MAX]
-        return {*self.shares.resting(self._clock.now_ns), *full}
+        full = [tenant for tenant, account in self._accounts.items() if account.in_flight >= _IN_FLIGHT_MAX]
+        return {*self.shares.throttled(self._clock.now_ns), *full}
 
     def take(self) -> tuple[Authenticated[Request], ...]:
         """Unproposed requests, one of each origin in turn, up to the limits of a batch; they now count as proposed."""
@@ -270,7 +270,7 @@ class PendingRequests:
         held_back = self._held_back()
 
         def has_to_wait(request_id: RequestId) -> bool:
-            return self._by_id[request_id].account.party in held_back
+            return self._by_id[request_id].account.tenant in held_back
 
         while (following := self._turns.next(has_to_wait if held_back else None)) is not None:
             origin, request_id = following
@@ -283,7 +283,7 @@ class PendingRequests:
             taken.append(entry.request)
             self._mark_in_flight(entry)
             if entry.account.in_flight >= _IN_FLIGHT_MAX and self.shares.is_contended:
-                held_back.add(entry.account.party)
+                held_back.add(entry.account.tenant)
         return tuple(taken)
 
     # --- letting go
@@ -302,7 +302,7 @@ class PendingRequests:
             account, length = gone.account, len(gone.request.payload)
             account.owed -= gone.size
             if not account.owed:
-                del self._accounts[account.party]
+                del self._accounts[account.tenant]
             self._bytes -= length
             share = self._of_origin[gone.origin]
             share[0] -= 1
@@ -318,7 +318,7 @@ class PendingRequests:
         The others lead the next batch.
         """
         self.remove(*[request.message.id for request in requests[: len(costs)]])
-        if self._costs or max(costs, default=0) > _DEAR:
+        if self._costs or max(costs, default=0) > _EXPENSIVE:
             for request, cost in zip(requests, costs, strict=False):
                 self.note_cost(request.message.client, cost)
         if len(costs) < len(requests):
@@ -329,11 +329,11 @@ class PendingRequests:
 
         A client that sends dear and cheap ones in turn gains nothing.
         """
-        party = self._party_of(client)
-        expected = max(cost, self._costs.pop(party, 0) // 2)
-        if expected > _DEAR:
-            self._costs[party] = expected
-            if len(self._costs) > _DEAR_KEPT:
+        tenant = self._tenant_of(client)
+        expected = max(cost, self._costs.pop(tenant, 0) // 2)
+        if expected > _EXPENSIVE:
+            self._costs[tenant] = expected
+            if len(self._costs) > _EXPENSIVE_KEPT:
                 self._costs.popitem(last=False)
 
     def put_back(self, requests: Sequence[Authenticated[Request]]) -> None:
@@ -416,9 +416,9 @@ class PendingRequests:
 
     def _may_be_held_back(self, account: Account) -> bool:
         """The primary may let this client wait for others, so its requests say nothing about the primary."""
-        may_rest = self.shares.may_rest_elsewhere(account.party, self._clock.now_ns)
-        is_dear = account.party in self._costs or account.owed >= _IN_FLIGHT_MAX
-        return may_rest or (is_dear and self.shares.is_contended)
+        may_be_throttled = self.shares.may_be_throttled_elsewhere(account.tenant, self._clock.now_ns)
+        is_expensive = account.tenant in self._costs or account.owed >= _IN_FLIGHT_MAX
+        return may_be_throttled or (is_expensive and self.shares.is_contended)
 
     @property
     def oldest_may_wait(self) -> bool:
@@ -469,27 +469,27 @@ class PendingRequests:
 
     # --- inner workings
 
-    def _account_of(self, party: Party) -> Account:
+    def _account_of(self, tenant: Tenant) -> Account:
         """An empty account if the client has no pending request."""
-        return self._accounts.get(party) or Account(party)
+        return self._accounts.get(tenant) or Account(tenant)
 
     def _mark_in_flight(self, entry: PendingRequest) -> None:
         """It is in a proposal.  Backups note that too, so that they know which clients the primary lets rest."""
         account = entry.account
-        if not entry.in_flight and account.party != NAMELESS:  # without a session no request is dear, however long
-            entry.in_flight = entry.size + self._costs.get(account.party, 0)
+        if not entry.in_flight and account.tenant != ANONYMOUS:  # without a session no request is dear, however long
+            entry.in_flight = entry.size + self._costs.get(account.tenant, 0)
             account.in_flight += entry.in_flight
-            if account.in_flight >= _IN_FLIGHT_MAX and account.dear_since_ns is None:
-                account.dear_since_ns = self._clock.now_ns
+            if account.in_flight >= _IN_FLIGHT_MAX and account.expensive_since_ns is None:
+                account.expensive_since_ns = self._clock.now_ns
 
     def _clear_in_flight(self, entry: PendingRequest) -> None:
         """It is in no proposal any more."""
         account = entry.account
         account.in_flight -= entry.in_flight
         entry.in_flight = 0
-        if account.dear_since_ns is not None and account.in_flight < _IN_FLIGHT_MAX:
-            self.shares.delayed_others(account.party, since_ns=account.dear_since_ns)
-            account.dear_since_ns = None
+        if account.expensive_since_ns is not None and account.in_flight < _IN_FLIGHT_MAX:
+            self.shares.delayed_others(account.tenant, since_ns=account.expensive_since_ns)
+            account.expensive_since_ns = None
 
     def _set_proposed(self, entry: PendingRequest) -> None:
         if entry.proposed:
@@ -517,8 +517,8 @@ class PendingRequests:
     ) -> PendingRequest:
         if not self._by_id:
             self.oldest_since_ns = self._clock.now_ns
-        party = self._party_of(request.message.client)
-        account = self._accounts.get(party) or self._accounts.setdefault(party, Account(party))
+        tenant = self._tenant_of(request.message.client)
+        account = self._accounts.get(tenant) or self._accounts.setdefault(tenant, Account(tenant))
         entry = PendingRequest(request, request_id, _size(request), self._clock.now_ns, origin, account, proposed)
         self._by_id[request_id] = entry
         if not proposed:

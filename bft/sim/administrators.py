@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.administrators import Administrators, decode, encode_admission
-from bft.governance.pending_commands import Proposal, decode_proposals, encode_decision
+from bft.governance.pending_commands import PendingCommand, decode_proposals, encode_decision
 from bft.protocol.messages import Authenticated, Batch, ClientKey, Digest, Request, RequestKind, Seq
 from bft.service.results import Ok, decode_result
 from bft.sim.scheduler import SECOND
@@ -50,8 +50,8 @@ class Decider:
             return encode_decision("approve", self._waiting.pop())
         if chance.random() < 0.4:
             return encode_decision("show")
-        kind, order = chance.choice(((RequestKind.RIGHTS, rights), (RequestKind.ADMISSION, self._admission())))
-        return encode_decision("propose", int(kind), order, _VALID_NS)
+        kind, command = chance.choice(((RequestKind.RIGHTS, rights), (RequestKind.ADMISSION, self._admission())))
+        return encode_decision("propose", int(kind), command, _VALID_NS)
 
     def _admission(self) -> bytes:
         chance = self.random
@@ -74,7 +74,7 @@ class Decider:
             time_ns, _, found = decode_proposals(answer.value)
             self._waiting = [proposal.digest for proposal in found if self._likes(proposal, time_ns)]
 
-    def _likes(self, proposal: Proposal, time_ns: int) -> bool:
+    def _likes(self, proposal: PendingCommand, time_ns: int) -> bool:
         return proposal.is_open(time_ns) and proposal.proposer in self._friends and self._name not in proposal.approvals
 
 
@@ -100,8 +100,8 @@ class Decisions:
 
     def _note(self, request: Authenticated[Request]) -> None:
         match decode(request.message.operations[0]):  # a hostile client may have sent anything
-            case ["propose", int(kind), bytes(order), _]:
-                self._proposed[kind, order].add(request.message.client)
+            case ["propose", int(kind), bytes(command), _]:
+                self._proposed[kind, command].add(request.message.client)
             case ["approve", bytes(digest)]:
                 self._approved[digest].add(request.message.client)
 
@@ -117,12 +117,12 @@ class Decisions:
         if ruled == self._ruled:
             return None
         records = [record for _, record in state.records.items(SystemRecord.PENDING_COMMAND)]
-        done = [proposal for proposal in map(Proposal.decode, records) if proposal.outcome == b"\0"]
+        done = [proposal for proposal in map(PendingCommand.decode, records) if proposal.outcome == b"\0"]
         fresh = [proposal for proposal in done if proposal.digest not in self._judged]
         if self._ruled is not None and not fresh:
             return "rights or administrators changed, and nobody had approved it"
         for proposal in fresh:
-            signers = self._proposed[proposal.kind, proposal.order] | self._approved[proposal.digest]
+            signers = self._proposed[proposal.kind, proposal.command] | self._approved[proposal.digest]
             if len(signers) < self._least:
                 return f"{len(signers)} administrators signed what was carried out, and it takes {self._least}"
             self._judged.add(proposal.digest)

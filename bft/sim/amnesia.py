@@ -21,7 +21,7 @@ class Loss:
     told: bool  # the replica knows of its loss, because it finds neither log nor marker
 
 
-class Amnesia:
+class AmnesiaTracker:
     """The simulator's own knowledge, which no replica has."""
 
     def __init__(self, said: Contradictions, n: int) -> None:
@@ -66,7 +66,7 @@ class Amnesia:
         """Replicas that count as faulty: some statement that they lost still matters, or they are silent."""
         for replica, loss in list(self._losses.items()):
             core = hosts[replica].core
-            if core is not None and not core.silence and core.stable.seq >= loss.seq and core.view > loss.view:
+            if core is not None and not core.recovery_state and core.stable.seq >= loss.seq and core.view > loss.view:
                 del self._losses[replica]
         return set(self._losses)
 
@@ -96,13 +96,13 @@ class Amnesia:
         self._heard[host.id].clear()
         self._shown.discard(host.id)
 
-    def on_speaking(self, host: Host, *, was_silenced: bool) -> bool:
+    def on_speaking(self, host: Host, *, was_amnesiac: bool) -> bool:
         """The replica signs again; False if a peer showed it what it lost, and it was not silenced.
 
         A replica that no peer told may contradict what it lost, and be accused of it.  So may one that was told in an
         earlier life: after another restart it cannot tell what it learned then from what it knew.
         """
         began = self._unaware.pop(host.id, None)
-        excused = began is not None and not was_silenced
-        self._said.speak(host.id, excused=excused)
+        excused = began is not None and not was_amnesiac
+        self._said.resume_signing(host.id, excused=excused)
         return not excused or host.id not in self._shown or host.incarnation != began

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Protocol
 
-from bft.governance.access_control import encode_order
+from bft.governance.access_control import encode_access_command
 from bft.governance.administrators import encode_admission
 from bft.governance.pending_commands import encode_decision
 from bft.protocol.messages import Authenticated, ClientKey, ReplicaId, Request, RequestKind, SessionId
@@ -253,7 +253,7 @@ def _seize(every_ms: int = 100) -> ClientBehaviour:
         kind, order = context.random.choice(
             (
                 (RequestKind.ADMISSION, mine),
-                (RequestKind.RIGHTS, encode_order("add-role", "hostile")),
+                (RequestKind.RIGHTS, encode_access_command("add-role", "hostile")),
                 (RequestKind.PROPOSAL, encode_decision("propose", int(RequestKind.ADMISSION), mine, MS * 10**4)),
                 *[(RequestKind.PROPOSAL, operation) for operation in overheard[-3:]],
             )

@@ -11,6 +11,7 @@ from typing import Any, NoReturn
 
 from bft.core.effects import (
     Accepted,
+    AmnesiaDetected,
     BecameStable,
     CannotRepair,
     CatchingUp,
@@ -21,7 +22,6 @@ from bft.core.effects import (
     EnteredView,
     EvidenceFound,
     Executed,
-    FellSilent,
     Fetched,
     LeftView,
     Prepared,
@@ -55,7 +55,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Beginning
 from bft.sim.administrators import Decisions
-from bft.sim.amnesia import Amnesia
+from bft.sim.amnesia import AmnesiaTracker
 from bft.sim.certificates import Certificates
 from bft.sim.contradictions import Contradictions, contradict
 from bft.sim.coverage import Coverage
@@ -104,7 +104,7 @@ class Checker(Observer):
         self._position = [0] * n  # last executed of each replica
         self._view = [0] * n
         self._said = Contradictions(n)
-        self.amnesia = Amnesia(self._said, n)
+        self.amnesia = AmnesiaTracker(self._said, n)
         self._doubtful: list[str] = []  # right only if the replica turns out to be excused
         parameters = options.parameters
         self._decisions = Decisions(options.administrators) if options.administrators else None
@@ -126,7 +126,7 @@ class Checker(Observer):
             CannotRepair: lambda host, effect: self._fail(f"replica {host.id} cannot repair its state at {effect.seq}"),
             Rejected: self._on_rejected,
             ViewChangeStarted: self._on_view_change_started,
-            FellSilent: self._on_fell_silent,
+            AmnesiaDetected: self._on_amnesia_detected,
             Rejoined: self._on_rejoined,
             CatchingUp: lambda _, effect: self.coverage.on_effect(effect),
         }
@@ -407,7 +407,7 @@ class Checker(Observer):
         if joined and not any(self._view[host.id] < view and effect.view <= view + self._options.n for view in left):
             self._fail(f"replica {host.id} joined the change to view {effect.view} that no correct replica wants")
 
-    def _on_fell_silent(self, host: Host, effect: FellSilent) -> None:
+    def _on_amnesia_detected(self, host: Host, effect: AmnesiaDetected) -> None:
         """Check that no lie silences a replica whose disk holds all that it said."""
         if host.id not in self.amnesia.ever:
             self._fail(f"replica {host.id} lost nothing and fell silent")
@@ -431,7 +431,7 @@ class Checker(Observer):
         self._doubtful.clear()
 
     def _on_rejoined(self, host: Host, effect: Rejoined) -> None:
-        if not self.amnesia.on_speaking(host, was_silenced=effect.was_silenced):
+        if not self.amnesia.on_speaking(host, was_amnesiac=effect.was_amnesiac):
             self._fail(f"replica {host.id} was shown what it lost, and speaks all the same")
 
     def _check_sizes(self, host: Host, sizes: dict[str, int]) -> None:

@@ -11,7 +11,7 @@ from bft.client.protocol.collector import ReplyCollector, ViewTracker
 from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.client.protocol.session import SessionWindow
 from bft.core.quorum import Quorums
-from bft.governance.access_control import encode_order
+from bft.governance.access_control import encode_access_command
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
@@ -310,7 +310,7 @@ def _order_about_rights(name: str, chance: random.Random) -> bytes:
     start = b"key-%d" % chance.randrange(_KEYS)
     end = chance.choice((start + b"\0", b"key-3", b"key-~", None))
     access = chance.choice(("read", "write", "readwrite"))
-    return encode_order(
+    return encode_access_command(
         *chance.choice(
             (
                 ("enable",),

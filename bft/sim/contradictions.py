@@ -93,7 +93,7 @@ class Contradictions:
         """Whether the signer lost this statement, and no peer that answered could tell."""
         return statement.signature in self.excused[statement.message.replica]
 
-    def speak(self, replica: ReplicaId, *, excused: bool) -> None:
+    def resume_signing(self, replica: ReplicaId, *, excused: bool) -> None:
         """The replica signs again: what it lost no longer matters, or is excused."""
         if excused:
             self.excused[replica] |= self.lost[replica]

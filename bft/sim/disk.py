@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from bft.core.effects import (
     Accepted,
+    Amnesia,
     Asked,
     CheckpointTaken,
     Committed,
@@ -17,8 +18,7 @@ from bft.core.effects import (
     Prepared,
     Proven,
     Record,
-    Silenced,
-    Spoke,
+    SigningResumed,
     Stable,
 )
 from bft.protocol.messages import CheckpointCertificate, Seq
@@ -88,7 +88,7 @@ class Disk:
     @property
     def amnesiac(self) -> bool:
         """Whether a start finds neither log nor marker: a replica that knows that it does not know."""
-        return self._lost and not any(isinstance(record, Silenced | Spoke) for record in self._durable)
+        return self._lost and not any(isinstance(record, Amnesia | SigningResumed) for record in self._durable)
 
     def lose(self) -> None:
         """Everything is gone; to be called while the process is down."""
@@ -128,5 +128,5 @@ def _outlives(record: Record, seq: Seq) -> bool:
             return record.checkpoint.message.seq > seq
         case Stable():
             return record.certificate.seq >= seq
-        case LeftView() | EnteredView() | Proven() | Asked() | Silenced() | Spoke():
+        case LeftView() | EnteredView() | Proven() | Asked() | Amnesia() | SigningResumed():
             return True

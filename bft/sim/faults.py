@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from bft.protocol.messages import ReplicaId
-from bft.sim.amnesia import Amnesia
+from bft.sim.amnesia import AmnesiaTracker
 from bft.sim.disk import DiskCopy
 from bft.sim.hosts import Host
 from bft.sim.network import Address, Network
@@ -54,7 +54,7 @@ class Faults:
         scheduler: Scheduler,
         network: Network,
         hosts: Sequence[Host],
-        amnesia: Amnesia,
+        amnesia: AmnesiaTracker,
         note: Note,
     ) -> None:
         self._options = options

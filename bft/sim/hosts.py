@@ -19,9 +19,9 @@ from bft.core.effects import (
     SaveSnapshot,
     Send,
     SendReply,
-    TruncateLog,
+    TruncateWal,
 )
-from bft.core.events import ClientRequest, Event, Received, Resign, SnapshotSaved, Start, StateDamaged, Tick
+from bft.core.events import ClientRequest, Event, Received, SnapshotSaved, Start, StateDamaged, Tick, TransferLeadership
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.governance.versions import UnknownVersion
@@ -246,7 +246,7 @@ class Host:
 
     def resign(self) -> None:
         """The process will stop soon, as planned."""
-        self._handle(Resign())
+        self._handle(TransferLeadership())
 
     def stop(self) -> None:
         """Crash, and never come back."""
@@ -398,7 +398,7 @@ class Host:
                 case Persist():
                     disk.append(effect.record)
                     is_urgent |= self._parameters.fast_reads or not isinstance(effect.record, Committed)
-                case Send() | Broadcast() | SendReply() | TruncateLog():
+                case Send() | Broadcast() | SendReply() | TruncateWal():
                     held.append(effect)
                 case SaveSnapshot():
                     self._save_snapshot(effect.seq)
@@ -462,7 +462,7 @@ class Host:
                 if isinstance(effect.reply, Reply):
                     self._observer.on_answered(self, effect.reply.outcome.seq)
                 self._carrier.to_client(self.address, effect.client, effect.reply)
-            case TruncateLog():
+            case TruncateWal():
                 self.disk.truncate(effect.seq)
                 self._observer.on_truncated(self, effect.seq)
             case _:

@@ -265,7 +265,7 @@ class Options:
 
     @property
     def parameters(self) -> Parameters:
-        """The replicas' parameters: small windows and short time-outs, so that every edge is met often."""
+        """The replicas' parameters: small windows and short timeouts, so that every edge is met often."""
         return Parameters(
             n=self.n,
             fast_reads=self.fast_reads,

@@ -253,7 +253,7 @@ class Simulation(Carrier):
         self._is_over = True
         for host in self.hosts:
             host.stop()
-        return Simulation(following(self.options, changed, n, begins, chance), before=self).go_on(states)
+        return Simulation(following(self.options, changed, n, begins, chance), before=self).advance_epoch(states)
 
     def _last_state(self) -> tuple[Seq, Digest]:
         """Where the epoch ended: the same place and state at every correct replica."""
@@ -263,7 +263,7 @@ class Simulation(Carrier):
             raise Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
         return found.pop()
 
-    def go_on(self, states: Sequence[dict[Seq, MerkleTrie]]) -> Run:
+    def advance_epoch(self, states: Sequence[dict[Seq, MerkleTrie]]) -> Run:
         """Run an epoch that follows another one, whose replicas left these states."""
         begins = self.options.parameters.begins
         if self._before is not None:
@@ -289,7 +289,7 @@ class Simulation(Carrier):
     def _settled(self) -> bool:
         if not all(client.done for client in self.clients):
             return False
-        if any(host.core.silence or host.core.repairing for host in self.correct if host.core is not None):
+        if any(host.core.recovery_state or host.core.repairing for host in self.correct if host.core is not None):
             return False
         executed = [host.core.last_executed for host in self.correct if host.core is not None]
         if not self.options.byzantine_clients:
@@ -300,7 +300,7 @@ class Simulation(Carrier):
     def _why_stuck(self) -> str:
         replicas = [
             f"{host.id}: view {core.view}{'' if core.active else ' (changing)'} executed {core.last_executed} "
-            f"stable {core.stable.seq} {core.sizes} {core.silence}"
+            f"stable {core.stable.seq} {core.sizes} {core.recovery_state}"
             for host in self.hosts
             if (core := host.core) is not None
         ]

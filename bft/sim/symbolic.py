@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar, cast
 
-from bft.governance.ports import Admitted, RevokedCertificates
+from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.messagepack import pack_strict
 from bft.protocol.messages import (
     Authenticated,
@@ -207,10 +207,12 @@ class SymbolicAdmission:
     def __init__(self, begun: Seq = 0) -> None:
         self._begun = begun  # the epoch
 
-    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> Admitted | None:
+    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         if certificate != symbolic_certificate(client):
             return None
-        return Admitted(symbolic_name(client), int.from_bytes(client[:_SERIAL_BYTES], "big"), is_administrator=True)
+        return CertifiedClient(
+            symbolic_name(client), int.from_bytes(client[:_SERIAL_BYTES], "big"), is_administrator=True
+        )
 
     def revoked(self, encoded: bytes) -> RevokedCertificates | None:
         if not encoded.startswith(_REVOCATIONS_PREFIX):

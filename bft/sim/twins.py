@@ -2,7 +2,7 @@
 
 After Bano et al., "Twins: BFT Systems Made Robust" (OPODIS 2021): a twin equivocates, forgets and double-votes without
 a line of faulty code.  There a scenario also names each round's leader; here the leader is the view's primary, so what
-is enumerated is which replica has the twin (hence in which views it leads) and whether a round outlasts the time-outs
+is enumerated is which replica has the twin (hence in which views it leads) and whether a round outlasts the timeouts
 (hence in which view the next one begins).
 """
 

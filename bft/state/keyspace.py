@@ -18,7 +18,7 @@ _RANGE_CHUNK_FIRST: Final = 8
 _RANGE_CHUNK_MAX: Final = 128
 _STALE_MAX: Final = 4096  # keys by which the index may be behind after an operation
 
-# --- work: one unit is about 5 ns of processor time, or one byte of a result ------------------------------------------
+# --- work: one unit is about 5 ns of CPU time, or one byte of a result ------------------------------------------
 _READ_WORK: Final = 256
 _RANGE_WORK: Final = 1024
 _WRITE_WORK: Final = 2048  # the next checkpoint hashes the key's path, and the disk gets the record

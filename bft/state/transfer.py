@@ -122,7 +122,7 @@ class StateSync:
         return paths
 
     def requeue(self, paths: Iterable[Path]) -> None:
-        """Ask for `paths` again, after a time-out or a bad answer; ignores paths that are not outstanding."""
+        """Ask for `paths` again, after a timeout or a bad answer; ignores paths that are not outstanding."""
         for path in paths:
             want = self._outstanding.pop(path, None)
             if want is not None:

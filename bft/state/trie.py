@@ -101,13 +101,13 @@ def nibbles_of(bitmap: int) -> tuple[int, ...]:
 
 
 @dataclass(frozen=True, slots=True)
-class Proof:
+class MerkleProof:
     """The encodings of the nodes from the root to where a key is, or where it would be."""
 
     nodes: tuple[bytes, ...]
 
 
-def verify_proof(root: bytes, key: bytes, value: bytes | None, proof: Proof) -> bool:
+def verify_proof(root: bytes, key: bytes, value: bytes | None, proof: MerkleProof) -> bool:
     """Whether `proof` shows that the trie of `root` holds exactly `value` for `key` (None: does not hold `key`)."""
     if root == EMPTY_ROOT:
         return value is None and not proof.nodes
@@ -225,7 +225,7 @@ class MerkleTrie:
             for key in gone:
                 yield key, None
 
-    def prove(self, key: bytes) -> Proof:
+    def prove(self, key: bytes) -> MerkleProof:
         """Return the proof that `key` has the value that `get` returns, absence included."""
         nodes: list[bytes] = []
         node = self._top
@@ -236,7 +236,7 @@ class MerkleTrie:
             if isinstance(node, Leaf):
                 break
             node = node.child(nibble)
-        return Proof(tuple(nodes))
+        return MerkleProof(tuple(nodes))
 
     def read_node(self, path: bytes) -> bytes | None:
         """Return the encoding of the node at `path`, one nibble a byte, or None.  A peer may send any bytes."""

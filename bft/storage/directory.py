@@ -27,12 +27,12 @@ from bft.core.effects import Record
 from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
 from bft.protocol.messages import GENESIS as GENESIS_CERTIFICATE
 from bft.protocol.messages import CheckpointCertificate, Seq
-from bft.storage.disk_space import Room
+from bft.storage.disk_space import DiskSpace
 from bft.storage.fetched import FetchedNodes
 from bft.storage.files import remove, rename, sync_directory, touch
-from bft.storage.records import Entry, RecordEncoder, RecordType, decode_records, epoch_begins, of_epoch, retained
+from bft.storage.records import RecordEncoder, RecordType, WalEntry, decode_records, epoch_begins, of_epoch, retained
 from bft.storage.snapshot import SnapshotStore
-from bft.storage.wal import SEGMENT_BYTES, FileLog, MemoryLog, RecordLog
+from bft.storage.wal import SEGMENT_BYTES, FileWal, MemoryWal, Wal
 from bft.storage.wal_format import Identity
 
 LOCK: Final = "LOCK"
@@ -75,7 +75,7 @@ def note_lost(path: Path, *, lost: bool) -> None:
     (touch if lost else remove)(path / LOST)
 
 
-class Lock:
+class DirectoryLock:
     """Keeps other processes out of a data directory, until `release` or the end of the process."""
 
     def __init__(self, descriptor: int) -> None:
@@ -135,20 +135,20 @@ class DataDirectory:
     def __init__(
         self,
         path: Path,
-        lock: Lock,
-        log: RecordLog,
+        lock: DirectoryLock,
+        log: Wal,
         snapshots: SnapshotStore | None,
         fetched: FetchedNodes | None = None,
         records: Sequence[Record] = (),
     ) -> None:
         self._encoder = RecordEncoder(records)
-        self._room = Room(path)
+        self._room = DiskSpace(path)
         self._lock = lock
         self.log = log
         self.snapshots = snapshots  # None with `durability = "memory"`
         self.fetched = fetched  # likewise
 
-    def encode(self, record: Record) -> Entry:
+    def encode(self, record: Record) -> WalEntry:
         """The entry that `log` takes next."""
         return self._encoder.encode(record)
 
@@ -165,7 +165,7 @@ class DataDirectory:
             self.snapshots.enter_epoch(limits)
 
     @property
-    def is_short_of_room(self) -> bool:
+    def is_short_of_space(self) -> bool:
         """Whether the disk has less room than it takes to save what the log holds while the log goes on.
 
         The log can let go of nothing that is not saved, so a replica that used this room would be stuck.
@@ -190,7 +190,7 @@ class DataDirectory:
 
         Raises EnvironmentFailure, DataDirectoryError or StorageFailure.
         """
-        lock = Lock.acquire(path)
+        lock = DirectoryLock.acquire(path)
         try:
             return cls._open(lock, path, marker, identity, durability, limits)
         except OSError as error:
@@ -203,31 +203,31 @@ class DataDirectory:
     @classmethod
     def _open(
         cls,
-        lock: Lock,
+        lock: DirectoryLock,
         path: Path,
         marker: Path,
         identity: Identity,
         durability: Durability,
         limits: Limits,
     ) -> "tuple[DataDirectory, Recovered]":
-        lost = not (FileLog.exists(path) or _is_first_start(marker))
+        lost = not (FileWal.exists(path) or _is_first_start(marker))
         if lost:
             touch(path / LOST)
         if durability is Durability.MEMORY:
-            if FileLog.exists(path):
+            if FileWal.exists(path):
                 raise DataDirectoryError(
                     f'{path}: holds a log, which durability = "memory" would ignore, and with it the votes that were '
                     'cast; set durability to "fsync" or "os"'
                 )
             _consume(marker)
-            return cls(path, lock, MemoryLog(), None), Recovered((), GENESIS_CERTIFICATE, None, None, lost)
-        room = Room(path)
+            return cls(path, lock, MemoryWal(), None), Recovered((), GENESIS_CERTIFICATE, None, None, lost)
+        room = DiskSpace(path)
         if room.free_bytes < _NEXT_SEGMENTS_BYTES and room.use_reserve():
             _log.warning(
                 "the disk is full: the replica uses its reserve; delete data from the store, or enlarge the disk"
             )
         sync = durability is Durability.FSYNC
-        log, found = FileLog.open(path, identity, retained, sync=sync)
+        log, found = FileWal.open(path, identity, retained, sync=sync)
         begins_after = limits.parameters.begins.seq
         entries = of_epoch(found, begins_after)
         if entries is None:
@@ -236,7 +236,7 @@ class DataDirectory:
         _consume(marker)
         snapshots = SnapshotStore(path, identity, limits, sync=sync)
         room.keep_reserve()
-        if any(entry.type in (RecordType.SILENCED, RecordType.SPOKE) for entry in entries):
+        if any(entry.type in (RecordType.AMNESIA, RecordType.SIGNING_RESUMED) for entry in entries):
             remove(path / LOST)
         amnesiac = (path / LOST).exists()
         saved = snapshots.load()

@@ -19,11 +19,11 @@ AMPLE_BYTES: Final = 2 * RESERVE_BYTES  # with less left, the disk is not asked 
 _FULL_BYTES: Final = 1 << 20  # with less left, a write that failed did so for lack of room
 
 
-class NoRoom(StorageFailure):
+class DiskFull(StorageFailure):
     """The disk is full.  What was to be written is not there; everything else is as it was."""
 
 
-class Room:
+class DiskSpace:
     """The room that one data directory has."""
 
     def __init__(self, directory: Path) -> None:

@@ -14,6 +14,7 @@ from bft.codec.statements import Decoder, prepared_fields, signed_fields
 from bft.codec.wire import array, fields_of, natural, unpack
 from bft.core.effects import (
     Accepted,
+    Amnesia,
     Asked,
     CheckpointTaken,
     Committed,
@@ -23,8 +24,7 @@ from bft.core.effects import (
     Prepared,
     Proven,
     Record,
-    Silenced,
-    Spoke,
+    SigningResumed,
     Stable,
 )
 from bft.errors import DataDirectoryError, ForeignDataError, InvalidMessage
@@ -54,14 +54,14 @@ class RecordType(IntEnum):
     ENTERED_VIEW = 7
     PROVEN = 8
     FETCHED = 9
-    SILENCED = 10
+    AMNESIA = 10
     ASKED = 11
-    SPOKE = 12
+    SIGNING_RESUMED = 12
     ACCEPTED_AGAIN = 13  # in a later view; an earlier entry about this sequence number has the batch
     EPOCH = 14  # the entries before it are of earlier epochs, and bind nobody any more
 
 
-class Entry(Struct, frozen=True, gc=False):
+class WalEntry(Struct, frozen=True, gc=False):
     """A record as the log holds it."""
 
     type: int
@@ -80,7 +80,7 @@ _SLOT_TYPES: Final = frozenset(
     }
 )
 _VIEW_TYPES: Final = (RecordType.LEFT_VIEW, RecordType.ENTERED_VIEW)
-_SILENCE_TYPES: Final = frozenset({RecordType.ASKED, RecordType.SILENCED, RecordType.SPOKE})
+_RECOVERY_TYPES: Final = frozenset({RecordType.ASKED, RecordType.AMNESIA, RecordType.SIGNING_RESUMED})
 
 
 def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
@@ -96,14 +96,16 @@ def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
         wanted: max((seq for type_, seq in heads[begun:] if type_ == wanted), default=0) for wanted in _VIEW_TYPES
     }
 
-    spoke = max((position for position, (type_, _) in enumerate(heads) if type_ == RecordType.SPOKE), default=0)
+    spoke = max(
+        (position for position, (type_, _) in enumerate(heads) if type_ == RecordType.SIGNING_RESUMED), default=0
+    )
 
     def is_kept(position: int, type_: int, seq: int) -> bool:
         if type_ in _SLOT_TYPES:
             return seq > truncated
         if type_ == RecordType.STABLE:
             return seq >= truncated
-        if type_ in _SILENCE_TYPES:
+        if type_ in _RECOVERY_TYPES:
             return position >= spoke
         return seq == latest.get(RecordType(type_), seq)
 
@@ -112,12 +114,12 @@ def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
     ]
 
 
-def epoch_begins(after: Seq) -> Entry:
+def epoch_begins(after: Seq) -> WalEntry:
     """The first entry of an epoch that goes on after this checkpoint, in the log of the epoch before."""
-    return Entry(RecordType.EPOCH, after, b"")
+    return WalEntry(RecordType.EPOCH, after, b"")
 
 
-def of_epoch(entries: Sequence[Entry], after: Seq) -> Sequence[Entry] | None:
+def of_epoch(entries: Sequence[WalEntry], after: Seq) -> Sequence[WalEntry] | None:
     """The entries of the epoch that began after this checkpoint; None if the log has nothing of it yet."""
     begun = max((place for place, entry in enumerate(entries) if entry.type == RecordType.EPOCH), default=None)
     if begun is None:
@@ -137,14 +139,14 @@ class RecordEncoder:
         for record in held:
             self.encode(record)
 
-    def encode(self, record: Record) -> Entry:
+    def encode(self, record: Record) -> WalEntry:
         """The record's next entry in the log."""
         if isinstance(record, Accepted):
             header = record.proposal.header.message
             batches = self._batches.setdefault(header.seq, set())
             if header.digest in batches:
                 payload = pack((signed_fields(record.proposal.header), _encode_prepare(record)))
-                return Entry(RecordType.ACCEPTED_AGAIN, header.seq, payload)
+                return WalEntry(RecordType.ACCEPTED_AGAIN, header.seq, payload)
             batches.add(header.digest)
         return encode_record(record)
 
@@ -153,7 +155,7 @@ class RecordEncoder:
         self._batches = {later: batches for later, batches in self._batches.items() if later > seq}
 
 
-def decode_records(entries: Iterable[Entry], limits: Limits, *, truncated: Seq) -> list[Record]:
+def decode_records(entries: Iterable[WalEntry], limits: Limits, *, truncated: Seq) -> list[Record]:
     """The records in the entries of a log, without those up to `truncated` whose batch is gone.
 
     Raises DataDirectoryError if a later batch is missing, and ForeignDataError as `decode_record`.
@@ -190,13 +192,13 @@ def read_accepted_again(
         raise _unreadable(RecordType.ACCEPTED_AGAIN, error) from error
 
 
-def encode_record(record: Record) -> Entry:
+def encode_record(record: Record) -> WalEntry:
     """The entry that `decode_record` turns into an equal record."""
     type_, seq_of, fields = _WRITERS[type(record)]
-    return Entry(type_, seq_of(record), fields(record))
+    return WalEntry(type_, seq_of(record), fields(record))
 
 
-def decode_record(entry: Entry, limits: Limits) -> Record:
+def decode_record(entry: WalEntry, limits: Limits) -> Record:
     """The record in an entry, whose checksum holds.
 
     Raises ForeignDataError if we cannot read it: it is what was written, so nothing is damaged.
@@ -256,9 +258,9 @@ def _read_committed(payload: bytes, limits: Limits) -> Committed:
     return Committed(tuple([decoder.signed_commit(commit) for commit in commits]))
 
 
-def _read_silenced(payload: bytes, _: Limits) -> Silenced:
+def _read_amnesia(payload: bytes, _: Limits) -> Amnesia:
     until, above = unpack(payload, fields=2, array_max=2)
-    return Silenced(natural(until, "until"), natural(above, "above"))
+    return Amnesia(natural(until, "until"), natural(above, "above"))
 
 
 def _write_asked(record: Asked) -> bytes:
@@ -276,9 +278,9 @@ def _read_asked(payload: bytes, limits: Limits) -> Asked:
     )
 
 
-def _read_spoke(payload: bytes, _: Limits) -> Spoke:
+def _read_signing_resumed(payload: bytes, _: Limits) -> SigningResumed:
     unpack(payload, fields=0, array_max=0)
-    return Spoke()
+    return SigningResumed()
 
 
 def _unverified(kind: MessageType) -> Callable[[bytes, Limits], Any]:
@@ -311,9 +313,9 @@ _WRITERS: Final[dict[type, tuple[RecordType, Callable[[Any], int], Callable[[Any
     LeftView: (RecordType.LEFT_VIEW, lambda r: r.view_change.message.view, lambda r: encode_body(r.view_change)[1]),
     EnteredView: (RecordType.ENTERED_VIEW, lambda r: r.new_view.message.view, lambda r: encode_body(r.new_view)[1]),
     Proven: (RecordType.PROVEN, lambda _: 0, lambda r: encode_body(r.evidence)[1]),
-    Silenced: (RecordType.SILENCED, lambda _: 0, lambda r: pack((r.until, r.above))),
+    Amnesia: (RecordType.AMNESIA, lambda _: 0, lambda r: pack((r.until, r.above))),
     Asked: (RecordType.ASKED, lambda _: 0, _write_asked),
-    Spoke: (RecordType.SPOKE, lambda _: 0, lambda _: pack(())),
+    SigningResumed: (RecordType.SIGNING_RESUMED, lambda _: 0, lambda _: pack(())),
 }
 
 _READERS: Final[dict[int, Callable[[bytes, Limits], Record]]] = {
@@ -325,8 +327,8 @@ _READERS: Final[dict[int, Callable[[bytes, Limits], Record]]] = {
     RecordType.STABLE: lambda payload, limits: Stable(_stable(payload, limits).certificate),
     RecordType.LEFT_VIEW: lambda payload, limits: LeftView(_view_change(payload, limits)),
     RecordType.ENTERED_VIEW: lambda payload, limits: EnteredView(_new_view(payload, limits)),
-    RecordType.SILENCED: _read_silenced,
+    RecordType.AMNESIA: _read_amnesia,
     RecordType.ASKED: _read_asked,
-    RecordType.SPOKE: _read_spoke,
+    RecordType.SIGNING_RESUMED: _read_signing_resumed,
     RecordType.PROVEN: lambda payload, limits: Proven(_evidence(payload, limits)),
 }

@@ -16,7 +16,7 @@ from bft.storage.directory import LOCK
 from bft.storage.files import sync_directory
 from bft.storage.records import decode_records, of_epoch
 from bft.storage.snapshot import STATE, SnapshotStore
-from bft.storage.wal import FileLog
+from bft.storage.wal import FileWal
 from bft.storage.wal_format import Identity
 
 ASIDE: Final = "discarded-"
@@ -33,7 +33,7 @@ class Finding(NamedTuple):
 def is_lost(directory: Path) -> bool:
     """Whether there is no log.  Then there is nothing to repair.  Raises EnvironmentFailure."""
     try:
-        return not FileLog.exists(directory)
+        return not FileWal.exists(directory)
     except OSError as error:
         raise EnvironmentFailure.of_file(directory, error) from error
 

@@ -31,10 +31,10 @@ from bft.protocol.parameters import Beginning
 from bft.state.trie import MerkleTrie
 from bft.storage import disk_scrub
 from bft.storage.damage import find_damage
-from bft.storage.disk_space import AMPLE_BYTES, NoRoom, Room
+from bft.storage.disk_space import AMPLE_BYTES, DiskFull, DiskSpace
 from bft.storage.files import sync_directory
 from bft.storage.overlay import Items
-from bft.storage.records import Entry, RecordType, decode_record, encode_record
+from bft.storage.records import RecordType, WalEntry, decode_record, encode_record
 from bft.storage.wal_format import Identity, other_format
 
 FORMAT_VERSION: Final = 3
@@ -73,7 +73,7 @@ class SnapshotStore:
         self._head = b""  # of the saved state
         self._sweep = 0  # see `Items`
         self._reader: subprocess.Popen[str] | None = None  # reads the file for `verify`
-        self.room: Final = Room(directory)
+        self.room: Final = DiskSpace(directory)
         shutil.rmtree(directory / _REWRITTEN, ignore_errors=True)
         self._open(check=True)
 
@@ -151,7 +151,7 @@ class SnapshotStore:
             self._env.close()
             self._open(check=False)
         if self._wastes_room(state):
-            with self.room.reserve_in_use(), suppress(NoRoom):
+            with self.room.reserve_in_use(), suppress(DiskFull):
                 self.rewrite(certificate, state)
         self.room.keep_reserve()
 
@@ -160,11 +160,11 @@ class SnapshotStore:
     ) -> None:
         try:
             self._save(certificate, state, since, hurries=hurries)
-        except NoRoom:
+        except DiskFull:
             with self.room.reserve_in_use():
                 try:
                     self._save(certificate, state, since)
-                except NoRoom:
+                except DiskFull:
                     self.rewrite(certificate, state)
 
     def _save(
@@ -182,7 +182,7 @@ class SnapshotStore:
                 self._grow()
             except lmdb.Error as error:
                 failure = self._failure(error)
-                if isinstance(failure, NoRoom):
+                if isinstance(failure, DiskFull):
                     self._cut_off()
                 raise failure from error
             else:
@@ -229,7 +229,7 @@ class SnapshotStore:
         fresh = SnapshotStore(directory, self._identity, self._limits, sync=self._sync, name=_REWRITTEN)
         try:
             fresh._save(certificate, state, None)
-        except NoRoom:
+        except DiskFull:
             shutil.rmtree(fresh.path, ignore_errors=True)
             raise
         finally:
@@ -248,7 +248,7 @@ class SnapshotStore:
         """As `rewrite`, after `verify` found damage.  On a full disk the damaged file goes first: it is of no use."""
         try:
             self.rewrite(certificate, state)
-        except NoRoom:
+        except DiskFull:
             (self.path / "data.mdb").unlink()
             self.rewrite(certificate, state)
 
@@ -313,7 +313,7 @@ class SnapshotStore:
             )
         if 0 < seq <= self._limits.parameters.begins.seq:  # another set of replicas certified it
             return CheckpointCertificate((), Beginning(seq, root)), (items, changes), sweep
-        record = decode_record(Entry(RecordType.STABLE, seq, rest[_HEAD.size + length :]), self._limits)
+        record = decode_record(WalEntry(RecordType.STABLE, seq, rest[_HEAD.size + length :]), self._limits)
         if not isinstance(record, Stable) or (record.certificate.seq, record.certificate.root) != (seq, root):
             raise self._damaged("its certificate is of another state")
         return record.certificate, (items, changes), sweep
@@ -342,7 +342,7 @@ class SnapshotStore:
             return ForeignDataError(f"{self.path}: {error}: run the version of lmdb that wrote it")
         # Of a full disk LMDB says mostly "Input/output error": it takes a write that was cut short for that.
         if not isinstance(error, OSError) and self.room.is_full:
-            return NoRoom(f"{self.path}: the disk is full: the replica stops; free room, then start it again")
+            return DiskFull(f"{self.path}: the disk is full: the replica stops; free room, then start it again")
         if isinstance(error, OSError):
             return StorageFailure.of_file(self.path, error)
         return StorageFailure(

@@ -22,9 +22,9 @@ from typing import Final, Protocol, TypeAlias
 from bft.errors import StorageFailure
 from bft.storage import files
 from bft.storage import wal_segments as segments
-from bft.storage.records import Entry
-from bft.storage.wal_format import GroupKind, Identity, Position
-from bft.storage.wal_segments import Found, SegmentPool
+from bft.storage.records import WalEntry
+from bft.storage.wal_format import GroupKind, Identity, WalPosition
+from bft.storage.wal_segments import SegmentPool, WalContent
 
 SEGMENT_BYTES: Final = 4 << 20
 # A seal is an empty group.  It shows that the group before it was on disk; without it, damage to that group would look
@@ -40,7 +40,7 @@ _RISE: Final = 16
 Retention: TypeAlias = Callable[[Sequence[tuple[int, int]], int], list[int]]
 
 
-class RecordLog(Protocol):
+class Wal(Protocol):
     """Takes the records of a round before any message of the round is sent."""
 
     syncs: int  # group commits so far
@@ -53,7 +53,7 @@ class RecordLog(Protocol):
         """The size of all groups in the segments."""
         ...
 
-    def append(self, entries: Sequence[Entry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
+    def append(self, entries: Sequence[WalEntry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
         """Write the entries.  The future is done when they are as durable as promised, in the order of the calls.
 
         If a sync is likely to take less than `spare_ns`, the caller's thread writes, and the future is done on return.
@@ -70,7 +70,7 @@ class RecordLog(Protocol):
         ...
 
 
-class MemoryLog:
+class MemoryWal:
     """The log of `durability = "memory"`, which keeps nothing."""
 
     syncs = 0
@@ -81,7 +81,7 @@ class MemoryLog:
     def __init__(self) -> None:
         self.failed: asyncio.Future[StorageFailure] = asyncio.get_running_loop().create_future()
 
-    def append(self, entries: Sequence[Entry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
+    def append(self, entries: Sequence[WalEntry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         done.set_result(None)
         return done
@@ -97,18 +97,18 @@ class MemoryLog:
 class _Job:
     """Work for the writer thread: entries to append, a truncation, a seal, or the order to stop."""
 
-    entries: Sequence[Entry] = ()
+    entries: Sequence[WalEntry] = ()
     truncated: int | None = None
     done: "asyncio.Future[None] | None" = None
     seals: bool = False  # nothing was written for a while
     stops: bool = False
 
 
-class FileLog:
+class FileWal:
     """A log in a directory.  `open` also returns its entries."""
 
     def __init__(
-        self, found: Found, pool: SegmentPool, identity: Identity, retention: Retention, *, sync: bool
+        self, found: WalContent, pool: SegmentPool, identity: Identity, retention: Retention, *, sync: bool
     ) -> None:
         self._base = found.base
         self._closed = found.closed
@@ -145,7 +145,7 @@ class FileLog:
         *,
         sync: bool = True,
         segment_bytes: int = SEGMENT_BYTES,
-    ) -> "tuple[FileLog, list[Entry]]":
+    ) -> "tuple[FileWal, list[WalEntry]]":
         """Open the log in `directory`, or begin one, and return its entries.  A torn tail is cut off.
 
         Raises DataDirectoryError for a damaged or foreign file, StorageFailure when the disk fails.
@@ -166,7 +166,7 @@ class FileLog:
         """Whether `directory` holds a log, or parts of one."""
         return any(segments.numbered(directory, prefix) for prefix in (segments.BASE, segments.SEGMENT))
 
-    def append(self, entries: Sequence[Entry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
+    def append(self, entries: Sequence[WalEntry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
         if self.failed.done():
             done = self._loop.create_future()
             done.set_exception(self.failed.result())
@@ -195,11 +195,11 @@ class FileLog:
         self._in_hand += 1
         self._jobs.put(job)
 
-    def _may_write_inline(self, entries: Sequence[Entry]) -> bool:
+    def _may_write_inline(self, entries: Sequence[WalEntry]) -> bool:
         """Whether nothing is written before them and they fit into this segment: the next one may not be ready."""
         return not self._in_hand and self._active.fitting(entries) == len(entries)
 
-    def _write_inline(self, entries: Sequence[Entry]) -> "asyncio.Future[None]":
+    def _write_inline(self, entries: Sequence[WalEntry]) -> "asyncio.Future[None]":
         try:
             if entries:
                 self._write(GroupKind.DATA, entries)
@@ -269,7 +269,7 @@ class FileLog:
         """The end of this log.  It is not tried again: after a failed sync nobody knows what is on disk."""
         return StorageFailure.of_file(self._active.path, error)
 
-    def _commit(self, entries: Sequence[Entry]) -> None:
+    def _commit(self, entries: Sequence[WalEntry]) -> None:
         while entries:
             fitting = self._active.fitting(entries)
             if fitting:
@@ -278,7 +278,7 @@ class FileLog:
             else:
                 self._go_on_in_next_segment()
 
-    def _write(self, kind: GroupKind, entries: Sequence[Entry] = ()) -> None:
+    def _write(self, kind: GroupKind, entries: Sequence[WalEntry] = ()) -> None:
         began = time.monotonic_ns()
         self.bytes_written += self._active.write(kind, entries, sync=self._sync)
         took_ns = time.monotonic_ns() - began
@@ -339,7 +339,7 @@ class FileLog:
         if self._next.done() and self._next.exception() is not None:
             self._next = self._pool.prepare(self._active.number + 1)  # there was no room before
 
-    def _kept(self, positions: Sequence[Position], seq: int) -> list[Position]:
+    def _kept(self, positions: Sequence[WalPosition], seq: int) -> list[WalPosition]:
         return [positions[index] for index in self._retention([(p.type, p.seq) for p in positions], seq)]
 
     def _report(self, done: "list[asyncio.Future[None]]", failure: StorageFailure | None, finished: int) -> None:
@@ -372,5 +372,5 @@ class FileLog:
                 future.set_exception(failure)
 
 
-def _length(positions: Iterable[Position]) -> int:
+def _length(positions: Iterable[WalPosition]) -> int:
     return sum(position.length for position in positions)

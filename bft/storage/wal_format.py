@@ -25,7 +25,7 @@ import google_crc32c as crc32c
 from msgspec import Struct
 
 from bft.errors import DataDirectoryError, ForeignDataError
-from bft.storage.records import Entry
+from bft.storage.records import WalEntry
 
 FORMAT_VERSION: Final = 4
 PAGE: Final = 4096  # no write to a page can harm what another page holds
@@ -110,7 +110,7 @@ class Header(NamedTuple):
     key: Key
 
 
-class Position(Struct, frozen=True, gc=False):
+class WalPosition(Struct, frozen=True, gc=False):
     """The place of an entry's payload in its file."""
 
     type: int
@@ -124,7 +124,7 @@ def pages(size: int) -> int:
     return -(-size // PAGE) * PAGE
 
 
-def size_of(entry: Entry) -> int:
+def size_of(entry: WalEntry) -> int:
     """The bytes of an entry in a group."""
     return _RECORD.size + len(entry.payload)
 
@@ -150,8 +150,8 @@ def encode_header(identity: Identity, kind: FileKind, number: int, salt: int, ex
 
 
 def encode_group(
-    key: Key, kind: GroupKind, number: int, entries: Iterable[Entry], offset: int
-) -> tuple[bytes, list[Position]]:
+    key: Key, kind: GroupKind, number: int, entries: Iterable[WalEntry], offset: int
+) -> tuple[bytes, list[WalPosition]]:
     """The pages of a group that will stand at `offset`, and the places of its entries."""
     parts: list[bytes] = []
     positions = []
@@ -160,7 +160,7 @@ def encode_group(
         size = len(entry.payload)
         parts += (_RECORD.pack(size, entry.type, entry.seq), entry.payload)
         at += _RECORD.size
-        positions.append(Position(entry.type, entry.seq, at, size))
+        positions.append(WalPosition(entry.type, entry.seq, at, size))
         at += size
     records = b"".join(parts)
     head = _GROUP.pack(0, crc32c.extend(key.seed, records), kind, len(records), number, key.salt)[4:]
@@ -171,7 +171,7 @@ class Content(NamedTuple):
     """The content of a file."""
 
     header: Header
-    positions: list[Position]
+    positions: list[WalPosition]
     groups: int
     last: int  # where the last good group begins
     size: int  # where the last good group ends; old bytes or a torn tail follow
@@ -181,7 +181,7 @@ class Content(NamedTuple):
 def read_content(data: bytes, path: Path, identity: Identity) -> Content:
     """Read a whole file.  Raises DataDirectoryError if it is damaged or belongs to another replica."""
     header = _read_header(data, path, identity)
-    positions: list[Position] = []
+    positions: list[WalPosition] = []
     number = 0
     last = offset = PAGE
     ended = False
@@ -239,7 +239,7 @@ def _read_header(data: bytes, path: Path, identity: Identity) -> Header:
     return Header(FileKind(kind), number, extent, Key(salt, seed))
 
 
-def _read_records(data: bytes, offset: int, length: int, path: Path) -> Iterator[Position]:
+def _read_records(data: bytes, offset: int, length: int, path: Path) -> Iterator[WalPosition]:
     end = offset + length
     while offset < end:
         if offset + _RECORD.size > end:
@@ -248,7 +248,7 @@ def _read_records(data: bytes, offset: int, length: int, path: Path) -> Iterator
         offset += _RECORD.size
         if offset + size > end:
             raise _unreadable(path, offset)
-        yield Position(type_, seq, offset, size)
+        yield WalPosition(type_, seq, offset, size)
         offset += size
 
 
@@ -258,9 +258,9 @@ def _unreadable(path: Path, offset: int) -> ForeignDataError:
     )
 
 
-def entries_of(data: bytes, positions: Iterable[Position]) -> list[Entry]:
+def entries_of(data: bytes, positions: Iterable[WalPosition]) -> list[WalEntry]:
     """The entries at these positions of a file's content."""
-    return [Entry(p.type, p.seq, data[p.offset : p.offset + p.length]) for p in positions]
+    return [WalEntry(p.type, p.seq, data[p.offset : p.offset + p.length]) for p in positions]
 
 
 def _padded(parts: Sequence[bytes]) -> bytes:

@@ -21,8 +21,8 @@ import structlog
 
 from bft.errors import DataDirectoryError
 from bft.storage import files
-from bft.storage.disk_space import Room
-from bft.storage.records import Entry
+from bft.storage.disk_space import DiskSpace
+from bft.storage.records import WalEntry
 from bft.storage.wal_format import (
     PAGE,
     REPAIR,
@@ -31,7 +31,7 @@ from bft.storage.wal_format import (
     GroupKind,
     Identity,
     Key,
-    Position,
+    WalPosition,
     damaged,
     encode_group,
     encode_header,
@@ -67,9 +67,9 @@ class Segment:
     capacity: int  # bytes; only a group that is larger than a whole segment goes beyond
     groups: int = 0
     size: int = PAGE
-    positions: list[Position] = field(default_factory=list)
+    positions: list[WalPosition] = field(default_factory=list)
 
-    def fitting(self, entries: Sequence[Entry]) -> int:
+    def fitting(self, entries: Sequence[WalEntry]) -> int:
         """How many of the first entries fit into one group, with room left for a seal and an end.
 
         An empty segment takes one entry at least, however large.
@@ -81,7 +81,7 @@ class Segment:
                 return count or int(self.groups == 0)
         return len(entries)
 
-    def write(self, kind: GroupKind, entries: Sequence[Entry] = (), *, sync: bool) -> int:
+    def write(self, kind: GroupKind, entries: Sequence[WalEntry] = (), *, sync: bool) -> int:
         """Write one group, durably with `sync`.  Returns its size; raises OSError."""
         data, positions = encode_group(self.key, kind, self.groups, entries, self.size)
         files.write_at(self.descriptor, data, self.size)
@@ -99,18 +99,18 @@ class Base(NamedTuple):
     path: Path
     number: int  # the log goes on in the segment with this number
     truncated: int  # sequence numbers up to here may be missing
-    positions: list[Position]
+    positions: list[WalPosition]
 
 
 @dataclass(slots=True)
-class Found:
+class WalContent:
     """A log as it was read from its directory."""
 
     base: Base
     closed: list[Segment]  # their descriptors are closed too
     active: Segment
     following: Segment | None  # the next segment, if it is made already
-    entries: list[Entry]  # of all of them, in the order in which they were written
+    entries: list[WalEntry]  # of all of them, in the order in which they were written
 
 
 def name(directory: Path, prefix: str, number: int) -> Path:
@@ -127,17 +127,17 @@ def numbered(directory: Path, prefix: str) -> list[tuple[int, Path]]:
     )
 
 
-def read_entries(path: Path, positions: Sequence[Position]) -> list[Entry]:
+def read_entries(path: Path, positions: Sequence[WalPosition]) -> list[WalEntry]:
     """The entries at these positions of a file, in order."""
     with path.open("rb") as reader:
         entries = []
         for position in positions:
             reader.seek(position.offset)
-            entries.append(Entry(position.type, position.seq, reader.read(position.length)))
+            entries.append(WalEntry(position.type, position.seq, reader.read(position.length)))
         return entries
 
 
-def make_base(directory: Path, identity: Identity, number: int, truncated: int, entries: Sequence[Entry]) -> Base:
+def make_base(directory: Path, identity: Identity, number: int, truncated: int, entries: Sequence[WalEntry]) -> Base:
     """Write the base after which segment `number` follows.  It is durable on return."""
     path = name(directory, BASE, number)
     temporary = path.with_name(path.name + _TEMPORARY)
@@ -228,7 +228,7 @@ class SegmentPool:
 
     def _recycle(self, superseded: Sequence[Path]) -> None:
         spares_max = SPARES_MAX
-        if Room(self._directory).free_bytes < _AMPLE * SPARES_MAX * self._capacity:
+        if DiskSpace(self._directory).free_bytes < _AMPLE * SPARES_MAX * self._capacity:
             spares_max = 0
             while self._spares:
                 files.unlink(self._spares.pop())
@@ -241,7 +241,7 @@ class SegmentPool:
                 files.unlink(path)
 
 
-def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> Found:
+def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> WalContent:
     """Read the log in `directory`, or begin one.  A torn tail is cut off; all that is returned is on disk for certain.
 
     Raises DataDirectoryError for a damaged or foreign file, OSError when the disk fails.
@@ -269,10 +269,10 @@ def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> F
         following.descriptor = files.open_to_write(following.path)
     current = found[active].segment()
     current.descriptor = files.open_to_write(current.path)
-    return Found(base, [each.segment() for each in found[:active]], current, following, entries)
+    return WalContent(base, [each.segment() for each in found[:active]], current, following, entries)
 
 
-def read(directory: Path, identity: Identity) -> tuple[int, list[Entry]]:
+def read(directory: Path, identity: Identity) -> tuple[int, list[WalEntry]]:
     """Read the log in `directory` and change nothing: the number up to which it was truncated, and its entries.
 
     Raises as `find`.
@@ -288,7 +288,7 @@ def read(directory: Path, identity: Identity) -> tuple[int, list[Entry]]:
     return base.truncated, entries
 
 
-def _read_base(number: int, path: Path, identity: Identity) -> tuple[Base, list[Entry]]:
+def _read_base(number: int, path: Path, identity: Identity) -> tuple[Base, list[WalEntry]]:
     data = path.read_bytes()
     content = read_content(data, path, identity)
     if not content.ended or (content.header.kind, content.header.number) != (FileKind.BASE, number):
@@ -364,13 +364,13 @@ def _make_certain(found: Sequence[_Read]) -> None:
     files.sync_directory(found[0].path.parent)
 
 
-def _begin(directory: Path, identity: Identity, capacity: int) -> Found:
+def _begin(directory: Path, identity: Identity, capacity: int) -> WalContent:
     """Begin a log.  It exists from the moment its base has a name."""
     _refuse_records_without_base(directory, identity)
     for _, path in numbered(directory, SEGMENT):
         files.unlink(path)
     active = make_segment(directory, identity, 1, capacity, None)
-    return Found(make_base(directory, identity, 1, 0, ()), [], active, None, [])
+    return WalContent(make_base(directory, identity, 1, 0, ()), [], active, None, [])
 
 
 def _refuse_records_without_base(directory: Path, identity: Identity) -> None:

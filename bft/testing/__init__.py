@@ -1,6 +1,6 @@
 """Tools with which the author of a service tests the service without a cluster."""
 
 from bft.testing.determinism import NotDeterministic, check_determinism
-from bft.testing.harness import Desk
+from bft.testing.harness import ServiceHarness
 
-__all__ = ["Desk", "NotDeterministic", "check_determinism"]
+__all__ = ["NotDeterministic", "ServiceHarness", "check_determinism"]

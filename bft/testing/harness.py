@@ -6,7 +6,7 @@ from typing import Final
 
 from bft import errors
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.access_control import encode_order
+from bft.governance.access_control import encode_access_command
 from bft.service import ApplicationError, Context, ReadContext, StateMachine
 from bft.service.grants import ROOT
 from bft.service.results import Ok, decode_result
@@ -14,11 +14,11 @@ from bft.service.results import Ok, decode_result
 SECOND: Final = 10**9
 
 
-class Desk:
+class ServiceHarness:
     """One operation after the other, each in a batch of its own.
 
     >>> from bft.kv import KeyValue, decode_get, encode_get, encode_put
-    >>> desk = Desk(KeyValue())
+    >>> desk = ServiceHarness(KeyValue())
     >>> revision = desk.call(encode_put(b"lease", b"alice", 5))
     >>> desk.time_ns += 7 * SECOND
     >>> decode_get(desk.call(encode_get(b"lease"))) is None
@@ -77,7 +77,7 @@ class Desk:
 def grant(state: ReplicatedState, client: str, role: str) -> None:
     """Give a client a role, and turn rights on."""
     for order in (("add-role", role), ("grant-role", client, role), ("grant-role", "desk", ROOT), ("enable",)):
-        state.change_rights(encode_order(*order), client_name="desk", is_administrator=True)
+        state.change_rights(encode_access_command(*order), client_name="desk", is_administrator=True)
 
 
 class _Watched(StateMachine):

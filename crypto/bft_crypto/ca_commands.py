@@ -3,7 +3,7 @@
 named        32 bytes: a digest of what the order is about, such as the replicas of the next epoch
 until        8 bytes, big endian: when the order becomes void, in ns since 1970.  An order that seemed to fail cannot
              take effect later.
-signature    64 bytes: the CA's over both, in the domain of the present epoch, as of a message of the kind `Order`
+signature    64 bytes: the CA's over both, in the domain of the present epoch, as of a message of the kind `CaCommand`
 """
 
 from enum import IntEnum
@@ -12,30 +12,30 @@ from bft_crypto.digests import DIGEST_SIZE
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain, sign, verify
 
-ORDER_SIZE = DIGEST_SIZE + 8 + 64
+COMMAND_SIZE = DIGEST_SIZE + 8 + 64
 _SIGNED_SIZE = DIGEST_SIZE + 8
 
 
-class Order(IntEnum):
+class CaCommand(IntEnum):
     """The kind under which the CA signs an order; no message has it."""
 
     CHANGE_REPLICA = 254  # the replicas go on at once as the next epoch
     APPOINT = 253  # several administrators decide from now on
 
 
-def give(key: PrivateKey, domain: Domain, order: Order, named: bytes, *, until_ns: int) -> bytes:
+def give(key: PrivateKey, domain: Domain, command: CaCommand, named: bytes, *, until_ns: int) -> bytes:
     """The order that the CA with this key gives to the epoch `domain`."""
     signed = named + until_ns.to_bytes(8, "big")
-    return signed + sign(key, domain, order, signed)
+    return signed + sign(key, domain, command, signed)
 
 
-def is_given(encoded: bytes, domain: Domain, ca_public: bytes, order: Order, *, at_time_ns: int) -> bool:
+def is_given(encoded: bytes, domain: Domain, ca_public: bytes, command: CaCommand, *, at_time_ns: int) -> bool:
     """Whether the CA with this raw key gives the epoch `domain` this order at this time."""
     signed, signature = encoded[:_SIGNED_SIZE], encoded[_SIGNED_SIZE:]
     return (
-        len(encoded) == ORDER_SIZE
+        len(encoded) == COMMAND_SIZE
         and at_time_ns <= int.from_bytes(signed[DIGEST_SIZE:], "big")
-        and verify(ca_public, domain, order, signed, signature)
+        and verify(ca_public, domain, command, signed, signature)
     )
 
 

@@ -1,7 +1,7 @@
 """TLS contexts: 1.3 only, both sides certified by the cluster's CA.
 
-Protocol links do not check host names, on purpose.  A peer is identified by the URI in its certificate and, if it is a
-replica, by the key pinned in the configuration; the caller compares both (`peer_certificate`) before the first
+Protocol connections do not check host names, on purpose.  A peer is identified by the URI in its certificate and, if it
+is a replica, by the key pinned in the configuration; the caller compares both (`peer_certificate`) before the first
 application byte.  A host name would add nothing and would stop a replica that moves to another address.
 
 In TLS 1.3 a client's handshake ends before the server has judged the client's certificate.  So a refused client
@@ -31,7 +31,7 @@ def server_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
 
 
 def client_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
-    """Context of a connecting protocol link: the server must hold a certificate of `ca`.
+    """Context of a connecting protocol connection: the server must hold a certificate of `ca`.
 
     Raises InvalidKey, InvalidCertificate or OSError.
     """

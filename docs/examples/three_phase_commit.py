@@ -13,7 +13,7 @@ the coordinator dies, the others can finish by two rules:
     none of us knows it                       abort, because nobody can have committed
 
 The rules hold if "us" is everybody who is alive.  In a partition each side takes the other one for dead: one side may
-commit while the other aborts.  No time-out can tell silence from death.
+commit while the other aborts.  No timeout can tell silence from death.
 
 With a replicated decision nobody judges by silence.  Participants ask the cluster, which answers only with a quorum of
 its replicas, and two sides of a partition never both have one.  A participant that cannot reach the cluster waits until

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from bft.core import effects
-from bft.core.events import ClientRequest, Event, Instant, Received, Resign, SnapshotSaved, Start, Tick
+from bft.core.events import ClientRequest, Event, Instant, Received, SnapshotSaved, Start, Tick, TransferLeadership
 from bft.core.new_view import headers
 from bft.core.quorum import Quorums
 from bft.core.replica import Replica
@@ -347,7 +347,7 @@ class Stage:
 
     def do_resign(self, a: Arguments) -> list[str]:
         """The process is about to stop."""
-        return self._step(Resign())
+        return self._step(TransferLeadership())
 
     # --- what was said before a restart
 

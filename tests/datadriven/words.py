@@ -83,7 +83,7 @@ class Words:
         match effect:
             case effects.SaveSnapshot():
                 return f"save snapshot seq={effect.seq}"
-            case effects.TruncateLog():
+            case effects.TruncateWal():
                 return f"truncate log seq={effect.seq}"
             case effects.Executed():
                 name = self.batch(effect.batch.digest)
@@ -106,10 +106,10 @@ class Words:
                 return f"cannot repair seq={effect.seq} repaired={effect.repaired}"
             case effects.CatchingUp():
                 return f"catching up seq={effect.seq} received={effect.nodes_received} wanted={effect.nodes_wanted}"
-            case effects.FellSilent():
+            case effects.AmnesiaDetected():
                 return f"silent until={effect.until} above={effect.above}"
             case effects.Rejoined():
-                return "rejoined" if effect.was_silenced else "remembers"
+                return "rejoined" if effect.was_amnesiac else "remembers"
             case _:
                 raise ValueError(f"no words for {effect!r}")
 
@@ -133,11 +133,11 @@ class Words:
                 return f"entered-view view={record.new_view.message.view}"
             case effects.Proven():
                 return f"proven {record.evidence.accused}"
-            case effects.Silenced():
+            case effects.Amnesia():
                 return f"silenced until={record.until} above={record.above}"
             case effects.Asked():
                 return f"asked view={record.view} low={record.low} checkpoint={record.checkpoint}"
-            case effects.Spoke():
+            case effects.SigningResumed():
                 return "spoke"
 
     def reply(self, reply: Reply | Refusal, client: ClientKey) -> str:

@@ -93,7 +93,7 @@ def kill(cluster: Cluster, replica: int) -> None:
 
 
 def wait_until(condition: Callable[[], bool]) -> None:
-    """Wait for what must happen; the test's time-out ends a wait in vain."""
+    """Wait for what must happen; the test's timeout ends a wait in vain."""
     while not condition():
         time.sleep(0.1)
 

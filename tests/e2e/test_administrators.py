@@ -48,7 +48,7 @@ class Company:
         return self._cluster.bft("kv", *words, "--cluster", self.directory, "--as", self.name, code=code)
 
 
-def shut_out(*words: str, cluster: Path, identity: str | Path) -> bool:
+def close_revoked(*words: str, cluster: Path, identity: str | Path) -> bool:
     """Whether the replicas refuse the client.
 
     In a process of its own: two refusals end the client while it dials the others, and it leaves those sockets to the
@@ -78,7 +78,7 @@ def test_a_stolen_ca_key_admits_nobody_and_no_administrator_rules_alone(cluster:
     north, south, _ = (Company(cluster, tmp_path / name, name) for name in ADMINISTRATORS)
     assert "bft propose admit" in cluster.bft("ca", "issue", cluster.directory, "east")
     east = Company(cluster, tmp_path / "east", "east")
-    assert shut_out("put", "east/price", "1", cluster=east.directory, identity="east")
+    assert close_revoked("put", "east/price", "1", cluster=east.directory, identity="east")
     assert "needs 1 more" in north.decides("propose", "admit", east.directory / "clients/east/client.crt")
     south.decides("approve", "--yes")
     for words in (
@@ -102,7 +102,7 @@ def test_a_stolen_ca_key_admits_nobody_and_no_administrator_rules_alone(cluster:
         key.save(stolen / "client.key")
         (stolen / "client.crt").write_bytes(issue(name, key.public))
         for words in (("get", "east/price"), ("put", "east/price", "0")):
-            assert shut_out(*words, cluster=cluster.directory, identity=stolen)
+            assert close_revoked(*words, cluster=cluster.directory, identity=stolen)
     certificate = Certificate.from_pem((east.directory / "clients/east/client.crt").read_bytes())
     revoked = authority.revoke([certificate.serial]).der
     change = authority.change_replica(0, bytes(32), until_ns=2**63)
@@ -170,7 +170,7 @@ def test_a_running_cluster_gets_several_administrators(tmp_path: Path) -> None:
         cluster.bft("cluster", "restart", cluster.directory, "--together")
         assert cluster.bft("kv", "get", "key", "--cluster", cluster.directory) == "before"
         assert "bft propose admit" in cluster.bft("ca", "issue", cluster.directory, "east")
-        assert shut_out("get", "key", cluster=cluster.directory, identity="east")
+        assert close_revoked("get", "key", cluster=cluster.directory, identity="east")
         command = (*BFT, "cluster", "reconfigure", cluster.directory, "--replace", "3", "--as", "north")
         with subprocess.Popen(command, env=ENVIRONMENT) as changing:
             wait_until(lambda: "add replica 3" in south.decides("proposals"))

@@ -1,6 +1,6 @@
 """Real replica processes, handled through the command line and the SDK.
 
-Nothing here claims how fast anything is: tests wait for what must happen, and the test's own time-out is the bound.
+Nothing here claims how fast anything is: tests wait for what must happen, and the test's own timeout is the bound.
 """
 
 import asyncio
@@ -298,7 +298,7 @@ def until_closed(connection: socket.socket) -> None:
 
 def counted(replica: dict[str, dict[str, int]], port: str) -> bool:
     """Whether the replica shows that it closed a link, or refused a frame."""
-    return bool(replica["invalid_frames"]) or bool(replica["closed_links"][port])
+    return bool(replica["invalid_frames"]) or bool(replica["closed_connections"][port])
 
 
 def serves(cluster: Cluster) -> None:

@@ -41,7 +41,7 @@ ROUNDS: Final = int(os.environ.get("HISTORY_ROUNDS", "25"))  # of the slow tests
 
 
 def prepare(cluster: Cluster) -> ClusterConfig:
-    """Short time-outs, many checkpoints, a history that forgets nothing, and eight clients."""
+    """Short timeouts, many checkpoints, a history that forgets nothing, and eight clients."""
     made = load_cluster(cluster.directory)
     config = replace(
         made,
@@ -96,7 +96,7 @@ async def running(cluster: Cluster, behaviour: str) -> AsyncIterator[Processes]:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Wait for what must happen; the test's time-out ends a wait in vain."""
+    """Wait for what must happen; the test's timeout ends a wait in vain."""
     while not condition():  # noqa: ASYNC110 (the condition is not ours to signal)
         await asyncio.sleep(0.02)
 

@@ -29,7 +29,7 @@ def longest(work: Load, since: float) -> float:
 async def test_planned_stops_of_the_primary_cost_no_call_and_at_most_three_times_the_usual_longest_wait(
     running: Cluster,
 ) -> None:
-    """Each primary in turn is stopped and started again.  A time-out would be 12 to 15 times the 99th percentile."""
+    """Each primary in turn is stopped and started again.  A timeout would be 12 to 15 times the 99th percentile."""
     stalls = []
     async with connect(running.directory, timeout=60.0) as client:
         async with load(client, callers=CALLERS) as work:

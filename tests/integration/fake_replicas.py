@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from bft.codec import Limits, MessageType, Replies, decode_body, encode_frame, encode_payload
 from bft.config import ClusterConfig
-from bft.net.connection import Link, LinkSettings
+from bft.net.connection import Connection, ConnectionSettings
 from bft.protocol.messages import (
     Authenticated,
     BatchResult,
@@ -84,7 +84,7 @@ class FakeReplicas:
     ) -> None:
         n = len(cluster.replicas)
         self.answers = list(answers or [honest(replica) for replica in range(n)])
-        self.links: list[list[Link]] = [[] for _ in range(n)]
+        self.connections: list[list[Connection]] = [[] for _ in range(n)]
         self.executed: dict[tuple[int, int], Outcome] = {}
         self.bundles: list[Request] = []
         self.deaf: set[int] = set()  # these take no request
@@ -106,12 +106,12 @@ class FakeReplicas:
             await self._listen(replica)
 
     async def stop(self) -> None:
-        links = [link for links in self.links for link in links]
+        connections = [connection for connections in self.connections for connection in connections]
         for server in self._servers:
             server.close()
-        for link in links:
-            link.close()
-        await asyncio.gather(*(link.lost for link in links))
+        for connection in connections:
+            connection.close()
+        await asyncio.gather(*(connection.lost for connection in connections))
         self._servers.clear()
 
     def close_port(self, replica: int) -> None:
@@ -125,11 +125,11 @@ class FakeReplicas:
         )
         limits = Limits.of(self._cluster.parameters)
         own = Subject(self._cluster.cluster, Role.REPLICA, str(self._homes[replica]))
-        settings = LinkSettings(self._cluster.domain, own, limits, limits.client, waiting_bytes_max=1 << 20)
+        settings = ConnectionSettings(self._cluster.domain, own, limits, limits.client, waiting_bytes_max=1 << 20)
         port = _Port(self, replica, limits)
         address = self._cluster.replicas[replica].client
         server = await asyncio.get_running_loop().create_server(
-            lambda: Link(port, settings), address.host, address.port, ssl=context, ssl_shutdown_timeout=0.2
+            lambda: Connection(port, settings), address.host, address.port, ssl=context, ssl_shutdown_timeout=0.2
         )
         self._servers.append(server)
 
@@ -162,31 +162,31 @@ class FakeReplicas:
                 frame = encode_frame(Replies((answer,)))
             else:
                 frame = answer if isinstance(answer, bytes) else encode_frame(answer)
-            for link in self.links[replica]:
-                if link.is_open:
-                    link.send(frame)
-                    link.flush()
+            for connection in self.connections[replica]:
+                if connection.is_open:
+                    connection.send(frame)
+                    connection.flush()
 
 
 class _Port:
-    """The handler of the links of one replica."""
+    """The handler of the connections of one replica."""
 
     def __init__(self, replicas: FakeReplicas, replica: int, limits: Limits) -> None:
         self._replicas = replicas
         self._replica = replica
         self._limits = limits
 
-    def admit(self, link: Link) -> None:
+    def admit(self, connection: Connection) -> None:
         pass
 
-    def opened(self, link: Link) -> None:
-        self._replicas.links[self._replica].append(link)
+    def opened(self, connection: Connection) -> None:
+        self._replicas.connections[self._replica].append(connection)
 
-    def received(self, link: Link, frames: list[tuple[int, bytes]]) -> None:
+    def received(self, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
         for _, body in frames:
             request = decode_body(MessageType.REQUEST, body, self._limits).unverified
             self._replicas.on_request(self._replica, request)
 
-    def closed(self, link: Link, reason: str) -> None:
-        if link in self._replicas.links[self._replica]:
-            self._replicas.links[self._replica].remove(link)
+    def closed(self, connection: Connection, reason: str) -> None:
+        if connection in self._replicas.connections[self._replica]:
+            self._replicas.connections[self._replica].remove(connection)

@@ -18,7 +18,7 @@ from bft.messagepack import pack
 from bft.node import Node
 from bft.node.node import NextEpoch
 from bft.node.run import serve
-from bft.proofs.epochs import Change, Epochs, make_link
+from bft.proofs.epochs import Epochs, ReplicaChange, make_epoch_proof
 from bft.protocol.messages import Checkpoint, Request, RequestKind, StableCheckpoint
 from bft.storage.directory import LOST
 from bft.storage.snapshot import SnapshotStore
@@ -65,7 +65,7 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
     endings = [asyncio.ensure_future(ending(node)) for node in nodes]
     async with RawClient(tmp_path, cluster) as client:
         await client.register()
-        change = Change(3, None, 0)
+        change = ReplicaChange(3, None, 0)
         order = CertificateAuthority.load(tmp_path / "ca").change_replica(0, change.digest, until_ns=1 << 62)
         operation = order + change.encode()
         kind = RequestKind.CHANGE_REPLICA
@@ -74,16 +74,16 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
     state = nodes[0]._state.trie_at(4)
     assert state is not None
     for node in nodes:
-        node._follow(pack((make_link(nodes[0].core.stable, state),)))
+        node._follow(pack((make_epoch_proof(nodes[0].core.stable, state),)))
     await asyncio.sleep(0.1)
     assert not any(task.done() for task in endings)
     may_save.set()
     found = await asyncio.gather(*endings)
-    estates = [over.estate for over in found if over.estate is not None]
+    estates = [over.handoff for over in found if over.handoff is not None]
     assert len(estates) == 4
-    assert not any(estate.is_first for estate in estates)  # an earlier process may have spoken in the next epoch
-    for estate in estates:
-        await estate.close()
+    assert not any(handoff.is_first for handoff in estates)  # an earlier process may have spoken in the next epoch
+    for handoff in estates:
+        await handoff.close()
 
     epochs = found[0].epochs  # killed now, replica 0 goes on with what is on its disk
     again = Node(replace(replica_config(tmp_path, 0), cluster=epochs.current), epochs=epochs)
@@ -120,7 +120,7 @@ async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_
             await until(lambda: all(node.core.asked_before(9) for node in old))
         for _ in range(8):
             await client.put(b"before", b"1")
-        change = Change(3, None, 0)
+        change = ReplicaChange(3, None, 0)
         order = CertificateAuthority.load(tmp_path / "ca").change_replica(0, change.digest, until_ns=1 << 62)
         await Admin(client).change_replica(order + change.encode())
         found = await asyncio.gather(*endings)
@@ -130,9 +130,9 @@ async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_
         async with AsyncExitStack() as stack:
             nodes = []
             for config, over in zip(configs, found, strict=True):
-                assert over.estate is not None
-                nodes.append(await stack.enter_async_context(running(config, epochs=over.epochs, estate=over.estate)))
-            assert not any(node.core.silence for node in nodes)
+                assert over.handoff is not None
+                nodes.append(await stack.enter_async_context(running(config, epochs=over.epochs, handoff=over.handoff)))
+            assert not any(node.core.recovery_state for node in nodes)
             await client.put(b"after", b"2")
             executed = nodes[0].core.last_executed
 

@@ -61,7 +61,9 @@ async def test_what_was_put_is_read_and_all_replicas_reach_one_state(tmp_path):
         assert nodes[0].counters.executed_operations == nodes[3].counters.executed_operations == 42
 
 
-async def test_a_session_hears_also_the_replicas_that_knew_only_another_link_of_its_client_when_it_was_opened(tmp_path):
+async def test_a_session_hears_also_the_replicas_that_knew_only_another_connection_of_its_client_when_it_was_opened(
+    tmp_path,
+):
     """Two processes have one identity, and the second opened its session before it had reached everybody."""
     cluster = make_cluster(tmp_path, durability="memory")
     async with AsyncExitStack() as stack:
@@ -75,8 +77,8 @@ async def test_a_session_hears_also_the_replicas_that_knew_only_another_link_of_
         await until(lambda: all(node.core.last_executed == 1 for node in nodes))
         await second.connect([2, 3])
         await until(lambda: all(len(node.clients) == 2 for node in nodes))
-        links = [len(list(node.clients.route(second.key.public.raw, second.session))) for node in nodes[2:]]
-        assert links == [2, 2]
+        connections = [len(list(node.clients.route(second.key.public.raw, second.session))) for node in nodes[2:]]
+        assert connections == [2, 2]
 
 
 async def test_with_little_room_on_disk_replicas_refuse_large_requests_that_are_new(tmp_path, monkeypatch):
@@ -85,14 +87,14 @@ async def test_with_little_room_on_disk_replicas_refuse_large_requests_that_are_
         await client.register()
         executed = client.request(encode_put(b"old", bytes(5_000)))
         outcome = await client.submit(executed)
-        monkeypatch.setattr(DataDirectory, "is_short_of_room", True)
+        monkeypatch.setattr(DataDirectory, "is_short_of_space", True)
         assert await client.submit(executed) == outcome
         asked = asyncio.ensure_future(client.submit(client.request(encode_put(b"new", bytes(5_000)))))
         await until(lambda: len(client.refusals) >= 4)
         assert {refusal.reason for refusal in client.refusals} == {Rejection.DISK_FULL}
         await client.call(encode_put(b"small", b"value"))
         assert not asked.done()
-        monkeypatch.setattr(DataDirectory, "is_short_of_room", False)
+        monkeypatch.setattr(DataDirectory, "is_short_of_space", False)
         await asked
 
 

@@ -40,7 +40,7 @@ async def status(cluster: ClusterConfig, replica: int) -> dict[str, Any]:
 
 
 async def until_connected(cluster: ClusterConfig, replicas: list[int]) -> None:
-    """Every one of them is linked both ways with every other."""
+    """Every one of them is connected both ways with every other."""
     async with asyncio.timeout(TIMEOUT_S):
         for replica in replicas:
             while True:

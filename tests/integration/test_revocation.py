@@ -1,4 +1,4 @@
-"""A stolen client key is shut out of a running cluster for good: sessions, reads, watches, links."""
+"""A stolen client key is shut out of a running cluster for good: sessions, reads, watches, connections."""
 
 import asyncio
 import json
@@ -80,10 +80,10 @@ async def test_the_command_tells_the_cluster_and_mends_a_ca_directory_that_is_an
     assert f"`bft ca revoke {tmp_path}` tells it" in capfd.readouterr().err
     async with running_cluster(tmp_path) as nodes:
         assert await revoke() == ExitCode.OK
-        await until(lambda: all(len(node.executor.orders.revocations.serials) == 1 for node in nodes))
+        await until(lambda: all(len(node.executor.admin_commands.revocations.serials) == 1 for node in nodes))
         latest.unlink()
         assert await revoke("eve") == ExitCode.OK
-        await until(lambda: all(len(node.executor.orders.revocations.serials) == 2 for node in nodes))
+        await until(lambda: all(len(node.executor.admin_commands.revocations.serials) == 2 for node in nodes))
         for name in ("alice", "eve"):
             with pytest.raises(bft.NotAuthorised, match="revoked"):
                 async with bft.connect(tmp_path, identity=name, timeout=60):
@@ -101,7 +101,7 @@ async def test_an_old_copy_of_the_ca_whose_list_has_the_higher_number_lets_nobod
         sign(tmp_path, "eve")
         command = ["ca", "revoke", str(tmp_path), "mallory", "--as", "bob"]
         assert await asyncio.to_thread(main.run, command) == ExitCode.OK
-        await until(lambda: all(len(node.executor.orders.revocations.serials) == 3 for node in nodes))
+        await until(lambda: all(len(node.executor.admin_commands.revocations.serials) == 3 for node in nodes))
 
 
 async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_path, monkeypatch, capfd):
@@ -121,7 +121,7 @@ async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_
         revocations = sign(tmp_path, "alice")
         assert f"`bft ca revoke {tmp_path}` tells it" in await findings()
         await Admin(client).revoke(revocations)
-        await until(lambda: all(node.executor.orders.revocations.serials for node in nodes))
+        await until(lambda: all(node.executor.admin_commands.revocations.serials for node in nodes))
         assert "revoke" not in await findings()
         (tmp_path / "ca" / "revoked.crl").unlink()
         assert f"the next `bft ca revoke {tmp_path}` takes it over" in await findings()
@@ -131,7 +131,7 @@ async def test_who_revokes_itself_learns_that_it_is_shut_out(tmp_path):
     make_cluster(tmp_path)
     add_client(tmp_path, "alice")
     async with running_cluster(tmp_path), bft.connect(tmp_path, identity="alice", timeout=60) as alice:
-        with suppress(bft.NotAuthorised):  # the links may close before the answers are sent
+        with suppress(bft.NotAuthorised):  # the connections may close before the answers are sent
             await Admin(alice).revoke(sign(tmp_path, "alice"))
         with pytest.raises(bft.NotAuthorised):
             await alice.put(b"a", b"1")
@@ -160,7 +160,7 @@ async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_
         await until(lambda: any(f.type == encode_body(question)[0] for s in laggard._inbox._clients for f in s.frames))
         laggard._outgoing._waiting_bytes -= 1 << 40
         laggard._schedule.wake()
-        await asyncio.wait(alice.tasks)  # all replicas have closed her links
+        await asyncio.wait(alice.tasks)  # all replicas have closed her connections
     assert not any(b"secret" in answer.result for answer in alice.answers)
 
 
@@ -186,7 +186,7 @@ async def test_a_replica_that_was_away_shuts_out_whom_the_state_that_it_fetches_
         for number in range(40):
             await client.put(b"k%d" % number, b"v")
         late = await stack.enter_async_context(running(replica_config(tmp_path, 3)))
-        await until(lambda: len(late.executor.orders.revocations.serials) == 1)
+        await until(lambda: len(late.executor.admin_commands.revocations.serials) == 1)
         assert late.counters.executed_batches < 40
         reader = StateReader(
             late.config.cluster,

@@ -9,7 +9,7 @@ from bft.cli import main
 from bft.client.admin import Admin, StateReader
 from bft.client.identity import load_identity
 from bft.errors import ExitCode, NoQuorum
-from bft.governance.access_control import encode_order
+from bft.governance.access_control import encode_access_command
 from bft.storage.backup import open_certificate
 from tests.integration.harness import add_client, make_cluster, running_cluster, until_all_executed
 from tests.integration.test_state_reader import administrator
@@ -97,9 +97,9 @@ async def test_an_administrator_without_the_role_root_reads_no_backup(tmp_path):
     add_client(tmp_path, "boss")
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity=tmp_path / "clients/root") as client:
         for words in (("grant-role", "root", "root"), ("enable",), ("grant-role", "boss", "root")):
-            await Admin(client).rights(encode_order(*words))
+            await Admin(client).rights(encode_access_command(*words))
         async with bft.connect(tmp_path, identity="boss") as boss:
-            await Admin(boss).rights(encode_order("revoke-role", "root", "root"))
+            await Admin(boss).rights(encode_access_command("revoke-role", "root", "root"))
         await until_all_executed(nodes)
         with pytest.raises(NoQuorum, match="a backup takes the role root"):
             await StateReader(cluster, who, open_certificate, lambda *_: None).read()

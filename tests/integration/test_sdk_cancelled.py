@@ -61,7 +61,7 @@ async def test_ten_thousand_calls_cancelled_at_random_leave_the_session_whole(tm
         status = client.status()
         assert (status.queued, status.in_flight) == (0, 0)
         del status
-        assert [len(links) for links in replicas.links] == [1, 1, 1, 1]
+        assert [len(connections) for connections in replicas.connections] == [1, 1, 1, 1]
         assert open_files() == files
         assert held_by_clients() <= held  # of no kind more
     await asyncio.sleep(0)

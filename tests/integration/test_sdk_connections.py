@@ -130,9 +130,9 @@ async def test_replicas_that_are_long_in_saying_a_result_are_not_asked_for_it_ag
         await asyncio.sleep(1)
         assert max(now - then for now, then in zip(replicas.received, before, strict=True)) <= 2
         for replica, rest in unsaid.items():
-            (link,) = replicas.links[replica]
-            link.send(rest)
-            link.flush()
+            (connection,) = replicas.connections[replica]
+            connection.send(rest)
+            connection.flush()
         assert (await call).value == b"a"
 
 
@@ -180,12 +180,12 @@ async def test_a_client_whose_replicas_keep_silent_gives_up_opening(tmp_path, cl
             await client_of(tmp_path, timeout=2).__aenter__()
 
 
-async def test_links_that_break_are_made_again(tmp_path, cluster):
+async def test_connections_that_break_are_made_again(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
         await client.call(b"a")
-        for links in replicas.links:
-            for link in list(links):
-                link.close()
+        for connections in replicas.connections:
+            for connection in list(connections):
+                connection.close()
         assert (await client.call(b"b")).value == b"b"
 
 
@@ -289,15 +289,15 @@ async def test_a_replica_that_resets_every_connection_after_its_handshake_does_n
                 assert (await client.call(b"a")).value == b"a"
 
 
-async def test_a_replica_that_hangs_up_as_soon_as_the_link_is_open_is_dialled_less_and_less(tmp_path, cluster):
+async def test_a_replica_that_hangs_up_as_soon_as_the_connection_is_open_is_dialled_less_and_less(tmp_path, cluster):
     """Each time costs the client a handshake, and all that is under way is sent again."""
     hung_up = set()
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
         end = asyncio.get_running_loop().time() + 2
         while asyncio.get_running_loop().time() < end:
-            for link in tuple(replicas.links[3]):
-                link.close()
-                hung_up.add(link)
+            for connection in tuple(replicas.connections[3]):
+                connection.close()
+                hung_up.add(connection)
             await asyncio.sleep(0.005)
         assert (await client.call(b"a")).value == b"a"
     assert 2 <= len(hung_up) <= 8

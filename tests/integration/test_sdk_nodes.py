@@ -81,7 +81,7 @@ async def test_two_sessions_of_one_identity_and_one_of_another_do_not_disturb_ea
 
 
 async def test_an_identity_with_too_many_connections_is_told_so_and_gets_in_when_one_ends(tmp_path, monkeypatch):
-    monkeypatch.setattr(clients, "LINKS_PER_CLIENT_MAX", 1)
+    monkeypatch.setattr(clients, "CONNECTIONS_PER_CLIENT_MAX", 1)
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path):
         async with client_of(tmp_path):
@@ -143,11 +143,11 @@ async def test_a_replica_that_dies_under_load_causes_no_error(tmp_path, victim):
 
 async def test_a_silent_primary_is_replaced_and_the_client_finds_the_new_one(tmp_path):
     make_cluster(tmp_path, durability="memory", **QUICK)
-    mute = threading.Event()
+    recovering = threading.Event()
 
     def silent(effects: list[fx.Effect], _: object) -> list[fx.Effect]:
         said = fx.Send | fx.Broadcast | fx.SendReply
-        return [effect for effect in effects if not (mute.is_set() and isinstance(effect, said))]
+        return [effect for effect in effects if not (recovering.is_set() and isinstance(effect, said))]
 
     filters: list[EffectsFilter | None] = [silent, None, None, None]
     async with AsyncExitStack() as stack:
@@ -155,7 +155,7 @@ async def test_a_silent_primary_is_replaced_and_the_client_finds_the_new_one(tmp
             await stack.enter_async_context(running(replica_config(tmp_path, replica), filters[replica]))
         client = await stack.enter_async_context(client_of(tmp_path))
         await client.put(b"a", b"1")
-        mute.set()
+        recovering.set()
         await asyncio.gather(*(client.put(b"k%d" % i, b"v") for i in range(20)))
         assert client.status().view >= 1
         assert client.status().primary != 0

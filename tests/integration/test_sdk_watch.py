@@ -188,7 +188,7 @@ async def test_a_closed_client_waits_for_no_replica(tmp_path):
             await client.prove(b"k")
 
 
-async def test_a_watch_ends_when_the_links_fail(tmp_path, monkeypatch):
+async def test_a_watch_ends_when_the_connections_fail(tmp_path, monkeypatch):
     """A bug of ours: nothing comes any more, and whoever waits must hear of it."""
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:

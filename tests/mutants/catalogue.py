@@ -23,21 +23,21 @@ _CONTEXT = "bft/core/context.py"
 _REPLICA = "bft/core/replica.py"
 _CHECKPOINTS = "bft/core/checkpoints.py"
 _SESSIONS = "bft/execution/sessions.py"
-_EXECUTION = "bft/execution/executor.py"
-_ORDERS = "bft/governance/admin_commands.py"
+_EXECUTOR = "bft/execution/executor.py"
+_ADMIN_COMMANDS = "bft/governance/admin_commands.py"
 _ADMINISTRATORS = "bft/governance/administrators.py"
-_PROPOSALS = "bft/governance/pending_commands.py"
+_PENDING_COMMANDS = "bft/governance/pending_commands.py"
 _REVOCATIONS = "bft/governance/revocations.py"
-_SUCCESSION = "bft/governance/reconfiguration.py"
+_RECONFIGURATION = "bft/governance/reconfiguration.py"
 _VIEW_CHANGE = "bft/core/view_change.py"
 _TRANSFER = "bft/core/state_transfer.py"
-_RESIGNATION = "bft/core/leadership_transfer.py"
+_LEADERSHIP_TRANSFER = "bft/core/leadership_transfer.py"
 _RETRANSMISSION = "bft/core/retransmission.py"
-_PENDING = "bft/scheduling/request_pool.py"
+_REQUEST_POOL = "bft/scheduling/request_pool.py"
 _SUSPICION = "bft/core/suspicion.py"
-_HELPING = "bft/core/rejoin_help.py"
+_REJOIN_HELP = "bft/core/rejoin_help.py"
 _SLOW_PRIMARY = "bft/core/slow_primary.py"
-_RIGHTS = "bft/governance/access_control.py"
+_ACCESS_CONTROL = "bft/governance/access_control.py"
 _STATE = "bft/execution/replicated_state.py"
 _KEY_VALUE = "bft/kv/service.py"
 _KEY_SPACE = "bft/state/keyspace.py"
@@ -52,10 +52,10 @@ MUTANTS = (
     Mutant(
         "prepared needs no other backup",
         _ORDERING,
-        "1 + len(slot.prepares) >= quorum and not self._context.mute:\n"
+        "1 + len(slot.prepares) >= quorum and not self._context.recovering:\n"
         "            prepares = slot.matching_prepares(digest)\n"
         "            if 1 + len(prepares) >= quorum:",
-        "1 + len(slot.prepares) >= 2 and not self._context.mute:\n"
+        "1 + len(slot.prepares) >= 2 and not self._context.recovering:\n"
         "            prepares = slot.matching_prepares(digest)\n"
         "            if 1 + len(prepares) >= 2:",
     ),
@@ -119,14 +119,14 @@ MUTANTS = (
         "if view > current.view or not current.active:",
     ),
     Mutant(
-        "any link sends anyone's PREPARE",
+        "any connection sends anyone's PREPARE",
         _REPLICA,
         "Authenticated[Commit]) -> bool:\n        if vote.message.replica != sender:",
         "Authenticated[Commit]) -> bool:\n"
         "        if vote.message.replica != sender and isinstance(vote.message, Commit):",
     ),
     Mutant(
-        "any link sends anyone's COMMIT",
+        "any connection sends anyone's COMMIT",
         _REPLICA,
         "Authenticated[Commit]) -> bool:\n        if vote.message.replica != sender:",
         "Authenticated[Commit]) -> bool:\n"
@@ -184,7 +184,7 @@ MUTANTS = (
     ),
     Mutant("joins the largest view", _VIEW_CHANGE, "return min(higher)", "return max(higher)"),
     Mutant(
-        "views that an idle cluster leaves make time-outs longer",
+        "views that an idle cluster leaves make timeouts longer",
         _SUSPICION,
         "if not self._current.active or (self.is_overdue and ",
         "if not self._current.active or (",
@@ -195,7 +195,7 @@ MUTANTS = (
         "_BATCHES_OF_A_GOOD_VIEW = 8",
         "_BATCHES_OF_A_GOOD_VIEW = 1",
     ),
-    Mutant("time-outs never grow", _SUSPICION, "return timeout_ns << min(", "return timeout_ns + 0 * min("),
+    Mutant("timeouts never grow", _SUSPICION, "return timeout_ns << min(", "return timeout_ns + 0 * min("),
     Mutant(
         "VIEW-CHANGE is sent once",
         _RETRANSMISSION,
@@ -217,14 +217,15 @@ MUTANTS = (
     Mutant(
         "request timers run in a view change",
         _SUSPICION,
-        "if not self._current.active or self._context.mute or not self._pending:",
-        "if self._context.mute or not self._pending:",
+        "if not self._current.active or self._context.recovering or not self._pending:",
+        "if self._context.recovering or not self._pending:",
     ),
     Mutant(
         "only what was proposed is timed",
         _SUSPICION,
-        "if not self._current.active or self._context.mute or not self._pending:",
-        "if not self._current.active or self._context.mute or self._pending.unproposed_count == len(self._pending):",
+        "if not self._current.active or self._context.recovering or not self._pending:",
+        "if not self._current.active or self._context.recovering or "
+        "self._pending.unproposed_count == len(self._pending):",
     ),
     Mutant(
         "who is idle says nothing",
@@ -241,16 +242,16 @@ MUTANTS = (
     Mutant("what is early is dropped", _REPLICA, "            self._early.keep(sender, message)\n", ""),
     Mutant(
         "the largest client keeps its places",
-        _PENDING,
+        _REQUEST_POOL,
         "if newest is None or self._of_origin[largest][short] <= than[short]:",
         "if True:",
     ),
-    Mutant("requests are proposed as they came", _PENDING, "            self._turns.pass_on(origin)\n", ""),
+    Mutant("requests are proposed as they came", _REQUEST_POOL, "            self._turns.pass_on(origin)\n", ""),
     Mutant(
         "a full table forgets the least recently used",
         _SESSIONS,
-        "gives_way = self._least_deserving()",
-        "gives_way = next(iter(self._by_id.values()))",
+        "evicted = self._least_deserving()",
+        "evicted = next(iter(self._by_id.values()))",
     ),
     Mutant(
         "a lost request is not relayed again while nothing is executed",
@@ -320,10 +321,10 @@ MUTANTS = (
         "if number > session.prefix_given(request) + self._parameters.session_window:",
         "if False:",
     ),
-    Mutant("sessions are not part of the state", _EXECUTION, "        self.sessions.flush(self.state.records)\n", ""),
+    Mutant("sessions are not part of the state", _EXECUTOR, "        self.sessions.flush(self.state.records)\n", ""),
     Mutant(
         "the agreed clock may run backwards",
-        _EXECUTION,
+        _EXECUTOR,
         "self.time_ns = max(self.time_ns + 1, batch.clock_ns)",
         "self.time_ns = batch.clock_ns",
     ),
@@ -429,9 +430,14 @@ MUTANTS = (
         ":",
     ),
     Mutant(
-        "the revoked keep their sessions", _EXECUTION, "if self.orders.revocations.encoded != revoked:", "if False:"
+        "the revoked keep their sessions",
+        _EXECUTOR,
+        "if self.admin_commands.revocations.encoded != revoked:",
+        "if False:",
     ),
-    Mutant("the revoked register again", _EXECUTION, "if serial in self.orders.revocations.serials:", "if False:"),
+    Mutant(
+        "the revoked register again", _EXECUTOR, "if serial in self.admin_commands.revocations.serials:", "if False:"
+    ),
     Mutant(
         "batches are executed after the end of an epoch",
         _REPLICA,
@@ -440,14 +446,14 @@ MUTANTS = (
     ),
     Mutant(
         "an epoch ends with two changes of replicas",
-        _SUCCESSION,
+        _RECONFIGURATION,
         "        if self.last_seq is not None:\n            return None\n",
         "",
     ),
     Mutant(
         "anybody changes a replica",
-        _ORDERS,
-        "if not self._admission.changes_replica(order, time_ns=time_ns):",
+        _ADMIN_COMMANDS,
+        "if not self._admission.changes_replica(command, time_ns=time_ns):",
         "if False:",
     ),
     Mutant(
@@ -458,7 +464,7 @@ MUTANTS = (
     ),
     Mutant(
         "a new replica is guilty of what the one before it did",
-        _EXECUTION,
+        _EXECUTOR,
         "if seq == begins.seq and begins.changed is not None:",
         "if False:",
     ),
@@ -467,25 +473,25 @@ MUTANTS = (
     ),
     Mutant(
         "administrators: one approval is enough",
-        _ORDERS,
+        _ADMIN_COMMANDS,
         "len(proposal.approvals) >= deciding.threshold",
         "proposal.approvals",
     ),
     Mutant(
         "administrators: one gives an order alone",
-        _ORDERS,
-        "if self.administrators.threshold and not self._is_question(kind, order):",
+        _ADMIN_COMMANDS,
+        "if self.administrators.threshold and not self._is_question(kind, command):",
         "if False:",
     ),
     Mutant(
         "administrators: any client makes itself the only one",
-        _ORDERS,
-        "appointed = self._admission.appointed(order, time_ns=at.wall_ns)",
-        "appointed = order",
+        _ADMIN_COMMANDS,
+        "appointed = self._admission.appointed(command, time_ns=at.wall_ns)",
+        "appointed = command",
     ),
     Mutant(
         "administrators: keys that nobody holds take over",
-        _ORDERS,
+        _ADMIN_COMMANDS,
         "if len(able) < after.threshold:",
         "if not able:",
     ),
@@ -497,19 +503,19 @@ MUTANTS = (
     ),
     Mutant(
         "administrators: a lower threshold carries out what waited for one approval more",
-        _ORDERS,
+        _ADMIN_COMMANDS,
         "if self.administrators.deciding != deciding.deciding or self.administrators.threshold != deciding.threshold:",
         "if self.administrators.deciding != deciding.deciding:",
     ),
     Mutant(
         "administrators: the first ones keep every client that the CA certifies",
-        _EXECUTION,
-        "if self.orders.administrators is not administrators:",
-        "if self.orders.administrators is not administrators and administrators.threshold:",
+        _EXECUTOR,
+        "if self.admin_commands.administrators is not administrators:",
+        "if self.admin_commands.administrators is not administrators and administrators.threshold:",
     ),
     Mutant(
         "administrators: approvals count after those who decide have changed",
-        _PROPOSALS,
+        _PENDING_COMMANDS,
         "            elif not proposal.outcome:\n                self.close(proposal, _VOID, records)\n",
         "",
     ),
@@ -521,11 +527,11 @@ MUTANTS = (
     ),
     Mutant(
         "administrators: a restart forgets the proposals",
-        _ORDERS,
+        _ADMIN_COMMANDS,
         "        self.proposals.load(self._records)\n",
         "",
     ),
-    Mutant("long lists cost nothing", _ORDERS, "_COST_OF_A_LIST * len(order)", "0"),
+    Mutant("long lists cost nothing", _ADMIN_COMMANDS, "_COST_OF_A_LIST * len(command)", "0"),
     Mutant(
         "a forged VIEW-CHANGE convicts",
         _CONTEXT,
@@ -542,7 +548,7 @@ MUTANTS = (
     Mutant(
         "a restarted replica speaks without asking",
         _AMNESIA,
-        "        self._context.mute = True\n        if amnesiac and",
+        "        self._context.recovering = True\n        if amnesiac and",
         "        if amnesiac and",
     ),
     Mutant(
@@ -633,7 +639,7 @@ MUTANTS = (
     ),
     Mutant(
         "a peer that says it lost its disk gets empty batches without end",
-        _HELPING,
+        _REJOIN_HELP,
         "if peer is None or self._context.now_ns >= peer.since_ns + parameters.rejoin_interval_ns:",
         "if True:",
     ),
@@ -651,29 +657,29 @@ MUTANTS = (
     ),
     Mutant(
         "a straggler never waits longer for the next view change",
-        _HELPING,
+        _REJOIN_HELP,
         "peer.doublings = min(peer.doublings + 1, ",
         "peer.doublings = min(0, ",
     ),
     Mutant(
         "the next primary forgets what a straggler was granted",
-        _HELPING,
+        _REJOIN_HELP,
         "if alone and peer.granted_in != view:",
         "if False:",
     ),
     Mutant(
         "a primary can charge a straggler again and again",
-        _HELPING,
+        _REJOIN_HELP,
         "if alone and peer.granted_in != view:",
         "if alone:",
     ),
     Mutant(
         "a straggler may name any view",
-        _HELPING,
+        _REJOIN_HELP,
         "not view < vote.message.view <= highest",
         "not view < vote.message.view",
     ),
-    Mutant("a proven faulty replica is helped as a straggler", _HELPING, "peer in self._context.guilty or ", ""),
+    Mutant("a proven faulty replica is helped as a straggler", _REJOIN_HELP, "peer in self._context.guilty or ", ""),
     Mutant(
         "a primary that leaves chooses the next view",
         _REPLICA,
@@ -702,19 +708,19 @@ MUTANTS = (
     ),
     Mutant(
         "one late request counts again and again",
-        _PENDING,
+        _REQUEST_POOL,
         "if any(not entry.held_against for entry in late):",
         "if late:",
     ),
     Mutant(
         "full batches are judged",
-        _PENDING,
+        _REQUEST_POOL,
         "if len(batch) >= limits.batch_requests_max or 2 * size >= limits.batch_bytes_max:",
         "if False:",
     ),
     Mutant(
         "requests that were not relayed count",
-        _PENDING,
+        _REQUEST_POOL,
         "if not entry.proposed and entry.shown_ns is not None]\n"
         "        shown = [entry for entry in shown if not self._may_be_held_back(entry.account)]\n"
         "        late = [entry for entry in shown if entry.shown_ns is not None and entry.shown_ns <= shown_by_ns]",
@@ -724,7 +730,7 @@ MUTANTS = (
     ),
     Mutant(
         "requests that a batch had no room for are not proposed again",
-        _PENDING,
+        _REQUEST_POOL,
         "if len(costs) < len(requests):",
         "if False:",
     ),
@@ -736,7 +742,7 @@ MUTANTS = (
     ),
     Mutant(
         "executed requests still use up their client's share",
-        _PENDING,
+        _REQUEST_POOL,
         "            share[1] -= length\n",
         "",
     ),
@@ -786,25 +792,25 @@ MUTANTS = (
     ),
     Mutant(
         "a restart or a state transfer forgets the revoked certificates",
-        _ORDERS,
+        _ADMIN_COMMANDS,
         "        self.revocations.load(self._records, self._admission)\n",
         "",
     ),
     Mutant(
         "the agreed clock starts anew after a restart",
-        _EXECUTION,
+        _EXECUTOR,
         'self.time_ns, self.wall_ns = int.from_bytes(clock, "big"),',
         "self.time_ns, self.wall_ns = 0,",
     ),
     Mutant(
         "a restart or a state transfer forgets that the epoch ended",
-        _ORDERS,
-        "        self.succession.load(self._records)\n",
+        _ADMIN_COMMANDS,
+        "        self.reconfiguration.load(self._records)\n",
         "",
     ),
     Mutant(
         "a restart or a state transfer forgets the convictions",
-        _EXECUTION,
+        _EXECUTOR,
         "        self.convictions.load(self.state.records)\n",
         "",
     ),
@@ -859,7 +865,7 @@ MUTANTS = (
     ),
     Mutant(
         "rights: the last administrator can lock itself out",
-        _RIGHTS,
+        _ACCESS_CONTROL,
         "if after.enabled and name != TOGETHER and ROOT not in after.users.get(name, ()):",
         "if after.enabled and not any(ROOT in held for held in after.users.values()):",
     ),
@@ -891,15 +897,18 @@ MUTANTS = (
         'b"rights", _DROPPED',
     ),
     Mutant("the store's limit stays the initial one", _STATE, "self._rights.store_bytes_max or ", ""),
-    Mutant("the store's limit may be any number", _RIGHTS, " or not 0 < bytes_max <= STORE_LIMIT_MAX", ""),
-    Mutant("the store's limit is not in the state", _RIGHTS, "quotas, self.store_bytes_max]", "quotas, None]"),
+    Mutant("the store's limit may be any number", _ACCESS_CONTROL, " or not 0 < bytes_max <= STORE_LIMIT_MAX", ""),
+    Mutant("the store's limit is not in the state", _ACCESS_CONTROL, "quotas, self.store_bytes_max]", "quotas, None]"),
     Mutant(
-        "rights: a fetched state brings none", _STATE, 'self._enforce(Rights(rights or b""))', "self._enforce(Rights())"
+        "rights: a fetched state brings none",
+        _STATE,
+        'self._enforce(AccessControl(rights or b""))',
+        "self._enforce(AccessControl())",
     ),
     Mutant(
         "names: each key of a name has a share of its own",
-        _PENDING,
-        "            return self._by_id[request_id].account.party in held_back",
+        _REQUEST_POOL,
+        "            return self._by_id[request_id].account.tenant in held_back",
         "            return request_id[0] in held_back",
     ),
     Mutant(
@@ -935,48 +944,48 @@ MUTANTS = (
     Mutant(
         "a primary that resigns proposes more and more",
         _REPLICA,
-        "            and not self._resignation.has_closed\n",
+        "            and not self._leadership_transfer.has_closed\n",
         "",
     ),
     Mutant(
         "a primary resigns while its batches are under way",
-        _RESIGNATION,
+        _LEADERSHIP_TRANSFER,
         "return is_late or self._execution.last_executed + 1 >= self._ordering.next_seq",
         "return True",
     ),
     Mutant(
         "a primary that cannot finish its batches never resigns",
-        _RESIGNATION,
+        _LEADERSHIP_TRANSFER,
         "return is_late or self._execution",
         "return self._execution",
     ),
     Mutant(
         "a backup resigns from the view of another",
-        _RESIGNATION,
+        _LEADERSHIP_TRANSFER,
         "not (self._current.active and self._ordering.is_primary)",
         "not self._current.active",
     ),
     Mutant(
-        "a primary resigns in favour of a mute replica",
-        _RESIGNATION,
-        "if status.active and not is_mute and not is_behind:",
+        "a primary resigns in favour of a recovering replica",
+        _LEADERSHIP_TRANSFER,
+        "if status.active and not is_recovering and not is_behind:",
         "if status.active and not is_behind:",
     ),
     Mutant(
         "a primary resigns in favour of a replica that is gone",
-        _RESIGNATION,
+        _LEADERSHIP_TRANSFER,
         "return fit_ns is not None and self._context.now_ns - fit_ns <= self._context.parameters.silence_max_ns",
         "return fit_ns is not None",
     ),
     Mutant(
         "a primary resigns far from the last checkpoint",
-        _RESIGNATION,
+        _LEADERSHIP_TRANSFER,
         "return is_late or min(self._checkpoints.stable.seq, self._saved) >= self._checkpoint",
         "return True",
     ),
     Mutant(
         "a primary stops before its successor has begun",
-        _RESIGNATION,
+        _LEADERSHIP_TRANSFER,
         "return not self._current.active or (",
         "return (",
     ),
@@ -1007,7 +1016,7 @@ MUTANTS = (
     ),
     Mutant(
         "a replica votes for rules that it does not know",
-        _EXECUTION,
+        _EXECUTOR,
         "            and self.state.knows(upgrade)\n",
         "",
     ),
@@ -1019,7 +1028,7 @@ MUTANTS = (
     ),
     Mutant(
         "an order to upgrade that no quorum can read ends every view",
-        _PENDING,
+        _REQUEST_POOL,
         "if r.message.kind in _MAY_UPGRADE]",
         "if False]",
     ),

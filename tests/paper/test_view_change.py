@@ -181,7 +181,7 @@ def test_the_wait_for_a_new_view_doubles_with_each_failed_attempt(backup: Stage)
     assert 4 in {v.view for v in sent(backup.wait(1), ViewChange)}
 
 
-def test_proof_of_equivocation_ends_the_view_without_a_time_out(backup: Stage) -> None:
+def test_proof_of_equivocation_ends_the_view_without_a_timeout(backup: Stage) -> None:
     """Two headers of one primary, one of them shown by a PREPARE, cost one message round."""
     backup.receive(0, backup.proposal(seq=1, batch=backup.batch(1)))
     happened = backup.receive(2, backup.prepare(2, seq=1, digest=backup.batch(2).digest))
@@ -226,8 +226,8 @@ def test_the_log_is_truncated_only_after_certificate_and_durable_snapshot(backup
     (own,) = sent(backup.effects, Checkpoint)
     for replica in (0, 2):
         backup.receive(replica, backup.checkpoint(replica, seq=4, root=own.root))
-    assert not [e for e in backup.effects if isinstance(e, effects.TruncateLog)]
-    assert effects.TruncateLog(4) in backup.step(SnapshotSaved(4))
+    assert not [e for e in backup.effects if isinstance(e, effects.TruncateWal)]
+    assert effects.TruncateWal(4) in backup.step(SnapshotSaved(4))
 
 
 def test_after_a_crash_the_first_accepted_header_still_binds(backup: Stage) -> None:

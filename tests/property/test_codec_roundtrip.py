@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft.codec import (
-    EpochLinks,
+    EpochProofs,
     FrameSplitter,
     Hello,
     Inspect,
@@ -174,7 +174,7 @@ FRAMES = {
     ),
     "replies": replies(),
     "refusal": st.builds(Refusal, numbers, numbers, st.text(max_size=60)),
-    "links": st.builds(EpochLinks, st.binary(max_size=300)),
+    "links": st.builds(EpochProofs, st.binary(max_size=300)),
     "hello": st.builds(Hello, names, numbers, st.sampled_from(Role), names),
     "query": st.builds(Query, numbers, st.binary(max_size=300)),
     "watch": st.builds(Watch, numbers, numbers, numbers, st.binary(max_size=300)),

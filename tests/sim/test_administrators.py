@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.governance.pending_commands import Proposals
+from bft.governance.pending_commands import PendingCommands
 from bft.protocol.messages import Authenticated, Batch, Request, RequestKind
 from bft.sim.administrators import Decisions
 from bft.sim.options import Options
@@ -18,13 +18,13 @@ def test_hostile_administrators_carry_out_nothing_by_themselves():
 
 
 def test_an_order_that_too_few_approved_is_noticed(monkeypatch):
-    approve = Proposals.approve
+    approve = PendingCommands.approve
 
     def approve_for_all(self, proposal, request, name, application):
         for absent in ("somebody", "somebody else", name):
             approve(self, proposal, request, absent, application)
 
-    monkeypatch.setattr(Proposals, "approve", approve_for_all)
+    monkeypatch.setattr(PendingCommands, "approve", approve_for_all)
     with pytest.raises(Violation, match="administrators signed what was carried out"):
         scenario(1, **SETTINGS)
 

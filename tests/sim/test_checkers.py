@@ -205,7 +205,7 @@ def test_what_a_replica_lost_and_nobody_who_answered_held_it_may_contradict():
     world.hear(1, 0, Proposal(first, Batch(1, ())))
     world.roll_back(0)
     world.answer(0, peer=2)
-    world.step(0, Rejoined(was_silenced=False))
+    world.step(0, Rejoined(was_amnesiac=False))
     world.say(0, second)
     world.step(1, EvidenceFound(Evidence(first, second)))
 
@@ -218,14 +218,14 @@ def test_to_speak_after_an_answer_of_who_holds_what_was_lost_is_a_violation():
     world.roll_back(0)
     world.answer(0, peer=1)
     with pytest.raises(Violation, match="was shown what it lost"):
-        world.step(0, Rejoined(was_silenced=False))
+        world.step(0, Rejoined(was_amnesiac=False))
 
 
 def test_after_an_unnoticed_rollback_two_new_votes_that_contradict_each_other_are_a_violation():
     world = World(rollbacks=1)
     world.say(0, world.header(A, seq=1))
     world.roll_back(0)
-    world.step(0, Rejoined(was_silenced=False))
+    world.step(0, Rejoined(was_amnesiac=False))
     first, second = world.header(A, seq=2), world.header(B, seq=2)
     world.say(0, first)
     with pytest.raises(Violation, match="contradicts itself"):
@@ -240,7 +240,7 @@ def test_after_an_unnoticed_rollback_to_contradict_what_the_copy_held_is_a_viola
     copy = world.checker.amnesia.written(world.hosts[0])
     world.say(0, world.header(A, seq=2))
     world.roll_back(0, copy)
-    world.step(0, Rejoined(was_silenced=False))
+    world.step(0, Rejoined(was_amnesiac=False))
     with pytest.raises(Violation, match="contradicts itself"):
         world.say(0, world.header(B, seq=1))
 
@@ -261,7 +261,7 @@ def test_a_replica_that_was_silenced_may_contradict_nothing():
     world = World(rollbacks=1)
     world.say(0, world.header(A))
     world.roll_back(0)
-    world.step(0, Rejoined(was_silenced=True))
+    world.step(0, Rejoined(was_amnesiac=True))
     with pytest.raises(Violation, match="contradicts itself"):
         world.say(0, world.header(B))
 

@@ -84,7 +84,7 @@ def test_an_equivocating_primary_cannot_fork_and_is_convicted(n, behaviour):
     assert run.view == 1
 
 
-def test_conviction_costs_no_time_out():
+def test_conviction_costs_no_timeout():
     """A proven equivocator is left at once."""
     run = scenario(
         byzantine=((0, "equivocate_split"),), request_timeout_ns=60 * SECOND, view_change_timeout_ns=60 * SECOND

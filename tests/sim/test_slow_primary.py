@@ -1,4 +1,4 @@
-"""A primary that delays just under the time-out is rotated out, and nobody else is."""
+"""A primary that delays just under the timeout is rotated out, and nobody else is."""
 
 import pytest
 
@@ -51,7 +51,7 @@ def test_a_primary_that_delays_just_under_the_timeout_is_rotated_out(n, seed):
     ids=str,
 )
 def test_trouble_that_all_share_is_not_held_against_the_primary(n, trouble):
-    """Time-outs may be too short for such a network; the monitor of the primary is not."""
+    """Timeouts may be too short for such a network; the monitor of the primary is not."""
     ran = world(1, n, request_timeout_ns=20 * SECOND, **trouble)
     assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0
 

@@ -85,7 +85,7 @@ const colourOf = (now) => (!now.progress ? "bad" : now.tolerates < weak(now) - 1
 function roleOf(replica, now) {
   if (!replica.reachable) return ["does not answer", "bad"];
   if (convicted(now).has(replica.id)) return ["proven faulty", "bad"];
-  if (replica.silence) return ["does not vote yet", "warn"];
+  if (replica.recovery_state) return ["does not vote yet", "warn"];
   if (!replica.active) return ["in a view change", "warn"];
   return [viewOf(now) % now.n === replica.id ? "primary" : "backup", ""]; // whatever it says itself
 }

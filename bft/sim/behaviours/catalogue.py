@@ -81,7 +81,7 @@ CATALOGUE: tuple[Entry, ...] = (
     Entry(
         "slow_primary",
         lambda percent=60: primary.SlowPrimary(percent),
-        *(_P, "proposes late, after percent of the request time-out", 1, 0.25),
+        *(_P, "proposes late, after percent of the request timeout", 1, 0.25),
     ),
     Entry("sequence_gap", primary.sequence_gap, _P, "skips sequence numbers: nothing can be executed", 1, 0.5),
     Entry(
@@ -103,7 +103,7 @@ CATALOGUE: tuple[Entry, ...] = (
     Entry(
         "favour",
         lambda client=0, percent=60: primary.Favour(client, percent),
-        *(_P, "serves one client at once, the others after percent of the request time-out", 1, 0.1),
+        *(_P, "serves one client at once, the others after percent of the request timeout", 1, 0.1),
     ),
     Entry("unsigned_requests", batches.unsigned_requests, _P, "batches of requests that no client signed", 1, 0.5),
     Entry("malformed_requests", batches.malformed_requests, _P, "batches of bytes that are no requests", 1, 0.5),
@@ -246,7 +246,7 @@ CATALOGUE: tuple[Entry, ...] = (
     Entry(
         "dripped_transfer",
         lambda percent=90: transfer.DrippedTransfer(percent),
-        *(_S, "answers with one item at a time, after percent of the time-out", 1, 0.9),
+        *(_S, "answers with one item at a time, after percent of the timeout", 1, 0.9),
     ),
     Entry(
         "overcounted_transfer",

@@ -71,7 +71,7 @@ class BodySwap(Behaviour):
 
 
 class SlowPrimary(Delay):
-    """Its proposals are late, each by a share of the request time-out: just early enough to stay primary."""
+    """Its proposals are late, each by a share of the request timeout: just early enough to stay primary."""
 
     def __init__(self, percent: int) -> None:
         super().__init__(0)
@@ -128,7 +128,7 @@ class Censor(_Clients):
 
 
 class Favour(_Clients):
-    """Proposes one client's requests at once, all others' only after a share of the request time-out."""
+    """Proposes one client's requests at once, all others' only after a share of the request timeout."""
 
     def __init__(self, client: int, percent: int) -> None:
         super().__init__(client)

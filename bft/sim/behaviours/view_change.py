@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from msgspec.structs import replace
 
 from bft.core.effects import Broadcast, Effect, Send
-from bft.core.events import Event, Resign
+from bft.core.events import Event, TransferLeadership
 from bft.core.new_view import reproposals
 from bft.protocol.messages import (
     GENESIS,
@@ -104,7 +104,7 @@ class Resigning(Behaviour):
     """Resigns each time it is primary, as a correct one does that is about to stop, and never stops."""
 
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
-        return event, Resign()
+        return event, TransferLeadership()
 
 
 class HugeCertificates(Behaviour):

@@ -13,7 +13,7 @@ from bft.core.effects import Committed
 from bft.errors import ExitCode
 from bft.protocol.messages import Authenticated, Commit
 from bft.storage.records import encode_record, retained
-from bft.storage.wal import FileLog
+from bft.storage.wal import FileWal
 from bft.storage.wal_format import Identity
 from bft_crypto.keys import PrivateKey
 
@@ -28,7 +28,7 @@ def write_log(cluster: Path, replica: int, commits: Sequence[Authenticated[Commi
     identity = Identity(config.cluster.cluster, replica)
 
     async def write() -> None:
-        log, _ = FileLog.open(config.data, identity, retained, sync=False)
+        log, _ = FileWal.open(config.data, identity, retained, sync=False)
         await log.append([encode_record(Committed(tuple(commits)))])
         await log.close()
 

@@ -3,17 +3,17 @@
 import pytest
 
 from bft.errors import ExitCode
-from bft.governance.access_control import encode_order
-from bft.governance.administrators import Administrators, Admitted, encode_admission
-from bft.governance.pending_commands import Proposal
+from bft.governance.access_control import encode_access_command
+from bft.governance.administrators import Administrators, AdmittedClient, encode_admission
+from bft.governance.pending_commands import PendingCommand
 from bft.ops.descriptions import changes, exactly, state, what
 from bft.protocol.messages import RequestKind
 
 HOUR_NS = 3600 * 10**9
 
 
-def proposal(kind: RequestKind, order: bytes) -> Proposal:
-    return Proposal(kind, order, "north", 0, 50 * HOUR_NS)
+def proposal(kind: RequestKind, order: bytes) -> PendingCommand:
+    return PendingCommand(kind, order, "north", 0, 50 * HOUR_NS)
 
 
 @pytest.mark.parametrize("kind", [RequestKind.RIGHTS, RequestKind.ADMISSION, RequestKind.UPGRADE])
@@ -25,7 +25,7 @@ def test_an_order_that_is_none_is_named_as_such_and_steers_no_terminal(kind: Req
 
 def test_what_a_long_key_hides_is_shown_too() -> None:
     start, end = b"offer/" + b"x" * 100 + b"a", b"offer/" + b"x" * 100 + b"b"
-    made = proposal(RequestKind.RIGHTS, encode_order("grant-permission", "east", "write", start, end))
+    made = proposal(RequestKind.RIGHTS, encode_access_command("grant-permission", "east", "write", start, end))
     assert start.decode() not in what(made)
     assert start.decode() in exactly(made)
     assert end.decode() in exactly(made)
@@ -48,7 +48,7 @@ def test_the_audit_trail_says_who_took_the_place_of_the_ca_and_who_stayed() -> N
 def test_another_key_does_not_hide_among_many_names() -> None:
     """Nor another threshold, or somebody who is left out."""
     keys = {name: bytes((place,)) * 32 for place, name in enumerate(("north", "south", "west", "east"))}
-    now = Administrators.of(2, keys, {"shop": Admitted(b"s" * 32, False)})
+    now = Administrators.of(2, keys, {"shop": AdmittedClient(b"s" * 32, False)})
     after = {**keys, "south": b"x" * 32, "upland": b"u" * 32}
     del after["west"]
     order = encode_admission("administrators", 1, [*after.items()])
@@ -67,7 +67,7 @@ def test_another_key_does_not_hide_among_many_names() -> None:
 
 def test_a_proposal_tells_what_it_waits_for() -> None:
     deciding = Administrators.of(2, {"north": bytes(32), "south": bytes(31) + b"s"})
-    made = proposal(RequestKind.RIGHTS, encode_order("enable"))
+    made = proposal(RequestKind.RIGHTS, encode_access_command("enable"))
     assert state(made, 0, deciding) == "needs 2 more, within 2 days"
     assert state(made, 51 * HOUR_NS, deciding) == "not approved in time"
 

@@ -22,7 +22,7 @@ from bft.storage import snapshot, wal_format
 from bft.storage import wal_segments as segments
 from bft.storage.directory import LOCK, DataDirectory
 from bft.storage.records import encode_record, retained
-from bft.storage.wal import FileLog
+from bft.storage.wal import FileWal
 from bft.storage.wal_format import PAGE, Identity
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
@@ -43,7 +43,7 @@ def write(home: Path, identity: Identity | None = None) -> None:
     )
 
     async def write_all() -> None:
-        log, _ = FileLog.open(home / "data", identity, retained, segment_bytes=SEGMENT_BYTES)
+        log, _ = FileWal.open(home / "data", identity, retained, segment_bytes=SEGMENT_BYTES)
         for seq in range(1, 3 * SEGMENT_BYTES // PAGE):
             commit = SIGNER.sign(m.Commit(0, SAVED_AT + seq, STATE.root, identity.replica))
             await log.append([encode_record(fx.Committed((commit,)))])
@@ -146,7 +146,7 @@ def test_damage_is_named_never_cut_away_and_repaired_on_demand(
     assert damaged.startswith(f"{part}: damaged: ")
     assert says in damaged
     assert f"is in {home / 'data' / 'discarded-1'}" in repaired.out
-    assert not FileLog.exists(home / "data")
+    assert not FileWal.exists(home / "data")
 
 
 def as_another_replica(home: Path, _: pytest.MonkeyPatch) -> None:
@@ -224,6 +224,6 @@ def test_data_of_others_is_refused_and_not_thrown_away_without_force(
         assert code == ExitCode.DATA_DIRECTORY
         assert len(lines) == 1
         assert says in lines[0]
-    assert FileLog.exists(home / "data")
+    assert FileWal.exists(home / "data")
     assert bft("replica", "repair", home, "--force").code == ExitCode.OK
-    assert not FileLog.exists(home / "data")
+    assert not FileWal.exists(home / "data")

@@ -10,9 +10,9 @@ import pytest
 from bft.codec import Limits
 from bft.config import Durability, load_replica
 from bft.errors import DataDirectoryError, ExitCode
-from bft.storage.directory import DataDirectory, Lock
-from bft.storage.records import Entry, RecordType, retained
-from bft.storage.wal import FileLog
+from bft.storage.directory import DataDirectory, DirectoryLock
+from bft.storage.records import RecordType, WalEntry, retained
+from bft.storage.wal import FileWal
 from bft.storage.wal_format import Identity
 
 
@@ -36,9 +36,9 @@ def open_data(home: Path) -> None:
     asyncio.run(open_and_close())
 
 
-def append(home: Path, *entries: Entry) -> None:
+def append(home: Path, *entries: WalEntry) -> None:
     async def append() -> None:
-        log, _ = FileLog.open(home / "data", identity_of(home), retained)
+        log, _ = FileWal.open(home / "data", identity_of(home), retained)
         await log.append(entries)
         await log.close()
 
@@ -86,7 +86,7 @@ def test_a_damaged_log_is_named_and_set_aside(bft, home, name):
     assert sorted(path.name for path in (home / "data").iterdir()) == ["LOCK", "discarded-1"]
 
 
-@pytest.mark.parametrize("entry", [Entry(RecordType.PREPARED, 1, b"\x90"), Entry(99, 1, b"")])
+@pytest.mark.parametrize("entry", [WalEntry(RecordType.PREPARED, 1, b"\x90"), WalEntry(99, 1, b"")])
 def test_a_sound_record_of_another_version_is_not_thrown_away(bft, home, entry):
     append(home, entry)
     result = bft("replica", "repair", home)
@@ -132,7 +132,7 @@ def test_foreign_data_is_refused_unless_it_is_forced(bft, home):
 
 
 def test_a_replica_that_runs_is_not_repaired(bft, home):
-    lock = Lock.acquire(home / "data")
+    lock = DirectoryLock.acquire(home / "data")
     result = bft("replica", "repair", home, "--force")
     lock.release()
     assert result.code == ExitCode.ENVIRONMENT

@@ -59,7 +59,7 @@ def test_expired_calls_leave_and_the_others_stay_in_order():
 
 
 def test_calls_that_were_given_up_do_not_pile_up_until_their_deadline():
-    """As in an outage, when callers have shorter time-outs of their own."""
+    """As in an outage, when callers have shorter timeouts of their own."""
     bundler, calls = bundler_of(1)
     for _ in range(5000):
         waiter = Waiter()

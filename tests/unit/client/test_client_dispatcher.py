@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bft.client._dispatcher import IDLE_S
-from bft.client._errors import ClientClosed, NotAuthorised, ResultLost, UpgradeNeeded
+from bft.client._errors import ClientClosed, NotAuthorised, ResultLost, UpgradeRefused
 from bft.codec.auth import KeySigner
 from bft.core.effects import Rejection
 from bft.errors import ApplicationError, Overloaded, SessionLost, Timeout
@@ -201,7 +201,7 @@ def test_operations_that_the_replicas_left_out_are_submitted_again():
     assert (second.answer.value, third.answer.value) == (b"result of b", b"result of c")
 
 
-def test_operations_that_were_left_out_did_not_execute_if_they_then_time_out():
+def test_operations_that_were_left_out_did_not_execute_if_they_then_timeout():
     world = World.registered()
     _, left_out = world.submit(b"a", b"b", timeout=5)
     (request,) = world.take()
@@ -345,7 +345,7 @@ def test_a_broken_connection_to_a_backup_changes_nothing():
     assert world.receivers() == []
 
 
-# --- time-outs
+# --- timeouts
 
 
 def test_a_call_that_was_never_sent_times_out_unambiguously():
@@ -362,7 +362,7 @@ def test_a_call_that_was_never_sent_times_out_unambiguously():
 
 
 def test_a_call_whose_time_is_over_when_the_event_loop_comes_to_it_is_not_sent():
-    """As when a program's own work blocks the loop, or the time-out is tiny."""
+    """As when a program's own work blocks the loop, or the timeout is tiny."""
     world = World.registered()
     (late,), (in_time,) = world.submit(b"a", timeout=5, flush=False), world.submit(b"b", timeout=10, flush=False)
     world.now += 6
@@ -392,7 +392,7 @@ def test_a_call_that_gathered_behind_unanswered_bundles_times_out_unambiguously(
     assert not waiter.ambiguous
 
 
-def test_each_call_of_a_bundle_has_its_own_time_out():
+def test_each_call_of_a_bundle_has_its_own_timeout():
     world = World.registered()
     (short,) = world.submit(b"a", timeout=3, flush=False)
     (long,) = world.submit(b"b", timeout=6)
@@ -529,9 +529,9 @@ def withdrawn(world: World) -> tuple[Waiter, Authenticated[Request], Authenticat
     """A call whose request f+1 replicas do not know yet; the request, and the one in its place."""
     (waiter,) = world.submit(b"a")
     request = world.connections.sent[-1][1]
-    world.refuse(request, replicas=[3], reason=Rejection.TOO_NEW)
+    world.refuse(request, replicas=[3], reason=Rejection.UPGRADE_REFUSED)
     assert world.connections.sent[-1][1] == request
-    world.refuse(request, replicas=[1, 2], reason=Rejection.TOO_NEW)
+    world.refuse(request, replicas=[1, 2], reason=Rejection.UPGRADE_REFUSED)
     instead = world.connections.sent[-1][1]
     assert not waiter.done()
     return waiter, request, instead
@@ -543,7 +543,7 @@ def test_a_request_that_the_cluster_does_not_know_yet_fails_and_the_session_goes
     assert instead.message.number == request.message.number
     assert (instead.message.kind, instead.message.operations) == (RequestKind.REVOKE, (b"",))
     world.answer(instead, results=(encode_error("no_revocations", ""),), replicas=(0, 1))
-    assert isinstance(waiter.error, UpgradeNeeded)
+    assert isinstance(waiter.error, UpgradeRefused)
     assert world.dispatcher.in_flight == 0
 
 

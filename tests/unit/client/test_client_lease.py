@@ -141,7 +141,7 @@ async def test_a_few_failed_renewals_do_no_harm(cluster):
             lease.check()
 
 
-async def test_an_error_or_time_out_of_the_block_is_its_own(cluster):
+async def test_an_error_or_timeout_of_the_block_is_its_own(cluster):
     for error in (TimeoutError, ValueError):
         with pytest.raises(error):
             async with held_lease(cluster, 10):

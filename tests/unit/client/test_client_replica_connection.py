@@ -4,7 +4,7 @@ import asyncio
 from typing import cast
 
 from bft.client._replica_connection import TURN_BYTES, TURN_FRAMES, FairReader, Frames
-from bft.net.connection import Link
+from bft.net.connection import Connection
 
 
 class FakeConnection:
@@ -22,7 +22,7 @@ class FakeConnection:
 def reader() -> tuple[FairReader, FakeConnection, Frames]:
     connection = FakeConnection()
     handled: Frames = []
-    return FairReader(cast("Link", connection), handled.extend, senders=4), connection, handled
+    return FairReader(cast("Connection", connection), handled.extend, senders=4), connection, handled
 
 
 FLOOD: Frames = [(32, b"%d" % number) for number in range(5 * TURN_FRAMES)]

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from bft.client._retry import Backoff, RetryPolicy, RoundTrip
 
 
-def test_the_retransmission_time_out_follows_the_measured_round_trips():
+def test_the_retransmission_timeout_follows_the_measured_round_trips():
     round_trip = RoundTrip()
     for _ in range(50):
         round_trip.observe(0.5)
@@ -28,7 +28,7 @@ def test_after_many_equal_round_trips_a_hiccup_is_waited_for(usual, hiccup):
 
 
 @given(st.lists(st.floats(0, 1000), min_size=1))
-def test_the_retransmission_time_out_has_a_floor_and_a_ceiling(samples):
+def test_the_retransmission_timeout_has_a_floor_and_a_ceiling(samples):
     round_trip = RoundTrip()
     for sample in samples:
         round_trip.observe(sample)

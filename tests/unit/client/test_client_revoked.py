@@ -7,7 +7,7 @@ from bft.protocol.messages import Refusal, RequestKind
 from tests.unit.client.world import Waiter, World
 
 
-def shut_out(world: World, *replicas: int, reason: Rejection = Rejection.REVOKED) -> None:
+def close_revoked(world: World, *replicas: int, reason: Rejection = Rejection.REVOKED) -> None:
     for replica in replicas:
         world.dispatcher.on_refusal(replica, Refusal(0, 0, reason), world.now)
 
@@ -16,7 +16,7 @@ def test_a_revoked_client_learns_what_may_have_executed_and_what_did_not():
     world = World.registered(bundles_max=1)
     (sent,) = world.submit(b"a")
     (waiting,) = world.submit(b"b")
-    shut_out(world, 0, 2)
+    close_revoked(world, 0, 2)
     (late,) = world.submit(b"c")
     errors = [waiter.error for waiter in (sent, waiting, late)]
     assert [isinstance(error, NotAuthorised) and error.ambiguous for error in errors] == [True, False, False]
@@ -26,7 +26,7 @@ def test_a_revoked_client_learns_what_may_have_executed_and_what_did_not():
 def test_one_liar_cannot_shut_a_client_out():
     world = World.registered()
     (waiter,) = world.submit(b"a")
-    shut_out(world, 3, 3, 3)
+    close_revoked(world, 3, 3, 3)
     (request,) = world.take()
     world.answer(request, replicas=(0, 1))
     assert waiter.answer.value == b"result of a"
@@ -36,12 +36,12 @@ def test_a_liar_and_a_replica_that_has_just_joined_cannot_shut_out_a_client_that
     """The new replica has not fetched the list of clients yet."""
     world = World.registered()
     (waiter,) = world.submit(b"a")
-    shut_out(world, 0, 3, reason=Rejection.NOT_ADMITTED)
+    close_revoked(world, 0, 3, reason=Rejection.NOT_ADMITTED)
     assert not waiter.done()
     world.dispatcher.on_connected(3, world.now)
-    shut_out(world, 2, reason=Rejection.NOT_ADMITTED)
+    close_revoked(world, 2, reason=Rejection.NOT_ADMITTED)
     assert not waiter.done()
-    shut_out(world, 3, reason=Rejection.NOT_ADMITTED)
+    close_revoked(world, 3, reason=Rejection.NOT_ADMITTED)
     assert isinstance(waiter.error, NotAuthorised)
 
 

@@ -95,10 +95,10 @@ def gate(domain: Domain = DOMAIN, **more: Any) -> Authenticator:
     return Authenticator(domain, REPLICA_KEYS, LIMITS, **more)
 
 
-def link_of(message: PeerMessage) -> ReplicaId:
-    """Whose link the message may come on: a proposal only on its primary's, the rest on anybody's."""
+def connection_of(message: PeerMessage) -> ReplicaId:
+    """Whose connection the message may come on: a proposal only on its primary's, the rest on anybody's."""
     return message.header.message.replica if isinstance(message, Proposal) else 0
 
 
 def open_at(authenticator: Authenticator, message: PeerMessage, sender: ReplicaId | None = None) -> PeerMessage:
-    return authenticator.open_peer(link_of(message) if sender is None else sender, *encode_body(message))
+    return authenticator.open_peer(connection_of(message) if sender is None else sender, *encode_body(message))

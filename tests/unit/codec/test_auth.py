@@ -224,12 +224,12 @@ class TestClientKeys:
         assert "client key" in refusal(statement)
         assert "client key" in refusal(Proposal(HEADER, Batch(1, (statement,))))
 
-    def test_a_request_on_its_clients_link_is_let_through(self):
+    def test_a_request_on_its_clients_connection_is_let_through(self):
         kind, body = encode_body(request())
         assert kind is MessageType.REQUEST
         assert gate().open_request(CLIENT_KEY.public.raw, body) == request()
 
-    def test_a_request_of_another_client_than_the_links_is_refused(self):
+    def test_a_request_of_another_client_than_the_connections_is_refused(self):
         _, body = encode_body(request())
         with pytest.raises(InvalidMessage, match="another client"):
             gate().open_request(KEYS[0].public.raw, body)
@@ -241,7 +241,7 @@ class TestClientKeys:
             gate().open_request(CLIENT_KEY.public.raw, body)
 
 
-class TestLinks:
+class TestConnections:
     @pytest.mark.parametrize("sender", [-1, N])
     def test_a_sender_that_does_not_exist_is_refused(self, sender):
         with pytest.raises(InvalidMessage, match="no replica"):
@@ -252,7 +252,7 @@ class TestLinks:
         with pytest.raises(InvalidMessage, match="type"):
             gate().open_peer(0, kind, b"\x90")
 
-    def test_a_statement_may_come_on_another_replicas_link(self):
+    def test_a_statement_may_come_on_another_replicas_connection(self):
         assert open_at(gate(), COMMITS[0], sender=3) == COMMITS[0]
 
 

@@ -279,7 +279,7 @@ class TestUnfounded:
         assert verified
 
     @pytest.mark.parametrize("sender", [0, 2, 3])
-    def test_a_proposal_on_another_link_than_its_primarys_is_refused(self, sender, verified):
+    def test_a_proposal_on_another_connection_than_its_primarys_is_refused(self, sender, verified):
         proposal = Proposal(HEADER, BATCH)
         with pytest.raises(InvalidMessage) as caught:
             open_at(gate(), proposal, sender=sender)
@@ -300,10 +300,10 @@ class TestFounded:
 
     @pytest.mark.parametrize("name", [name for name, message in MESSAGES.items() if not isinstance(message, Proposal)])
     @pytest.mark.parametrize("sender", range(4))
-    def test_all_but_proposals_may_come_on_any_link(self, name, sender):
+    def test_all_but_proposals_may_come_on_any_connection(self, name, sender):
         assert open_at(gate(), MESSAGES[name], sender=sender) == MESSAGES[name]
 
-    def test_a_proposal_on_its_primarys_link_is_let_through(self, verified):
+    def test_a_proposal_on_its_primarys_connection_is_let_through(self, verified):
         proposal = Proposal(HEADER, BATCH)
         assert open_at(gate(), proposal, sender=1) == proposal
         assert len(verified) == 1 + len(BATCH.requests)

@@ -53,7 +53,7 @@ def test_another_version_is_refused_and_named(version):
 
 
 @pytest.mark.parametrize("kind", [0, 2, 8, 32, 49, 255])
-def test_a_type_that_the_link_does_not_take_is_refused(kind):
+def test_a_type_that_the_connection_does_not_take_is_refused(kind):
     assert f"type {kind}" in refusal(frame(kind, b"\x90"))
 
 

@@ -27,7 +27,7 @@ class Cluster:
 
     @property
     def silent(self) -> list[int]:
-        return [replica for replica, stage in enumerate(self.stages) if stage.replica.silence]
+        return [replica for replica, stage in enumerate(self.stages) if stage.replica.recovery_state]
 
     def tell(self, replica: int, event: Event) -> None:
         self._deliver([(replica, effect) for effect in self.stages[replica].step(event)])

@@ -2,24 +2,24 @@
 
 from typing import Any
 
-from bft.core.context import Context
+from bft.core.context import ReplicaContext
 from bft.core.effects import Rejected, Rejection
 from bft.core.events import Instant
 from bft.protocol.parameters import Parameters
 from bft.sim.symbolic import Registry, SymbolicSigner
 
 
-def new_context(me: int = 0, *, n: int = 4, registry: Registry | None = None, **overrides: Any) -> Context:
+def new_context(me: int = 0, *, n: int = 4, registry: Registry | None = None, **overrides: Any) -> ReplicaContext:
     """The context of replica ``me``, at time 0."""
-    return Context(me, Parameters(n=n, **overrides), SymbolicSigner(registry or Registry(n), me))
+    return ReplicaContext(me, Parameters(n=n, **overrides), SymbolicSigner(registry or Registry(n), me))
 
 
-def set_time(context: Context, now_ns: int) -> None:
+def set_time(context: ReplicaContext, now_ns: int) -> None:
     """Begin another event."""
     context.begin(Instant(now_ns, 0))
 
 
-def last_rejection(context: Context) -> Rejection | None:
+def last_rejection(context: ReplicaContext) -> Rejection | None:
     """Why the part rejected a message in the event at hand, if it did."""
     reasons = [effect.reason for effect in context.effects if isinstance(effect, Rejected)]
     return reasons[-1] if reasons else None

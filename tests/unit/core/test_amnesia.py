@@ -95,7 +95,7 @@ def prepared(stage: Restarted) -> None:
 
 class TestAsking:
     def test_a_replica_that_never_ran_speaks_at_once(self, stage):
-        assert stage.replica.silence == ""
+        assert stage.replica.recovery_state == ""
         prepared(stage)
 
     def test_at_every_other_start_a_replica_asks_all_peers(self, stage):
@@ -106,34 +106,34 @@ class TestAsking:
         new = stage.receive(0, stage.proposal(seq=1, batch=stage.batch()))
         new += stage.answer(0) + stage.wait(WAITED)
         assert said(new) == []
-        assert "asking" in stage.replica.silence
+        assert "asking" in stage.replica.recovery_state
 
     def test_after_the_answers_it_sends_the_votes_that_it_owes(self, stage):
         stage.again()
         stage.receive(0, stage.proposal(seq=1, batch=stage.batch()))
         assert said(stage.answer(0) + stage.answer(2) + stage.answer(3)) == ["Prepare"]
-        assert stage.replica.silence == ""
+        assert stage.replica.recovery_state == ""
 
     def test_it_waits_a_short_time_for_the_last_peers(self, stage):
         stage.again()
         stage.answer(0)
         stage.answer(2)
-        assert stage.replica.silence != ""
+        assert stage.replica.recovery_state != ""
         stage.wait(WAITED)
-        assert stage.replica.silence == ""
+        assert stage.replica.recovery_state == ""
 
     def test_an_answer_to_an_earlier_start_does_not_count(self, stage):
         stage.again()
         for peer in (0, 2, 3):
             assert fx.Rejected(peer, "ReplyStable", Rejection.NOT_WANTED) in stage.answer(peer, nonce=NONCE - 1)
-        assert stage.replica.silence != ""
+        assert stage.replica.recovery_state != ""
 
     def test_a_second_answer_of_a_peer_does_not_count(self, stage):
         stage.again()
         stage.answer(0)
         assert fx.Rejected(0, "ReplyStable", Rejection.DUPLICATE) in stage.answer(0)
         stage.wait(WAITED)
-        assert stage.replica.silence != ""
+        assert stage.replica.recovery_state != ""
 
     def test_an_answer_with_votes_of_others_is_rejected(self, stage):
         """Otherwise a liar could pass its own votes off as ours."""
@@ -153,7 +153,7 @@ class TestAsking:
         stage.again()
         for peer in (0, 2, 3):
             stage.answer(peer, votes=[vote])
-        assert stage.replica.silence == ""
+        assert stage.replica.recovery_state == ""
 
     def test_a_peer_returns_the_statements_of_the_asker(self, stage):
         stage.receive(0, stage.proposal(seq=1, batch=stage.batch()))
@@ -213,18 +213,18 @@ class TestAmnesia:
         stage.again()
         votes, changes = LOST[name](stage)
         new = stage.answer(0, votes=votes, changes=changes)
-        assert fx.Persist(fx.Silenced(0, 0)) in new
+        assert fx.Persist(fx.Amnesia(0, 0)) in new
         stage.answer(2)
         stage.answer(3)
         stage.wait(WAITED)
-        assert "lost its disk" in stage.replica.silence
+        assert "lost its disk" in stage.replica.recovery_state
 
     def test_a_lost_vote_silences_the_replica_even_below_a_newer_stable_checkpoint(self, stage):
         """Peers send their stable checkpoint at once, and it says nothing about other statements that the log lacks."""
         stage.again()
         stage.receive(0, StableCheckpoint(stage.certificate(8)))
         stage.answer(0, stable=8, votes=[stage.commit(1, seq=3, digest=NULL_DIGEST)])
-        assert "lost its disk" in stage.replica.silence
+        assert "lost its disk" in stage.replica.recovery_state
 
     def test_a_newer_stable_checkpoint_does_not_make_the_log_forget(self, stage):
         prepared(stage)
@@ -233,14 +233,14 @@ class TestAmnesia:
         stage.receive(0, StableCheckpoint(stage.certificate(8)))
         for peer in (0, 2, 3):
             stage.answer(peer, stable=8, votes=[vote])
-        assert stage.replica.silence == ""
+        assert stage.replica.recovery_state == ""
 
     def test_a_vote_in_a_view_that_began_after_the_end_of_the_log_silences_the_replica(self, stage):
         """The log ends between our VIEW-CHANGE and the NEW-VIEW."""
         left = fx.LeftView(stage.view_change(1, view=1))
         stage.again(records=[left])
         stage.answer(0, votes=[stage.commit(1, view=1, seq=1, digest=NULL_DIGEST)], view=1)
-        assert "lost its disk" in stage.replica.silence
+        assert "lost its disk" in stage.replica.recovery_state
 
     def test_a_lost_statement_that_is_returned_late_silences_the_replica_again(self, stage):
         """The peer that holds the statement was cut off when the others answered."""
@@ -248,23 +248,23 @@ class TestAmnesia:
         stage.answer(0)
         stage.answer(2)
         stage.wait(WAITED)
-        assert stage.replica.silence == ""
+        assert stage.replica.recovery_state == ""
         stage.answer(3, changes=[stage.view_change(1, view=1)])
-        assert "lost its disk" in stage.replica.silence
+        assert "lost its disk" in stage.replica.recovery_state
 
     def test_the_bounds_need_a_quorum_of_others(self, stage):
         stage.again(amnesiac=True)
         stage.answer(0)
         stage.answer(2)
-        assert "2 of 3 peers" in stage.replica.silence
-        assert fx.Persist(fx.Silenced(2 * L, 3)) in stage.answer(3)
+        assert "2 of 3 peers" in stage.replica.recovery_state
+        assert fx.Persist(fx.Amnesia(2 * L, 3)) in stage.answer(3)
 
     def test_h_is_two_windows_above_the_highest_proven_checkpoint(self, stage):
         stage.again(amnesiac=True)
         stage.answer(0, stable=4)
         stage.answer(2, stable=16)
         new = stage.answer(3, stable=8)
-        assert fx.FellSilent(16 + 2 * L, 3) in new
+        assert fx.AmnesiaDetected(16 + 2 * L, 3) in new
 
     def test_one_liar_cannot_raise_the_bound_on_views(self, stage):
         """V counts from the quorum-th smallest claim, which may be the liar's until all correct replicas answered."""
@@ -273,8 +273,8 @@ class TestAmnesia:
         stage.answer(0, view=2**60)
         for peer in (2, 3, 4):
             stage.answer(peer, view=5)
-        assert fx.FellSilent(2 * L, 2**60 + 4) in stage.answer(5, view=5)
-        assert fx.FellSilent(2 * L, 5 + 4) in stage.answer(6, view=5)
+        assert fx.AmnesiaDetected(2 * L, 2**60 + 4) in stage.answer(5, view=5)
+        assert fx.AmnesiaDetected(2 * L, 5 + 4) in stage.answer(6, view=5)
 
     def test_liars_cannot_lower_the_bound_on_views(self, stage):
         stage = Restarted(n=7, me=1)
@@ -283,7 +283,7 @@ class TestAmnesia:
             stage.answer(peer, view=0)
         for peer in (3, 4):
             stage.answer(peer, view=5)
-        assert fx.FellSilent(2 * L, 5 + 4) in stage.answer(5, view=5)
+        assert fx.AmnesiaDetected(2 * L, 5 + 4) in stage.answer(5, view=5)
 
     def test_a_crash_does_not_end_the_silence(self, stage):
         stage.again(amnesiac=True)
@@ -293,7 +293,7 @@ class TestAmnesia:
         for peer in (0, 2, 3):
             stage.answer(peer, nonce=NONCE + 1)
         stage.wait(WAITED)
-        assert stage.replica.silence == f"lost its disk: silent until checkpoint {2 * L} and a view above 3"
+        assert stage.replica.recovery_state == f"lost its disk: silent until checkpoint {2 * L} and a view above 3"
 
     @pytest.mark.parametrize(
         ("name", "said_since"),
@@ -305,15 +305,15 @@ class TestAmnesia:
     )
     def test_a_disk_copied_during_the_silence_needs_new_bounds_if_the_replica_spoke(self, stage, name, said_since):
         """Found by seeds 401847, 403294 and 403312: H and V of the copy do not cover later statements."""
-        stage.again(records=[fx.Silenced(2 * L, 3)])
+        stage.again(records=[fx.Amnesia(2 * L, 3)])
         votes, changes = said_since(stage)
-        assert fx.Persist(fx.Silenced(0, 0)) in stage.answer(0, view=5, votes=votes, changes=changes)
+        assert fx.Persist(fx.Amnesia(0, 0)) in stage.answer(0, view=5, votes=votes, changes=changes)
         stage.answer(2, view=5)
-        assert fx.Persist(fx.Silenced(2 * L, 8)) in stage.answer(3, view=5)
+        assert fx.Persist(fx.Amnesia(2 * L, 8)) in stage.answer(3, view=5)
 
     def test_a_silent_replica_that_restarts_asks_again_before_it_speaks(self, stage):
         """It is past H and above V, but its disk may be a copy, so that H and V are too low."""
-        stage.again(records=[fx.Silenced(4, 3)])
+        stage.again(records=[fx.Amnesia(4, 3)])
         changes = [stage.view_change(replica, view=4) for replica in (0, 2, 3)]
         stage.receive(0, stage.new_view(4, changes))
         for seq in range(1, 5):
@@ -324,13 +324,13 @@ class TestAmnesia:
         assert stage.replica.stable.seq == 4
         stage.answer(0, view=4)
         stage.wait(WAITED)
-        assert "silent" in stage.replica.silence
+        assert "silent" in stage.replica.recovery_state
         stage.answer(2, view=4)
         stage.wait(WAITED)
-        assert stage.replica.silence == ""
+        assert stage.replica.recovery_state == ""
 
     def test_lost_statements_within_the_bounds_do_not_move_them(self, stage):
-        stage.again(records=[fx.Silenced(2 * L, 3)])
+        stage.again(records=[fx.Amnesia(2 * L, 3)])
         votes = [stage.commit(1, view=3, seq=2 * L, digest=NULL_DIGEST), stage.checkpoint(1, seq=2 * L, root=b"r" * 32)]
         changes = [stage.view_change(1, view=3)]
         assert not [e for e in stage.answer(0, votes=votes, changes=changes) if isinstance(e, fx.Persist)]
@@ -358,7 +358,7 @@ class TestAmnesia:
         else:
             new = stage.receive(0, changes[0]) + stage.receive(2, changes[1]) + stage.receive(3, changes[2])
         assert said(new + stage.wait(WAITED)) == []
-        assert stage.replica.silence != ""
+        assert stage.replica.recovery_state != ""
 
 
 def test_after_all_answers_a_replica_asks_no_more(stage):
@@ -370,7 +370,7 @@ def test_after_all_answers_a_replica_asks_no_more(stage):
 
 
 def test_a_second_restart_before_the_answers_does_not_hide_that_the_log_was_rolled_back(stage):
-    """It entered view 2 while mute, and its log says so after the second crash.  Its lost vote is of view 0."""
+    """It entered view 2 while recovering, and its log says so after the second crash.  Its lost vote is of view 0."""
     prepared(stage)
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
     before = len(stage.records)
@@ -379,7 +379,7 @@ def test_a_second_restart_before_the_answers_does_not_hide_that_the_log_was_roll
     stage.again(nonce=NONCE + 1, records=stage.records[before:])
     for peer in (0, 2, 3):
         stage.answer(peer, nonce=NONCE + 1, view=2, votes=votes)
-    assert "lost its disk" in stage.replica.silence
+    assert "lost its disk" in stage.replica.recovery_state
 
 
 @pytest.mark.parametrize("moved", [False, True])
@@ -391,11 +391,11 @@ def test_a_late_answer_silences_the_replica_again_even_after_a_view_change(stage
     stage.answer(0)
     stage.answer(2)
     stage.wait(WAITED)
-    assert stage.replica.silence == ""
+    assert stage.replica.recovery_state == ""
     if moved:
         stage.receive(2, stage.new_view(2, [stage.view_change(replica, view=2) for replica in (0, 2, 3)]))
     stage.answer(3, votes=votes)
-    assert "lost its disk" in stage.replica.silence
+    assert "lost its disk" in stage.replica.recovery_state
 
 
 def test_a_late_answer_with_votes_from_after_the_restart_does_not_silence_the_replica(stage):
@@ -407,7 +407,7 @@ def test_a_late_answer_with_votes_from_after_the_restart_does_not_silence_the_re
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
     stage.receive(2, stage.new_view(2, [stage.view_change(replica, view=2) for replica in (0, 2, 3)]))
     stage.answer(3, votes=votes)
-    assert stage.replica.silence == ""
+    assert stage.replica.recovery_state == ""
 
 
 def test_an_amnesiac_that_speaks_again_is_not_silenced_by_a_late_answer(stage):
@@ -419,13 +419,13 @@ def test_an_amnesiac_that_speaks_again_is_not_silenced_by_a_late_answer(stage):
     stage.wait(WAITED)
     stage.answer(2)
     guard = stage.replica._amnesia
-    guard.speak()
+    guard.resume_signing()
     guard.leave_view()
-    guard.amnesiac = stage.replica._context.mute = True  # silenced after it spoke
-    guard.speak()
+    guard.amnesiac = stage.replica._context.recovering = True  # silenced after it spoke
+    guard.resume_signing()
     stage.receive(2, stage.new_view(2, [stage.view_change(replica, view=2) for replica in (0, 2, 3)]))
     stage.answer(3, votes=votes)
-    assert stage.replica.silence == ""
+    assert stage.replica.recovery_state == ""
 
 
 def test_an_amnesiac_that_speaks_again_with_a_view_change_certifies_the_states_of_its_silence():
@@ -434,7 +434,7 @@ def test_an_amnesiac_that_speaks_again_with_a_view_change_certifies_the_states_o
     Replica 3 stops when everything up to the high watermark is executed, before anybody has its CHECKPOINTs.
     """
     stage = Restarted(n=4, me=1)
-    stage.again(records=[fx.Silenced(4, 3)])
+    stage.again(records=[fx.Amnesia(4, 3)])
     for peer in (0, 2, 3):
         stage.answer(peer)
     batches = {seq: stage.commit_batch(seq) for seq in range(1, 5)}

@@ -4,10 +4,10 @@ from collections.abc import Callable
 
 import pytest
 
-from bft.core.context import Context, CurrentView
+from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import ViewChangeCause
 from bft.core.events import Received
-from bft.core.rejoin_help import AmnesiacHelper, Favour
+from bft.core.rejoin_help import AmnesiacHelper, RequestedViewChange
 from bft.protocol.messages import Batch, Checkpoint, Prepare, Proposal, QueryStable, Seq, View
 from bft.protocol.parameters import SECOND
 from tests.paper.stage import Stage, sent
@@ -17,12 +17,12 @@ from tests.unit.core.parts import new_context, set_time
 L = 8  # window
 
 
-def a_context(me: int = 0, *, n: int = 4) -> Context:
+def a_context(me: int = 0, *, n: int = 4) -> ReplicaContext:
     return new_context(me, n=n, checkpoint_interval=4, window=L)
 
 
-def lost_disk(*, after: View) -> Favour:
-    return Favour(ViewChangeCause.LOST_DISK, after)
+def lost_disk(*, after: View) -> RequestedViewChange:
+    return RequestedViewChange(ViewChangeCause.LOST_DISK, after)
 
 
 class Replica0:
@@ -35,7 +35,9 @@ class Replica0:
     def is_asked(self, sender: int, *, until: Seq = 2 * L, above: View = 3, stable: Seq = 0) -> None:
         self.helper.on_query(sender, QueryStable(1, until, above), stable=stable)
 
-    def grants(self, sender: int, *, above: View = 3, stable: Seq = 0, others_in: View = 0) -> Favour | None:
+    def grants(
+        self, sender: int, *, above: View = 3, stable: Seq = 0, others_in: View = 0
+    ) -> RequestedViewChange | None:
         return self.helper.view_wanted(sender, QueryStable(1, 2 * L, above), stable=stable, others_in=others_in)
 
 
@@ -166,7 +168,7 @@ def test_a_liar_gets_no_further_than_to_the_first_view_that_it_named() -> None:
 
 @pytest.mark.parametrize(("n", "alone"), [(4, 0), (7, 2), (10, 4)])
 def test_a_backup_changes_the_view_only_where_a_faulty_primary_can_have_refused(n: int, alone: int) -> None:
-    """Otherwise a liar could have one backup after the other leave alone, and the rest wait for a time-out."""
+    """Otherwise a liar could have one backup after the other leave alone, and the rest wait for a timeout."""
     me, liar = n - 2, n - 1
     context, current = a_context(me, n=n), CurrentView(0)
     helper, f, wait_ns = AmnesiacHelper(context, current), context.quorums.f, context.parameters.straggler_wait_ns
@@ -226,7 +228,7 @@ def views_passed(told: Callable[[int], list[int]]) -> int:
 
 @pytest.mark.parametrize("at_once", [1, 2, 3])
 def test_a_liar_that_asks_one_after_the_other_for_views_gets_no_more_than_from_all(at_once: int) -> None:
-    """A view that one replica leaves alone costs a time-out."""
+    """A view that one replica leaves alone costs a timeout."""
     assert views_passed(lambda number: [(number + each) % LIAR for each in range(at_once)]) <= 2 * (1 + 3)
 
 
@@ -235,12 +237,12 @@ def test_a_liar_that_asks_each_until_it_gets_no_more_gets_f_and_three_views_of_e
 
 
 def test_a_liar_that_asks_only_backups_for_views_gets_none() -> None:
-    """Otherwise one after the other leaves as soon as a view begins, and most requests wait for a time-out."""
+    """Otherwise one after the other leaves as soon as a view begins, and most requests wait for a timeout."""
     assert views_passed(lambda _: [1, 2]) == 0
 
 
 def test_all_replicas_pass_over_the_silent_one_as_primary_together() -> None:
-    """Otherwise the primary before it skips its view while the others wait there for a time-out."""
+    """Otherwise the primary before it skips its view while the others wait there for a timeout."""
     cluster = three_and_a_liar()
     for number in range(1, 6):
         cluster.order(number)

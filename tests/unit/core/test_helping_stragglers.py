@@ -160,7 +160,7 @@ def test_a_view_change_counts_at_a_replica_that_left_the_view_before_it_heard_th
 
 
 def test_a_deposed_primary_lengthens_no_wait(primary: Replica0) -> None:
-    """After a time-out ends its view, a VIEW-CHANGE that it passes on is not the reason for the view change."""
+    """After a timeout ends its view, a VIEW-CHANGE that it passes on is not the reason for the view change."""
     for view in range(1, 30, 4):
         primary.current.view, primary.current.active = view + 1, False
         primary.vote(3, view + 1)

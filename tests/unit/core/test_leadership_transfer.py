@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.core.events import Resign
+from bft.core.events import TransferLeadership
 from bft.protocol.parameters import SECOND
 from tests.unit.core.cluster import Cluster
 
@@ -14,17 +14,17 @@ def views(cluster: Cluster) -> set[int]:
 def test_a_primary_whose_batches_do_not_commit_resigns_all_the_same():
     cluster = Cluster(4, dead=(1, 2, 3))
     cluster.order(1)
-    cluster.tell(0, Resign())
+    cluster.tell(0, TransferLeadership())
     cluster.pass_time(5 * SECOND)
     assert views(cluster) == {0}
     cluster.pass_time(2 * SECOND)
     assert views(cluster) == {1}
 
 
-def test_the_others_go_on_without_a_time_out_when_the_primary_resigns():
+def test_the_others_go_on_without_a_timeout_when_the_primary_resigns():
     cluster = Cluster(4)
     cluster.order(1)
-    cluster.tell(0, Resign())
+    cluster.tell(0, TransferLeadership())
     cluster.dead.add(0)
     cluster.order(2)
     assert views(cluster) == {1}
@@ -33,8 +33,8 @@ def test_the_others_go_on_without_a_time_out_when_the_primary_resigns():
 
 def test_liars_that_resign_without_end_move_a_cluster_no_further_than_to_the_next_correct_primary():
     cluster = Cluster(7)
-    cluster.tell(1, Resign())
-    cluster.tell(0, Resign())
+    cluster.tell(1, TransferLeadership())
+    cluster.tell(0, TransferLeadership())
     assert views(cluster) == {2}
     for number in range(1, 4):
         cluster.pass_time(20 * SECOND)
@@ -47,7 +47,7 @@ def test_liars_that_resign_without_end_move_a_cluster_no_further_than_to_the_nex
 def test_a_replica_without_which_the_others_can_do_nothing_stays_where_it_is(n):
     """A lone replica would begin one view after the other, because it is the primary of each."""
     cluster = Cluster(n)
-    cluster.tell(0, Resign())
+    cluster.tell(0, TransferLeadership())
     cluster.order(1)
     assert views(cluster) == {0}
     assert not cluster.alive[0].replica.is_missed

@@ -69,5 +69,5 @@ def test_a_snapshot_without_its_own_certificate_does_not_allow_truncation() -> N
     happened = backup.step(SnapshotSaved(4))
     votes = tuple(backup.checkpoint(r, seq=8, root=roots[8]) for r in (0, 2, 3))
     happened += backup.receive(0, StableCheckpoint(CheckpointCertificate(votes)))
-    assert not [e for e in happened if isinstance(e, effects.TruncateLog)]
-    assert effects.TruncateLog(8) in backup.step(SnapshotSaved(8))
+    assert not [e for e in happened if isinstance(e, effects.TruncateWal)]
+    assert effects.TruncateWal(8) in backup.step(SnapshotSaved(8))

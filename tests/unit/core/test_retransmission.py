@@ -131,7 +131,7 @@ def test_a_backlog_is_relayed_again_only_when_the_primary_may_have_room_for_it(b
     oldest = [request.message for request in requests[:64]]
     first = sent(backup.wait(400 * MS), Request)
     assert first == oldest
-    assert sent(backup.wait(600 * MS), Request) == []  # nothing moves, and half a time-out is a second
+    assert sent(backup.wait(600 * MS), Request) == []  # nothing moves, and half a timeout is a second
     assert sent(backup.wait(300 * MS), Request) == oldest  # it may have lost them
     backup.order(2, requests[0])
     assert sent(backup.wait(600 * MS), Request) == [request.message for request in requests[1:65]]

@@ -1,11 +1,11 @@
-"""When a backup finds that the primary delays requests, though not long enough for a time-out."""
+"""When a backup finds that the primary delays requests, though not long enough for a timeout."""
 
 import pytest
 
 from bft.core.slow_primary import SlowPrimaryDetector
 from bft.protocol.messages import Authenticated, Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
-from bft.scheduling.request_pool import PendingRequests
+from bft.scheduling.request_pool import RequestPool
 from bft.sim.symbolic import ClientSigner, Registry
 from tests.unit.core.parts import new_context, set_time
 
@@ -18,7 +18,7 @@ class Backup:
 
     def __init__(self, batch_requests_max: int = 256) -> None:
         self._context = new_context(request_timeout_ns=SECOND, batch_requests_max=batch_requests_max)
-        self.pending = PendingRequests(self._context.parameters, self._context, lambda client: client)
+        self.pending = RequestPool(self._context.parameters, self._context, lambda client: client)
         self.detector = SlowPrimaryDetector(self._context, self.pending)
         self._seq = 0
         self._number = 0

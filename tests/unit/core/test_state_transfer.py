@@ -44,7 +44,7 @@ def certificate(stage: Stage) -> CheckpointCertificate:
 
 
 def test_a_peer_that_sends_node_after_node_does_not_keep_a_laggard_from_asking_the_others_again(donor: Stage) -> None:
-    """The first answers of the others were lost, and each node of the liar comes just before the time-out."""
+    """The first answers of the others were lost, and each node of the liar comes just before the timeout."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
     peers: list[int] = []
@@ -152,8 +152,8 @@ def test_batches_that_come_later_than_the_next_status_are_taken() -> None:
     assert laggard.replica.last_executed >= 3
 
 
-def test_state_that_comes_later_than_the_transfer_time_out_is_taken(donor: Stage) -> None:
-    """Every answer takes 1.5 s.  After the time-out others are asked too, but a true node is taken."""
+def test_state_that_comes_later_than_the_transfer_timeout_is_taken(donor: Stage) -> None:
+    """Every answer takes 1.5 s.  After the timeout others are asked too, but a true node is taken."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
     answers: list[tuple[int, int, FetchState]] = []  # when, by whom, to what

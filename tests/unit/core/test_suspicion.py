@@ -73,8 +73,8 @@ def test_a_restarted_replica_that_is_still_behind_does_not_leave_the_view_alone(
 
 
 @pytest.mark.parametrize(("batches", "timeout_s"), [(1, 4), (7, 4), (8, 2)])
-def test_a_view_that_times_out_before_it_executed_much_doubles_the_time_out(batches: int, timeout_s: int) -> None:
-    """Found by seed 600635: messages took as long as the time-out allows, and each view ended after a batch or two."""
+def test_a_view_that_times_out_before_it_executed_much_doubles_the_timeout(batches: int, timeout_s: int) -> None:
+    """Found by seed 600635: messages took as long as the timeout allows, and each view ended after a batch or two."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     prepared = []
     for seq in range(1, batches + 1):
@@ -88,8 +88,8 @@ def test_a_view_that_times_out_before_it_executed_much_doubles_the_time_out(batc
     assert left(stage.wait(500 * MS)) == [2]
 
 
-def test_a_request_that_took_little_of_a_doubled_time_out_halves_it() -> None:
-    """A cluster with little to do needs hours for 32 batches, and a time-out now and then would keep it at 128 s."""
+def test_a_request_that_took_little_of_a_doubled_timeout_halves_it() -> None:
+    """A cluster with little to do needs hours for 32 batches, and a timeout now and then would keep it at 128 s."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     stage.step(ClientRequest(register()))
     assert left(stage.wait(2100 * MS)) == [1]
@@ -99,8 +99,8 @@ def test_a_request_that_took_little_of_a_doubled_time_out_halves_it() -> None:
     assert left(stage.wait(2100 * MS)) == [2]
 
 
-def test_a_primary_that_leaves_a_request_out_cannot_make_the_time_outs_shorter() -> None:
-    """Otherwise a faulty primary resets the time-outs that slow links need, and the request waits for ever."""
+def test_a_primary_that_leaves_a_request_out_cannot_make_the_timeouts_shorter() -> None:
+    """Otherwise a faulty primary resets the timeouts that slow links need, and the request waits for ever."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     stage.step(ClientRequest(operation(1)))
     assert left(stage.wait(2100 * MS)) == [1]
@@ -112,7 +112,7 @@ def test_a_primary_that_leaves_a_request_out_cannot_make_the_time_outs_shorter()
     assert left(stage.wait(200 * MS)) == [2]
 
 
-def test_an_idle_view_that_ends_doubles_no_time_out() -> None:
+def test_an_idle_view_that_ends_doubles_no_timeout() -> None:
     """A liar that asks for view changes (``rejoin_help``) could make it 64 times as long before its own view."""
     stage = Stage(n=4, me=3)
     for view in (1, 2):
@@ -134,7 +134,7 @@ def test_a_backlog_that_is_being_worked_off_deposes_no_primary(backup: Stage) ->
 
 
 def test_a_primary_that_leaves_a_request_out_is_suspected_though_it_has_others_executed(backup: Stage) -> None:
-    """A censored request becomes the oldest, and then has one time-out."""
+    """A censored request becomes the oldest, and then has one timeout."""
     backup.step(ClientRequest(operation(1)))
     happened: list[Any] = []
     for seq in range(2, 12):
@@ -166,7 +166,7 @@ def test_a_primary_that_leaves_a_request_out_is_suspected_though_each_batch_take
     assert left(happened) == [1]
 
 
-def test_a_request_that_executes_nothing_doubles_no_time_out() -> None:
+def test_a_request_that_executes_nothing_doubles_no_timeout() -> None:
     """A client that names an unknown session could have one pending whenever a liar has the view changed."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     prepared: list[PreparedCertificate] = []
@@ -193,7 +193,7 @@ def test_a_primary_that_leaves_one_of_many_waiting_requests_out_is_suspected(bac
     assert left(happened) != []
 
 
-def test_a_primary_that_executes_one_request_a_time_out_is_suspected_in_the_end(backup: Stage) -> None:
+def test_a_primary_that_executes_one_request_a_timeout_is_suspected_in_the_end(backup: Stage) -> None:
     """Otherwise a faulty primary and a flooding client could hold back another client's request for hours."""
     requests = [operation(number) for number in range(1, 60)]
     for request in requests:
@@ -223,7 +223,7 @@ def test_a_laggard_does_not_wait_for_requests_below_the_stable_checkpoint() -> N
 
 # --- a replica that is slower than the others
 
-SLOW_NS = 800 * MS  # longer than any primary may take, shorter than the time-out
+SLOW_NS = 800 * MS  # longer than any primary may take, shorter than the timeout
 
 
 @pytest.fixture
@@ -277,7 +277,7 @@ def test_a_backlog_at_this_replica_gives_the_primary_more_time(slow_backup):
     assert slow_backup.replica.active
 
 
-def test_a_replica_that_is_slow_itself_doubles_its_time_outs_when_the_others_do():
+def test_a_replica_that_is_slow_itself_doubles_its_timeouts_when_the_others_do():
     """Otherwise it would leave the next view alone, while the others still wait there."""
     stage = Stage(n=4, me=3, checkpoint_interval=128, request_timeout_ns=2 * SECOND)
     wait_for_request(stage, 2 * SECOND, behind_ns=3 * SECOND)
@@ -289,7 +289,7 @@ def test_a_replica_that_is_slow_itself_doubles_its_time_outs_when_the_others_do(
     assert stage.replica.active
 
 
-def test_without_a_backlog_the_time_out_stands(slow_backup):
+def test_without_a_backlog_the_timeout_stands(slow_backup):
     wait_for_request(slow_backup, 4 * SECOND, behind_ns=0)
     assert not slow_backup.replica.active
 
@@ -306,8 +306,8 @@ def test_a_primary_that_only_keeps_this_replica_busy_is_left_in_the_end(slow_bac
 
 
 @pytest.mark.parametrize(("waits_s", "is_patient"), [(8, True), (11, False)])
-def test_no_time_out_ends_while_a_proposal_is_coming_in_but_not_for_ever(slow_backup, waits_s, is_patient):
-    """A megabyte takes longer than a time-out on a slow link, and a faulty primary may send as slowly as it can."""
+def test_no_timeout_ends_while_a_proposal_is_coming_in_but_not_for_ever(slow_backup, waits_s, is_patient):
+    """A megabyte takes longer than a timeout on a slow link, and a faulty primary may send as slowly as it can."""
     slow_backup.step(ClientRequest(slow_backup.request(100)))
     for _ in range(10 * waits_s):
         slow_backup.wait(100 * MS)

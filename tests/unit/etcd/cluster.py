@@ -11,14 +11,14 @@ from bft.client import Change, Read, Result
 from bft.errors import ApplicationError, Compacted
 from bft.etcd.gateway import Gateway
 from bft.service import ApplicationError as Refusal
-from bft.testing import Desk
+from bft.testing import ServiceHarness
 
 
 class DeskCluster:
     """What a gateway needs of a client; tests hold events back."""
 
     def __init__(self, **options: int) -> None:
-        self.desk = Desk(kv.KeyValue(**options))
+        self.desk = ServiceHarness(kv.KeyValue(**options))
         self.operations: list[bytes] = []  # that were carried out
         self.is_silent = False  # no events come
         self._seq = 0

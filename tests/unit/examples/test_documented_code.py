@@ -9,7 +9,7 @@ import pytest
 from bft.service import ApplicationError
 from bft.sim.byzantine import parse
 from bft.sim.simulation import scenario
-from bft.testing import Desk
+from bft.testing import ServiceHarness
 
 DOCS = Path(__file__).parents[3] / "docs"
 
@@ -29,14 +29,14 @@ def run(code: str, names: dict[str, Any]) -> dict[str, Any]:
 def test_the_desk_shows_where_a_service_failed():
     names = run(snippet("own-services.md", "Adds the number"), {"__name__": "counter"})
     with pytest.raises(ApplicationError, match="internal: ValueError") as caught:
-        run(snippet("own-services.md", "desk = Desk"), names)
+        run(snippet("own-services.md", "desk = ServiceHarness"), names)
     assert "invalid literal for int()" in str(caught.value.__cause__)
 
 
 def test_new_code_of_a_service_does_what_the_old_did_until_the_version_is_raised():
     names = run(snippet("own-services.md", "Adds the number"), {"__name__": "counter"})
-    old = Desk(names["Counter"]())
-    new = Desk(run(snippet("own-services.md", "counts double"), names)["Counter"]())
+    old = ServiceHarness(names["Counter"]())
+    new = ServiceHarness(run(snippet("own-services.md", "counts double"), names)["Counter"]())
     new.version = 1
     assert [new.call(b"%d" % n) for n in range(5)] == [old.call(b"%d" % n) for n in range(5)]
     new.version = 2

@@ -9,11 +9,11 @@ from counter import Counter
 from locks import Guarded, Locks
 
 from bft.service import ApplicationError
-from bft.testing import Desk, check_determinism
+from bft.testing import ServiceHarness, check_determinism
 from bft.testing.harness import SECOND
 
 
-def refusal(desk: Desk, operation: bytes, *, client: str = "alice") -> str:
+def refusal(desk: ServiceHarness, operation: bytes, *, client: str = "alice") -> str:
     """The code of the error that the operation gets."""
     with pytest.raises(ApplicationError) as caught:
         desk.call(operation, client=client)
@@ -21,20 +21,20 @@ def refusal(desk: Desk, operation: bytes, *, client: str = "alice") -> str:
 
 
 def test_a_counter_adds_what_each_operation_names() -> None:
-    desk = Desk(Counter())
+    desk = ServiceHarness(Counter())
     assert [desk.call(b"2"), desk.call(b"40"), desk.call(b"-1")] == [b"2", b"42", b"41"]
 
 
 def test_an_operation_that_is_no_number_changes_no_counter() -> None:
-    desk = Desk(Counter())
+    desk = ServiceHarness(Counter())
     desk.call(b"7")
     assert refusal(desk, b"seven") == "internal"
     assert desk.call(b"0") == b"7"
 
 
 @pytest.fixture
-def bank() -> Desk:
-    desk = Desk(Bank())
+def bank() -> ServiceHarness:
+    desk = ServiceHarness(Bank())
     desk.call(b"open a", client="alice")
     desk.call(b"open b", client="bob")
     desk.call(b"deposit a 100", client=CENTRAL_BANK)
@@ -42,7 +42,7 @@ def bank() -> Desk:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_transfers_conserve_the_total_whatever_is_asked(bank: Desk, seed: int) -> None:
+def test_transfers_conserve_the_total_whatever_is_asked(bank: ServiceHarness, seed: int) -> None:
     chance = random.Random(seed)
     for _ in range(200):
         giver, taker = chance.choice("abx"), chance.choice("abx")
@@ -64,25 +64,25 @@ def test_transfers_conserve_the_total_whatever_is_asked(bank: Desk, seed: int) -
         (b"rob b", "alice", "bad_operation"),
     ],
 )
-def test_a_bank_refuses_what_is_nobodys_right(bank: Desk, operation: bytes, client: str, code: str) -> None:
+def test_a_bank_refuses_what_is_nobodys_right(bank: ServiceHarness, operation: bytes, client: str, code: str) -> None:
     assert refusal(bank, operation, client=client) == code
     assert (bank.call(b"balance a"), bank.call(b"balance b")) == (b"100", b"0")
 
 
-def test_a_transfer_whose_second_half_fails_leaves_no_first_half(bank: Desk) -> None:
+def test_a_transfer_whose_second_half_fails_leaves_no_first_half(bank: ServiceHarness) -> None:
     """The taker is credited before the giver is found to have no cover: the rollback takes it back."""
     assert refusal(bank, b"transfer a b 101", client="alice") == "no_cover"
     assert bank.call(b"balance b") == b"0"
 
 
 def test_a_held_lock_is_had_by_nobody_else() -> None:
-    desk = Desk(Locks())
+    desk = ServiceHarness(Locks())
     assert desk.call(b"acquire disk 10") == b"1"
     assert refusal(desk, b"acquire disk 10", client="bob") == "held"
 
 
 def test_a_lock_expires_by_the_agreed_time_and_its_next_token_is_higher() -> None:
-    desk = Desk(Locks())
+    desk = ServiceHarness(Locks())
     first = desk.call(b"acquire disk 10")
     desk.time_ns += 11 * SECOND
     second = desk.call(b"acquire disk 10", client="bob")
@@ -90,7 +90,7 @@ def test_a_lock_expires_by_the_agreed_time_and_its_next_token_is_higher() -> Non
 
 
 def test_a_holder_that_lost_its_lock_can_neither_renew_nor_release_it() -> None:
-    desk = Desk(Locks())
+    desk = ServiceHarness(Locks())
     token = desk.call(b"acquire disk 10")
     desk.time_ns += 11 * SECOND
     assert refusal(desk, b"renew disk %s 10" % token) == "lost"
@@ -99,7 +99,7 @@ def test_a_holder_that_lost_its_lock_can_neither_renew_nor_release_it() -> None:
 
 
 def test_a_renewed_lock_is_held_longer_under_the_same_token() -> None:
-    desk = Desk(Locks())
+    desk = ServiceHarness(Locks())
     token = desk.call(b"acquire disk 10")
     desk.time_ns += 9 * SECOND
     assert desk.call(b"renew disk %s 10" % token) == token
@@ -108,7 +108,7 @@ def test_a_renewed_lock_is_held_longer_under_the_same_token() -> None:
 
 
 def test_a_guarded_resource_refuses_a_holder_that_slept_through_its_expiry() -> None:
-    desk = Desk(Locks())
+    desk = ServiceHarness(Locks())
     disk = Guarded()
     old = desk.call(b"acquire disk 10")
     desk.time_ns += 11 * SECOND

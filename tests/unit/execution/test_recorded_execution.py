@@ -15,8 +15,8 @@ from bft import kv
 from bft.codec.auth import KeySigner
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.access_control import encode_order
-from bft.governance.ports import Admitted, RevokedCertificates
+from bft.governance.access_control import encode_access_command
+from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range
 from bft.protocol.messages import (
     Batch,
@@ -43,11 +43,11 @@ BIG = b"v" * (1 << 20)
 class Authority:
     """A certificate is a name, a serial number and whether it is an administrator's."""
 
-    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> Admitted | None:
+    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         if not certificate:
             return None
         name, serial = certificate.decode().split()
-        return Admitted(name, int(serial), name == "admin")
+        return CertifiedClient(name, int(serial), name == "admin")
 
     def revoked(self, encoded: bytes) -> RevokedCertificates | None:
         if not encoded.startswith(b"revoked"):
@@ -99,7 +99,7 @@ class Script:
         )
 
     def order(self, name: str, *words: str | bytes | int | None) -> Request:
-        return self.call(name, encode_order(*words), kind=RequestKind.RIGHTS)
+        return self.call(name, encode_access_command(*words), kind=RequestKind.RIGHTS)
 
     def batch(self, subject: str, *requests: Request, wait_s: float = 0.01, evidence: tuple[Evidence, ...] = ()) -> str:
         """Execute one; its line."""

@@ -14,7 +14,7 @@ from bft.execution.sessions import Session, Sessions
 from bft.kv import KeyValue
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
-from bft.scheduling.fair_share import NAMELESS
+from bft.scheduling.fair_share import ANONYMOUS
 from bft.state.system_records import SystemRecord
 from tests.paper.stage import CLIENT, Stage
 from tests.unit.core import requests
@@ -115,10 +115,10 @@ def test_the_least_recently_used_session_is_evicted() -> None:
 def test_all_keys_of_a_certified_name_are_one_party() -> None:
     sessions = table()
     keys = [bytes([value]) * 32 for value in range(3)]
-    assert {sessions.party_of(key) for key in keys} == {NAMELESS}
+    assert {sessions.tenant_of(key) for key in keys} == {ANONYMOUS}
     for position, key in enumerate(keys):
         opened(sessions, client=key, name="x", position=position + 1)
-    assert {sessions.party_of(key) for key in keys} == {"x"}
+    assert {sessions.tenant_of(key) for key in keys} == {"x"}
 
 
 def test_one_client_cannot_evict_anothers_sessions() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState, restored_content
-from bft.governance.access_control import STORE_LIMIT_MAX, encode_order
+from bft.governance.access_control import STORE_LIMIT_MAX, encode_access_command
 from bft.service.results import Error, Ok, decode_result
 from bft.service.state_machine import STORE_BYTES_MAX
 from bft.state.system_records import SystemRecord
@@ -109,7 +109,7 @@ def test_a_replica_that_restarts_before_the_first_operation_has_the_configured_l
 
 def set_limit(client: Client, *operands: Any, is_administrator: bool = True) -> str:
     """Return the code of the error; "" if the command was applied."""
-    command = encode_order("set-store-limit", *operands)
+    command = encode_access_command("set-store-limit", *operands)
     result = decode_result(client.state.change_rights(command, client_name="ada", is_administrator=is_administrator))
     return "" if isinstance(result, Ok) else result.code
 

@@ -43,7 +43,7 @@ class Replica:
         return results
 
     def took_s(self, operations: list[bytes]) -> float:
-        """Processor time of one request and of the checkpoint after it."""
+        """CPU time of one request and of the checkpoint after it."""
         began = time.process_time()
         self.execute(operations)
         self.state.checkpoint(self.seq)
@@ -108,7 +108,7 @@ DEAREST: dict[str, tuple[list[bytes], Callable[[], Iterator[bytes]]]] = {
 
 @pytest.fixture(scope="module")
 def ordinary_s() -> float:
-    """Processor time of 1024 small puts."""
+    """CPU time of 1024 small puts."""
     return min(Replica(KeyValue()).took_s(PUTS) for _ in range(5))
 
 

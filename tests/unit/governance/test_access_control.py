@@ -15,7 +15,7 @@ import pytest
 
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState, restored_content
-from bft.governance.access_control import Rights, encode_order
+from bft.governance.access_control import AccessControl, encode_access_command
 from bft.kv import (
     Compare,
     DeleteRange,
@@ -153,7 +153,7 @@ class Cluster:
         return Error(outcome.status.name, "") if not outcome.results else decode_result(outcome.results[-1])
 
     def change(self, name: str, *words: str | bytes | None) -> Ok | Error:
-        return self.call(name, encode_order(*words), kind=RequestKind.RIGHTS)
+        return self.call(name, encode_access_command(*words), kind=RequestKind.RIGHTS)
 
     def ask(self, name: str, question: Callable[[ReplicatedState, dict[str, Any]], bytes | bool]) -> bool:
         """Whether a question that is not ordered is answered.
@@ -164,7 +164,7 @@ class Cluster:
             found = verify_certificate(self.certificates[name], self._ca, cluster=CLUSTER, at_time_ns=self.now_ns)
         except InvalidCertificate:
             return False
-        if found.serial in self._execution.orders.revocations.serials:
+        if found.serial in self._execution.admin_commands.revocations.serials:
             return False
         answer = question(self.state, {"client_name": name})
         if self._later is not None:
@@ -429,8 +429,8 @@ def test_once_rights_are_on_the_role_root_counts_and_no_certificate(cluster: Clu
         assert code(cluster.change("owner", *order)) == "permission_denied"
     seen = cluster.change("owner", "show")
     assert isinstance(seen, Ok)
-    assert Rights(seen.value).users == {"owner": {"clerk"}}
-    assert list(Rights(seen.value).roles) == ["clerk"]
+    assert AccessControl(seen.value).users == {"owner": {"clerk"}}
+    assert list(AccessControl(seen.value).roles) == ["clerk"]
 
 
 def test_a_role_is_nobodys_while_rights_are_off(authority: CertificateAuthority) -> None:
@@ -446,10 +446,10 @@ def test_a_role_is_nobodys_while_rights_are_off(authority: CertificateAuthority)
 def test_the_record_depends_on_the_content_and_not_on_the_order_of_changes(fresh: Cluster) -> None:
     records = []
     for orders in (ORDERS, (*reversed(ORDERS[:2]), *ORDERS, *ORDERS[:2])):
-        rights = Rights()
+        rights = AccessControl()
         for order in orders:
             with suppress(ApplicationError):
-                _, rights = rights.execute(encode_order(*order), name="admin", is_administrator=True)
+                _, rights = rights.execute(encode_access_command(*order), name="admin", is_administrator=True)
         records.append(rights.record)
     assert records[0] == records[1]
 
@@ -461,24 +461,24 @@ def test_the_record_depends_on_the_content_and_not_on_the_order_of_changes(fresh
         b"garbage",
         b"\x91" * 5000,
         b"\xc1",
-        encode_order(),
-        encode_order("enable", "x"),
-        encode_order("add-role", b"bytes"),
-        encode_order("add-role", ""),
-        encode_order("add-role", "x" * 65),
-        encode_order("add-role", "root"),
-        encode_order("add-role", "tab\t"),
-        encode_order("grant-role", "ada", "unknown"),
-        encode_order("grant-permission", "unknown", "read", b"", None),
-        encode_order("grant-permission", "clerk", "rwx", b"", None),
-        encode_order("grant-permission", "clerk", "read", b"b", b"a"),
-        encode_order("grant-permission", "clerk", "read", b"b" * 5000, None),
-        encode_order("revoke-permission", "clerk", b"b", None),
-        encode_order("revoke-permission", "clerk", b"", b"a"),
-        encode_order("revoke-role", "ada", "clerk"),
-        encode_order("set-quota", b"", True, None),
-        encode_order("set-quota", b"", None, -1),
-        encode_order("set-quota", "", 1, 1),
+        encode_access_command(),
+        encode_access_command("enable", "x"),
+        encode_access_command("add-role", b"bytes"),
+        encode_access_command("add-role", ""),
+        encode_access_command("add-role", "x" * 65),
+        encode_access_command("add-role", "root"),
+        encode_access_command("add-role", "tab\t"),
+        encode_access_command("grant-role", "ada", "unknown"),
+        encode_access_command("grant-permission", "unknown", "read", b"", None),
+        encode_access_command("grant-permission", "clerk", "rwx", b"", None),
+        encode_access_command("grant-permission", "clerk", "read", b"b", b"a"),
+        encode_access_command("grant-permission", "clerk", "read", b"b" * 5000, None),
+        encode_access_command("revoke-permission", "clerk", b"b", None),
+        encode_access_command("revoke-permission", "clerk", b"", b"a"),
+        encode_access_command("revoke-role", "ada", "clerk"),
+        encode_access_command("set-quota", b"", True, None),
+        encode_access_command("set-quota", b"", None, -1),
+        encode_access_command("set-quota", "", 1, 1),
     ],
 )
 def test_an_order_that_makes_no_sense_changes_nothing(fresh: Cluster, order: bytes) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.access_control import encode_order
+from bft.governance.access_control import encode_access_command
 from bft.service.results import Error, Ok, decode_result
 from tests.unit.kv.kv_client import SECOND, Client
 
@@ -14,7 +14,7 @@ KEY_COSTS = 512 + 2 + 25  # beside key and value: memory, the prefixes of space 
 
 
 def set_quota(client: Client, prefix: bytes, size: int | None, keys: int | None) -> None:
-    order = encode_order("set-quota", prefix, size, keys)
+    order = encode_access_command("set-quota", prefix, size, keys)
     assert decode_result(client.state.change_rights(order, client_name="admin", is_administrator=True)) == Ok(b"")
 
 

@@ -13,7 +13,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance import audit_trail
 from bft.governance.audit_trail import AuditTrail
 from bft.kv import KeyValue
-from bft.proofs.audit import Gap, Line, verified
+from bft.proofs.audit import AuditLine, Gap, verified
 from bft.proofs.receipt import Receipt
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import Parameters
@@ -62,7 +62,7 @@ def saved(trail: Trail) -> list[Receipt]:
     return receipts
 
 
-def changes(found: list[Line | Gap]) -> list[bytes | Gap]:
+def changes(found: list[AuditLine | Gap]) -> list[bytes | Gap]:
     return [line if isinstance(line, Gap) else line.change for line in found]
 
 

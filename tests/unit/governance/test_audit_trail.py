@@ -9,7 +9,7 @@ from bft.governance import audit_trail
 from bft.governance.versions import Versions
 from bft.kv import KeyValue
 from bft.ops.descriptions import in_words
-from bft.proofs.audit import Answer
+from bft.proofs.audit import AuditAnswer
 from bft.protocol.messages import RequestKind
 from bft.service.results import Ok
 from bft.state.system_records import SystemRecord
@@ -23,10 +23,10 @@ def cluster(tmp_path) -> Cluster:
     return Cluster(CertificateAuthority.create(tmp_path, "test-0badcafe"), KeyValue())
 
 
-def trail(cluster: Cluster, *, after: int = 0, name: str = "admin") -> Answer:
+def trail(cluster: Cluster, *, after: int = 0, name: str = "admin") -> AuditAnswer:
     told = cluster.call(name, after.to_bytes(8), kind=RequestKind.AUDIT)
     assert isinstance(told, Ok), told
-    return Answer.decode(told.value)
+    return AuditAnswer.decode(told.value)
 
 
 def words(cluster: Cluster) -> list[tuple[str, str]]:

@@ -11,12 +11,18 @@ import pytest
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState, restored_content
 from bft.governance import ports
-from bft.governance.access_control import Rights, encode_order
+from bft.governance.access_control import AccessControl, encode_access_command
 from bft.governance.administrators import Administrators, decode, encode_admission
-from bft.governance.pending_commands import OF_ONE_MAX, ORDER_BYTES_MAX, Proposal, decode_proposals, encode_decision
+from bft.governance.pending_commands import (
+    COMMAND_BYTES_MAX,
+    OF_ONE_MAX,
+    PendingCommand,
+    decode_proposals,
+    encode_decision,
+)
 from bft.governance.versions import FIRST, Versions
 from bft.kv import KeyValue, encode_get, encode_put, stored_key
-from bft.proofs.audit import Answer
+from bft.proofs.audit import AuditAnswer
 from bft.protocol.messages import Batch, ClientKey, Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
 from bft.service.results import Error, Ok, decode_result
@@ -33,7 +39,7 @@ from bft_crypto.digests import sha256
 BEGIN_NS = 10**18
 DAY_NS = 86_400 * 10**9
 DECIDING = ("north", "south", "west")
-ADD_ROLE = encode_order("add-role", "clerk")
+ADD_ROLE = encode_access_command("add-role", "clerk")
 
 
 def key_of(name: str) -> ClientKey:
@@ -47,9 +53,9 @@ def code(result: Ok | Error) -> str:
 class StolenKey(SymbolicAdmission):
     """A thief has the CA's key: every certificate is valid, whatever name and key it has."""
 
-    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> ports.Admitted | None:
+    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> ports.CertifiedClient | None:
         name, is_administrator = msgpack.unpackb(certificate)
-        return ports.Admitted(name, 7, is_administrator)
+        return ports.CertifiedClient(name, 7, is_administrator)
 
 
 class Cluster:
@@ -97,31 +103,31 @@ class Cluster:
         outcome = self.order(by, kind, *operations, session=self.sessions[by], number=self._numbers[by])
         return decode_result(outcome.results[0]) if outcome.results else Error(outcome.status.name, "")
 
-    def decide(self, by: str, *words: Any) -> Proposal | str:
+    def decide(self, by: str, *words: Any) -> PendingCommand | str:
         """The proposal after this request, or the code of the error."""
         answer = self.call(by, RequestKind.PROPOSAL, msgpack.packb(words))
         return answer.code if isinstance(answer, Error) else decode_proposals(answer.value)[2][0]
 
-    def propose(self, by: str, kind: RequestKind, order: bytes, *, valid_ns: int = DAY_NS) -> Proposal:
+    def propose(self, by: str, kind: RequestKind, order: bytes, *, valid_ns: int = DAY_NS) -> PendingCommand:
         made = self.decide(by, "propose", int(kind), order, valid_ns)
-        assert isinstance(made, Proposal), made
+        assert isinstance(made, PendingCommand), made
         return made
 
     def agree(self, kind: RequestKind, order: bytes) -> Ok | Error:
         """North proposes, south approves; the outcome."""
         done = self.decide("south", "approve", self.propose("north", kind, order).digest)
-        assert isinstance(done, Proposal), done
+        assert isinstance(done, PendingCommand), done
         return decode_result(done.outcome)
 
     @property
-    def proposals(self) -> list[Proposal]:
+    def proposals(self) -> list[PendingCommand]:
         answer = self.call("north", RequestKind.PROPOSAL, msgpack.packb(["show"]))
         assert isinstance(answer, Ok)
         return decode_proposals(answer.value)[2]
 
     @property
-    def rights(self) -> Rights:
-        return Rights(self.state.records.get(SystemRecord.ACCESS_CONTROL) or b"")
+    def rights(self) -> AccessControl:
+        return AccessControl(self.state.records.get(SystemRecord.ACCESS_CONTROL) or b"")
 
     def restarted(self) -> Cluster:
         """A replica that has this one's state, and goes on."""
@@ -148,7 +154,7 @@ def test_an_order_is_carried_out_when_enough_administrators_have_approved_it(clu
     assert not made.outcome
     assert not cluster.rights.roles
     done = cluster.decide("south", "approve", made.digest)
-    assert isinstance(done, Proposal)
+    assert isinstance(done, PendingCommand)
     assert (decode_result(done.outcome), list(done.approvals)) == (Ok(b""), ["north", "south"])
     assert "clerk" in cluster.rights.roles
     assert cluster.decide("west", "approve", made.digest) == "proposal_over"
@@ -157,7 +163,7 @@ def test_an_order_is_carried_out_when_enough_administrators_have_approved_it(clu
 def test_the_proposers_own_second_approval_is_not_anothers(cluster: Cluster) -> None:
     made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
     again = cluster.decide("north", "approve", made.digest)
-    assert isinstance(again, Proposal)
+    assert isinstance(again, PendingCommand)
     assert not again.outcome
 
 
@@ -291,7 +297,7 @@ def test_nobody_proposes_administrators_or_clients_that_cannot_be(cluster: Clust
         ["propose", int(RequestKind.PROPOSAL), b"", DAY_NS],
         ["propose", int(RequestKind.REVOKE), b"", DAY_NS],
         ["propose", 99, b"", DAY_NS],
-        ["propose", int(RequestKind.RIGHTS), bytes(ORDER_BYTES_MAX + 1), DAY_NS],
+        ["propose", int(RequestKind.RIGHTS), bytes(COMMAND_BYTES_MAX + 1), DAY_NS],
         ["propose", int(RequestKind.RIGHTS), ADD_ROLE, 0],
         ["propose", int(RequestKind.RIGHTS), ADD_ROLE, 31 * DAY_NS],
         ["propose", [], {}, None],
@@ -320,17 +326,17 @@ def test_an_order_that_no_longer_applies_leaves_its_error(cluster: Cluster) -> N
 def test_only_the_proposer_withdraws(cluster: Cluster) -> None:
     made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
     assert cluster.decide("south", "withdraw", made.digest) == "permission_denied"
-    assert isinstance(cluster.decide("north", "withdraw", made.digest), Proposal)
+    assert isinstance(cluster.decide("north", "withdraw", made.digest), PendingCommand)
     assert cluster.decide("south", "approve", made.digest) == "proposal_over"
 
 
 def test_one_administrator_fills_only_its_own_room(cluster: Cluster) -> None:
-    orders = [encode_order("add-role", f"r{number}") for number in range(OF_ONE_MAX + 1)]
+    orders = [encode_access_command("add-role", f"r{number}") for number in range(OF_ONE_MAX + 1)]
     for order in orders[:-1]:
         cluster.propose("north", RequestKind.RIGHTS, order)
     assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), orders[-1], DAY_NS) == "too_many_proposals"
     made = cluster.propose("south", RequestKind.RIGHTS, ADD_ROLE)
-    assert isinstance(cluster.decide("west", "approve", made.digest), Proposal)
+    assert isinstance(cluster.decide("west", "approve", made.digest), PendingCommand)
     oldest = cluster.proposals[0]
     cluster.decide("north", "withdraw", oldest.digest)
     cluster.propose("north", RequestKind.RIGHTS, orders[-1])
@@ -339,7 +345,7 @@ def test_one_administrator_fills_only_its_own_room(cluster: Cluster) -> None:
 
 def test_large_proposals_need_room_too(cluster: Cluster) -> None:
     for number in range(2):
-        cluster.propose("north", RequestKind.RIGHTS, bytes((number,)) * ORDER_BYTES_MAX)
+        cluster.propose("north", RequestKind.RIGHTS, bytes((number,)) * COMMAND_BYTES_MAX)
     assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), b"", DAY_NS)  # nothing more of size 0
     assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), b"x", DAY_NS) == "too_many_proposals"
 
@@ -348,11 +354,11 @@ def test_a_replica_that_loaded_the_state_goes_on_as_the_others(cluster: Cluster)
     """Also when some proposals have to go, of which several are equally old."""
     open_one = cluster.propose("south", RequestKind.RIGHTS, ADD_ROLE)
     for number in range(OF_ONE_MAX):
-        made = cluster.propose("north", RequestKind.RIGHTS, encode_order("add-role", f"r{number}"))
+        made = cluster.propose("north", RequestKind.RIGHTS, encode_access_command("add-role", f"r{number}"))
         cluster.decide("north", "withdraw", made.digest)
     other = cluster.restarted()
     for replica in (cluster, other):
-        replica.propose("north", RequestKind.RIGHTS, encode_order("add-role", "last"))
+        replica.propose("north", RequestKind.RIGHTS, encode_access_command("add-role", "last"))
         replica.decide("west", "approve", open_one.digest)
     assert "clerk" in other.rights.roles
     assert other.root == cluster.root
@@ -366,12 +372,12 @@ def test_a_restored_cluster_keeps_administrators_and_proposals(cluster: Cluster)
     after.now_ns = cluster.now_ns
     assert after.register("alice", is_administrator=False)
     assert not after.register("mallory", is_administrator=False)
-    assert isinstance(after.decide("south", "approve", made.digest), Proposal)
+    assert isinstance(after.decide("south", "approve", made.digest), PendingCommand)
     assert "clerk" in after.rights.roles
 
 
 def test_the_stores_limit_changes_only_when_enough_administrators_approve(cluster: Cluster) -> None:
-    before, command = cluster.state.store_bytes_max, encode_order("set-store-limit", 5000)
+    before, command = cluster.state.store_bytes_max, encode_access_command("set-store-limit", 5000)
     assert isinstance(cluster.call("north", RequestKind.RIGHTS, command), Error)
     made = cluster.propose("north", RequestKind.RIGHTS, command)
     assert cluster.state.store_bytes_max == before
@@ -380,15 +386,15 @@ def test_the_stores_limit_changes_only_when_enough_administrators_approve(cluste
 
 
 def test_the_administrators_need_no_role_to_change_rights(cluster: Cluster) -> None:
-    assert cluster.agree(RequestKind.RIGHTS, encode_order("enable")) == Ok(b"")
+    assert cluster.agree(RequestKind.RIGHTS, encode_access_command("enable")) == Ok(b"")
     assert cluster.agree(RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
-    shown = cluster.call("west", RequestKind.RIGHTS, encode_order("show"))
+    shown = cluster.call("west", RequestKind.RIGHTS, encode_access_command("show"))
     assert isinstance(shown, Ok)
-    assert "clerk" in Rights(shown.value).roles
+    assert "clerk" in AccessControl(shown.value).roles
 
 
 def test_those_who_decide_see_and_change_no_key_without_a_role(cluster: Cluster) -> None:
-    cluster.agree(RequestKind.RIGHTS, encode_order("enable"))
+    cluster.agree(RequestKind.RIGHTS, encode_access_command("enable"))
     for operation in (encode_put(b"key", b"value"), encode_get(b"key")):
         assert code(cluster.call("north", RequestKind.APPLICATION, operation)) == "permission_denied"
     assert not cluster.state.shows_everything("north")
@@ -434,10 +440,10 @@ def test_the_ca_lets_several_administrators_decide_in_its_place(ruled: Cluster) 
     assert ruled.agree(RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
     after = ruled.restarted()
     assert after.root == ruled.root
-    assert after.agree(RequestKind.RIGHTS, encode_order("delete-role", "clerk")) == Ok(b"")
+    assert after.agree(RequestKind.RIGHTS, encode_access_command("delete-role", "clerk")) == Ok(b"")
     asked = ruled.call("west", RequestKind.AUDIT, bytes(8))
     assert isinstance(asked, Ok)
-    first, *_ = Answer.decode(asked.value).lines
+    first, *_ = AuditAnswer.decode(asked.value).lines
     assert (first.by, first.change) == ("admin", APPOINTMENT)
 
 
@@ -509,7 +515,7 @@ def test_an_administrator_vouches_for_its_own_next_key() -> None:
     made = cluster.propose("west", RequestKind.ADMISSION, encode_admission("administrators", 3, new))
     cluster.decide("north", "approve", made.digest)
     done = cluster.decide("south", "approve", made.digest)
-    assert isinstance(done, Proposal)
+    assert isinstance(done, PendingCommand)
     assert decode_result(done.outcome) == Ok(b"")
     assert cluster.register("west", key="west's new key")
 
@@ -568,7 +574,7 @@ def test_the_audit_trail_names_those_who_approved(cluster: Cluster) -> None:
     cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "alice", key_of("alice"), False))
     asked = cluster.call("west", RequestKind.AUDIT, bytes(8))
     assert isinstance(asked, Ok)
-    lines = Answer.decode(asked.value).lines
+    lines = AuditAnswer.decode(asked.value).lines
     assert [(line.by, line.approved_by, line.change) for line in lines] == [
         ("north", ("south",), ADD_ROLE),
         ("north", ("south",), encode_admission("admit", "alice", key_of("alice"), False)),

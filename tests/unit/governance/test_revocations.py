@@ -33,7 +33,7 @@ def order(stage: Stage, seq: int, *requests: Authenticated[Request]) -> list[Out
 
 
 def revoked_at(replica):
-    return executor_of(replica).orders.revocations.serials
+    return executor_of(replica).admin_commands.revocations.serials
 
 
 def transferred(stage: Stage) -> Replica:

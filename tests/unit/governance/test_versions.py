@@ -119,7 +119,7 @@ def test_a_replica_that_does_not_know_the_new_rules_stops_and_newer_code_goes_on
 @pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
 def test_no_replica_helps_to_a_version_that_it_does_not_know(beyond: Versions) -> None:
     stage = stage_at(NEXT)
-    assert rejections(stage.step(ClientRequest(upgrade(1, beyond)))) == [Rejection.TOO_NEW]
+    assert rejections(stage.step(ClientRequest(upgrade(1, beyond)))) == [Rejection.UPGRADE_REFUSED]
     assert sent(stage.order(2, upgrade(1, beyond)), Prepare) == []
 
 
@@ -176,8 +176,8 @@ def test_only_an_administrators_order_reaches_replicas_that_do_not_know_the_next
     stage = stage_at(versions)
     state_of(stage).known_versions = Versions(NEWEST, 3)
     stranger = operation(1, str(following).encode(), kind=RequestKind.UPGRADE, session=SESSION + 1)
-    assert rejections(stage.step(ClientRequest(stranger))) == [Rejection.TOO_NEW]
+    assert rejections(stage.step(ClientRequest(stranger))) == [Rejection.UPGRADE_REFUSED]
     with monkeypatch.context() as patched:
         patched.setattr(state_of(stage), "may_change_rights", lambda _, *, is_administrator: False)
-        assert rejections(stage.step(ClientRequest(upgrade(1, following)))) == [Rejection.TOO_NEW]
+        assert rejections(stage.step(ClientRequest(upgrade(1, following)))) == [Rejection.UPGRADE_REFUSED]
     assert rejections(stage.step(ClientRequest(upgrade(1, following)))) == []

@@ -1,4 +1,4 @@
-"""Links over real TLS on loopback: who is refused, what is bounded, what a garbage frame costs."""
+"""Connections over real TLS on loopback: who is refused, what is bounded, what a garbage frame costs."""
 
 import asyncio
 import ssl
@@ -17,9 +17,9 @@ from bft.codec import PROTOCOL_VERSION, Hello, Limits, encode_frame
 from bft.config import Address, load_replica
 from bft.core.effects import Rejection
 from bft.errors import EnvironmentFailure
-from bft.governance.administrators import CA_DECIDES, Administrators, Admitted
+from bft.governance.administrators import CA_DECIDES, Administrators, AdmittedClient
 from bft.net.clients import ClientPort
-from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Link, LinkRefused, LinkSettings
+from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Connection, ConnectionRefused, ConnectionSettings
 from bft.net.inbox import Inbox
 from bft.net.listener import Listener
 from bft.net.notices import Notices
@@ -55,14 +55,14 @@ def client_context(directory: Path, name: str = "test") -> ssl.SSLContext:
 
 
 def peer_network(
-    directory: Path, replica: int, inbox: Inbox, on_linked: Callable[[int], None] = lambda _: None
+    directory: Path, replica: int, inbox: Inbox, on_connected: Callable[[int], None] = lambda _: None
 ) -> PeerNetwork:
     config = load_replica(directory / f"replica-{replica}", {})
     cluster = config.cluster
     limits = Limits.of(cluster.parameters)
     server, client = replica_contexts(directory, replica)
     subject = Subject(cluster.cluster, Role.REPLICA, str(replica))
-    settings = LinkSettings(cluster.domain, subject, limits, limits.peer, waiting_bytes_max=1 << 20)
+    settings = ConnectionSettings(cluster.domain, subject, limits, limits.peer, waiting_bytes_max=1 << 20)
     return PeerNetwork(
         cluster,
         replica,
@@ -73,7 +73,7 @@ def peer_network(
         inbox=inbox,
         notices=Notices(),
         follow=lambda _: None,
-        on_linked=on_linked,
+        on_connected=on_connected,
     )
 
 
@@ -100,14 +100,14 @@ async def client_port(directory: Path) -> AsyncIterator[tuple[ClientPort, Inbox,
     port = ClientPort(
         listen=config.listen_client,
         server_context=replica_contexts(directory, 0)[0],
-        settings=LinkSettings(
+        settings=ConnectionSettings(
             config.cluster.domain,
             Subject(config.cluster.cluster, Role.REPLICA, "0"),
             limits,
             limits.client,
             waiting_bytes_max=1 << 20,
         ),
-        on_closed=lambda link: None,
+        on_closed=lambda connection: None,
         inbox=inbox,
         notices=Notices(),
     )
@@ -148,7 +148,7 @@ async def test_frames_reach_the_peer_in_order_and_one_write(directory):
     inbox = Inbox(lambda: None)
     sender, receiver = peer_network(directory, 0, Inbox(lambda: None)), peer_network(directory, 1, inbox)
     async with serving(sender, receiver):
-        await until(lambda: sender.dialers[1].link is not None)
+        await until(lambda: sender.dialers[1].connection is not None)
         for seq in range(5):
             sender.send(1, encode_frame(Status(0, True, seq, 0, 0)))
         sender.flush()
@@ -158,16 +158,16 @@ async def test_frames_reach_the_peer_in_order_and_one_write(directory):
         assert {frame.source.replica for frame in frames} == {0}
 
 
-async def test_a_link_comes_back_after_it_broke(directory):
-    linked: list[int] = []
-    one = peer_network(directory, 0, Inbox(lambda: None), linked.append)
+async def test_a_connection_comes_back_after_it_broke(directory):
+    connected: list[int] = []
+    one = peer_network(directory, 0, Inbox(lambda: None), connected.append)
     two = peer_network(directory, 1, Inbox(lambda: None))
     async with serving(one, two):
         await until(lambda: one.is_connected(1))
-        assert linked == [1]
-        before = one.dialers[1].link
+        assert connected == [1]
+        before = one.dialers[1].connection
         two._inbound[0].close("test")
-        await until(lambda: one.dialers[1].link not in (None, before))
+        await until(lambda: one.dialers[1].connection not in (None, before))
 
 
 async def test_frames_for_a_peer_that_is_away_are_dropped_and_counted(directory):
@@ -176,11 +176,11 @@ async def test_frames_for_a_peer_that_is_away_are_dropped_and_counted(directory)
     assert [network.dropped(peer) for peer in (1, 2, 3)] == [1, 1, 1]
 
 
-async def test_what_a_link_dropped_still_counts_when_it_is_gone(directory):
+async def test_what_a_connection_dropped_still_counts_when_it_is_gone(directory):
     one, two = peer_network(directory, 0, Inbox(lambda: None)), peer_network(directory, 1, Inbox(lambda: None))
     async with serving(one, two):
         await until(lambda: one.is_connected(1))
-        before = one.dialers[1].link
+        before = one.dialers[1].connection
         assert before is not None
         before.pause_writing()  # as its transport says when too much is unsent
         for number in range(3):
@@ -188,7 +188,7 @@ async def test_what_a_link_dropped_still_counts_when_it_is_gone(directory):
         dropped = one.dropped(1)
         assert dropped
         before.close("test")
-        await until(lambda: one.dialers[1].link not in (None, before))
+        await until(lambda: one.dialers[1].connection not in (None, before))
         assert one.dropped(1) >= dropped
 
 
@@ -266,7 +266,7 @@ async def test_a_client_of_another_ca_is_refused(directory, tmp_path):
     ],
     ids=["cluster", "epoch", "role", "name"],
 )
-async def test_a_hello_that_does_not_agree_with_certificate_and_cluster_ends_the_link(directory, hello):
+async def test_a_hello_that_does_not_agree_with_certificate_and_cluster_ends_the_connection(directory, hello):
     async with client_port(directory) as (port, inbox, address):
         reader, writer = await connect(address, client_context(directory))
         writer.write(encode_frame(hello) + QUERY)
@@ -287,7 +287,7 @@ async def test_a_hello_that_does_not_agree_with_certificate_and_cluster_ends_the
     ],
     ids=["4 GiB", "version", "type", "http", "no hello"],
 )
-async def test_garbage_ends_its_link_and_no_other(directory, garbage):
+async def test_garbage_ends_its_connection_and_no_other(directory, garbage):
     add_client(directory, "good")
     async with client_port(directory) as (port, inbox, address):
         good_reader, good = await connect(address, client_context(directory, "good"))
@@ -304,51 +304,51 @@ async def test_garbage_ends_its_link_and_no_other(directory, garbage):
         bad.close()
 
 
-async def test_a_client_has_a_limited_number_of_links(directory, monkeypatch):
-    monkeypatch.setattr("bft.net.clients.LINKS_PER_CLIENT_MAX", 2)
+async def test_a_client_has_a_limited_number_of_connections(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.clients.CONNECTIONS_PER_CLIENT_MAX", 2)
     async with client_port(directory) as (port, _, address):
-        links = [await connect(address, client_context(directory)) for _ in range(2)]
+        connections = [await connect(address, client_context(directory)) for _ in range(2)]
         await until(lambda: len(port) == 2)
         reader, writer = await connect(address, client_context(directory))
         assert CLIENT_HAS_TOO_MANY.encode() in await read_to_end(reader)
         assert len(port) == 2
-        for _, each in (*links, (reader, writer)):
+        for _, each in (*connections, (reader, writer)):
             each.close()
 
 
-async def test_a_client_with_many_links_does_not_keep_another_out(directory, monkeypatch):
-    monkeypatch.setattr("bft.net.clients.LINKS_MAX", 3)
+async def test_a_client_with_many_connections_does_not_keep_another_out(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.clients.CONNECTIONS_MAX", 3)
     add_client(directory, "other")
     async with client_port(directory) as (port, _, address):
-        links = [await connect(address, client_context(directory)) for _ in range(3)]
+        connections = [await connect(address, client_context(directory)) for _ in range(3)]
         await until(lambda: len(port) == 3)
-        links += [await connect(address, client_context(directory, "other"))]
-        assert await links[3][0].read(1)
-        await read_to_end(links[0][0])
+        connections += [await connect(address, client_context(directory, "other"))]
+        assert await connections[3][0].read(1)
+        await read_to_end(connections[0][0])
         assert len(port) == 3
         assert port.closed_for_cause == 0
         for reader, writer in [await connect(address, client_context(directory)) for _ in range(2)]:
             assert ALL_HAVE_TOO_MANY.encode() in await read_to_end(reader), "it has most"
             writer.close()
-        for _, writer in links:
+        for _, writer in connections:
             writer.close()
 
 
-async def test_a_name_with_many_links_of_different_keys_does_not_keep_another_out(directory, monkeypatch):
-    monkeypatch.setattr("bft.net.clients.LINKS_MAX", 3)
+async def test_a_name_with_many_connections_of_different_keys_does_not_keep_another_out(directory, monkeypatch):
+    monkeypatch.setattr("bft.net.clients.CONNECTIONS_MAX", 3)
     clients = directory / "clients"
     for home in ("first", "second", "third"):
         add_client(directory, "north")
         (clients / "north").rename(clients / home)
     add_client(directory, "south")
     async with client_port(directory) as (port, _, address):
-        links = [await connect(address, client_context(directory, home)) for home in ("first", "second", "third")]
+        connections = [await connect(address, client_context(directory, home)) for home in ("first", "second", "third")]
         await until(lambda: len(port) == 3)
-        links += [await connect(address, client_context(directory, "south")) for _ in range(2)]
-        await read_to_end(links[0][0])
-        assert ALL_HAVE_TOO_MANY.encode() in await read_to_end(links[4][0]), "it would have as many as the others"
+        connections += [await connect(address, client_context(directory, "south")) for _ in range(2)]
+        await read_to_end(connections[0][0])
+        assert ALL_HAVE_TOO_MANY.encode() in await read_to_end(connections[4][0]), "it would have as many as the others"
         assert len(port) == 3
-        for _, writer in links:
+        for _, writer in connections:
             writer.close()
 
 
@@ -364,10 +364,10 @@ async def test_a_client_that_is_shut_out_is_told_and_heard_no_more(directory, re
         other, others = await connect(address, client_context(directory, "other"))
         await until(lambda: len(port) == 2)
         if reason is Rejection.REVOKED:
-            port.shut_out(frozenset({serial}), CA_DECIDES)
+            port.close_revoked(frozenset({serial}), CA_DECIDES)
         else:
-            admitted = {"other": Admitted(key, is_administrator=False)}
-            port.shut_out(frozenset(), Administrators.of(1, {"north": bytes(32)}, admitted))
+            admitted = {"other": AdmittedClient(key, is_administrator=False)}
+            port.close_revoked(frozenset(), Administrators.of(1, {"north": bytes(32)}, admitted))
         again, agains = await connect(address, client_context(directory))
         agains.write(HELLO + QUERY)
         for refused in (reader, again):
@@ -381,7 +381,7 @@ async def test_a_client_that_is_shut_out_is_told_and_heard_no_more(directory, re
 
 
 async def test_a_client_that_connects_again_and_again_fills_one_queue_only(directory):
-    """While the node is busy: each link would else leave a queue behind, with a turn of its own."""
+    """While the node is busy: each connection would else leave a queue behind, with a turn of its own."""
     async with client_port(directory) as (port, inbox, address):
         for _ in range(5):
             _, writer = await connect(address, client_context(directory))
@@ -398,14 +398,14 @@ async def test_a_replica_that_connects_again_and_again_fills_one_queue_only(dire
     address = network.listener.bind()
     frames = encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1")) + 100 * encode_frame(FetchBatches(0))
     async with serving(network):
-        links = [await connect(address, replica_contexts(directory, 1)[1]) for _ in range(3)]
-        links[0][1].write(frames)
-        for (replaced, _), (_, writer) in pairwise(links):
+        connections = [await connect(address, replica_contexts(directory, 1)[1]) for _ in range(3)]
+        connections[0][1].write(frames)
+        for (replaced, _), (_, writer) in pairwise(connections):
             await until(lambda: len(inbox) >= 100)
             writer.write(frames)
             await read_to_end(replaced)
         await until(lambda: len(inbox) == 100)
-        for _, writer in links:
+        for _, writer in connections:
             writer.close()
 
 
@@ -436,24 +436,24 @@ async def test_silent_connections_of_one_address_do_not_keep_another_out(directo
             each.close()
 
 
-async def test_a_link_without_hello_is_half_open_still(directory, monkeypatch):
+async def test_a_connection_without_hello_is_half_open_still(directory, monkeypatch):
     """A replica could else hold any number of them, until there is no descriptor left for the log."""
     monkeypatch.setattr("bft.net.listener.HALF_OPEN_PER_ADDRESS_MAX", 3)
     network = peer_network(directory, 0, Inbox(lambda: None))
     address = network.listener.bind()
     async with serving(network):
-        links = [await connect(address, replica_contexts(directory, 1)[1]) for _ in range(3)]
+        connections = [await connect(address, replica_contexts(directory, 1)[1]) for _ in range(3)]
         with pytest.raises(OSError):  # noqa: PT011 (a reset, or an end in the middle of the handshake)
             await connect(address, replica_contexts(directory, 1)[1])
-        links[0][1].write(encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1")))
+        connections[0][1].write(encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1")))
         await until(lambda: 1 in network._inbound)
-        links.append(await connect(address, replica_contexts(directory, 1)[1]))
-        for _, writer in links:
+        connections.append(await connect(address, replica_contexts(directory, 1)[1]))
+        for _, writer in connections:
             writer.close()
 
 
-async def test_nothing_larger_than_a_hello_is_kept_of_a_link_that_is_not_open(directory):
-    """Half-open links of a replica could else hold ten megabytes each."""
+async def test_nothing_larger_than_a_hello_is_kept_of_a_connection_that_is_not_open(directory):
+    """Half-open connections of a replica could else hold ten megabytes each."""
     network = peer_network(directory, 0, Inbox(lambda: None))
     address = network.listener.bind()
     async with serving(network):
@@ -479,10 +479,10 @@ async def test_a_port_in_use_is_said_with_what_to_do(directory):
     number = free_base_port(1, kinds=1)
     address = Address("127.0.0.1", number)
     context = replica_contexts(directory, 0)[0]
-    first = Listener("peer", address, context, lambda: pytest.fail("no link"), Notices())
+    first = Listener("peer", address, context, lambda: pytest.fail("no connection"), Notices())
     first.bind()
     with pytest.raises(EnvironmentFailure, match=f"peer port 127.0.0.1:{number} is in use.*listen_peer"):
-        Listener("peer", address, context, lambda: pytest.fail("no link"), Notices()).bind()
+        Listener("peer", address, context, lambda: pytest.fail("no connection"), Notices()).bind()
     task = asyncio.ensure_future(first.serve())
     await asyncio.sleep(0)
     task.cancel()
@@ -492,29 +492,31 @@ async def test_a_port_in_use_is_said_with_what_to_do(directory):
 async def test_the_oldest_frames_give_way_when_the_other_end_does_not_read(directory):
     limits = Limits.of(load_replica(directory / "replica-0", {}).cluster.parameters)
     domain = load_replica(directory / "replica-0", {}).cluster.domain
-    settings = LinkSettings(
+    settings = ConnectionSettings(
         domain, Subject(domain.cluster, Role.REPLICA, "0"), limits, limits.peer, waiting_bytes_max=10
     )
-    link = Link(peer_network(directory, 0, Inbox(lambda: None)), settings)
+    connection = Connection(peer_network(directory, 0, Inbox(lambda: None)), settings)
     for number in range(5):
-        link.send(b"frame%d" % number)
-    assert list(link._waiting) == [b"frame4"]
-    assert link.dropped == 4
+        connection.send(b"frame%d" % number)
+    assert list(connection._waiting) == [b"frame4"]
+    assert connection.dropped == 4
 
 
-def new_link(directory: Path, handler: Mock) -> Link:
+def new_connection(directory: Path, handler: Mock) -> Connection:
     config = load_replica(directory / "replica-1", {})
     limits = Limits.of(config.cluster.parameters)
     subject = Subject(config.cluster.cluster, Role.CLIENT, "test")
-    return Link(handler, LinkSettings(config.cluster.domain, subject, limits, limits.sdk, waiting_bytes_max=10))
+    return Connection(
+        handler, ConnectionSettings(config.cluster.domain, subject, limits, limits.sdk, waiting_bytes_max=10)
+    )
 
 
-async def dialled(directory: Path, address: Address) -> tuple[Link, asyncio.Transport]:
-    """A client's end of a link, open."""
-    link = new_link(directory, Mock())
-    transport = await dial(link, address, client_context(directory))
-    await until(lambda: link.is_open)
-    return link, transport
+async def dialled(directory: Path, address: Address) -> tuple[Connection, asyncio.Transport]:
+    """A client's end of a connection, open."""
+    connection = new_connection(directory, Mock())
+    transport = await dial(connection, address, client_context(directory))
+    await until(lambda: connection.is_open)
+    return connection, transport
 
 
 class Deaf(asyncio.Protocol):
@@ -533,33 +535,35 @@ async def test_a_dial_that_is_cancelled_just_when_its_handshake_ends_closes_the_
     """It stayed open until the other end said goodbye, so a command that ended at once left a socket behind."""
     monkeypatch.setattr("bft.net.tcp.SHUTDOWN_TIMEOUT_S", 1000)
     other_end, context = Deaf(), replica_contexts(directory, 0)[0]
-    link = new_link(directory, Mock(admit=lambda _: dialling.cancel()))
+    connection = new_connection(directory, Mock(admit=lambda _: dialling.cancel()))
     async with await asyncio.get_running_loop().create_server(lambda: other_end, "127.0.0.1", ssl=context) as server:
         address = Address(*server.sockets[0].getsockname())
-        dialling: asyncio.Task[object] = asyncio.create_task(dial(link, address, client_context(directory)))
-        await until(lambda: link.lost.done() and other_end.transports)
+        dialling: asyncio.Task[object] = asyncio.create_task(dial(connection, address, client_context(directory)))
+        await until(lambda: connection.lost.done() and other_end.transports)
         other_end.transports[0].abort()
 
 
 async def test_a_dial_that_is_cancelled_just_when_it_refuses_the_other_end_is_cancelled(directory):
     """asyncio cannot abort a transport that was closed twice, and its AttributeError closed the whole client."""
 
-    def refuse(_: Link) -> None:
+    def refuse(_: Connection) -> None:
         dialling.cancel()
-        raise LinkRefused("another key")
+        raise ConnectionRefused("another key")
 
-    link = new_link(directory, Mock(admit=refuse))
+    connection = new_connection(directory, Mock(admit=refuse))
     async with client_port(directory) as (_, _, address):
-        dialling: asyncio.Task[object] = asyncio.create_task(dial(link, address, client_context(directory)))
-        await until(lambda: link.lost.done() and dialling.done())
+        dialling: asyncio.Task[object] = asyncio.create_task(dial(connection, address, client_context(directory)))
+        await until(lambda: connection.lost.done() and dialling.done())
     assert dialling.cancelled()
 
 
 async def test_an_accept_that_is_cancelled_just_when_its_handshake_ends_closes_the_connection(directory, monkeypatch):
     monkeypatch.setattr("bft.net.listener.SHUTDOWN_TIMEOUT_S", 1000)
     handler = Mock()
-    link = new_link(directory, handler)
-    listener = Listener("peer", Address("127.0.0.1", 0), replica_contexts(directory, 0)[0], lambda: link, Notices())
+    connection = new_connection(directory, handler)
+    listener = Listener(
+        "peer", Address("127.0.0.1", 0), replica_contexts(directory, 0)[0], lambda: connection, Notices()
+    )
     handler.admit = lambda _: next(iter(listener._half_open)).cancel()
     address = listener.bind()
     serving = asyncio.create_task(listener.serve())
@@ -568,33 +572,33 @@ async def test_an_accept_that_is_cancelled_just_when_its_handshake_ends_closes_t
         asyncio.Protocol, address.host, address.port, ssl=client_context(directory)
     )
     transport.pause_reading()
-    await until(link.lost.done)
+    await until(connection.lost.done)
     transport.abort()
     serving.cancel()
     await asyncio.wait([serving])
 
 
-async def test_a_link_can_be_given_up_in_the_moment_between_its_end_and_hearing_of_it(directory):
-    """A client that the replicas just had shut out printed a traceback of each of its links when it ended."""
+async def test_a_connection_can_be_given_up_in_the_moment_between_its_end_and_hearing_of_it(directory):
+    """A client that the replicas just had shut out printed a traceback of each of its connections when it ended."""
     async with client_port(directory) as (port, _, address):
-        link, transport = await dialled(directory, address)
+        connection, transport = await dialled(directory, address)
         port.close()
         async with asyncio.timeout(10):
             while not transport.is_closing():  # noqa: ASYNC110 (nobody signals it)
                 await asyncio.sleep(0)
-        assert not link.lost.done()
-        link.abort("")
-        await link.lost
+        assert not connection.lost.done()
+        connection.abort("")
+        await connection.lost
 
 
-async def test_a_link_lets_go_of_its_connection_at_its_end(directory):
+async def test_a_connection_lets_go_of_its_connection_at_its_end(directory):
     """Its buffers and TLS state are 100 kB, which a closed client held until the garbage collector came."""
     async with client_port(directory) as (port, _, address):
-        link, transport = await dialled(directory, address)
+        connection, transport = await dialled(directory, address)
         held = weakref.ref(transport)
         del transport
         port.close()
-        await link.lost
+        await connection.lost
         await until(lambda: held() is None)
 
 
@@ -607,7 +611,7 @@ async def test_what_waits_for_a_slow_reader_is_copied_and_encrypted_piece_by_pie
 
         def write(self, data: bytes) -> None:
             self.written.append(len(data))
-            link.pause_writing()  # that is too much unsent
+            connection.pause_writing()  # that is too much unsent
 
         def get_extra_info(self, name: str) -> None:
             return None
@@ -615,31 +619,31 @@ async def test_what_waits_for_a_slow_reader_is_copied_and_encrypted_piece_by_pie
     config = load_replica(directory / "replica-0", {})
     limits = Limits.of(config.cluster.parameters)
     subject = Subject(config.cluster.cluster, Role.REPLICA, "0")
-    settings = LinkSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=8 << 20)
-    link = Link(peer_network(directory, 0, Inbox(lambda: None)), settings)
-    link.pause_writing()
+    settings = ConnectionSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=8 << 20)
+    connection = Connection(peer_network(directory, 0, Inbox(lambda: None)), settings)
+    connection.pause_writing()
     for number in range(8):
-        link.send(bytes([number]) * (1 << 20))
+        connection.send(bytes([number]) * (1 << 20))
     transport = Transport()
-    link._transport = cast("asyncio.Transport", transport)
+    connection._transport = cast("asyncio.Transport", transport)
     for pieces in range(1, 9):
-        link.resume_writing()
+        connection.resume_writing()
         assert transport.written == pieces * [1 << 20]
 
 
 async def test_many_clients_that_do_not_read_share_the_memory_that_few_may_have(directory, monkeypatch):
     monkeypatch.setattr("bft.net.clients.OUTBOUND_ALL_BYTES_MAX", 4000)
     async with client_port(directory) as (port, _, address):
-        links = [await connect(address, client_context(directory)) for _ in range(4)]
+        connections = [await connect(address, client_context(directory)) for _ in range(4)]
         await until(lambda: len(port) == 4)
         (client,) = port._clients.values()
-        reads, does_not = client.links[:2]
+        reads, does_not = client.connections[:2]
         does_not.pause_writing()  # as its transport says when too much is unsent
         for _ in range(50):
             port.send_on(reads, bytes(100))
             port.send_on(does_not, bytes(100))
         assert (reads.dropped, does_not.dropped) == (0, 40)
-        for _, writer in links:
+        for _, writer in connections:
             writer.close()
 
 
@@ -647,29 +651,29 @@ async def test_a_frame_larger_than_the_bound_is_sent_alone(directory):
     config = load_replica(directory / "replica-0", {})
     limits = Limits.of(config.cluster.parameters)
     subject = Subject(config.cluster.cluster, Role.REPLICA, "0")
-    settings = LinkSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=10)
-    link = Link(peer_network(directory, 0, Inbox(lambda: None)), settings)
-    link.send(bytes(100))
-    assert link.dropped == 0
+    settings = ConnectionSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=10)
+    connection = Connection(peer_network(directory, 0, Inbox(lambda: None)), settings)
+    connection.send(bytes(100))
+    assert connection.dropped == 0
 
 
-async def test_answers_go_to_the_link_that_the_session_sent_from(directory):
+async def test_answers_go_to_the_connection_that_the_session_sent_from(directory):
     async with client_port(directory) as (port, inbox, address):
-        links = [await connect(address, client_context(directory)) for _ in range(2)]
-        for number, (_, writer) in enumerate(links):
+        connections = [await connect(address, client_context(directory)) for _ in range(2)]
+        for number, (_, writer) in enumerate(connections):
             writer.write(HELLO + replace_nonce(number))
         await until(lambda: len(inbox) == 2)
         frames = sorted(inbox.take(from_replicas=0, from_clients=2), key=lambda frame: frame.body)
         key = frames[0].source.key
         for session, frame in enumerate(frames, start=10):
-            port.remember(key, session, frame.link)
-        assert list(port.route(key, 10)) == [frames[0].link]
-        assert list(port.route(key, 11)) == [frames[1].link]
-        assert set(port.route(key, 12)) == {frames[0].link, frames[1].link}
-        links[0][1].close()
+            port.remember(key, session, frame.connection)
+        assert list(port.route(key, 10)) == [frames[0].connection]
+        assert list(port.route(key, 11)) == [frames[1].connection]
+        assert set(port.route(key, 12)) == {frames[0].connection, frames[1].connection}
+        connections[0][1].close()
         await until(lambda: len(port) == 1)
-        assert list(port.route(key, 10)) == [frames[1].link]
-        links[1][1].close()
+        assert list(port.route(key, 10)) == [frames[1].connection]
+        connections[1][1].close()
 
 
 def replace_nonce(number: int) -> bytes:
@@ -680,13 +684,13 @@ def test_settings_name_the_sender_in_hello(directory):
     config = load_replica(directory / "replica-0", {})
     limits = Limits.of(config.cluster.parameters)
     subject = Subject(config.cluster.cluster, Role.REPLICA, "0")
-    settings = LinkSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=1)
+    settings = ConnectionSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=1)
     expected = Hello(config.cluster.cluster, 0, Role.REPLICA, "0")
     assert settings.hello == encode_frame(expected)
     assert settings.hello != encode_frame(replace(expected, name="1"))
 
 
-async def test_a_link_sends_a_large_frame_once_while_the_peer_does_not_read(directory):
+async def test_a_connection_sends_a_large_frame_once_while_the_peer_does_not_read(directory):
     """Against real TCP: what the transport took is not yet with the peer, which must say so itself."""
     received = Inbox(lambda: None)
     one, two = peer_network(directory, 0, Inbox(lambda: None)), peer_network(directory, 1, received)

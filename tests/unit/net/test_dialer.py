@@ -45,25 +45,25 @@ async def test_it_ends_when_it_is_cancelled_in_the_very_moment_in_which_the_peer
 
 
 async def test_a_peer_that_hangs_up_after_its_hello_is_dialled_ever_more_slowly(tmp_path):
-    """Each link costs a handshake and a line in the log."""
+    """Each connection costs a handshake and a line in the log."""
     cluster = make_cluster(tmp_path)
     config = load_replica(tmp_path / "replica-1", {})
     context = tls.server_context(certificate=config.certificate, key=config.key, ca=cluster.ca)
     dialer = peer_network(tmp_path, 0, Inbox(lambda: None)).dialers[1]
-    links = 0
+    connections = 0
 
     async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        nonlocal links
+        nonlocal connections
         writer.write(encode_frame(Hello(cluster.cluster, 0, Role.REPLICA, "1")))
         await reader.read(1)
-        links += 1
+        connections += 1
         writer.close()
 
     address = cluster.replicas[1].peer
     async with await asyncio.start_server(hang_up, address.host, address.port, ssl=context):
         dialling = asyncio.create_task(dialer.run())
         async with asyncio.timeout(10):
-            while links < 5:  # noqa: ASYNC110 (the condition is not ours to signal)
+            while connections < 5:  # noqa: ASYNC110 (the condition is not ours to signal)
                 await asyncio.sleep(0.01)
         assert dialer._pause_s >= 8 * PAUSE_MIN_S
         dialling.cancel()

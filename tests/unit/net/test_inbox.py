@@ -7,12 +7,12 @@ import pytest
 
 from bft.codec import MessageType
 from bft.net import inbox as module
-from bft.net.connection import Link
-from bft.net.inbox import REST_MAX_NS, Inbox, Source
+from bft.net.connection import Connection
+from bft.net.inbox import THROTTLE_MAX_NS, Inbox, Sender
 from bft.scheduling.fair_share import FairShare
 
 
-class FakeLink:
+class FakeConnection:
     def __init__(self) -> None:
         self.reading = True
 
@@ -25,12 +25,12 @@ class FakeLink:
 
 def source(
     replica: int | None, *, items: int = 10, size: int = 1000, key: bytes = b""
-) -> tuple[Source, Link, FakeLink]:
-    link = FakeLink()
+) -> tuple[Sender, Connection, FakeConnection]:
+    connection = FakeConnection()
     return (
-        Source(replica=replica, key=key, name=key.decode(), items_max=items, bytes_max=size),
-        cast("Link", link),
-        link,
+        Sender(replica=replica, key=key, name=key.decode(), items_max=items, bytes_max=size),
+        cast("Connection", connection),
+        connection,
     )
 
 
@@ -86,8 +86,8 @@ def test_whose_frames_take_long_has_no_more_turns_in_a_round(clock):
 
 def test_a_replica_takes_no_more_than_its_share_of_the_time_for_long(clock):
     inbox = make()
-    liar, link, _ = source(1, items=100_000)
-    inbox.put(liar, link, [(MessageType.VIEW_CHANGE, b"")] * 10_000)
+    liar, connection, _ = source(1, items=100_000)
+    inbox.put(liar, connection, [(MessageType.VIEW_CHANGE, b"")] * 10_000)
     took_ns = 0
     began_ns = clock.now_ns
     while clock.now_ns - began_ns < 60_000_000_000:
@@ -96,16 +96,16 @@ def test_a_replica_takes_no_more_than_its_share_of_the_time_for_long(clock):
             took_ns += 30_000_000
             frame.source.charge(30_000_000, size=0, senders=3)
         if not inbox:
-            assert inbox.rest_ns  # the node sleeps so long
-            clock.now_ns += inbox.rest_ns
+            assert inbox.throttle_ns  # the node sleeps so long
+            clock.now_ns += inbox.throttle_ns
     assert 5_000_000_000 <= took_ns <= 6_100_000_000, "a second at once, then a twelfth"
 
 
 def test_a_replica_that_has_taken_its_share_is_served_many_small_frames_a_round_and_then_none(clock):
     """A round for each far COMMIT cost more than the COMMIT, and nobody was charged for it."""
     inbox = make()
-    liar, link, _ = source(1, items=100_000)
-    inbox.put(liar, link, [(MessageType.COMMIT, b"")] * 50_000)
+    liar, connection, _ = source(1, items=100_000)
+    inbox.put(liar, connection, [(MessageType.COMMIT, b"")] * 50_000)
     served = []
     for _ in range(1000):  # more than what it may take at once
         served.append(0)
@@ -113,15 +113,15 @@ def test_a_replica_that_has_taken_its_share_is_served_many_small_frames_a_round_
             clock.now_ns += 100_000
             served[-1] += 1
             frame.source.charge(100_000, size=0, senders=3)
-        clock.now_ns += inbox.rest_ns or 0
+        clock.now_ns += inbox.throttle_ns or 0
     assert served[-10:] == [20] * 10
 
 
 def test_a_long_frame_that_nobody_looks_at_is_charged_for_its_bytes(clock):
     """Answers of a megabyte to no question took all of a replica's time, and only that of dropping them counted."""
     inbox = make()
-    liar, link, _ = source(1, items=100_000, size=1 << 40)
-    inbox.put(liar, link, [(MessageType.BATCHES, bytes(1 << 20))] * 1_000)
+    liar, connection, _ = source(1, items=100_000, size=1 << 40)
+    inbox.put(liar, connection, [(MessageType.BATCHES, bytes(1 << 20))] * 1_000)
     taken = 0
     while inbox:
         for frame in inbox.take(from_replicas=128, from_clients=0):
@@ -132,30 +132,30 @@ def test_a_long_frame_that_nobody_looks_at_is_charged_for_its_bytes(clock):
 
 def test_who_was_quiet_is_served_several_view_changes_at_once(clock):
     inbox = make()
-    peer, link, _ = source(1)
-    inbox.put(peer, link, [(MessageType.VIEW_CHANGE, b"")] * 6)
+    peer, connection, _ = source(1)
+    inbox.put(peer, connection, [(MessageType.VIEW_CHANGE, b"")] * 6)
     for _ in range(6):
         assert len(list(inbox.take(from_replicas=1, from_clients=0))) == 1
         peer.charge(150_000_000, size=0, senders=3)
 
 
-def test_who_rests_is_served_again_before_any_time_out(clock):
+def test_who_rests_is_served_again_before_any_timeout(clock):
     inbox = make()
-    peer, link, _ = source(1)
-    inbox.put(peer, link, [(MessageType.NEW_VIEW, b"")])
+    peer, connection, _ = source(1)
+    inbox.put(peer, connection, [(MessageType.NEW_VIEW, b"")])
     peer.charge(20_000_000_000, size=0, senders=12)
     assert not inbox
-    assert inbox.rest_ns == REST_MAX_NS
-    clock.now_ns += REST_MAX_NS
+    assert inbox.throttle_ns == THROTTLE_MAX_NS
+    clock.now_ns += THROTTLE_MAX_NS
     assert inbox
 
 
 def test_a_full_queue_stops_reading_until_half_of_it_was_served():
     inbox = make()
-    sender, link, fake = source(1, items=4)
-    inbox.put(sender, link, [(1, b"")] * 3)
+    sender, connection, fake = source(1, items=4)
+    inbox.put(sender, connection, [(1, b"")] * 3)
     assert fake.reading
-    inbox.put(sender, link, [(1, b"")])
+    inbox.put(sender, connection, [(1, b"")])
     assert not fake.reading
     list(inbox.take(from_replicas=1, from_clients=0))
     assert not fake.reading
@@ -165,8 +165,8 @@ def test_a_full_queue_stops_reading_until_half_of_it_was_served():
 
 def test_bytes_fill_a_queue_as_items_do():
     inbox = make()
-    sender, link, fake = source(1, size=100)
-    inbox.put(sender, link, [(1, bytes(100))])
+    sender, connection, fake = source(1, size=100)
+    inbox.put(sender, connection, [(1, bytes(100))])
     assert not fake.reading
     list(inbox.take(from_replicas=1, from_clients=0))
     assert fake.reading
@@ -179,13 +179,13 @@ def test_a_frame_that_comes_wakes_the_node():
     assert woken
 
 
-def test_what_a_closed_link_brought_is_forgotten_and_the_others_of_its_sender_are_read_again():
+def test_what_a_closed_connection_brought_is_forgotten_and_the_others_of_its_sender_are_read_again():
     inbox = make()
-    sender, link, fake = source(None, items=4)
-    other = cast("Link", FakeLink())
-    inbox.put(sender, link, [(1, b"kept")])
+    sender, connection, fake = source(None, items=4)
+    other = cast("Connection", FakeConnection())
+    inbox.put(sender, connection, [(1, b"kept")])
     inbox.put(sender, other, [(1, b"gone")] * 2)
-    inbox.put(sender, link, [(1, b"kept")])
+    inbox.put(sender, connection, [(1, b"kept")])
     assert not fake.reading
     inbox.forget(sender, other)
     assert fake.reading
@@ -199,8 +199,8 @@ def test_what_a_sender_had_us_do_first_is_not_our_own_slowness(clock):
     """Else a primary that asks a lot before each proposal delays them all, and is never found slow."""
     inbox = make()
     began_ns = clock.now_ns
-    sender, link, _ = source(1)
-    inbox.put(sender, link, [(1, b"useful"), (1, b"useless"), (1, b"useful")])
+    sender, connection, _ = source(1)
+    inbox.put(sender, connection, [(1, b"useful"), (1, b"useless"), (1, b"useful")])
     waits_since_ns = []
     while inbox:
         for frame in inbox.take(from_replicas=8, from_clients=0):
@@ -233,8 +233,8 @@ def test_a_client_that_used_up_its_share_rests_while_others_are_served(clock):
             clock.now_ns += 20_000_000 if frame.body == b"dear" else 1_000_000
     assert list(inbox.take(from_replicas=0, from_clients=9)) == []
     assert not inbox
-    assert inbox.rest_ns  # the node sleeps so long, unless somebody else comes
+    assert inbox.throttle_ns  # the node sleeps so long, unless somebody else comes
     inbox.put(*modest[:2], [(1, b"cheap")])
     assert [frame.body for frame in inbox.take(from_replicas=0, from_clients=1)] == [b"cheap"]
-    clock.now_ns += inbox.rest_ns or 0
+    clock.now_ns += inbox.throttle_ns or 0
     assert [frame.body for frame in inbox.take(from_replicas=0, from_clients=1)] == [b"dear"]

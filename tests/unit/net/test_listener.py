@@ -11,7 +11,7 @@ import pytest
 
 from bft.config import Address
 from bft.errors import EnvironmentFailure
-from bft.net.connection import Link
+from bft.net.connection import Connection
 from bft.net.listener import Listener
 from bft.net.notices import Notices
 from bft.net.tcp import explain
@@ -21,7 +21,7 @@ from bft.node.monitoring_port import AdminServer
 @pytest.mark.parametrize("turns", range(6))
 async def test_a_connection_that_comes_just_when_the_listener_stops_is_closed(turns: int):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    listener = Listener("peer", Address("127.0.0.1", 0), context, lambda: Mock(Link), Notices())
+    listener = Listener("peer", Address("127.0.0.1", 0), context, lambda: Mock(Connection), Notices())
     address = listener.bind()
     serving = asyncio.ensure_future(listener.serve())
     await asyncio.sleep(0)

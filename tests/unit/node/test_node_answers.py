@@ -23,7 +23,7 @@ from tests.unit.client.world import cluster_of
 
 
 class Ada:
-    """The link of a client."""
+    """The connection of a client."""
 
     is_open = True
     certificate = SimpleNamespace(
@@ -51,7 +51,7 @@ def answers_to(query: Query | Watch | Prove | Inspect, *, readable: bool = True)
     answers, _ = replica(sent, readable=readable)
     round_ = Round()
     answers.answer(ClientQuery(cast("Any", Ada()), query), round_)
-    return sent + [frame for _, frame in round_.to_links]
+    return sent + [frame for _, frame in round_.to_connections]
 
 
 @pytest.mark.parametrize("query", [Query(7, encode_get(b"k")), Watch(0, 7, 0, encode_get(b"k"))])
@@ -101,34 +101,34 @@ def test_a_query_is_answered_after_all_that_the_replica_had_prepared():
     round_ = Round()
     answers.answer(ClientQuery(cast("Any", Ada()), Query(7, encode_position())), round_)
     for core.last_executed in (5, 6):
-        assert not round_.to_links
+        assert not round_.to_connections
         answers.answer_early(round_)
-    assert len(round_.to_links) == 1
+    assert len(round_.to_connections) == 1
 
 
 def test_the_queries_of_one_client_that_wait_take_little_memory():
     answers, core = replica([])
-    core.last_prepared, link, round_ = 5, cast("Any", Ada()), Round()
+    core.last_prepared, connection, round_ = 5, cast("Any", Ada()), Round()
     for _ in range(10):
-        answers.answer(ClientQuery(link, Query(7, bytes(100_000))), round_)
+        answers.answer(ClientQuery(connection, Query(7, bytes(100_000))), round_)
     core.last_executed = 5
     answers.answer_early(round_)
-    assert 1 < len(round_.to_links) < 5
+    assert 1 < len(round_.to_connections) < 5
 
 
 def test_a_client_cannot_fill_the_memory_with_queries_that_wait():
     """While nothing is executed, each new connection left its queries here."""
     answers, core = replica([])
-    core.last_prepared, link, round_ = 5, cast("Any", Ada()), Round()
-    answers.answer(ClientQuery(link, Query(7, bytes(1_000_000))), round_)
-    answers.answer(ClientQuery(link, Query(7, encode_position())), round_)
-    answers.forget(link)
+    core.last_prepared, connection, round_ = 5, cast("Any", Ada()), Round()
+    answers.answer(ClientQuery(connection, Query(7, bytes(1_000_000))), round_)
+    answers.answer(ClientQuery(connection, Query(7, encode_position())), round_)
+    answers.forget(connection)
     other = cast("Any", Ada())
     answers.answer(ClientQuery(other, Query(7, bytes(1_000_000))), round_)
     answers.answer(ClientQuery(other, Query(7, encode_position())), round_)
     core.last_executed = 5
     answers.answer_early(round_)
-    assert [link for link, _ in round_.to_links] == [other]
+    assert [connection for connection, _ in round_.to_connections] == [other]
 
 
 def test_queries_that_waited_are_answered_a_few_at_a_time_and_those_of_each_client_in_turn(monkeypatch):
@@ -138,15 +138,15 @@ def test_queries_that_waited_are_answered_a_few_at_a_time_and_those_of_each_clie
     answers, core = replica([])
     core.last_prepared, round_ = 5, Round()
     greedy, modest = cast("Any", Ada()), cast("Any", Ada())
-    for link in (*[greedy] * 10, modest):
-        answers.answer(ClientQuery(link, Query(7, encode_position())), round_)
+    for connection in (*[greedy] * 10, modest):
+        answers.answer(ClientQuery(connection, Query(7, encode_position())), round_)
     assert answers.early_due_ns is None
     core.last_executed = 5
     answers.answer_early(round_)
-    assert [link for link, _ in round_.to_links] == [greedy, modest]
+    assert [connection for connection, _ in round_.to_connections] == [greedy, modest]
     while answers.early_due_ns is not None:
         answers.answer_early(round_)
-    assert len(round_.to_links) == 11
+    assert len(round_.to_connections) == 11
 
 
 def test_a_question_for_a_backup_is_refused_if_the_right_is_lost_while_the_question_waits(monkeypatch):

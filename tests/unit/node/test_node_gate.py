@@ -1,4 +1,4 @@
-"""The gate hands the core what came on the links."""
+"""The gate hands the core what came on the connections."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -9,7 +9,7 @@ from bft.codec import encode_body
 from bft.core.events import Received
 from bft.node.gate import Gate
 from bft.protocol.messages import Request, RequestKind
-from tests.unit.codec.auth_messages import CLIENT, CLIENT_KEY, MESSAGES, NEW_VIEW, forged, gate, link_of
+from tests.unit.codec.auth_messages import CLIENT, CLIENT_KEY, MESSAGES, NEW_VIEW, connection_of, forged, gate
 
 ARRIVED_NS = 1 << 50
 
@@ -17,9 +17,9 @@ ARRIVED_NS = 1 << 50
 @pytest.mark.parametrize("name", sorted(MESSAGES))
 def test_what_a_peer_sent_says_when_it_was_read(name):
     message = MESSAGES[name]
-    source = SimpleNamespace(replica=link_of(message))
-    link = SimpleNamespace(close=pytest.fail)
-    frame = cast("Any", SimpleNamespace(source=source, waits_since_ns=ARRIVED_NS, link=link))
+    source = SimpleNamespace(replica=connection_of(message))
+    connection = SimpleNamespace(close=pytest.fail)
+    frame = cast("Any", SimpleNamespace(source=source, waits_since_ns=ARRIVED_NS, connection=connection))
     frame.type, frame.body = encode_body(message)
     opened = Gate(gate(), cast("Any", None), lambda _: False, lambda *_: True).open(frame)
     assert opened == Received(source.replica, message, ARRIVED_NS)
@@ -28,7 +28,9 @@ def test_what_a_peer_sent_says_when_it_was_read(name):
 def test_a_large_request_that_still_waits_is_not_read_again_when_its_client_repeats_it():
     """Otherwise a client that repeats values of 900 kB keeps every replica busy without a single further request."""
     message = CLIENT.sign(Request(CLIENT_KEY.public.raw, 1, 1, 0, RequestKind.APPLICATION, (bytes(100_000),)))
-    frame = cast("Any", SimpleNamespace(source=SimpleNamespace(replica=None, key=CLIENT_KEY.public.raw), link=None))
+    frame = cast(
+        "Any", SimpleNamespace(source=SimpleNamespace(replica=None, key=CLIENT_KEY.public.raw), connection=None)
+    )
     clients = cast("Any", SimpleNamespace(remember=lambda *_: None))
     of_clients = Gate(gate(), clients, lambda _: False, lambda *_: True)
 
@@ -44,7 +46,7 @@ def test_a_large_request_that_still_waits_is_not_read_again_when_its_client_repe
 def test_a_forged_frame_is_counted_and_its_connection_closed():
     closed = list[str]()
     frame = cast("Any", SimpleNamespace(source=SimpleNamespace(replica=2), waits_since_ns=ARRIVED_NS))
-    frame.link = SimpleNamespace(close=closed.append)
+    frame.connection = SimpleNamespace(close=closed.append)
     frame.type, frame.body = encode_body(forged(NEW_VIEW))
     opening = Gate(gate(), cast("Any", None), lambda _: False, lambda *_: True)
     assert opening.open(frame) is None

@@ -1,4 +1,4 @@
-"""Persist before you speak: what a round sends waits for the disk, in order and bounded.  Links that take note."""
+"""Persist before you speak: what a round sends waits for the disk, in order and bounded. Connections that take note."""
 
 import asyncio
 import errno
@@ -18,20 +18,20 @@ from bft.node import outgoing as module
 from bft.node.outgoing import LATE_MAX, ROUNDS_MAX, Outgoing, Round
 from bft.protocol.parameters import Parameters
 from bft.storage import files
-from bft.storage.records import Entry, RecordType, retained
-from bft.storage.wal import FileLog
+from bft.storage.records import RecordType, WalEntry, retained
+from bft.storage.wal import FileWal
 from bft.storage.wal_format import Identity
 from tests.unit.client.world import outcome_of, signed_request
 from tests.unit.proofs.receipts import signed_reply
 
 LIMITS = Limits.of(Parameters(n=4))
-ENTRY = Entry(RecordType.LEFT_VIEW, 1, b"")
+ENTRY = WalEntry(RecordType.LEFT_VIEW, 1, b"")
 
 
 class World:
     """A log whose syncs wait for `disk`, and everything that was sent."""
 
-    def __init__(self, log: FileLog) -> None:
+    def __init__(self, log: FileWal) -> None:
         self.log = log
         self.sent: list[bytes] = []
         clients = SimpleNamespace(send_on=lambda _, frame: self.sent.append(frame), flush=lambda: None)
@@ -42,13 +42,13 @@ class World:
 
 @pytest.fixture
 async def world(tmp_path) -> AsyncIterator[World]:
-    log, _ = FileLog.open(tmp_path, Identity("test", 0), retained, segment_bytes=1 << 16)
+    log, _ = FileWal.open(tmp_path, Identity("test", 0), retained, segment_bytes=1 << 16)
     yield World(log)
     await log.close()
 
 
 def answer(size: int) -> Round:
-    return Round(to_links=[(cast("Any", None), bytes(size))])
+    return Round(to_connections=[(cast("Any", None), bytes(size))])
 
 
 async def test_a_disk_that_fails_when_all_before_was_written_ends_the_waiting(world, monkeypatch):
@@ -95,7 +95,7 @@ class HeldLog:
         self.written: list[int] = []  # types of the records, in their order
         self._appended: list[asyncio.Future[None]] = []
 
-    def append(self, entries: Sequence[Entry], *, spare_ns: int = 0) -> asyncio.Future[None]:
+    def append(self, entries: Sequence[WalEntry], *, spare_ns: int = 0) -> asyncio.Future[None]:
         self.written += [entry.type for entry in entries]
         self._appended.append(asyncio.get_running_loop().create_future())
         return self._appended[-1]
@@ -117,7 +117,7 @@ class Held:
         self.outgoing = Outgoing(cast("Any", self.log), peers, clients, lambda: None, fast_reads=fast_reads)
 
     def submit(self, frame: bytes, *records: RecordType) -> None:
-        self.outgoing.submit(Round([Entry(kind, 1, b"") for kind in records], [(None, frame)]))
+        self.outgoing.submit(Round([WalEntry(kind, 1, b"") for kind in records], [(None, frame)]))
 
 
 @pytest.mark.parametrize("kind", [kind for kind in RecordType if kind is not RecordType.COMMITTED])

@@ -21,7 +21,7 @@ from bft.node.run import allow_open_files, collect_in_small_steps
         (resource.RLIM_INFINITY, resource.RLIM_INFINITY, resource.RLIM_INFINITY),
     ],
 )
-def test_a_replica_takes_as_many_open_files_as_its_links_can_need(monkeypatch, granted, most, taken):
+def test_a_replica_takes_as_many_open_files_as_its_connections_can_need(monkeypatch, granted, most, taken):
     """`ulimit -n 64` in the shell that starts it is no reason to stop for want of a segment of the log."""
     limits = [(granted, most)]
     monkeypatch.setattr(resource, "getrlimit", lambda _: limits[-1])

@@ -9,7 +9,7 @@ from bft.node import snapshots
 from bft.node.snapshots import SnapshotWriter
 from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq
 from bft.state.trie import MerkleTrie
-from bft.storage.disk_space import NoRoom
+from bft.storage.disk_space import DiskFull
 from bft.storage.snapshot import SnapshotStore
 from tests.paper.stage import Stage
 
@@ -77,7 +77,7 @@ async def test_a_state_for_which_there_was_no_room_is_saved_when_there_is(monkey
     """The last one of an epoch has no later one, so the replica waited for ever."""
     monkeypatch.setattr(snapshots, "_AGAIN_S", 0.0)
     told = asyncio.Event()
-    failures = iter([NoRoom("full")])
+    failures = iter([DiskFull("full")])
 
     def save(*_: object, **__: object) -> None:
         if failure := next(failures, None):

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from bft.net.inbox import READING_NS, Source
+from bft.net.inbox import READING_NS, Sender
 from bft.node.useless_frames import UselessFrames
 
 MS = 1_000_000
@@ -12,13 +12,13 @@ MS = 1_000_000
 
 @pytest.fixture
 def processor(monkeypatch) -> list[int]:
-    """The processor time of this process."""
+    """The CPU time of this process."""
     used = [0]
     monkeypatch.setattr(time, "process_time_ns", lambda: used[0])
     return used
 
 
-class Peer(Source):
+class Peer(Sender):
     """Takes note of what it is charged."""
 
     __slots__ = ("charges",)

@@ -16,7 +16,7 @@ from bft.service import Poll
 from bft.service.results import Error, decode_result
 
 
-def link(client: str = "c") -> Any:
+def connection(client: str = "c") -> Any:
     certificate = SimpleNamespace(subject_identity=SimpleNamespace(name=client))
     return SimpleNamespaceHash(is_open=True, certificate=certificate)
 
@@ -60,7 +60,7 @@ async def world():
 
 
 async def test_news_answer_at_once_and_others_when_there_are_some(world):
-    a = link()
+    a = connection()
     world.news = {b"known"}
     world.take(a, 1, nonce=1, operation=b"known")
     world.take(a, 2, nonce=2, operation=b"later")
@@ -76,7 +76,7 @@ async def test_news_answer_at_once_and_others_when_there_are_some(world):
 
 
 async def test_the_next_watch_of_a_number_takes_the_place_of_the_earlier_and_without_patience_ends_it(world):
-    a = link()
+    a = connection()
     world.take(a, 1, nonce=1)
     world.take(a, 1, nonce=2)
     assert len(world.watches) == 1
@@ -85,7 +85,7 @@ async def test_the_next_watch_of_a_number_takes_the_place_of_the_earlier_and_wit
 
 
 async def test_who_asks_before_the_state_may_be_read_is_told_as_soon_as_it_may_be(world):
-    a, early = link(), Watch(2, 2, 9000, b"early")
+    a, early = connection(), Watch(2, 2, 9000, b"early")
     world.take(a, 1, nonce=1, operation=b"waits")
     world.watches.hold(a, early)
     assert world.asked == [b"waits"]
@@ -96,8 +96,8 @@ async def test_who_asks_before_the_state_may_be_read_is_told_as_soon_as_it_may_b
 
 
 async def test_who_asks_before_the_state_may_be_read_takes_a_place_until_he_ends_it(world, monkeypatch):
-    monkeypatch.setattr(module, "WATCHES_PER_LINK_MAX", 1)
-    a = link()
+    monkeypatch.setattr(module, "WATCHES_PER_CONNECTION_MAX", 1)
+    a = connection()
     world.watches.hold(a, Watch(1, 1, 9000, b"x"))
     world.watches.hold(a, Watch(2, 2, 9000, b"x"))
     assert len(world.watches) == 1
@@ -108,15 +108,15 @@ async def test_who_asks_before_the_state_may_be_read_takes_a_place_until_he_ends
 
 async def test_while_the_state_may_not_be_read_no_watch_gives_its_place_to_another(world, monkeypatch):
     monkeypatch.setattr(module, "WATCHES_MAX", 3)
-    greedy = link("greedy")
+    greedy = connection("greedy")
     for number in range(3):
         world.watches.hold(greedy, Watch(number, number, 9000, b"x"))
-    world.watches.hold(link("modest"), Watch(1, 9, 9000, b"x"))
+    world.watches.hold(connection("modest"), Watch(1, 9, 9000, b"x"))
     assert (world.sent, len(world.watches)) == ([], 3)
 
 
 async def test_a_cluster_that_begins_with_a_state_tells_of_it_before_anything_is_executed(world):
-    world.watches.hold(link(), Watch(1, 1, 9000, b"restored"))
+    world.watches.hold(connection(), Watch(1, 1, 9000, b"restored"))
     world.news = {b"restored"}
     assert world.watches.is_behind(0)
     world.watches.serve(0)
@@ -124,7 +124,7 @@ async def test_a_cluster_that_begins_with_a_state_tells_of_it_before_anything_is
 
 
 async def test_when_patience_ends_there_is_an_answer(world):
-    world.take(link(), 1, nonce=1, wait_ms=1)
+    world.take(connection(), 1, nonce=1, wait_ms=1)
     await asyncio.wait_for(world.woken.wait(), 20)
     assert world.watches.is_behind(1)
     world.watches.serve(1)
@@ -134,7 +134,7 @@ async def test_when_patience_ends_there_is_an_answer(world):
 
 async def test_nobody_waits_longer_than_a_replica_lets_him(world, monkeypatch):
     monkeypatch.setattr(module, "WAIT_MAX_S", 0.001)
-    world.take(link(), 1, nonce=1, wait_ms=1 << 60)
+    world.take(connection(), 1, nonce=1, wait_ms=1 << 60)
     await asyncio.wait_for(world.woken.wait(), 20)
     world.watches.serve(1)
     assert (world.nonces(), len(world.watches)) == ([1], 0)
@@ -143,7 +143,7 @@ async def test_nobody_waits_longer_than_a_replica_lets_him(world, monkeypatch):
 async def test_watches_whose_time_is_over_together_do_not_hold_up_a_round(world, monkeypatch):
     monkeypatch.setattr(module, "SERVING_NS", 0)
     for number in range(10):
-        world.take(link(), number, nonce=number, wait_ms=1)
+        world.take(connection(), number, nonce=number, wait_ms=1)
     await asyncio.wait_for(world.woken.wait(), 20)
     world.watches.serve(1)
     assert len(world.sent) < 10
@@ -156,7 +156,7 @@ async def test_watches_whose_time_is_over_together_do_not_hold_up_a_round(world,
 async def test_a_round_asks_a_bounded_number_and_the_next_goes_on_with_the_others(world):
     count = 2 * module.ASKED_AGAIN_MAX + 5
     for number in range(count):
-        world.take(link(str(number)), 1, operation=b"%d" % number)
+        world.take(connection(str(number)), 1, operation=b"%d" % number)
     world.asked.clear()
     rounds = 0
     while world.watches.is_behind(2):
@@ -166,38 +166,38 @@ async def test_a_round_asks_a_bounded_number_and_the_next_goes_on_with_the_other
     assert sorted(world.asked) == sorted(b"%d" % number for number in range(count))
 
 
-async def test_a_link_a_client_and_a_replica_have_so_many_watches_and_no_more(world, monkeypatch):
-    for limit, most in (("WATCHES_MAX", 70), ("WATCHES_PER_NAME_MAX", 64), ("WATCHES_PER_LINK_MAX", 16)):
+async def test_a_connection_a_client_and_a_replica_have_so_many_watches_and_no_more(world, monkeypatch):
+    for limit, most in (("WATCHES_MAX", 70), ("WATCHES_PER_NAME_MAX", 64), ("WATCHES_PER_CONNECTION_MAX", 16)):
         monkeypatch.setattr(module, limit, most)
-    links = [link() for _ in range(6)]
-    for a in links:
+    connections = [connection() for _ in range(6)]
+    for a in connections:
         for number in range(20):
             world.take(a, number)
     assert len(world.watches) == module.WATCHES_PER_NAME_MAX
     assert world.watches.refused == len(world.sent) == 120 - module.WATCHES_PER_NAME_MAX
-    others = [link(str(number)) for number in range(20)]
+    others = [connection(str(number)) for number in range(20)]
     for other in others:
         world.take(other, 0)
     assert len(world.watches) == 70
-    assert all(other in world.watches._of_link for other in others), "who had most gave way"
+    assert all(other in world.watches._of_connection for other in others), "who had most gave way"
     error = decode_result(world.sent[-1][1].result)
     assert isinstance(error, Error)
     assert error.code == "too_many_watches"
-    for a in links:
+    for a in connections:
         world.watches.drop(a)
     assert len(world.watches) == 20
     assert world.watches._of_name.total() == 20
 
 
-async def test_a_closed_link_takes_no_place(world):
-    a = link()
+async def test_a_closed_connection_takes_no_place(world):
+    a = connection()
     a.is_open = False
     world.take(a, 1)
     assert (len(world.watches), world.sent) == (0, [])
 
 
 async def test_a_client_that_rests_is_asked_after_the_others_and_is_told_the_news_all_the_same(world):
-    greedy, modest = link("greedy"), link("modest")
+    greedy, modest = connection("greedy"), connection("modest")
     world.take(greedy, 1, nonce=1, operation=b"x")
     world.take(modest, 1, nonce=2, operation=b"x")
     now_ns = time.monotonic_ns()

@@ -90,10 +90,10 @@ def test_more_lost_disks_than_may_be_faulty_are_said_to_be_the_end_and_one_is_no
     assert judge([up(0), up(1), up(2), up(3, **lost)], PARAMETERS).progress
 
 
-def test_a_missing_link_between_living_replicas_is_named():
+def test_a_missing_connection_between_living_replicas_is_named():
     peers = [{"id": 0, "connected": False, "trouble": "certificate not accepted"}]
     verdict = judge([up(0), up(1, peers=peers), up(2), up(3)], PARAMETERS)
-    assert verdict.findings == ('replica 1 reports no link to replica 0: "certificate not accepted"',)
+    assert verdict.findings == ('replica 1 reports no connection to replica 0: "certificate not accepted"',)
 
 
 def test_a_laggard_is_named():

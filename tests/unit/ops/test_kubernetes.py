@@ -16,7 +16,7 @@ from bft.errors import ConfigurationError
 from bft.ops import kubernetes
 from bft.ops.provisioning import Plan, create_cluster
 from bft.ops.reconfiguration import replica_directories
-from bft.proofs.epochs import Change
+from bft.proofs.epochs import ReplicaChange
 from bft_crypto.keys import PrivateKey
 
 NAMES = ("bft-0", "bft-1", "bft-2", "bft-3")
@@ -85,7 +85,7 @@ def test_a_replica_that_is_about_to_join_is_among_them_and_knows_the_way_to_the_
     address = replace(entry.peer, host="bft-4")
     joining = replace(entry, id=4, public_key=PrivateKey.generate().public.raw, peer=address)
     shutil.copytree(cluster / "replica-3", cluster / "replica-4")
-    (cluster / "replica-4" / "joins").write_bytes(Change(4, joining, 0).encode())
+    (cluster / "replica-4" / "joins").write_bytes(ReplicaChange(4, joining, 0).encode())
     (cluster / "replica-4" / "data" / "cluster.epochs").write_bytes(b"the way")
     assert tuple(objects(cluster, "Service")) == (*NAMES, "bft-4")
     prepare(tmp_path, cluster, "bft-4")

@@ -32,7 +32,7 @@ def signed_reply(
 
 
 def badly_signed(reply: Reply) -> Reply:
-    """The right outcome, and a signature that is none: the link does not show it."""
+    """The right outcome, and a signature that is none: the connection does not show it."""
     return replace(reply, result=replace(reply.result, signature=bytes(64)))
 
 

@@ -10,12 +10,12 @@ from bft.config import Address, ClusterConfig, ReplicaEntry
 from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage, VerificationFailed
 from bft.governance.reconfiguration import SEQ
-from bft.proofs.epochs import Change, Epochs, make_link
+from bft.proofs.epochs import Epochs, ReplicaChange, make_epoch_proof
 from bft.protocol.messages import Checkpoint, CheckpointCertificate
 from bft.state.system_records import SystemRecord
 from bft.state.trie import MerkleTrie
 from bft_crypto.ca import CertificateAuthority
-from bft_crypto.ca_commands import Order, give
+from bft_crypto.ca_commands import CaCommand, give
 from bft_crypto.keys import PrivateKey
 from tests.integration.harness import make_cluster
 
@@ -38,7 +38,7 @@ class World:
         self.keys[key.public.raw] = key
         return ReplicaEntry(replica, key.public.raw, *(Address("10.0.0.9", port) for port in (1, 2, 3)))
 
-    def order(self, config: ClusterConfig, change: Change) -> bytes:
+    def order(self, config: ClusterConfig, change: ReplicaChange) -> bytes:
         signed = self.authority.change_replica(config.epoch, change.digest, until_ns=LATER)
         return signed + change.encode()
 
@@ -49,14 +49,14 @@ class World:
         votes = [KeySigner(key, config.domain).sign(Checkpoint(seq, root, i)) for i, key in enumerate(keys)]
         return CheckpointCertificate(tuple(votes))
 
-    def link(
+    def proof(
         self, config: ClusterConfig, order: bytes, *, signers: int | None = None, ends_at: int = SEQUENCE
     ) -> bytes:
         state = MerkleTrie().update(
             {SystemRecord.NEXT_EPOCH.trie_key(): SEQ.pack(ends_at) + order} | {b"%d" % i: b"x" for i in range(50)}
         )
         quorum = Quorums.of(len(config.replicas)).quorum
-        return make_link(self.certificate(config, state.root, quorum if signers is None else signers), state)
+        return make_epoch_proof(self.certificate(config, state.root, quorum if signers is None else signers), state)
 
 
 @pytest.fixture
@@ -64,14 +64,16 @@ def world(tmp_path):
     return World(tmp_path)
 
 
-def test_the_links_of_all_epochs_lead_to_the_present_replicas(world, tmp_path):
+def test_the_proofs_of_all_epochs_lead_to_the_present_replicas(world, tmp_path):
     """Four replicas become seven and four again, and one of them moves to another machine."""
     epochs = Epochs((world.config,))
     for n in (4, 5, 6, 6, 5, 4):
-        change = Change(n, world.newcomer(n), 0) if len(epochs.current.replicas) == n else Change(n, None, 0)
-        epochs = epochs.extended((world.link(epochs.current, world.order(epochs.current, change)),))
+        change = (
+            ReplicaChange(n, world.newcomer(n), 0) if len(epochs.current.replicas) == n else ReplicaChange(n, None, 0)
+        )
+        epochs = epochs.extended((world.proof(epochs.current, world.order(epochs.current, change)),))
     epochs = epochs.extended(
-        (world.link(epochs.current, world.order(epochs.current, Change(2, world.newcomer(2), 1))),)
+        (world.proof(epochs.current, world.order(epochs.current, ReplicaChange(2, world.newcomer(2), 1))),)
     )
     assert [len(config.replicas) for config in epochs.configs] == [4, 5, 6, 7, 6, 5, 4, 4]
     assert epochs.current.replicas[2].peer.host == "10.0.0.9"
@@ -79,33 +81,33 @@ def test_the_links_of_all_epochs_lead_to_the_present_replicas(world, tmp_path):
 
     found = Epochs((world.config,)).follow(epochs.since(0))
     assert found.current == epochs.current
-    assert Epochs(epochs.configs[:6], epochs.links[:5]).follow(epochs.since(5)).current == epochs.current
+    assert Epochs(epochs.configs[:6], epochs.proofs[:5]).follow(epochs.since(5)).current == epochs.current
     epochs.save(tmp_path / "known")
     assert Epochs.load(world.config, tmp_path / "known") == epochs
 
 
 def test_what_fewer_than_a_quorum_signed_leads_nowhere(world):
-    change = Change(4, world.newcomer(4), 0)
+    change = ReplicaChange(4, world.newcomer(4), 0)
     with pytest.raises(VerificationFailed, match="it takes 3"):
-        Epochs((world.config,)).extended((world.link(world.config, world.order(world.config, change), signers=2),))
+        Epochs((world.config,)).extended((world.proof(world.config, world.order(world.config, change), signers=2),))
 
 
 def test_a_quorum_of_stolen_keys_is_not_enough_without_the_ca(world, tmp_path):
     """Somebody who collects the old keys of replicas that were replaced long ago cannot lead anybody to their own."""
     (tmp_path / "other").mkdir()
     forger = CertificateAuthority.create(tmp_path / "other", world.config.cluster)
-    change = Change(4, world.newcomer(4), 0)
+    change = ReplicaChange(4, world.newcomer(4), 0)
     forged = forger.change_replica(0, change.digest, until_ns=LATER) + change.encode()
     with pytest.raises(VerificationFailed, match="no order of the cluster's CA"):
-        Epochs((world.config,)).extended((world.link(world.config, forged),))
+        Epochs((world.config,)).extended((world.proof(world.config, forged),))
 
 
 def test_an_order_counts_for_one_epoch_one_change_and_one_purpose(world):
-    change, other = Change(4, world.newcomer(4), 0), Change(4, world.newcomer(4), 0)
+    change, other = ReplicaChange(4, world.newcomer(4), 0), ReplicaChange(4, world.newcomer(4), 0)
     first = Epochs((world.config,))
     order = world.order(world.config, change)
-    second = first.extended((world.link(world.config, order),))
-    appointment = give(world.authority._key, world.config.domain, Order.APPOINT, change.digest, until_ns=LATER)
+    second = first.extended((world.proof(world.config, order),))
+    appointment = give(world.authority._key, world.config.domain, CaCommand.APPOINT, change.digest, until_ns=LATER)
     for epochs, forged in (
         (second, order),
         (first, order[: -len(change.encode())] + other.encode()),
@@ -113,14 +115,14 @@ def test_an_order_counts_for_one_epoch_one_change_and_one_purpose(world):
         (first, b""),
     ):
         with pytest.raises(VerificationFailed):
-            epochs.extended((world.link(epochs.current, forged),))
+            epochs.extended((world.proof(epochs.current, forged),))
 
 
 def test_an_epoch_ends_at_one_checkpoint_only(world):
     """An earlier or later one has the order, too, but not the last state."""
-    order = world.order(world.config, Change(4, world.newcomer(4), 0))
+    order = world.order(world.config, ReplicaChange(4, world.newcomer(4), 0))
     with pytest.raises(VerificationFailed, match="goes on after checkpoint 128"):
-        Epochs((world.config,)).extended((world.link(world.config, order, ends_at=2 * SEQUENCE),))
+        Epochs((world.config,)).extended((world.proof(world.config, order, ends_at=2 * SEQUENCE),))
 
 
 def test_garbage_leads_nowhere(world):
@@ -145,7 +147,7 @@ def test_garbage_leads_nowhere(world):
 )
 def test_the_replicas_that_stay_are_a_quorum_and_lead(tmp_path, n, replica, is_new, view, why):
     world = World(tmp_path, n)
-    change = Change(replica, world.newcomer(replica) if is_new else None, view)
+    change = ReplicaChange(replica, world.newcomer(replica) if is_new else None, view)
     if why is None:
         assert len(change.apply(world.config.replicas)) == max(n, replica + 1) - (not is_new)
     else:
@@ -156,4 +158,4 @@ def test_the_replicas_that_stay_are_a_quorum_and_lead(tmp_path, n, replica, is_n
 def test_no_replica_gets_the_key_of_another(world):
     stolen = replace(world.config.replicas[1], id=4)
     with pytest.raises(InvalidMessage, match="same key"):
-        Change(4, stolen, 0).apply(world.config.replicas)
+        ReplicaChange(4, stolen, 0).apply(world.config.replicas)

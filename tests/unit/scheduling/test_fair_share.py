@@ -1,6 +1,6 @@
 """A client with dear requests, or with many, leaves the others their part of the time."""
 
-from bft.scheduling.fair_share import DEAR_REST_MAX_NS, QUIET_NS, REST_MAX_NS, FairShare
+from bft.scheduling.fair_share import EXPENSIVE_THROTTLE_MAX_NS, QUIET_NS, THROTTLE_MAX_NS, FairShare
 from tests.paper.stage import Stage
 from tests.unit.core.requests import register
 
@@ -18,7 +18,7 @@ def parts(a: tuple[int, int], b: tuple[int, int], *, dear: bool = False) -> tupl
     clients, ready, used = (a, b), [SECOND, SECOND], [0, 0]
     while now < 11 * SECOND:
         waiting[:] = [b"%d" % client for client in (0, 1) if ready[client] <= now]
-        free = [max(ready[client], shares.rests_until_ns(b"%d" % client)) for client in (0, 1)]
+        free = [max(ready[client], shares.throttled_until_ns(b"%d" % client)) for client in (0, 1)]
         able = [client for client in (0, 1) if free[client] <= now]
         if not able:
             now = min(free)
@@ -46,7 +46,7 @@ def test_a_client_that_was_crowded_out_gets_its_part_back():
     shares.charge(b"b", 200 * MS, now_ns=SECOND)
     shares.charge(b"a", MS, now_ns=SECOND)
     shares.charge(b"b", 10 * MS, now_ns=SECOND + 210 * MS)
-    assert shares.rests_until_ns(b"b") == SECOND + 240 * MS
+    assert shares.throttled_until_ns(b"b") == SECOND + 240 * MS
 
 
 def test_clients_that_cost_the_same_never_rest():
@@ -64,9 +64,9 @@ def test_a_rest_is_over_when_the_others_have_wanted_nothing_for_a_moment():
     shares.charge(b"a", MS, now_ns=SECOND)
     shares.delayed_others(b"b", since_ns=SECOND)
     shares.charge(b"b", 100 * MS, now_ns=SECOND + 100 * MS)
-    assert shares.rests_until_ns(b"b") == SECOND + 300 * MS
+    assert shares.throttled_until_ns(b"b") == SECOND + 300 * MS
     waiting.clear()
-    assert shares.rests_until_ns(b"b") == SECOND + QUIET_NS
+    assert shares.throttled_until_ns(b"b") == SECOND + QUIET_NS
     assert parts((2, 100), (50, 0), dear=True)[1] > 0.7
 
 
@@ -80,7 +80,7 @@ def test_a_client_that_waits_behind_a_long_request_counts_as_one_that_asks():
     shares.charge(b"a", MS, now_ns=SECOND)
     shares.delayed_others(b"b", since_ns=SECOND)
     shares.charge(b"b", SECOND, now_ns=2 * SECOND)
-    assert shares.rests_until_ns(b"b") == 2 * SECOND + DEAR_REST_MAX_NS
+    assert shares.throttled_until_ns(b"b") == 2 * SECOND + EXPENSIVE_THROTTLE_MAX_NS
     waiting.remove(b"a")
     for now in range(2 * SECOND, 4 * SECOND, 10 * MS):
         shares.charge(b"a", MS, now_ns=now)
@@ -93,7 +93,7 @@ def test_a_client_does_not_rest_for_watches_that_are_told_of_its_writes():
         shares.charge(b"watching", MS, now_ns=now, asked=False)
         shares.delayed_others(b"writing", since_ns=now - 100 * MS)
         shares.charge(b"writing", 50 * MS, now_ns=now)
-        assert shares.rests_until_ns(b"writing") <= now
+        assert shares.throttled_until_ns(b"writing") <= now
 
 
 def test_a_client_alone_never_rests():
@@ -101,7 +101,7 @@ def test_a_client_alone_never_rests():
     for now in range(1, 100):
         shares.delayed_others(b"a", since_ns=now * SECOND - SECOND)
         shares.charge(b"a", 10 * SECOND, now_ns=now * SECOND)
-    assert shares.rests_until_ns(b"a") == 0
+    assert shares.throttled_until_ns(b"a") == 0
 
 
 def test_no_rest_is_longer_than_the_patience_of_a_backup():
@@ -109,10 +109,10 @@ def test_no_rest_is_longer_than_the_patience_of_a_backup():
     shares.charge(b"a", SECOND, now_ns=SECOND)
     for _ in range(100):
         shares.charge(b"b", 10 * SECOND, now_ns=SECOND)
-    assert shares.rests_until_ns(b"b") == SECOND + REST_MAX_NS
+    assert shares.throttled_until_ns(b"b") == SECOND + THROTTLE_MAX_NS
     shares.delayed_others(b"b", since_ns=0)
     shares.charge(b"b", 0, now_ns=SECOND)
-    assert shares.rests_until_ns(b"b") == SECOND + DEAR_REST_MAX_NS
+    assert shares.throttled_until_ns(b"b") == SECOND + EXPENSIVE_THROTTLE_MAX_NS
 
 
 def test_two_clients_with_equally_dear_requests_leave_little_time_unused():
@@ -133,4 +133,4 @@ def test_a_replica_that_relays_requests_under_invented_keys_makes_nobody_rest():
     for now in range(0, SECOND, 2 * MS):
         for name in ("a", "b"):
             shares.charge(name, MS, now_ns=now)
-    assert shares.resting(now) == {}
+    assert shares.throttled(now) == {}

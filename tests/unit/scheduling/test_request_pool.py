@@ -7,8 +7,8 @@ import pytest
 from bft.governance.pending_commands import encode_decision
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import MS, SECOND, Parameters
-from bft.scheduling.fair_share import NAMELESS
-from bft.scheduling.request_pool import PendingRequests, PoolVerdict
+from bft.scheduling.fair_share import ANONYMOUS
+from bft.scheduling.request_pool import PoolVerdict, RequestPool
 from bft.sim.symbolic import ClientSigner, Registry
 
 ALICE, BOB, CAROL = (bytes([value]) * 32 for value in (1, 2, 3))
@@ -25,7 +25,7 @@ def large_request(client, number, size):
 
 
 def pending(names=None, **limits):
-    return PendingRequests(
+    return RequestPool(
         Parameters(n=4, **limits), SimpleNamespace(now_ns=0), lambda client: (names or {}).get(client, client)
     )
 
@@ -248,7 +248,7 @@ def test_beside_others_a_client_has_one_dear_request_in_flight_at_a_time():
 
 
 def test_after_a_dear_request_its_client_waits_for_twice_as_long_as_the_others_did():
-    """Its execution counts, and so does the time before: a value of 900 kB keeps links, disks and other replicas busy.
+    """Its execution counts, and so does the time before: a value of 900 kB keeps network, disks and peers busy.
 
     The time of the execution was left out, so that a client with dear transactions hardly ever rested.
     """
@@ -274,7 +274,7 @@ def test_a_backup_knows_that_the_primary_lets_a_client_rest_after_a_dear_request
     table.add_proposed([large_request(ALICE, 1, 300_000), request(BOB, 1)])
     table.remove((ALICE, 1, 1))
     table.shares.charge(ALICE, 20 * MS, now_ns=table._clock.now_ns + 60 * MS)
-    assert table.shares.rests_until_ns(ALICE) == 380 * MS
+    assert table.shares.throttled_until_ns(ALICE) == 380 * MS
 
 
 def test_a_backup_knows_that_a_client_may_rest_at_the_primary_though_nobody_else_asks_here():
@@ -334,7 +334,7 @@ def test_clients_that_left_after_a_dear_request_are_forgotten_in_the_end():
 
 def test_requests_under_invented_keys_neither_shut_out_a_new_client_nor_let_it_wait():
     """They count as one client, of which a flood has more than any client may have."""
-    table = PendingRequests(Parameters(n=4), SimpleNamespace(now_ns=0), lambda _: NAMELESS)
+    table = RequestPool(Parameters(n=4), SimpleNamespace(now_ns=0), lambda _: ANONYMOUS)
     table.shares.charge("named", MS, now_ns=0)
     for number in range(64):
         flood = Request(ALICE, 1, number, 0, RequestKind.APPLICATION, (b"",) * 1024)
@@ -344,7 +344,7 @@ def test_requests_under_invented_keys_neither_shut_out_a_new_client_nor_let_it_w
     assert numbers(table.take(), BOB) == [1]
 
 
-def test_a_request_is_news_once_on_each_link():
+def test_a_request_is_news_once_on_each_connection():
     table = pending()
     news = [table.add(request(ALICE, 1), origin=origin) is PoolVerdict.ACCEPTED for origin in (ALICE, 2, 2, 3, ALICE)]
     assert news == [True, True, False, True, False]

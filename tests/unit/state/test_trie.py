@@ -10,8 +10,8 @@ from bft.state.trie import (
     Inner,
     InnerShape,
     Leaf,
+    MerkleProof,
     MerkleTrie,
-    Proof,
     decode_node,
     path_of,
     verify_proof,
@@ -154,7 +154,7 @@ def test_a_proof_with_any_flipped_bit_is_refused():
         for byte in range(len(node)):
             flipped = node[:byte] + bytes([node[byte] ^ 1]) + node[byte + 1 :]
             nodes = (*proof.nodes[:at], flipped, *proof.nodes[at + 1 :])
-            assert not verify_proof(trie.root, key(5), b"value-5", Proof(nodes))
+            assert not verify_proof(trie.root, key(5), b"value-5", MerkleProof(nodes))
 
 
 def absent_key(trie: MerkleTrie, *, at_a_leaf: bool) -> bytes:
@@ -167,10 +167,10 @@ def test_a_shortened_or_extended_proof_is_refused(which):
     trie = trie_of(40)
     wanted = key(5) if which == "present" else absent_key(trie, at_a_leaf=which == "absent, at a leaf")
     nodes, value = trie.prove(wanted).nodes, trie.get(wanted)
-    assert verify_proof(trie.root, wanted, value, Proof(nodes))
-    assert not verify_proof(trie.root, wanted, value, Proof(nodes[:-1]))
-    assert not verify_proof(trie.root, wanted, value, Proof((*nodes, nodes[-1])))
-    assert not verify_proof(trie.root, wanted, value, Proof(()))
+    assert verify_proof(trie.root, wanted, value, MerkleProof(nodes))
+    assert not verify_proof(trie.root, wanted, value, MerkleProof(nodes[:-1]))
+    assert not verify_proof(trie.root, wanted, value, MerkleProof((*nodes, nodes[-1])))
+    assert not verify_proof(trie.root, wanted, value, MerkleProof(()))
 
 
 def test_a_proof_against_another_root_is_refused():
@@ -180,7 +180,7 @@ def test_a_proof_against_another_root_is_refused():
 
 
 def test_the_empty_root_takes_no_nodes_as_proof():
-    assert not verify_proof(EMPTY_ROOT, b"k", None, Proof((b"\x02",)))
+    assert not verify_proof(EMPTY_ROOT, b"k", None, MerkleProof((b"\x02",)))
 
 
 def test_a_nodes_encoding_hashes_to_its_hash():

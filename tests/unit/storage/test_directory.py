@@ -20,11 +20,11 @@ from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
 from bft.state.trie import MerkleTrie
 from bft.storage import wal_segments as segments
-from bft.storage.directory import LOST, DataDirectory, Lock, begin
+from bft.storage.directory import LOST, DataDirectory, DirectoryLock, begin
 from bft.storage.records import encode_record, retained
 from bft.storage.repair import set_aside
 from bft.storage.snapshot import SnapshotStore
-from bft.storage.wal import FileLog
+from bft.storage.wal import FileWal
 from bft.storage.wal_format import PAGE, Identity
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
@@ -123,9 +123,9 @@ async def test_amnesia_is_remembered_before_the_first_record_and_by_the_record_a
     (path.parent / FIRST_START).unlink()
     assert (await recovered(path)).amnesiac
     assert (await recovered(path)).amnesiac
-    await write(path, fx.Silenced(0, 0))
+    await write(path, fx.Amnesia(0, 0))
     found = await recovered(path)
-    assert (found.amnesiac, found.records) == (False, [fx.Silenced(0, 0)])
+    assert (found.amnesiac, found.records) == (False, [fx.Amnesia(0, 0)])
     assert not (path / LOST).exists()
 
 
@@ -195,9 +195,9 @@ def test_on_a_full_disk_the_lock_works_without_a_pid(path, monkeypatch):
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(os, "pwrite", pwrite)
-    lock = Lock.acquire(path)
+    lock = DirectoryLock.acquire(path)
     with pytest.raises(EnvironmentFailure, match="in use by process unknown"):
-        Lock.acquire(path)
+        DirectoryLock.acquire(path)
     lock.release()
 
 
@@ -236,7 +236,7 @@ async def test_without_a_snapshot_every_record_is_given_back(path):
 
 async def test_batches_that_were_accepted_again_survive_truncations_and_restarts(path, monkeypatch):
     """With a window of 8 and a state saved every 4 batches, while the view changes all the time."""
-    monkeypatch.setattr(FileLog, "open", partial(FileLog.open, segment_bytes=300_000))
+    monkeypatch.setattr(FileWal, "open", partial(FileWal.open, segment_bytes=300_000))
     latest: list[fx.Record] = []
     for restart in range(2):
         data, found = open_directory(path)
@@ -290,7 +290,7 @@ async def test_a_truncated_log_without_its_snapshot_is_refused(path, saved):
         snapshots = SnapshotStore(path, OURS, LIMITS)
         snapshots.save(saved, STATE, since=None)
         snapshots.close()
-    log, _ = FileLog.open(path, OURS, retained, segment_bytes=8 * PAGE)
+    log, _ = FileWal.open(path, OURS, retained, segment_bytes=8 * PAGE)
     await log.append([encode_record(fx.Stable(stable(8)))])
     for _ in range(40):
         await log.append([encode_record(commit(8))])

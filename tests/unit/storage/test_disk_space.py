@@ -8,8 +8,8 @@ import pytest
 
 from bft.state.trie import MerkleTrie
 from bft.storage.directory import begin
-from bft.storage.disk_space import RESERVE, RESERVE_BYTES, NoRoom, Room
-from bft.storage.records import Entry, encode_record
+from bft.storage.disk_space import RESERVE, RESERVE_BYTES, DiskFull, DiskSpace
+from bft.storage.records import WalEntry, encode_record
 from tests.unit.storage.test_directory import commit, open_directory
 from tests.unit.storage.test_snapshot import certificate, content, flip_last_byte_of, opened, save
 
@@ -30,7 +30,7 @@ def disk(tmp_path):
 def fill(disk: Path, *, but: int) -> Path:
     """Take all room but so many bytes."""
     filler = disk / "filler"
-    filler.write_bytes(bytes(Room(disk).free_bytes - but))
+    filler.write_bytes(bytes(DiskSpace(disk).free_bytes - but))
     return filler
 
 
@@ -53,11 +53,11 @@ async def test_a_disk_without_room_to_save_the_entries_of_the_log_is_short_of_ro
     """Otherwise the log could never let go of it."""
     begin(disk)
     data, _ = open_directory(disk / "data")
-    assert not data.is_short_of_room
+    assert not data.is_short_of_space
     for _ in range(18):
-        await data.log.append([Entry(1, 1, bytes(MEGABYTE))])
+        await data.log.append([WalEntry(1, 1, bytes(MEGABYTE))])
     assert data.free_bytes > 10 * MEGABYTE
-    assert data.is_short_of_room
+    assert data.is_short_of_space
     await data.close()
 
 
@@ -65,10 +65,10 @@ def test_a_state_that_does_not_fit_leaves_the_one_before_it_and_takes_no_room(di
     with closing(opened(disk)) as store:
         save(store, 4, values(4))
         filler = fill(disk, but=3 * MEGABYTE)
-        with pytest.raises(NoRoom):
+        with pytest.raises(DiskFull):
             save(store, 8, values(40), since=values(4))
         assert content(store)[1] == dict(values(4).items())
-        assert Room(disk).free_bytes + RESERVE_BYTES * (disk / RESERVE).exists() > 2 * MEGABYTE + RESERVE_BYTES
+        assert DiskSpace(disk).free_bytes + RESERVE_BYTES * (disk / RESERVE).exists() > 2 * MEGABYTE + RESERVE_BYTES
         filler.unlink()
         save(store, 12, values(12), since=values(4))
         assert content(store)[1] == dict(values(12).items())
@@ -81,7 +81,7 @@ def test_deletes_are_saved_on_a_full_disk_and_give_it_room(disk):
         save(store, 8, values(1), since=values(15))
         assert content(store)[1] == dict(values(1).items())
         assert (disk / "state" / "data.mdb").stat().st_size < 2 * MEGABYTE
-        assert Room(disk).free_bytes > 10 * MEGABYTE
+        assert DiskSpace(disk).free_bytes > 10 * MEGABYTE
     with closing(opened(disk)) as again:
         assert content(again)[1] == dict(values(1).items())
 
@@ -98,7 +98,7 @@ def test_a_damaged_state_is_replaced_on_a_full_disk(disk):
 
 
 def test_the_reserve_takes_room_and_gives_it_back(disk):
-    room = Room(disk)
+    room = DiskSpace(disk)
     before = room.free_bytes
     room.keep_reserve()
     assert room.free_bytes <= before - RESERVE_BYTES
@@ -109,5 +109,5 @@ def test_the_reserve_takes_room_and_gives_it_back(disk):
 
 def test_a_disk_with_little_room_is_not_asked_for_a_reserve(disk):
     fill(disk, but=RESERVE_BYTES + MEGABYTE)
-    Room(disk).keep_reserve()
+    DiskSpace(disk).keep_reserve()
     assert not (disk / RESERVE).exists()

@@ -8,7 +8,7 @@ from bft.core import effects as fx
 from bft.errors import DataDirectoryError, ForeignDataError
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
-from bft.storage.records import Entry, RecordEncoder, RecordType, decode_record, decode_records, encode_record
+from bft.storage.records import RecordEncoder, RecordType, WalEntry, decode_record, decode_records, encode_record
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
 
@@ -49,9 +49,9 @@ EVIDENCE = m.Evidence(COMMITS[0], SIGNERS[0].sign(m.Commit(0, 9, bytes(32), 0)))
         (fx.LeftView(VIEW_CHANGES[0]), 5),
         (fx.EnteredView(NEW_VIEW), 5),
         (fx.Proven(EVIDENCE), 0),
-        (fx.Silenced(640, 9), 0),
+        (fx.Amnesia(640, 9), 0),
         (fx.Asked(5, 128, 192, frozenset(), frozenset({129, 131}), frozenset({129})), 0),
-        (fx.Spoke(), 0),
+        (fx.SigningResumed(), 0),
     ],
     ids=lambda value: type(value).__name__,
 )
@@ -94,16 +94,16 @@ def test_only_a_truncated_batch_may_be_missing():
     """To forget a later vote could contradict it."""
     encoder = RecordEncoder()
     _, second = [encoder.encode(record) for record in accepted_in(0, 1)]
-    assert decode_records([second, encode_record(fx.Spoke())], LIMITS, truncated=9) == [fx.Spoke()]
+    assert decode_records([second, encode_record(fx.SigningResumed())], LIMITS, truncated=9) == [fx.SigningResumed()]
     with pytest.raises(DataDirectoryError, match="batch 9 is missing"):
         decode_records([second], LIMITS, truncated=8)
 
 
 def test_an_unknown_record_type_is_refused():
     with pytest.raises(ForeignDataError, match="unknown type 99"):
-        decode_record(Entry(99, 0, b""), LIMITS)
+        decode_record(WalEntry(99, 0, b""), LIMITS)
 
 
 def test_a_record_that_cannot_be_read_is_refused():
     with pytest.raises(ForeignDataError, match=r"cannot be read.*version that wrote it"):
-        decode_record(Entry(RecordType.PREPARED, 0, b"\x90"), LIMITS)
+        decode_record(WalEntry(RecordType.PREPARED, 0, b"\x90"), LIMITS)

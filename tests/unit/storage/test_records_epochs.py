@@ -1,8 +1,8 @@
 """One log holds one epoch after the other, and what was said in an earlier one neither binds nor frees."""
 
-from bft.storage.records import Entry, RecordType, epoch_begins, of_epoch, retained
+from bft.storage.records import RecordType, WalEntry, epoch_begins, of_epoch, retained
 
-OLD, NEW = Entry(RecordType.LEFT_VIEW, 50, b"old"), Entry(RecordType.LEFT_VIEW, 2, b"new")
+OLD, NEW = WalEntry(RecordType.LEFT_VIEW, 50, b"old"), WalEntry(RecordType.LEFT_VIEW, 2, b"new")
 
 
 def test_only_the_entries_of_the_present_epoch_count():

@@ -12,8 +12,8 @@ import pytest
 from bft.errors import DataDirectoryError, ExitCode, StorageFailure
 from bft.storage import files
 from bft.storage import wal as log_module
-from bft.storage.records import Entry, RecordType, retained
-from bft.storage.wal import FileLog
+from bft.storage.records import RecordType, WalEntry, retained
+from bft.storage.wal import FileWal
 from bft.storage.wal_format import PAGE, GroupKind, Identity, Key, encode_group, read_content
 from tests.integration.fake_replicas import until
 
@@ -22,12 +22,12 @@ SMALL = 8 * PAGE
 AGES_NS = 10**12  # to spare
 
 
-def entries(*seqs: int, payload: bytes = b"payload") -> list[Entry]:
-    return [Entry(RecordType.ACCEPTED, seq, payload + bytes([seq])) for seq in seqs]
+def entries(*seqs: int, payload: bytes = b"payload") -> list[WalEntry]:
+    return [WalEntry(RecordType.ACCEPTED, seq, payload + bytes([seq])) for seq in seqs]
 
 
 def open_log(directory, identity=OURS, **options):
-    return FileLog.open(directory, identity, retained, **options)
+    return FileWal.open(directory, identity, retained, **options)
 
 
 async def written(directory, *groups, sealed: bool = True):
@@ -296,7 +296,7 @@ async def test_a_failed_sync_stops_the_log_for_good(tmp_path, monkeypatch):
 
 async def test_truncation_carries_over_what_is_still_needed_and_uses_the_segments_again(tmp_path):
     log, _ = open_log(tmp_path, segment_bytes=SMALL)
-    needed = [Entry(RecordType.STABLE, 3, b"stable"), Entry(RecordType.LEFT_VIEW, 2, b"left")]
+    needed = [WalEntry(RecordType.STABLE, 3, b"stable"), WalEntry(RecordType.LEFT_VIEW, 2, b"left")]
     await log.append(needed)
     for seq in range(1, 80):
         await log.append(entries(seq))
@@ -489,6 +489,8 @@ def test_retention_keeps_the_highest_view_the_certificates_from_the_truncation_o
 
 
 def test_retention_keeps_the_silence_that_was_not_ended():
-    asked, silenced, spoke = ((type_, 0) for type_ in (RecordType.ASKED, RecordType.SILENCED, RecordType.SPOKE))
+    asked, silenced, spoke = (
+        (type_, 0) for type_ in (RecordType.ASKED, RecordType.AMNESIA, RecordType.SIGNING_RESUMED)
+    )
     assert retained([asked, silenced, spoke, asked, silenced], 10) == [2, 3, 4]
     assert retained([asked, silenced, silenced], 10) == [0, 1, 2]

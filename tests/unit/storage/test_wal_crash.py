@@ -13,8 +13,8 @@ from bft.errors import DataDirectoryError
 from bft.storage import files
 from bft.storage import wal as log_module
 from bft.storage import wal_segments as segments
-from bft.storage.records import Entry, RecordType, retained
-from bft.storage.wal import FileLog
+from bft.storage.records import RecordType, WalEntry, retained
+from bft.storage.wal import FileWal
 from bft.storage.wal_format import PAGE, Identity
 from tests.seeds import some_of
 from tests.unit.storage.disk import Disk, Operation
@@ -25,7 +25,7 @@ TYPES = (RecordType.ACCEPTED, RecordType.PREPARED, RecordType.STABLE, RecordType
 CRASHES_A_TRACE = 40
 
 
-async def work(log: FileLog, disk: Disk, chance: random.Random, first: int, rounds: int) -> None:
+async def work(log: FileWal, disk: Disk, chance: random.Random, first: int, rounds: int) -> None:
     """Append and truncate at random, several appends at a time; note what was asked for and what was acknowledged.
 
     Some of it is written in this thread and some in the log's.
@@ -34,7 +34,9 @@ async def work(log: FileLog, disk: Disk, chance: random.Random, first: int, roun
         waiting = []
         for part in range(chance.randint(1, 3)):
             entries = [
-                Entry(chance.choice(TYPES), number, b"%d.%d.%d " % (number, part, index) * chance.choice((1, 90, 700)))
+                WalEntry(
+                    chance.choice(TYPES), number, b"%d.%d.%d " % (number, part, index) * chance.choice((1, 90, 700))
+                )
                 for index in range(chance.randint(1, 3))
             ]
             disk.note("append", entries)
@@ -49,22 +51,22 @@ async def work(log: FileLog, disk: Disk, chance: random.Random, first: int, roun
             await asyncio.sleep(2 * log_module.SEAL_AFTER_S)  # long enough for a seal
 
 
-def needed(entries: Sequence[Entry], truncated: int) -> list[Entry]:
+def needed(entries: Sequence[WalEntry], truncated: int) -> list[WalEntry]:
     kept = [entries[index] for index in retained([(entry.type, entry.seq) for entry in entries], truncated)]
     return [entry for entry in kept if entry.type != RecordType.LEFT_VIEW]
 
 
-def last_view(entries: Sequence[Entry]) -> int:
+def last_view(entries: Sequence[WalEntry]) -> int:
     return max((entry.seq for entry in entries if entry.type == RecordType.LEFT_VIEW), default=0)
 
 
-def is_within(part: Sequence[Entry], whole: Sequence[Entry]) -> bool:
+def is_within(part: Sequence[WalEntry], whole: Sequence[WalEntry]) -> bool:
     """Whether `part` is in `whole`, in the same order."""
     remaining = iter(whole)
     return all(entry in remaining for entry in part)
 
 
-def check(found: Sequence[Entry], operations: Sequence[Operation], before: Sequence[Entry]) -> None:
+def check(found: Sequence[WalEntry], operations: Sequence[Operation], before: Sequence[WalEntry]) -> None:
     """Every acknowledged entry that is still needed was found, in order, and nothing that was never written."""
     asked, acknowledged, truncated = list(before), list(before), 0
     for operation in operations:
@@ -93,7 +95,7 @@ async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_on
     directory.mkdir()
     with pytest.MonkeyPatch.context() as patch:
         disk = Disk(directory, patch)
-        log, _ = FileLog.open(directory, OURS, retained, segment_bytes=SEGMENT_BYTES)
+        log, _ = FileWal.open(directory, OURS, retained, segment_bytes=SEGMENT_BYTES)
         await work(log, disk, chance, 1, 40)
         await log.close()
     for crash in range(CRASHES_A_TRACE):
@@ -103,7 +105,7 @@ async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_on
         disk.crash(after, image, chance)
         with pytest.MonkeyPatch.context() as patch:
             again = Disk(image, patch)
-            log, found = FileLog.open(image, OURS, retained, segment_bytes=SEGMENT_BYTES)
+            log, found = FileWal.open(image, OURS, retained, segment_bytes=SEGMENT_BYTES)
             again.note("opened")
             check(found, disk.operations[:after], ())
             if crash % 4 == 0:
@@ -117,7 +119,7 @@ async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_on
             again.crash(later, last, chance)
             with pytest.MonkeyPatch.context() as patch:
                 Disk(last, patch)
-                log, read = FileLog.open(last, OURS, retained, segment_bytes=SEGMENT_BYTES)
+                log, read = FileWal.open(last, OURS, retained, segment_bytes=SEGMENT_BYTES)
                 await log.close()
             if later > opened:  # what was read once was acted on, whether or not it had been acknowledged
                 check(read, again.operations[:later], found)
@@ -127,13 +129,15 @@ async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_on
         shutil.rmtree(image)
 
 
-async def full_log(directory: Path, patch: pytest.MonkeyPatch) -> list[Entry]:
+async def full_log(directory: Path, patch: pytest.MonkeyPatch) -> list[WalEntry]:
     """A base, closed segments, one in use with several groups, one made ahead; what they hold."""
     patch.setattr(files, "sync", lambda descriptor: None)
     patch.setattr("bft.storage.wal.SEAL_AFTER_S", 1_000)  # a slow machine would write more seals
-    log, _ = FileLog.open(directory, OURS, retained, segment_bytes=SEGMENT_BYTES)
+    log, _ = FileWal.open(directory, OURS, retained, segment_bytes=SEGMENT_BYTES)
     for seq in range(1, 30):
-        await log.append([Entry(RecordType.LEFT_VIEW, seq, b"left"), Entry(RecordType.ACCEPTED, seq, b"p%d" % seq)])
+        await log.append(
+            [WalEntry(RecordType.LEFT_VIEW, seq, b"left"), WalEntry(RecordType.ACCEPTED, seq, b"p%d" % seq)]
+        )
         if seq == 20:
             log.truncate(14)
     await log.close()
@@ -145,7 +149,7 @@ def parts(directory: Path) -> list[Path]:
     return [path for prefix in (segments.BASE, segments.SEGMENT) for _, path in segments.numbered(directory, prefix)]
 
 
-def read(directory: Path) -> list[Entry]:
+def read(directory: Path) -> list[WalEntry]:
     found = segments.find(directory, OURS, SEGMENT_BYTES, sync=False)
     for segment in (found.active, found.following):
         if segment is not None:
@@ -153,7 +157,7 @@ def read(directory: Path) -> list[Entry]:
     return found.entries
 
 
-def is_refused_or_unchanged(directory: Path, entries: list[Entry]) -> str | None:
+def is_refused_or_unchanged(directory: Path, entries: list[WalEntry]) -> str | None:
     """The text of the refusal, None if all is there; anything else fails the test."""
     try:
         found = read(directory)

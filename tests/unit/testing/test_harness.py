@@ -1,4 +1,4 @@
-"""`Desk` executes a service as a replica does, and shows its author more than a client would see."""
+"""`ServiceHarness` executes a service as a replica does, and shows its author more than a client would see."""
 
 import doctest
 
@@ -6,7 +6,7 @@ import pytest
 
 import bft
 from bft.service import ApplicationError, Context, ReadContext, StateMachine
-from bft.testing import Desk
+from bft.testing import ServiceHarness
 from bft.testing import harness as desk
 
 
@@ -30,7 +30,7 @@ def test_the_example_in_the_docstring_does_what_it_says():
 
 
 def test_a_refusal_comes_as_to_a_client_and_undoes_what_was_written():
-    table = Desk(Halves())
+    table = ServiceHarness(Halves())
     assert table.call(b"8") == b"4"
     with pytest.raises(ApplicationError, match="odd: no half"):
         table.call(b"7")
@@ -39,12 +39,12 @@ def test_a_refusal_comes_as_to_a_client_and_undoes_what_was_written():
 
 def test_a_bug_of_the_service_is_the_cause_of_the_internal_error():
     with pytest.raises(ApplicationError, match="internal: ValueError") as caught:
-        Desk(Halves()).call(b"seven")
+        ServiceHarness(Halves()).call(b"seven")
     assert "seven" in str(caught.value.__cause__)
 
 
 def test_an_earlier_bug_is_not_the_cause_of_a_later_error():
-    table = Desk(Halves())
+    table = ServiceHarness(Halves())
     with pytest.raises(ApplicationError):
         table.call(b"seven")
     with pytest.raises(ApplicationError) as caught:
@@ -59,7 +59,7 @@ class Mistaken(StateMachine):
 
 def test_a_service_that_raises_the_clients_error_is_told_which_one_to_raise():
     with pytest.raises(ApplicationError, match=r"internal: .* raise bft\.service\.ApplicationError"):
-        Desk(Mistaken()).call(b"7")
+        ServiceHarness(Mistaken()).call(b"7")
 
 
 class Vault(StateMachine):
@@ -69,7 +69,7 @@ class Vault(StateMachine):
 
 
 def test_a_role_opens_what_a_service_protects_by_it():
-    desk = Desk(Vault())
+    desk = ServiceHarness(Vault())
     desk.grant("alice", "teller")
     assert desk.call(b"open", client="alice") == b"open"
     with pytest.raises(ApplicationError, match="bob does not have the role teller"):

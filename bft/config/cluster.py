@@ -39,7 +39,7 @@ from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.governance.administrators import CA_DECIDES, Administrators
 from bft.governance.versions import FIRST, Versions
 from bft.protocol.parameters import MS, Parameters
-from bft.service import ApplicationError
+from bft.service import OperationRefused
 from bft.service.state_machine import STORE_BYTES_MAX
 from bft_crypto.certificates import is_name
 from bft_crypto.keys import InvalidKey, PublicKey
@@ -231,7 +231,7 @@ def _read_administrators(table: Table) -> Administrators:
     try:
         deciding = {name: PublicKey.from_hex(str(key)).raw for name, key in keys.items()}
         return Administrators.of(table.integer("threshold"), deciding)
-    except (InvalidKey, ApplicationError) as error:
+    except (InvalidKey, OperationRefused) as error:
         raise table.fail("administrators", f"cannot decide together: {error}") from error
 
 

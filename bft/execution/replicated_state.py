@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 
 from bft.governance.access_control import AccessControl
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
-from bft.service import ApplicationError, Context, Poll, ReadContext, StateMachine
+from bft.service import Context, OperationRefused, Poll, ReadContext, StateMachine
 from bft.service.grants import ROOT, shown
 from bft.service.results import encode_all_ok, encode_error, encode_ok
 from bft.service.state_machine import STORE_BYTES_MAX
@@ -261,7 +261,7 @@ class ReplicatedState:
         store.begin()
         try:
             result = _checked(self._service.apply(context, operation))
-        except ApplicationError as error:
+        except OperationRefused as error:
             store.rollback()
             return encode_error(error.code, error.message)
         except (MemoryError, RecursionError):
@@ -295,7 +295,7 @@ class ReplicatedState:
         context = self._read_context(client, client_name)
         try:
             return _checked(self._service.query(context, operation))
-        except ApplicationError as error:
+        except OperationRefused as error:
             return encode_error(error.code, error.message)
         except _BUGS as bug:  # a query changes nothing, so no replica has to stop
             return self._failed(bug)
@@ -306,7 +306,7 @@ class ReplicatedState:
         try:
             answer, later = self._service.poll(context, operation)
             return Poll(_checked(answer), later)
-        except ApplicationError as error:
+        except OperationRefused as error:
             return Poll(encode_error(error.code, error.message))
         except _BUGS as bug:  # as above
             return Poll(self._failed(bug))
@@ -338,7 +338,7 @@ class ReplicatedState:
         """Execute an ordered change of who may do what; see `AccessControl.execute`.  Returns the encoded result."""
         try:
             answer, rights = self._rights.execute(command, name=client_name, is_administrator=is_administrator)
-        except ApplicationError as error:
+        except OperationRefused as error:
             return encode_error(error.code, error.message)
         except (MemoryError, RecursionError):
             raise
@@ -648,5 +648,5 @@ def _checked(value: bytes) -> bytes:
     if type(value) is not bytes:
         raise TypeError("a service returns bytes")
     if len(value) > RESULT_BYTES_MAX:
-        raise ApplicationError("result_too_large", f"a result is at most {RESULT_BYTES_MAX} bytes")
+        raise OperationRefused("result_too_large", f"a result is at most {RESULT_BYTES_MAX} bytes")
     return encode_ok(value)

@@ -7,7 +7,7 @@ only while a batch executes, so every correct replica refuses the same operation
 from typing import Any, Final
 
 from bft.messagepack import pack_strict, unpack, unpack_bounded
-from bft.service import DENIED, ApplicationError, Grants
+from bft.service import DENIED, Grants, OperationRefused
 from bft.service.grants import ACCESSES, ROOT, Range, described
 from bft.state.quotas import QUOTAS_MAX, Limits
 
@@ -59,25 +59,25 @@ class AccessControl:
         return ROOT in self.users.get(name, ()) if self.enabled else is_administrator
 
     def execute(self, operation: bytes, *, name: str, is_administrator: bool) -> tuple[bytes, "AccessControl"]:
-        """Carry out an order of `name`; return the answer and the rights from now on.  Raises ApplicationError."""
+        """Carry out an order of `name`; return the answer and the rights from now on.  Raises OperationRefused."""
         command = _decode(operation)
         rules = self.may_change(name, is_administrator=is_administrator)
         if command == ["show"]:
             return (self if rules else self._seen_by(name)).record, self
         if not rules:
             needed = f"the role {ROOT}" if self.enabled else "an administrator's certificate"
-            raise ApplicationError(DENIED, f"{name} has no right to change rights: that takes {needed}")
+            raise OperationRefused(DENIED, f"{name} has no right to change rights: that takes {needed}")
         after = AccessControl(self.record)
         after._change(command)
         if after.enabled and name != TOGETHER and ROOT not in after.users.get(name, ()):
             # So one holder of root is always left who has shown that the name is certified, and not misspelt.
-            raise ApplicationError(
+            raise OperationRefused(
                 "locked_out",
                 f"{name} would not have the role {ROOT} then: grant it first, or let another holder take it away",
             )
         after._write()
         if len(after.record) > RECORD_BYTES_MAX:
-            raise ApplicationError("too_many_rights", f"all rights together have at most {RECORD_BYTES_MAX} bytes")
+            raise OperationRefused("too_many_rights", f"all rights together have at most {RECORD_BYTES_MAX} bytes")
         return b"", after
 
     def _seen_by(self, name: str) -> "AccessControl":
@@ -111,17 +111,17 @@ class AccessControl:
             case ["revoke-role", str(name), str(role)]:
                 held = self.users.get(name, frozenset())
                 if role not in held:
-                    raise ApplicationError("not_granted", f"{name} does not have the role {role}")
+                    raise OperationRefused("not_granted", f"{name} does not have the role {role}")
                 self.users = _without_empty(self.users | {name: held - {role}})
             case ["set-quota", bytes(prefix), int() | None as bytes_max, int() | None as keys_max]:
                 is_number = bool not in (type(bytes_max), type(keys_max)) and min(bytes_max or 0, keys_max or 0) >= 0
                 if len(prefix) > KEY_BYTES_MAX or not is_number:
-                    raise ApplicationError("bad_operation", "a quota is of a prefix, a number of bytes and one of keys")
+                    raise OperationRefused("bad_operation", "a quota is of a prefix, a number of bytes and one of keys")
                 self.quotas[prefix] = bytes_max, keys_max
                 if (bytes_max, keys_max) == (None, None):
                     del self.quotas[prefix]
                 if len(self.quotas) > QUOTAS_MAX:
-                    raise ApplicationError("too_many_quotas", f"there are at most {QUOTAS_MAX} quotas")
+                    raise OperationRefused("too_many_quotas", f"there are at most {QUOTAS_MAX} quotas")
             case ["set-store-limit", bytes_max]:
                 self.store_bytes_max = _store_limit(bytes_max)
             case _:
@@ -131,7 +131,7 @@ class AccessControl:
         match command:
             case ["add-role", str(role)]:
                 if role == ROOT or role in self.roles:
-                    raise ApplicationError("role_exists", f"there is a role {role} already")
+                    raise OperationRefused("role_exists", f"there is a role {role} already")
                 self.roles[_name(role)] = {}
             case ["delete-role", str(role)]:
                 self._permissions(role)
@@ -139,20 +139,20 @@ class AccessControl:
                 self.users = _without_empty({name: held - {role} for name, held in self.users.items()})
             case ["grant-permission", str(role), str(access), bytes(start), bytes() | None as end]:
                 if access not in ACCESSES or len(start) > KEY_BYTES_MAX or not _is_range(start, end):
-                    raise ApplicationError("bad_operation", "a permission is read, write or readwrite, and a range")
+                    raise OperationRefused("bad_operation", "a permission is read, write or readwrite, and a range")
                 self._permissions(role)[start, end] = access
             case ["revoke-permission", str(role), bytes(start), bytes() | None as end]:
                 if self._permissions(role).pop((start, end), None) is None:
-                    raise ApplicationError("no_permission", f"{role} has no permission on {described(start, end)}")
+                    raise OperationRefused("no_permission", f"{role} has no permission on {described(start, end)}")
             case _:
-                raise ApplicationError("bad_operation", "this is no admin command about access rights")
+                raise OperationRefused("bad_operation", "this is no admin command about access rights")
 
     def _permissions(self, role: str) -> dict[Range, str]:
         """Those of a role that can be changed."""
         if role == ROOT:
-            raise ApplicationError("bad_operation", f"{ROOT} may do everything, and stays as it is")
+            raise OperationRefused("bad_operation", f"{ROOT} may do everything, and stays as it is")
         if role not in self.roles:
-            raise ApplicationError("no_role", f"there is no role {role[:NAME_LENGTH_MAX]}: add it first")
+            raise OperationRefused("no_role", f"there is no role {role[:NAME_LENGTH_MAX]}: add it first")
         return self.roles[role]
 
 
@@ -171,13 +171,13 @@ def _decode(operation: bytes) -> list[Any]:
 
 def _name(text: str) -> str:
     if not (0 < len(text) <= NAME_LENGTH_MAX and text.isascii() and text.isprintable()):
-        raise ApplicationError("bad_name", f"a name is 1..{NAME_LENGTH_MAX} printable ASCII characters")
+        raise OperationRefused("bad_name", f"a name is 1..{NAME_LENGTH_MAX} printable ASCII characters")
     return text
 
 
 def _store_limit(bytes_max: object) -> int:
     if type(bytes_max) is not int or not 0 < bytes_max <= STORE_LIMIT_MAX:
-        raise ApplicationError("bad_operation", f"the store's limit is a number of bytes from 1 to {STORE_LIMIT_MAX}")
+        raise OperationRefused("bad_operation", f"the store's limit is a number of bytes from 1 to {STORE_LIMIT_MAX}")
     return bytes_max
 
 

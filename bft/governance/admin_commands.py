@@ -23,7 +23,7 @@ from bft.invariants import invariant
 from bft.messagepack import bytes_of, pack_strict
 from bft.protocol.messages import Authenticated, ClientKey, Request, RequestKind, Seq
 from bft.protocol.parameters import Parameters
-from bft.service import ApplicationError
+from bft.service import OperationRefused
 from bft.service.results import encode_error, encode_ok
 from bft.state.system_records import SystemRecord
 
@@ -113,7 +113,7 @@ class AdminCommands:
         if kind is RequestKind.PROPOSAL:
             try:
                 return self._decide(request, by, at)
-            except ApplicationError as error:
+            except OperationRefused as error:
                 return CommandResult(encode_error(error.code, error.message))
         if self.administrators.threshold and not self._is_question(kind, command):
             return CommandResult(_PROPOSE_IT)
@@ -135,7 +135,7 @@ class AdminCommands:
         return kind is RequestKind.AUDIT or (kind is RequestKind.RIGHTS and command == encode_access_command("show"))
 
     def _decide(self, request: Authenticated[Request], by: Issuer, at: BatchTime) -> CommandResult:
-        """An administrator proposes, approves, withdraws, or asks for all proposals.  Raises ApplicationError."""
+        """An administrator proposes, approves, withdraws, or asks for all proposals.  Raises OperationRefused."""
         deciding, proposals, records = self.administrators, self.proposals, self._records
         words = decode(request.message.operations[0])
         if not deciding.decides(by.name, by.key):
@@ -143,9 +143,9 @@ class AdminCommands:
                 return CommandResult(encode_ok(encode_proposals(at.clock_ns, deciding.without_clients(), ())))
             if not deciding.threshold:
                 return CommandResult(_ONE_ADMINISTRATOR)
-            raise ApplicationError("permission_denied", f"{by.name} is none of the administrators who decide together")
+            raise OperationRefused("permission_denied", f"{by.name} is none of the administrators who decide together")
         if len(request.message.operations) > 1:
-            raise ApplicationError("bad_operation", "a request about proposals has one operation")
+            raise OperationRefused("bad_operation", "a request about proposals has one operation")
         match words:
             case ["show"]:
                 answer = encode_proposals(at.clock_ns, deciding, proposals)
@@ -153,7 +153,7 @@ class AdminCommands:
             case ["withdraw", bytes(digest)]:
                 proposal = proposals.find(digest, time_ns=at.clock_ns)
                 if proposal.proposer != by.name:
-                    raise ApplicationError("permission_denied", f"only {proposal.proposer} withdraws this proposal")
+                    raise OperationRefused("permission_denied", f"only {proposal.proposer} withdraws this proposal")
                 proposals.close(proposal, _WITHDRAWN, records)
             case ["approve", bytes(digest)]:
                 proposal = proposals.find(digest, time_ns=at.clock_ns)
@@ -164,7 +164,7 @@ class AdminCommands:
                 proposal = PendingCommand.new(kind, command, by.name, now_ns=at.clock_ns, valid_ns=valid_ns)
                 proposals.propose(proposal, request, records)
             case _:
-                raise ApplicationError("bad_operation", "this is no request about proposals")
+                raise OperationRefused("bad_operation", "this is no request about proposals")
         work = 0
         if not proposal.outcome and len(proposal.approvals) >= deciding.threshold:
             work = self._apply_approved(proposal, at)
@@ -246,14 +246,14 @@ class AdminCommands:
             after = self.administrators.changed(command)
             if after.deciding != self.administrators.deciding or after.threshold != self.administrators.threshold:
                 self._require_able(after, by)
-        except ApplicationError as error:
+        except OperationRefused as error:
             return CommandResult(encode_error(error.code, error.message))
         self.administrators = after
         self._records.put(SystemRecord.ADMINISTRATORS, self.administrators.record)
         return CommandResult(encode_ok(b""), change=command)
 
     def _require_able(self, after: Administrators, by: Issuer) -> None:
-        """Raise ApplicationError if too few of the next administrators are known to hold their keys.
+        """Raise OperationRefused if too few of the next administrators are known to hold their keys.
 
         A wrong key could lock everybody out for good.  An administrator has shown its key by a session.  One who signed
         this change itself knows its own next key.
@@ -261,7 +261,7 @@ class AdminCommands:
         signers = (by.name, *by.approved_by) if self.administrators.threshold else ()
         able = [name for name, key in after.deciding.items() if name in signers or self._has_administrator(name, key)]
         if len(able) < after.threshold:
-            raise ApplicationError(
+            raise OperationRefused(
                 "locked_out",
                 f"it would take {after.threshold} of them, and {len(able)} have connected with these keys so far: let "
                 "more of them connect first",

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from bft.messagepack import pack_strict, unpack, unpack_bounded
 from bft.protocol.messages import ClientKey
-from bft.service import ApplicationError
+from bft.service import OperationRefused
 
 ADMINISTRATORS_MAX: Final = 12
 _RECORD_BYTES_MAX: Final = 1 << 19  # about ten thousand clients
@@ -46,25 +46,25 @@ class Administrators:
     def of(
         cls, threshold: int, deciding: Mapping[str, ClientKey], admitted: Mapping[str, AdmittedClient] | None = None
     ) -> Administrators:
-        """Raises ApplicationError for what could never decide, or is too much."""
+        """Raises OperationRefused for what could never decide, or is too much."""
         others = admitted or {}
         names = [*deciding, *others]
         keys = [*deciding.values(), *[client.key for client in others.values()]]
         if not 1 <= threshold <= len(deciding) <= ADMINISTRATORS_MAX:
-            raise ApplicationError(
+            raise OperationRefused(
                 "bad_threshold",
                 f"{threshold} of {len(deciding)} administrators can never approve anything: name at most "
                 f"{ADMINISTRATORS_MAX}, and a threshold from 1 to their number",
             )
         if not all(map(_is_name, names)) or any(len(key) != _KEY_BYTES for key in keys):
-            raise ApplicationError("bad_operation", "a client has a name, as in its certificate, and a key of 32 bytes")
+            raise OperationRefused("bad_operation", "a client has a name, as in its certificate, and a key of 32 bytes")
         if len(set(keys)) < len(keys) or len(set(names)) < len(names):
-            raise ApplicationError("key_in_use", "each name has one key, and needs one of its own")
+            raise OperationRefused("key_in_use", "each name has one key, and needs one of its own")
         record = pack_strict(
             [threshold, sorted(deciding.items()), [[name, *client] for name, client in sorted(others.items())]]
         )
         if len(record) > _RECORD_BYTES_MAX:
-            raise ApplicationError("too_many_clients", f"all admitted clients together have {_RECORD_BYTES_MAX} bytes")
+            raise OperationRefused("too_many_clients", f"all admitted clients together have {_RECORD_BYTES_MAX} bytes")
         return cls(record)
 
     def __eq__(self, other: object) -> bool:
@@ -91,18 +91,18 @@ class Administrators:
         return self.admitted.get(name) == (key, is_administrator)
 
     def changed(self, command: bytes) -> Administrators:
-        """Carry out an order of `encode_admission`.  Raises ApplicationError."""
+        """Carry out an order of `encode_admission`.  Raises OperationRefused."""
         if not self.threshold:
             return self._appointed(command)
         match decode(command):
             case ["admit", str(name), bytes(key), bool(is_administrator)]:
                 if name in self.deciding:
-                    raise ApplicationError("is_administrator", f"{name} is an administrator already")
+                    raise OperationRefused("is_administrator", f"{name} is an administrator already")
                 admitted = {**self.admitted, name: AdmittedClient(key, is_administrator)}
                 return self.of(self.threshold, self.deciding, admitted)
             case ["expel", str(name)]:
                 if name not in self.admitted:
-                    raise ApplicationError("not_admitted", f"no client {name[:_NAME_LENGTH_MAX]!r} is admitted")
+                    raise OperationRefused("not_admitted", f"no client {name[:_NAME_LENGTH_MAX]!r} is admitted")
                 admitted = {other: client for other, client in self.admitted.items() if other != name}
                 return self.of(self.threshold, self.deciding, admitted)
             case ["administrators", int(threshold), list(pairs)] if threshold is not True:
@@ -110,14 +110,14 @@ class Administrators:
                 admitted = {name: client for name, client in self.admitted.items() if name not in deciding}
                 return self.of(threshold, deciding, admitted)
             case _:
-                raise ApplicationError("bad_operation", _NO_COMMAND)
+                raise OperationRefused("bad_operation", _NO_COMMAND)
 
     def _appointed(self, command: bytes) -> Administrators:
         """The first who decide together; the order names all clients, because no record has them yet."""
         match decode(command, items_max=_CLIENTS_MAX):
             case ["administrators", int(threshold), list(pairs), list(clients)] if threshold is not True:
                 return self.of(threshold, _by_name(_pair, pairs), _by_name(_client, clients))
-        raise ApplicationError("bad_operation", _NO_COMMAND)
+        raise OperationRefused("bad_operation", _NO_COMMAND)
 
 
 CA_DECIDES: Final = Administrators()
@@ -149,7 +149,7 @@ def _is_name(text: str) -> bool:
 def _by_name(read: Callable[[Any], tuple[str, T]], items: list[Any]) -> dict[str, T]:
     found = dict(map(read, items))
     if len(found) < len(items):
-        raise ApplicationError("bad_operation", "a name is there twice")
+        raise OperationRefused("bad_operation", "a name is there twice")
     return found
 
 
@@ -157,11 +157,11 @@ def _pair(item: Any) -> tuple[str, ClientKey]:
     match item:
         case [str(name), bytes(key)]:
             return name, key
-    raise ApplicationError("bad_operation", _NO_COMMAND)
+    raise OperationRefused("bad_operation", _NO_COMMAND)
 
 
 def _client(item: Any) -> tuple[str, AdmittedClient]:
     match item:
         case [str(name), bytes(key), bool(is_administrator)]:
             return name, AdmittedClient(key, is_administrator)
-    raise ApplicationError("bad_operation", _NO_COMMAND)
+    raise OperationRefused("bad_operation", _NO_COMMAND)

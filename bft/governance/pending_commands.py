@@ -17,7 +17,7 @@ from bft.governance.administrators import Administrators, decode
 from bft.messagepack import pack_strict, unpack
 from bft.protocol.messages import Authenticated, Digest, Request, RequestKind
 from bft.protocol.parameters import SECOND
-from bft.service import ApplicationError
+from bft.service import OperationRefused
 from bft.service.results import Error, decode_result, encode_error, encode_ok
 from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.digests import tagged
@@ -64,13 +64,13 @@ class PendingCommand:
 
     @classmethod
     def new(cls, kind: int, command: bytes, proposer: str, *, now_ns: int, valid_ns: int) -> PendingCommand:
-        """Raises ApplicationError for what cannot be proposed."""
+        """Raises OperationRefused for what cannot be proposed."""
         if kind not in _CAN_BE_PROPOSED or len(command) > COMMAND_BYTES_MAX:
-            raise ApplicationError(
+            raise OperationRefused(
                 "bad_operation", f"a proposal is an admin command of at most {COMMAND_BYTES_MAX} bytes"
             )
         if not 0 < valid_ns <= VALID_NS_MAX:
-            raise ApplicationError("bad_operation", "a proposal waits for approvals for 30 days at most")
+            raise OperationRefused("bad_operation", "a proposal waits for approvals for 30 days at most")
         return cls(RequestKind(kind), command, proposer, now_ns, now_ns + valid_ns)
 
     @property
@@ -120,21 +120,21 @@ class PendingCommands:
         return iter(sorted(self._held.values(), key=lambda proposal: (proposal.since_ns, proposal.digest)))
 
     def propose(self, proposal: PendingCommand, request: Authenticated[Request], records: SystemRecords) -> None:
-        """Keep a new proposal, which its proposer approves.  Raises ApplicationError."""
+        """Keep a new proposal, which its proposer approves.  Raises OperationRefused."""
         if proposal.digest in self._held:
-            raise ApplicationError("proposed_already", "the same command was proposed at the same time")
+            raise OperationRefused("proposed_already", "the same command was proposed at the same time")
         self._make_room(proposal, records)
         self._held[proposal.digest] = proposal
         self.approve(proposal, request, proposal.proposer, records)
 
     def find(self, digest: bytes, *, time_ns: int) -> PendingCommand:
-        """Return an open proposal.  Raises ApplicationError."""
+        """Return an open proposal.  Raises OperationRefused."""
         proposal = self._held.get(digest)
         if proposal is None:
-            raise ApplicationError("no_proposal", "there is no such proposal, or no longer")
+            raise OperationRefused("no_proposal", "there is no such proposal, or no longer")
         if not proposal.is_open(time_ns):
             why = "is over already" if proposal.outcome else "was not approved in time: propose it again"
-            raise ApplicationError("proposal_over", f"the proposal of {proposal.proposer} {why}")
+            raise OperationRefused("proposal_over", f"the proposal of {proposal.proposer} {why}")
         return proposal
 
     def approve(
@@ -182,14 +182,14 @@ class PendingCommands:
         return None
 
     def _make_room(self, new: PendingCommand, records: SystemRecords) -> None:
-        """Let the proposer's oldest proposals go that are over.  Raises ApplicationError, and changes nothing."""
+        """Let the proposer's oldest proposals go that are over.  Raises OperationRefused, and changes nothing."""
         own = [held for held in self if held.proposer == new.proposer]
         over = [held for held in own if not held.is_open(new.since_ns)]
         count, size = len(own) + 1, sum([len(held.command) for held in (*own, new)])
         going = 0
         while count > OF_ONE_MAX or size > OF_ONE_BYTES_MAX:
             if going == len(over):
-                raise ApplicationError(
+                raise OperationRefused(
                     "too_many_proposals",
                     f"{new.proposer} has {len(own) - len(over)} open proposals: withdraw one, or wait until it is over",
                 )

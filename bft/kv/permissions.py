@@ -5,14 +5,14 @@ from typing import Any, Final
 
 from bft.kv.table import LiveView
 from bft.kv.types import OF_LEASE, Opcode
-from bft.service import DENIED, Access, ApplicationError, Grants
+from bft.service import DENIED, Access, Grants, OperationRefused
 
 _Need = tuple[Access, bytes, bytes | None]
 _EVERYTHING: Final = (b"", None)
 
 
 def permit(view: LiveView, opcode: int, arguments: list[Any]) -> None:
-    """Raise ApplicationError unless the client has the rights for an operation whose arguments are of the right types.
+    """Raise OperationRefused unless the client has the rights for an operation whose arguments are of the right types.
 
     The parts of a transaction are operations of their own, in both branches.
     """
@@ -71,4 +71,4 @@ def _permit_lease(view: LiveView, grants: Grants, access: Access, end: int) -> N
         return
     keys = [grants.may(access, *_only(key)) for key in view.keys_of(end, b"")]
     if not all(keys or [view.holder(end) in {None, grants.name.encode()}]):
-        raise ApplicationError(DENIED, f"{grants.name} has no right to {access} all keys of lease {end - OF_LEASE}")
+        raise OperationRefused(DENIED, f"{grants.name} has no right to {access} all keys of lease {end - OF_LEASE}")

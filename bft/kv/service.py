@@ -38,7 +38,7 @@ from bft.kv.types import (
     Target,
 )
 from bft.messagepack import pack, pack_strict, typed_reader, unpack_bounded
-from bft.service import ApplicationError, Context, Poll, ReadContext, ReadStore, StateMachine
+from bft.service import Context, OperationRefused, Poll, ReadContext, ReadStore, StateMachine
 
 HISTORY_REVISIONS: Final = 10_000
 HISTORY_BYTES: Final = 32 << 20
@@ -175,7 +175,7 @@ def _decode(operation: bytes) -> tuple[Any, ...]:
     try:
         decoded = _unpack_txn(operation) if is_transaction else _unpack_flat(operation)
     except ValueError as error:
-        raise ApplicationError("bad_operation", "not an operation of the key-value service") from error
+        raise OperationRefused("bad_operation", "not an operation of the key-value service") from error
     # How deep an array may be nested depends on whether msgpack has its C part: so no nested array gets further than
     # this, where both answer alike.  `True` and `1.0` equal the opcode 1.
     if (
@@ -184,7 +184,7 @@ def _decode(operation: bytes) -> tuple[Any, ...]:
         or type(decoded[0]) is not int
         or (tuple in map(type, decoded) and not is_transaction)
     ):
-        raise ApplicationError("bad_operation", "not an operation of the key-value service")
+        raise OperationRefused("bad_operation", "not an operation of the key-value service")
     return decoded
 
 
@@ -253,7 +253,7 @@ def _fitting(opcode: int, arguments: list[Any]) -> list[Any]:
                 break
         else:
             return arguments
-    raise ApplicationError("bad_operation", f"not what a {Opcode(opcode).name.lower()} of the key-value service takes")
+    raise OperationRefused("bad_operation", f"not what a {Opcode(opcode).name.lower()} of the key-value service takes")
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------
@@ -262,7 +262,7 @@ def _fitting(opcode: int, arguments: list[Any]) -> list[Any]:
 def _read(view: LiveView, opcode: int, arguments: list[Any]) -> Any:
     read = _READS.get(opcode)
     if read is None:
-        raise ApplicationError("bad_operation", "not an operation of the key-value service, or not one for here")
+        raise OperationRefused("bad_operation", "not an operation of the key-value service, or not one for here")
     return read(view, *_permitted(view, opcode, arguments))
 
 
@@ -292,7 +292,7 @@ def _range(view: LiveView, start: bytes, end: bytes | None, limit: int) -> tuple
 
 def _check_limit(limit: int) -> None:
     if not 1 <= limit <= RANGE_LIMIT_MAX:
-        raise ApplicationError("bad_operation", f"a limit is 1..{RANGE_LIMIT_MAX}, not {limit}")
+        raise OperationRefused("bad_operation", f"a limit is 1..{RANGE_LIMIT_MAX}, not {limit}")
 
 
 def _lease_status(view: LiveView, lease: int, start: bytes, limit: int) -> tuple[int, int, list[bytes], bytes | None]:
@@ -317,13 +317,13 @@ def _leases(view: LiveView, first: int, limit: int) -> tuple[list[int], int | No
 
 def _end_of_lease(lease: int) -> int:
     if not 1 <= lease <= LEASE_MAX:
-        raise ApplicationError("bad_operation", f"a lease is a number of 1..{LEASE_MAX}, not {lease}")
+        raise OperationRefused("bad_operation", f"a lease is a number of 1..{LEASE_MAX}, not {lease}")
     return OF_LEASE + lease
 
 
 def _events(view: LiveView, since: int, start: bytes, end: bytes | None, *previous: bool) -> tuple[Any, ...]:
     if since < 1 or len(start) > KEY_BYTES_MAX or (end is not None and len(end) > KEY_BYTES_MAX):
-        raise ApplicationError("bad_operation", "events are asked for since a revision above 0, of a range of keys")
+        raise OperationRefused("bad_operation", "events are asked for since a revision above 0, of a range of keys")
     compacted = view.extent.compacted
     if since <= compacted:
         return (compacted + 1,)
@@ -404,7 +404,7 @@ def _end(edit: Edit, argument: int | None) -> int | None:
 
 def _ttl(ttl_ns: int) -> int:
     if not 1 <= ttl_ns <= TTL_NS_MAX:
-        raise ApplicationError("bad_ttl", f"a ttl is 1..{TTL_NS_MAX} ns")
+        raise OperationRefused("bad_ttl", f"a ttl is 1..{TTL_NS_MAX} ns")
     return ttl_ns
 
 
@@ -424,7 +424,7 @@ def _lease_revoke(edit: Edit, lease: int) -> tuple[int, int, None]:
 
 def _compact(edit: Edit, revision: int) -> int:
     if not 1 <= revision <= edit.extent.last:
-        raise ApplicationError("bad_operation", f"the history can begin with revision 1 to {edit.extent.last}")
+        raise OperationRefused("bad_operation", f"the history can begin with revision 1 to {edit.extent.last}")
     edit.compact(revision)
     return edit.extent.compacted + 1
 
@@ -433,7 +433,7 @@ def _transaction(
     edit: Edit, compares: tuple[Any, ...], then: tuple[Any, ...], otherwise: tuple[Any, ...]
 ) -> tuple[bool, list[Any], int]:
     if len(compares) > TXN_COMPARES_MAX or max(len(then), len(otherwise)) > TXN_OPERATIONS_MAX:
-        raise ApplicationError(
+        raise OperationRefused(
             "bad_transaction",
             f"a transaction has at most {TXN_COMPARES_MAX} compares and {TXN_OPERATIONS_MAX} operations a branch",
         )
@@ -450,7 +450,7 @@ def _transaction(
         result = _TXN_READS[opcode](edit, *arguments) if write is None else write(edit, *arguments)
         room -= _size_of(opcode, result)
         if room < 0:
-            raise ApplicationError("result_too_large", f"a transaction reads at most {TXN_RESULT_BYTES_MAX} bytes")
+            raise OperationRefused("result_too_large", f"a transaction reads at most {TXN_RESULT_BYTES_MAX} bytes")
         results.append(result)
     return succeeded, results, edit.revision if len(edit.events) > changes else 0
 
@@ -466,7 +466,7 @@ def _condition(view: LiveView, compare: Any) -> tuple[Any, ...]:
         if target in _TARGETS and relation in _RELATIONS and type(operand) in operands:
             permit(view, Opcode.GET, [key])
             return compare
-    raise ApplicationError("bad_transaction", "a compare is a target, a relation, a key and what to compare with")
+    raise OperationRefused("bad_transaction", "a compare is a target, a relation, a key and what to compare with")
 
 
 def _part(view: LiveView, operation: object) -> tuple[int, list[Any]]:
@@ -474,7 +474,7 @@ def _part(view: LiveView, operation: object) -> tuple[int, list[Any]]:
         opcode, *arguments = operation
         if opcode in _TXN_WRITES or opcode in _TXN_READS:
             return opcode, _permitted(view, opcode, arguments)
-    raise ApplicationError("bad_transaction", "a transaction is made of puts, gets, deletes and ranges")
+    raise OperationRefused("bad_transaction", "a transaction is made of puts, gets, deletes and ranges")
 
 
 def _is_unchanged(edit: Edit, start: bytes, end: bytes | None, revision: int) -> bool:
@@ -498,7 +498,7 @@ def _compares(view: LiveView, target: int, relation: int, key: bytes, operand: A
     held: Any
     if target != Target.VALUE:
         if operand in view.lost_revisions and target != Target.VERSION and relation in _ORDERS:
-            raise ApplicationError(
+            raise OperationRefused(
                 "restored", f"revision {operand} is from before the cluster was restored from a backup: read anew"
             )
         held = 0 if stored is None else numbers_of(stored)[_NUMBERS[target]]

@@ -35,8 +35,8 @@ from bft.kv.types import KEY_BYTES_MAX, OF_LEASE, VALUE_BYTES_MAX, Entry, prefix
 from bft.service import (
     CLOCK_ERROR_NS,
     OPERATION_WORK_MAX,
-    ApplicationError,
     Context,
+    OperationRefused,
     ReadContext,
     ReadStore,
     ReadWriteStore,
@@ -136,9 +136,9 @@ def put_lasting(store: ReadWriteStore, revision: int, key: bytes, value: bytes) 
 
 def _check_bounds(key: bytes, value: bytes) -> None:
     if not 0 < len(key) <= KEY_BYTES_MAX:
-        raise ApplicationError("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes, not {len(key)}")
+        raise OperationRefused("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes, not {len(key)}")
     if len(value) > VALUE_BYTES_MAX:
-        raise ApplicationError("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes, not {len(value)}")
+        raise OperationRefused("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes, not {len(value)}")
 
 
 def _leases_of(store: ReadStore, name: bytes) -> int:
@@ -191,11 +191,11 @@ class LiveView:
             yield key[len(TABLE) :], None if self._is_over(stored) else stored
 
     def lease(self, end: int) -> tuple[int, int]:
-        """Return when a lease is over and its ttl.  Raises ApplicationError if there is none, or it is over."""
+        """Return when a lease is over and its ttl.  Raises OperationRefused if there is none, or it is over."""
         record = self._store.peek(_LEASES + _END.pack(end))
         expires_ns, ttl_ns = (0, 0) if record is None else _LEASE_RECORD.unpack_from(record)
         if expires_ns <= self.now_ns:
-            raise ApplicationError("no_lease", f"there is no lease {end - OF_LEASE}, or it is over")
+            raise OperationRefused("no_lease", f"there is no lease {end - OF_LEASE}, or it is over")
         return expires_ns, ttl_ns
 
     def holder(self, end: int) -> bytes | None:
@@ -296,7 +296,7 @@ class Edit(LiveView):
     # --- entries ------------------------------------------------------------------------------------------------------
 
     def put(self, key: bytes, value: bytes, end: int | None = None) -> None:
-        """Write a key, which lasts until `end`.  Raises ApplicationError if key or value are out of bounds."""
+        """Write a key, which lasts until `end`.  Raises OperationRefused if key or value are out of bounds."""
         _check_bounds(key, value)
         revision = create_revision = self._ctx.revision
         version = 1
@@ -345,23 +345,23 @@ class Edit(LiveView):
     # --- leases -------------------------------------------------------------------------------------------------------
 
     def grant(self, end: int, ttl_ns: int) -> None:
-        """Begin a lease.  Raises ApplicationError if there is one, also if it is over and some of its keys are left.
+        """Begin a lease.  Raises OperationRefused if there is one, also if it is over and some of its keys are left.
 
         Likewise if clients of this name have as many as they may: a lease is under no key, so no quota counts it.
         """
         if self._writable.peek(_LEASES + _END.pack(end)) is not None:
-            raise ApplicationError("lease_exists", f"there is a lease {end - OF_LEASE}, or a few of its keys are left")
+            raise OperationRefused("lease_exists", f"there is a lease {end - OF_LEASE}, or a few of its keys are left")
         name = self._ctx.client_name
         holder = name.encode()
         held = _leases_of(self._writable, holder)
         if held >= self._leases_max:
             text = f"{name} has {held} leases, and may have {self._leases_max}: revoke some"
-            raise ApplicationError("too_many_leases", text)
+            raise OperationRefused("too_many_leases", text)
         self._count_leases(holder, held + 1)
         self._begin_lease(end, self.after(ttl_ns), ttl_ns, holder)
 
     def keep_alive(self, end: int) -> int:
-        """Begin the ttl of a lease anew and return it.  Raises ApplicationError if there is none, or it is over."""
+        """Begin the ttl of a lease anew and return it.  Raises OperationRefused if there is none, or it is over."""
         expires_ns, ttl_ns = self.lease(end)
         holder = self.holder(end) or b""
         self._end_lease(end, expires_ns)
@@ -369,7 +369,7 @@ class Edit(LiveView):
         return ttl_ns
 
     def revoke(self, end: int) -> int:
-        """End a lease and remove its keys; return how many.  Raises ApplicationError if there is none, or it is over.
+        """End a lease and remove its keys; return how many.  Raises OperationRefused if there is none, or it is over.
 
         If they are very many, the others follow with the next operations, as if they had expired.
         """
@@ -457,9 +457,9 @@ class Edit(LiveView):
         return removed
 
     def _note(self, key: bytes, entry: bytes, previous: bytes | None) -> None:
-        """Add an event.  Raises ApplicationError if those of this operation would not fit in one answer."""
+        """Add an event.  Raises OperationRefused if those of this operation would not fit in one answer."""
         self._event_bytes += len(key) + len(entry) + EVENT_OVERHEAD_BYTES
         if self._event_bytes > REVISION_BYTES_MAX or len(self.events) == REVISION_EVENTS_MAX:
-            raise ApplicationError("too_much_work", "one operation changes too much: divide it")
+            raise OperationRefused("too_much_work", "one operation changes too much: divide it")
         self._replaced_bytes += 0 if previous is None else len(previous) + EVENT_OVERHEAD_BYTES
         self.events.append((self._ctx.revision, key, entry, previous))

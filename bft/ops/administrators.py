@@ -12,7 +12,7 @@ from bft.errors import ConfigurationError
 from bft.governance.administrators import Administrators, encode_admission
 from bft.ops.approvals import COMMAND_VALID_NS
 from bft.ops.certificates import CertificateRegistry
-from bft.service import ApplicationError
+from bft.service import OperationRefused
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role
 
@@ -48,7 +48,7 @@ def plan_appointment(directory: Path, names: Sequence[str], threshold: int | Non
         )
         try:
             Administrators().changed(command)
-        except ApplicationError as error:
+        except OperationRefused as error:
             raise ConfigurationError(error.message) from error
     kept = {(found.subject_identity, found.public_key) for found in staying.values()}
     keys = {(name, found.public_key) for name, found in deciding.items()}

@@ -11,7 +11,7 @@ from bft.messagepack import unpack
 from bft.ops.escaping import plain
 from bft.proofs.epochs import ReplicaChange
 from bft.protocol.messages import RequestKind
-from bft.service import ApplicationError
+from bft.service import OperationRefused
 from bft.service.grants import described
 from bft.service.results import Error, decode_result
 from bft_crypto.ca_commands import COMMAND_SIZE
@@ -116,7 +116,7 @@ def changes(proposal: PendingCommand, now: Administrators) -> list[str]:
         return []
     try:
         after = now.changed(proposal.command)
-    except ApplicationError:
+    except OperationRefused:
         return []
     found = [f"it takes {after.threshold} and not {now.threshold}"] if after.threshold != now.threshold else []
     found += [f"{name} decides no more" for name in now.deciding if name not in after.deciding]

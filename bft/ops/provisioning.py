@@ -19,7 +19,7 @@ from bft.governance.administrators import CA_DECIDES, Administrators
 from bft.governance.versions import FIRST, NEWEST, Versions
 from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, CLUSTER_FILE, replica_directory
 from bft.protocol.parameters import ORIGIN, Parameters
-from bft.service import ApplicationError
+from bft.service import OperationRefused
 from bft.service.loader import KEY_VALUE, ServiceNotFound, load_service, parts_of
 from bft.service.state_machine import STORE_BYTES_MAX
 from bft.state.system_records import SystemRecord
@@ -221,7 +221,7 @@ def check(plan: Plan) -> None:
     if plan.administrators or plan.threshold:
         try:
             Administrators.of(plan.threshold, {name: sha256(name.encode()) for name in plan.administrators})
-        except ApplicationError as error:
+        except OperationRefused as error:
             raise ConfigurationError(f"--admins: {error.message}") from error
 
 

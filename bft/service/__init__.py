@@ -1,7 +1,7 @@
 """Everything that the author of a replicated service imports; `bft.testing` has the tools for the tests."""
 
 from bft.protocol.parameters import CLOCK_ERROR_NS
-from bft.service.errors import ApplicationError
+from bft.service.errors import OperationRefused
 from bft.service.grants import DENIED, Access, Grants
 from bft.service.state_machine import (
     OPERATION_WORK_MAX,
@@ -18,9 +18,9 @@ __all__ = [
     "DENIED",
     "OPERATION_WORK_MAX",
     "Access",
-    "ApplicationError",
     "Context",
     "Grants",
+    "OperationRefused",
     "Poll",
     "ReadContext",
     "ReadStore",

@@ -6,7 +6,7 @@ CODE_LENGTH_MAX: Final = 32
 MESSAGE_LENGTH_MAX: Final = 256
 
 
-class ApplicationError(Exception):
+class OperationRefused(Exception):
     """A service raises this to refuse an operation: its writes are rolled back, the client gets `code` and `message`.
 
     `code` is 1..32 printable ASCII characters; a message beyond 256 characters is cut.

@@ -37,7 +37,7 @@ def encode_all_ok(values: list[bytes]) -> list[bytes]:
 
 
 def encode_error(code: str, message: str) -> bytes:
-    """Return the result of a refused operation; limits on both as for `ApplicationError`."""
+    """Return the result of a refused operation; limits on both as for `OperationRefused`."""
     return _ERROR + pack_strict([code, message])
 
 

@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from bft.service.errors import ApplicationError
+from bft.service.errors import OperationRefused
 from bft.service.grants import Grants
 
 NO_QUERIES: Final = "no_queries"
@@ -20,7 +20,7 @@ class ReadStore(Protocol):
     """Ordered byte keys, read-only.
 
     Each call is counted as work, and so are the bytes that it returns.  An operation or query that does too much gets
-    ApplicationError `too_much_work` from the store, at every replica at the same call.  See docs/own-services.md.
+    OperationRefused `too_much_work` from the store, at every replica at the same call.  See docs/own-services.md.
     """
 
     def get(self, key: bytes) -> bytes | None: ...
@@ -66,14 +66,14 @@ class _Asked:
     version: int  # of the service's rules, in force at every replica: see `StateMachine.version`
 
     def require(self, role: str) -> None:
-        """Refuse the operation unless the client has this role, by ApplicationError `permission_denied`.
+        """Refuse the operation unless the client has this role, by OperationRefused `permission_denied`.
 
         While rights are off nobody has a role, so that a forgotten `bft rights enable` opens nothing.
         """
         if self.grants is None:
-            raise ApplicationError("permission_denied", f"this takes the role {role}, and access control is disabled")
+            raise OperationRefused("permission_denied", f"this takes the role {role}, and access control is disabled")
         if not self.grants.holds(role):
-            raise ApplicationError("permission_denied", f"{self.client_name} does not have the role {role}")
+            raise OperationRefused("permission_denied", f"{self.client_name} does not have the role {role}")
 
 
 class Context(_Asked):
@@ -166,7 +166,7 @@ class StateMachine(ABC):
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         """Execute one ordered operation and return its result, at most 2 MiB.
 
-        A client may send any bytes as `operation`: treat them as hostile.  Raise `ApplicationError` to refuse it.  Any
+        A client may send any bytes as `operation`: treat them as hostile.  Raise `OperationRefused` to refuse it.  Any
         other exception is a bug of the service: it rolls back as well, the client gets `internal`, the replica logs it.
         `MemoryError` and `RecursionError` depend on the host, not on the operation, and stop the replica.
         """
@@ -189,7 +189,7 @@ class StateMachine(ABC):
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         """Answer a read without ordering it; nothing can be written."""
-        raise ApplicationError(NO_QUERIES, "this service answers no queries")
+        raise OperationRefused(NO_QUERIES, "this service answers no queries")
 
     def poll(self, ctx: ReadContext, operation: bytes) -> Poll:
         """Answer a read of a client that is willing to wait for news.

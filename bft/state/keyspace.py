@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from sortedcontainers import SortedList
 
-from bft.service import ApplicationError, ReadStore
+from bft.service import OperationRefused, ReadStore
 from bft.state.quotas import Excess, Limits, Quotas, Usage
 
 KEY_BYTES_MAX: Final = 4096
@@ -32,7 +32,7 @@ class KeySpace:
     have wrong, and whether it has them: writes only note the key, and a range brings the index up to date.
 
     `work` is what the current operation or query has cost so far.  It depends on the calls and on the content alone, so
-    it is the same at every replica.  Every call that takes it past `work_max` raises ApplicationError.
+    it is the same at every replica.  Every call that takes it past `work_max` raises OperationRefused.
 
     `size` is the content's, in bytes, without the keys that begin with one of `uncounted`.
 
@@ -105,15 +105,15 @@ class KeySpace:
         """See `ReadStore.charge`."""
         self.work += work
         if self.work > self._work_max:
-            raise ApplicationError("too_much_work", "one operation reads or writes too much: divide it")
+            raise OperationRefused("too_much_work", "one operation reads or writes too much: divide it")
 
     # --- writes of an operation -------------------------------------------------------------------------------------
 
     def put(self, key: bytes, value: bytes) -> None:
         if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
-            raise ApplicationError("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes")
+            raise OperationRefused("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes")
         if type(value) is not bytes or (size := len(value)) > VALUE_BYTES_MAX:
-            raise ApplicationError("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes")
+            raise OperationRefused("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes")
         undo = self._undo
         if undo is None:
             raise RuntimeError("the store is written during `apply` only")

@@ -7,7 +7,7 @@ from typing import Final
 from bft import errors
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.access_control import encode_access_command
-from bft.service import ApplicationError, Context, ReadContext, StateMachine
+from bft.service import Context, OperationRefused, ReadContext, StateMachine
 from bft.service.grants import ROOT
 from bft.service.results import Ok, decode_result
 
@@ -43,7 +43,7 @@ class ServiceHarness:
     def call(self, operation: bytes, *, client: str = "alice") -> bytes:
         """The result of an ordered operation.
 
-        Raises ApplicationError as a client gets it; of the error `internal` the service's own exception is the cause.
+        Raises OperationRefused as a client gets it; of the error `internal` the service's own exception is the cause.
         """
         self._seq += 1
         self.time_ns += 1
@@ -65,13 +65,13 @@ class ServiceHarness:
         result = decode_result(encoded)
         if isinstance(result, Ok):
             return result.value
-        if bug is None or isinstance(bug, ApplicationError):
+        if bug is None or isinstance(bug, OperationRefused):
             text = result.message
         elif isinstance(bug, errors.ApplicationError):
-            text = "bft.ApplicationError is what clients get: to refuse, raise bft.service.ApplicationError"
+            text = "bft.ApplicationError is what clients get: to refuse, raise bft.service.OperationRefused"
         else:
             text = type(bug).__name__
-        raise ApplicationError(result.code, text) from bug
+        raise OperationRefused(result.code, text) from bug
 
 
 def grant(state: ReplicatedState, client: str, role: str) -> None:

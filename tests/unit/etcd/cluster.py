@@ -10,7 +10,7 @@ from bft import kv
 from bft.client import Change, Read, Result
 from bft.errors import ApplicationError, Compacted
 from bft.etcd.gateway import Gateway
-from bft.service import ApplicationError as Refusal
+from bft.service import OperationRefused
 from bft.testing import ServiceHarness
 
 
@@ -30,7 +30,7 @@ class DeskCluster:
         self.operations.append(operation)
         try:
             value = self.desk.call(operation)
-        except Refusal as error:
+        except OperationRefused as error:
             raise ApplicationError(error.code, error.message) from error
         self.tell()
         return Result(value, self._seq)

@@ -8,14 +8,14 @@ from bank import CENTRAL_BANK, Bank
 from counter import Counter
 from locks import Guarded, Locks
 
-from bft.service import ApplicationError
+from bft.service import OperationRefused
 from bft.testing import ServiceHarness, check_determinism
 from bft.testing.harness import SECOND
 
 
 def refusal(desk: ServiceHarness, operation: bytes, *, client: str = "alice") -> str:
     """The code of the error that the operation gets."""
-    with pytest.raises(ApplicationError) as caught:
+    with pytest.raises(OperationRefused) as caught:
         desk.call(operation, client=client)
     return caught.value.code
 
@@ -47,7 +47,7 @@ def test_transfers_conserve_the_total_whatever_is_asked(bank: ServiceHarness, se
     for _ in range(200):
         giver, taker = chance.choice("abx"), chance.choice("abx")
         amount = chance.choice(["1", "30", "99", "100", "-5", "0", "1e3", "x", "9" * 30])
-        with suppress(ApplicationError):
+        with suppress(OperationRefused):
             bank.call(f"transfer {giver} {taker} {amount}".encode(), client=chance.choice(["alice", "bob", "mallory"]))
         assert bank.call(b"total") == b"100"
 

@@ -12,7 +12,7 @@ import pytest
 
 from bft.execution.replicated_state import RESULT_BYTES_MAX, ReplicatedState
 from bft.kv import KeyValue, encode_put
-from bft.service import ApplicationError, Context, ReadContext, StateMachine
+from bft.service import Context, OperationRefused, ReadContext, StateMachine
 from bft.service.results import Error, Ok, decode_result, encode_error, encode_ok
 from bft.state.keyspace import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from bft.state.store import application_key
@@ -148,14 +148,14 @@ def test_bytes_that_are_no_result_do_not_decode(encoded):
 
 def test_an_application_error_reaches_the_client(bench):
     def refuse(ctx):
-        raise ApplicationError("broke", "no money")
+        raise OperationRefused("broke", "no money")
 
     assert bench.run(refuse) == Error("broke", "no money")
 
 
 def test_a_message_that_has_no_utf8_form_still_reaches_the_client(bench):
     def refuse(ctx):
-        raise ApplicationError("odd", "\ud800" * 300)
+        raise OperationRefused("odd", "\ud800" * 300)
 
     result = bench.run(refuse)
     assert isinstance(result, Error)
@@ -165,7 +165,7 @@ def test_a_message_that_has_no_utf8_form_still_reaches_the_client(bench):
 @pytest.mark.parametrize("code", ["", "é", "a\nb", "x" * 33])
 def test_an_error_code_is_short_printable_ascii(code):
     with pytest.raises(ValueError, match="error code"):
-        ApplicationError(code)
+        OperationRefused(code)
 
 
 def test_a_bug_of_the_service_is_told_to_the_replica_and_leaves_no_word_of_python_in_the_state(bench):
@@ -221,7 +221,7 @@ def test_a_result_that_is_too_large_rolls_back(bench):
     assert bench.ask(lambda ctx: b"%d" % (ctx.store.get(b"k") is None)) == Ok(b"1")
 
 
-@pytest.mark.parametrize("error", [ApplicationError("no"), ZeroDivisionError()])
+@pytest.mark.parametrize("error", [OperationRefused("no"), ZeroDivisionError()])
 def test_a_raising_operation_leaves_every_value_as_it_was(bench, error):
     for i in range(20):
         bench.put(b"key-%d" % i, b"old")
@@ -320,7 +320,7 @@ def test_a_range_within_an_operation_that_fails_leaves_no_trace(bench):
         ctx.store.delete(b"a")
         ctx.store.put(b"c", b"2")
         list(ctx.store.range())
-        raise ApplicationError("no")
+        raise OperationRefused("no")
 
     bench.run(fail)
     bench.put(b"c", b"3")

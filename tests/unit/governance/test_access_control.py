@@ -43,7 +43,7 @@ from bft.kv.types import OF_LEASE
 from bft.node.identity import CertificateAdmission
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.service import ApplicationError, Context, StateMachine
+from bft.service import Context, OperationRefused, StateMachine
 from bft.service.results import Error, Ok, decode_result
 from bft.sim.symbolic import ClientSigner, Registry
 from bft_crypto.ca import CertificateAuthority
@@ -448,7 +448,7 @@ def test_the_record_depends_on_the_content_and_not_on_the_order_of_changes(fresh
     for orders in (ORDERS, (*reversed(ORDERS[:2]), *ORDERS, *ORDERS[:2])):
         rights = AccessControl()
         for order in orders:
-            with suppress(ApplicationError):
+            with suppress(OperationRefused):
                 _, rights = rights.execute(encode_access_command(*order), name="admin", is_administrator=True)
         records.append(rights.record)
     assert records[0] == records[1]

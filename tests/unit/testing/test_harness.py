@@ -5,7 +5,7 @@ import doctest
 import pytest
 
 import bft
-from bft.service import ApplicationError, Context, ReadContext, StateMachine
+from bft.service import Context, OperationRefused, ReadContext, StateMachine
 from bft.testing import ServiceHarness
 from bft.testing import harness as desk
 
@@ -16,7 +16,7 @@ class Halves(StateMachine):
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         ctx.store.put(b"last", operation)
         if int(operation) % 2:
-            raise ApplicationError("odd", "no half")
+            raise OperationRefused("odd", "no half")
         return b"%d" % (int(operation) // 2)
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
@@ -32,24 +32,24 @@ def test_the_example_in_the_docstring_does_what_it_says():
 def test_a_refusal_comes_as_to_a_client_and_undoes_what_was_written():
     table = ServiceHarness(Halves())
     assert table.call(b"8") == b"4"
-    with pytest.raises(ApplicationError, match="odd: no half"):
+    with pytest.raises(OperationRefused, match="odd: no half"):
         table.call(b"7")
     assert table.query(b"last") == b"8"
 
 
 def test_a_bug_of_the_service_is_the_cause_of_the_internal_error():
-    with pytest.raises(ApplicationError, match="internal: ValueError") as caught:
+    with pytest.raises(OperationRefused, match="internal: ValueError") as caught:
         ServiceHarness(Halves()).call(b"seven")
     assert "seven" in str(caught.value.__cause__)
 
 
 def test_an_earlier_bug_is_not_the_cause_of_a_later_error():
     table = ServiceHarness(Halves())
-    with pytest.raises(ApplicationError):
+    with pytest.raises(OperationRefused):
         table.call(b"seven")
-    with pytest.raises(ApplicationError) as caught:
+    with pytest.raises(OperationRefused) as caught:
         table.call(b"7")
-    assert isinstance(caught.value.__cause__, ApplicationError)
+    assert isinstance(caught.value.__cause__, OperationRefused)
 
 
 class Mistaken(StateMachine):
@@ -58,7 +58,7 @@ class Mistaken(StateMachine):
 
 
 def test_a_service_that_raises_the_clients_error_is_told_which_one_to_raise():
-    with pytest.raises(ApplicationError, match=r"internal: .* raise bft\.service\.ApplicationError"):
+    with pytest.raises(OperationRefused, match=r"internal: .* raise bft\.service\.OperationRefused"):
         ServiceHarness(Mistaken()).call(b"7")
 
 
@@ -72,5 +72,5 @@ def test_a_role_opens_what_a_service_protects_by_it():
     desk = ServiceHarness(Vault())
     desk.grant("alice", "teller")
     assert desk.call(b"open", client="alice") == b"open"
-    with pytest.raises(ApplicationError, match="bob does not have the role teller"):
+    with pytest.raises(OperationRefused, match="bob does not have the role teller"):
         desk.call(b"open", client="bob")

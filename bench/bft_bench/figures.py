@@ -15,8 +15,8 @@ _PERCENTILES: Final = (50.0, 90.0, 99.0, 99.9)
 # Counters of a replica that are reported for each operation, with their places in `/status`.
 _COUNTERS: Final = {
     "batches": ("executed_batches",),
-    "log_syncs": ("log", "syncs"),
-    "log_bytes": ("log", "bytes"),
+    "log_syncs": ("wal", "syncs"),
+    "log_bytes": ("wal", "bytes"),
     "signatures_made": ("signatures", "made"),
     "signatures_verified": ("signatures", "verified"),
     "bytes_to_peers": ("traffic", "peer", "sent"),

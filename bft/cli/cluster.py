@@ -285,7 +285,7 @@ def _cells(row: dict[str, Any], primary: int | None) -> list[str]:
     numbers = [shown(row[key]) for key in ("view", "last_executed", "stable_checkpoint")]
     if not row["reachable"]:
         note = "no answer"  # the line below the table says why
-    elif row["silence"]:
+    elif row["recovery_state"]:
         note = "rejoining"
     elif not row["active"]:
         note = "view change"

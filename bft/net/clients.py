@@ -12,7 +12,7 @@ from bft.governance.administrators import CA_DECIDES, Administrators
 from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Connection, ConnectionRefused, ConnectionSettings
 from bft.net.inbox import Inbox, Sender
 from bft.net.listener import Listener
-from bft.net.notices import Notices
+from bft.net.warning_log import WarningLog
 from bft.protocol.messages import Refusal
 from bft_crypto.certificates import Certificate, Role
 
@@ -24,7 +24,7 @@ OUTBOUND_BYTES_MAX: Final = 8 << 20  # of one connection, when there are few con
 OUTBOUND_ALL_BYTES_MAX: Final = 32 << 20
 _LARGE_BYTES: Final = 4096
 _SENDING_NS: Final = 5  # a byte, to encrypt and to copy, which happens later
-_EVICTED: Final = "all places are taken, and this client had most of them"
+_EVICTED: Final = "evicted: the connection limit is reached, and this client had the most connections"
 _REVOKED: Final = {  # why a certificate is refused, and what its holder is told
     reason: encode_frame(Refusal(0, 0, reason)) for reason in (Rejection.REVOKED, Rejection.NOT_ADMITTED)
 }
@@ -57,21 +57,23 @@ class ClientPort:
         server_context: ssl.SSLContext,
         settings: ConnectionSettings,
         inbox: Inbox,
-        notices: Notices,
+        warning_log: WarningLog,
         on_closed: Callable[[Connection], None],
     ) -> None:
         self.traffic: Final = settings.traffic
         self._settings = settings
         self._outbound_bytes_max: Final = settings.waiting_bytes_max
         self._inbox = inbox
-        self._notices = notices
+        self._warning_log = warning_log
         self._on_closed = on_closed  # of an admitted connection
         self._clients: dict[bytes, _Client] = {}
         self._connections = 0
         self._unflushed: dict[Connection, None] = {}
         self._revoked: frozenset[int] = frozenset()
         self._administrators = CA_DECIDES
-        self.listener: Final = Listener("client", listen, server_context, lambda: Connection(self, settings), notices)
+        self.listener: Final = Listener(
+            "client", listen, server_context, lambda: Connection(self, settings), warning_log
+        )
         self.closed_for_cause = 0  # connections that sent what no client of this version sends
 
     def __len__(self) -> int:
@@ -170,30 +172,30 @@ class ClientPort:
         if subject.role not in (Role.CLIENT, Role.ADMIN):
             raise ConnectionRefused(f"{subject.role} {subject.name} is no client: this is the clients' port")
         if reason := self._refusal(connection.certificate):
-            raise ConnectionRefused(f"{subject.role} {subject.name}: {reason}", last_words=_REVOKED[reason])
+            raise ConnectionRefused(f"{subject.role} {subject.name}: {reason}", final_frame=_REVOKED[reason])
         known = self._clients.get(connection.certificate.public_key.raw)
         held = 0 if known is None else len(known.connections)
         if held >= CONNECTIONS_PER_CLIENT_MAX:
             raise ConnectionRefused(
                 f"{subject.role} {subject.name} has {CONNECTIONS_PER_CLIENT_MAX} connections already",
-                last_words=_TELL_CLIENT_FULL,
+                final_frame=_TELL_CLIENT_FULL,
             )
         if self._connections >= CONNECTIONS_MAX:
-            self._make_room(subject.name)
+            self._make_capacity(subject.name)
         self._count(1)
         key = connection.certificate.public_key.raw
         client = self._clients.setdefault(key, known or _Client(key, subject.name))
         client.connections.append(connection)
 
-    def _make_room(self, name: str) -> None:
+    def _make_capacity(self, name: str) -> None:
         """All places are taken: let the name with most connections give one up, or raise ConnectionRefused."""
         held: Counter[str] = Counter()
         for client in self._clients.values():
             held[client.name] += len(client.connections)
-        greediest, most = held.most_common(1)[0]
+        top_holder, most = held.most_common(1)[0]
         if most <= held[name] + 1:
-            raise ConnectionRefused(f"there are {CONNECTIONS_MAX} connections already", last_words=_TELL_ALL_FULL)
-        next(client for client in self._clients.values() if client.name == greediest).connections[0].abort(_EVICTED)
+            raise ConnectionRefused(f"there are {CONNECTIONS_MAX} connections already", final_frame=_TELL_ALL_FULL)
+        next(client for client in self._clients.values() if client.name == top_holder).connections[0].abort(_EVICTED)
 
     def opened(self, connection: Connection) -> None:
         pass
@@ -215,7 +217,9 @@ class ClientPort:
             del self._clients[key]
         if reason:
             self.closed_for_cause += reason not in (_EVICTED, *_REVOKED)
-            self._notices.warn(f"client {client.name}", "client connection closed", client=client.name, reason=reason)
+            self._warning_log.warn(
+                f"client {client.name}", "client connection closed", client=client.name, reason=reason
+            )
 
     def _count(self, connections: int) -> None:
         """Count connections, and share the memory for unread answers equally among them."""

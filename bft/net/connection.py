@@ -27,12 +27,12 @@ _WRITE_HIGH_BYTES: Final = 1 << 20  # more than this unsent: what follows waits,
 class ConnectionRefused(Exception):
     """The other end may not have this connection; `args[0]` says why, in one line.
 
-    `last_words` is a frame that tells the other end, after our HELLO.
+    `final_frame` is a frame that tells the other end, after our HELLO.
     """
 
-    def __init__(self, reason: str, *, last_words: bytes = b"") -> None:
+    def __init__(self, reason: str, *, final_frame: bytes = b"") -> None:
         super().__init__(reason)
-        self.last_words = last_words
+        self.final_frame = final_frame
 
 
 class ConnectionHandler(Protocol):
@@ -162,9 +162,9 @@ class Connection(asyncio.Protocol):
         if self._waiting_bytes > self._settings.waiting_bytes_max:
             self.flush()
         while self._waiting_bytes > self._settings.waiting_bytes_max and len(self._waiting) > 1:
-            given_up = self._waiting.popleft()
-            self._waiting_bytes -= len(given_up)
-            self._in_transit.dropped(given_up)
+            evicted = self._waiting.popleft()
+            self._waiting_bytes -= len(evicted)
+            self._in_transit.dropped(evicted)
             self.dropped += 1
 
     def flush(self) -> None:
@@ -234,10 +234,10 @@ class Connection(asyncio.Protocol):
                 raise ConnectionRefused(f"certificate of cluster {subject.cluster}")
             self._handler.admit(self)
         except (ConnectionRefused, InvalidCertificate) as error:
-            last_words = error.last_words if isinstance(error, ConnectionRefused) else b""
-            if last_words:
-                self._transport.write(self._settings.hello + last_words)
-            if last_words or self._follow is not None or not self._settings.domain.epoch:
+            final_frame = error.final_frame if isinstance(error, ConnectionRefused) else b""
+            if final_frame:
+                self._transport.write(self._settings.hello + final_frame)
+            if final_frame or self._follow is not None or not self._settings.domain.epoch:
                 self.close(str(error))
                 return
             self._refusal = str(error)
@@ -267,7 +267,7 @@ class Connection(asyncio.Protocol):
                 self._open(*frames.pop(0))
             if self._is_behind:
                 if frames:
-                    self._be_led(*frames[0])
+                    self._follow_epoch_proofs(*frames[0])
                 return
         except (InvalidMessage, ConnectionRefused) as error:
             self.close(str(error))
@@ -312,7 +312,7 @@ class Connection(asyncio.Protocol):
             raise ConnectionRefused(self._refusal)
         if (hello.cluster, hello.epoch) != (domain.cluster, domain.epoch):
             raise ConnectionRefused(
-                f"it is in epoch {hello.epoch} of cluster {hello.cluster}, we are in epoch {domain.epoch} of "
+                f"the peer is in epoch {hello.epoch} of cluster {hello.cluster}, this end in epoch {domain.epoch} of "
                 f"{domain.cluster}"
             )
         if (hello.role, hello.name) != (subject.role, subject.name):
@@ -326,9 +326,9 @@ class Connection(asyncio.Protocol):
             self.begun.set_result(None)
         self._handler.opened(self)
 
-    def _be_led(self, frame_type: int, body: bytes) -> None:
+    def _follow_epoch_proofs(self, frame_type: int, body: bytes) -> None:
         """Follow the proofs to the other end's epoch, where this connection has no place."""
         if frame_type != MessageType.EPOCH_PROOFS or self._follow is None:
-            raise ConnectionRefused("it is in a later epoch and shows no way there")
+            raise ConnectionRefused("the peer is in a later epoch and sent no epoch-change proof")
         self._follow(decode_body(frame_type, body, self._settings.limits).unverified.proofs)
-        raise ConnectionRefused("it is in a later epoch, and shows the way there")
+        raise ConnectionRefused("the peer is in a later epoch and sent epoch-change proofs")

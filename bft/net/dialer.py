@@ -13,12 +13,12 @@ import structlog
 
 from bft.config import Address
 from bft.net.connection import Connection
-from bft.net.notices import Notices
 from bft.net.tcp import dial, explain, keep_alive
+from bft.net.warning_log import WarningLog
 
-PAUSE_MIN_S: Final = 0.05
-PAUSE_MAX_S: Final = 1.0
-_WORTH_SAYING_S: Final = 0.4  # shorter pauses are not logged: a peer that restarts is no news
+BACKOFF_MIN_S: Final = 0.05
+BACKOFF_MAX_S: Final = 1.0
+_BACKOFF_LOGGED_S: Final = 0.4  # shorter pauses are not logged: a peer that restarts is no news
 _log = structlog.get_logger()
 
 
@@ -30,27 +30,27 @@ class Dialer:
         peer: int,
         address: Address,
         context: ssl.SSLContext,
-        make_epoch_proof: Callable[[], Connection],
-        notices: Notices,
+        make_connection: Callable[[], Connection],
+        warning_log: WarningLog,
     ) -> None:
         self.peer: Final = peer
         self._address = address
         self._context = context
-        self._make_connection = make_epoch_proof
-        self._notices = notices
-        self._pause_s = PAUSE_MIN_S
+        self._make_connection = make_connection
+        self._warning_log = warning_log
+        self._backoff_s = BACKOFF_MIN_S
         self._opened_at = math.inf  # the latest connection
         self._hurry = asyncio.Event()
         self._dropped_before = 0  # on connections that are gone
         self.connection: Connection | None = None
-        self.trouble = "not connected yet"  # empty while connected
+        self.last_error = "not connected yet"  # empty while connected
 
     def opened(self, connection: Connection) -> None:
         """The connection is ready for frames."""
         self.connection = connection
-        self.trouble = ""
+        self.last_error = ""
         self._opened_at = time.monotonic()
-        self._notices.settle(f"peer {self.peer}")
+        self._warning_log.resolve(f"peer {self.peer}")
         _log.info("connected", peer=self.peer, address=str(self._address))
 
     @property
@@ -65,25 +65,25 @@ class Dialer:
     async def run(self) -> None:
         """Dial until cancelled."""
         while True:
-            self.trouble = await self._dial_once()
-            if time.monotonic() - self._opened_at > PAUSE_MAX_S:  # a peer that hangs up at once waits longer
-                self._pause_s = PAUSE_MIN_S
+            self.last_error = await self._dial_once()
+            if time.monotonic() - self._opened_at > BACKOFF_MAX_S:  # a peer that hangs up at once waits longer
+                self._backoff_s = BACKOFF_MIN_S
             self._opened_at = math.inf
-            if self._pause_s >= _WORTH_SAYING_S:
-                self._notices.warn(
+            if self._backoff_s >= _BACKOFF_LOGGED_S:
+                self._warning_log.warn(
                     f"peer {self.peer}",
                     "not connected",
                     peer=self.peer,
                     address=str(self._address),
-                    reason=self.trouble,
+                    reason=self.last_error,
                 )
             self._hurry.clear()
             with suppress(TimeoutError):
                 # Jitter spreads the load of many; it hides nothing.  Not wait_for, which in Python 3.11 loses a
                 # cancellation that comes together with the event.
-                async with asyncio.timeout(self._pause_s * random.uniform(0.5, 1.0)):  # noqa: S311
+                async with asyncio.timeout(self._backoff_s * random.uniform(0.5, 1.0)):  # noqa: S311
                     await self._hurry.wait()
-            self._pause_s = min(self._pause_s * 2, PAUSE_MAX_S)
+            self._backoff_s = min(self._backoff_s * 2, BACKOFF_MAX_S)
 
     async def _dial_once(self) -> str:
         """Dial, and wait until the connection ends; returns why it did."""

@@ -80,7 +80,7 @@ class Sender:
         self.throttled_until_ns = 0  # monotonic; the further in the past, the more it may take at once
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return len(self.frames) <= self.items_max // 2 and self.waiting_bytes <= self.bytes_max // 2
 
     def charge(self, took_ns: int, *, size: int, senders: int) -> None:
@@ -102,7 +102,7 @@ class Inbox:
         self.took_out_ns = 0  # when the latest frame was taken out, monotonic
 
     def __len__(self) -> int:
-        return sum(len(source.frames) for circle in (self._replicas, self._clients) for source in circle)
+        return sum(len(source.frames) for ring in (self._replicas, self._clients) for source in ring)
 
     def __bool__(self) -> bool:
         """Whether a sender may be served now."""
@@ -118,7 +118,7 @@ class Inbox:
         if not self.has_frames():
             return None
         until_ns = min(
-            [self._throttled_until_ns(source) for circle in (self._clients, self._replicas) for source in circle]
+            [self._throttled_until_ns(source) for ring in (self._clients, self._replicas) for source in ring]
         )
         return max(0, until_ns - time.monotonic_ns())
 
@@ -166,22 +166,22 @@ class Inbox:
         of_clients = self._serve(self._clients, times * from_clients, turns_ns=times * CLIENT_TURNS_NS)
         return chain(of_replicas, of_clients)
 
-    def _serve(self, circle: deque[Sender], limit: int, *, turns_ns: int) -> Iterator[Frame]:
-        if not circle:
+    def _serve(self, ring: deque[Sender], limit: int, *, turns_ns: int) -> Iterator[Frame]:
+        if not ring:
             return
         left_ns: dict[Sender, int] = {}  # of its turns
         self.took_out_ns = time.monotonic_ns()
         try:
-            while circle and limit:
+            while ring and limit:
                 limit -= 1
-                source = self._next(circle, left_ns, self.took_out_ns)
+                source = self._next(ring, left_ns, self.took_out_ns)
                 if source is None:
                     return
-                circle.remove(source)
+                ring.remove(source)
                 frame = source.frames.popleft()
                 source.waiting_bytes -= len(frame.body)
                 if source.frames:
-                    circle.append(source)
+                    ring.append(source)
                 _resume(source)
                 try:
                     yield frame
@@ -193,16 +193,16 @@ class Inbox:
                         source.demanded_ns += took_ns
                         source.demanded_bytes += len(frame.body)
         finally:
-            if circle is self._clients:
-                for source, throttle_ns in left_ns.items():
-                    self._shares.charge(source.name, turns_ns - throttle_ns, now_ns=self.took_out_ns)
+            if ring is self._clients:
+                for source, unused_ns in left_ns.items():
+                    self._shares.charge(source.name, turns_ns - unused_ns, now_ns=self.took_out_ns)
 
-    def _next(self, circle: deque[Sender], left_ns: dict[Sender, int], now_ns: int) -> Sender | None:
+    def _next(self, ring: deque[Sender], left_ns: dict[Sender, int], now_ns: int) -> Sender | None:
         """The first that neither rests nor has had its turns.
 
         A source that is served once takes all its turns: a round for each of its frames would cost more than they do.
         """
-        for source in circle:
+        for source in ring:
             if left_ns[source] > 0 if source in left_ns else self._throttled_until_ns(source) <= now_ns:
                 return source
         return None
@@ -212,7 +212,7 @@ class Inbox:
 
 
 def _resume(source: Sender) -> None:
-    if source.paused and source.has_room:
+    if source.paused and source.has_capacity:
         for connection in source.paused:
             connection.resume_reading()
         source.paused.clear()

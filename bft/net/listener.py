@@ -13,8 +13,8 @@ from typing import Final
 
 from bft.config import Address
 from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Connection
-from bft.net.notices import Notices
 from bft.net.tcp import cannot_listen, explain, keep_alive, listen
+from bft.net.warning_log import WarningLog
 
 HALF_OPEN_MAX: Final = 128
 HALF_OPEN_PER_ADDRESS_MAX: Final = 32
@@ -29,14 +29,14 @@ class Listener:
         name: str,
         address: Address,
         context: ssl.SSLContext,
-        make_epoch_proof: Callable[[], Connection],
-        notices: Notices,
+        make_connection: Callable[[], Connection],
+        warning_log: WarningLog,
     ) -> None:
         self._name = name
         self._address = address
         self._context = context
-        self._make_connection = make_epoch_proof
-        self._notices = notices
+        self._make_connection = make_connection
+        self._warning_log = warning_log
         self._socket: socket.socket | None = None
         self._half_open: dict[asyncio.Task[None], str] = {}  # the host of each, oldest first
         self.refused: Counter[str] = Counter()  # connections, by reason
@@ -79,7 +79,7 @@ class Listener:
                         continue
                     sock.setblocking(False)
                     host = str(place[0])
-                    if not self._make_room(host):
+                    if not self._make_capacity(host):
                         self.refused["too many half-open connections"] += 1
                         sock.close()
                         continue
@@ -90,20 +90,20 @@ class Listener:
             listening.close()
             self._socket = None
 
-    def _make_room(self, host: str) -> bool:
+    def _make_capacity(self, host: str) -> bool:
         """Whether one more of `host` may begin.  When all places are taken, the host with most of them gives one up."""
         held = Counter(self._half_open.values())
         if held[host] >= HALF_OPEN_PER_ADDRESS_MAX:
             return False
         if len(self._half_open) < HALF_OPEN_MAX:
             return True
-        greediest, most = held.most_common(1)[0]
+        top_holder, most = held.most_common(1)[0]
         if most <= held[host] + 1:
             return False
-        oldest = next(task for task, of in self._half_open.items() if of == greediest)
+        oldest = next(task for task, of in self._half_open.items() if of == top_holder)
         del self._half_open[oldest]
         oldest.cancel()
-        self.refused["gave way to another host"] += 1
+        self.refused["evicted for another host"] += 1
         return True
 
     def _on_begun(self, task: asyncio.Task[None]) -> None:
@@ -127,13 +127,13 @@ class Listener:
         except OSError as error:  # TLS errors and timeouts are OSErrors
             sock.close()
             self.refused["TLS handshake"] += 1
-            self._notices.warn(
+            self._warning_log.warn(
                 f"{self._name} {host}", "TLS handshake failed", port=self._name, host=host, reason=explain(error)
             )
             return
         if connection.reason:
             self.refused["identity"] += 1
-            self._notices.warn(
+            self._warning_log.warn(
                 f"{self._name} {host}", "connection refused", port=self._name, host=host, reason=connection.reason
             )
         try:

@@ -15,7 +15,7 @@ from bft.net.connection import Connection, ConnectionRefused, ConnectionSettings
 from bft.net.dialer import Dialer
 from bft.net.inbox import Inbox, Sender
 from bft.net.listener import Listener
-from bft.net.notices import Notices
+from bft.net.warning_log import WarningLog
 from bft_crypto.certificates import Role
 
 INBOUND_ITEMS_MAX: Final = 4096
@@ -37,7 +37,7 @@ def check_replica(connection: Connection, cluster: ClusterConfig, own: int) -> i
     return peer
 
 
-class _Dialled:
+class _OutboundHandler:
     """The handler of connections that we dialled: only a HELLO comes back on them."""
 
     def __init__(self, network: "PeerNetwork", peer: int) -> None:
@@ -54,7 +54,7 @@ class _Dialled:
         self._network.report_connections(self._peer)
 
     def received(self, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
-        connection.close("frames on a connection that only we send on")
+        connection.close("frames on a send-only connection")
 
     def closed(self, connection: Connection, reason: str) -> None:
         pass  # the dialer waits for the end of its connection
@@ -73,7 +73,7 @@ class PeerNetwork:
         client_context: ssl.SSLContext,
         settings: ConnectionSettings,
         inbox: Inbox,
-        notices: Notices,
+        warning_log: WarningLog,
         follow: Callable[[bytes], None],
         on_connected: Callable[[int], None],
     ) -> None:
@@ -84,7 +84,7 @@ class PeerNetwork:
         self._follow = follow
         self._on_connected = on_connected
         self._inbox = inbox
-        self._notices = notices
+        self._warning_log = warning_log
         self._sources = {
             replica.id: Sender(
                 replica=replica.id,
@@ -98,7 +98,7 @@ class PeerNetwork:
         }
         self._inbound: dict[int, Connection] = {}
         self._senders: dict[Connection, Sender] = {}  # of the inbound connections
-        self.listener: Final = Listener("peer", listen, server_context, lambda: Connection(self, settings), notices)
+        self.listener: Final = Listener("peer", listen, server_context, lambda: Connection(self, settings), warning_log)
         self.dialers: Final[dict[int, Dialer]] = {}
         for replica in cluster.replicas:
             if replica.id != own:
@@ -156,9 +156,9 @@ class PeerNetwork:
         waiting = self._sources[peer].frames
         return self._inbound[peer].is_receiving_steadily or any(f.type == MessageType.PROPOSAL for f in waiting)
 
-    def trouble(self, peer: int) -> str:
+    def last_error(self, peer: int) -> str:
         """Why we cannot send to `peer`; empty if we can."""
-        return self.dialers[peer].trouble
+        return self.dialers[peer].last_error
 
     def dropped(self, peer: int) -> int:
         """Frames for `peer` that were given up."""
@@ -197,8 +197,10 @@ class PeerNetwork:
         self._inbox.forget(self._senders.pop(connection), connection)
         if reason:
             self.closed_for_cause += reason != _REPLACED
-            self._notices.warn(f"inbound {peer}", "connection closed", peer=peer, reason=reason)
+            self._warning_log.warn(f"inbound {peer}", "connection closed", peer=peer, reason=reason)
 
     def _dialer(self, peer: int, address: Address, context: ssl.SSLContext, settings: ConnectionSettings) -> Dialer:
-        handler = _Dialled(self, peer)
-        return Dialer(peer, address, context, lambda: Connection(handler, settings, follow=self._follow), self._notices)
+        handler = _OutboundHandler(self, peer)
+        return Dialer(
+            peer, address, context, lambda: Connection(handler, settings, follow=self._follow), self._warning_log
+        )

@@ -39,13 +39,13 @@ class FreeMemory:
     """Returns free memory to the system after enough bytes went through the replica to be worth the time."""
 
     def __init__(self) -> None:
-        self._worked_off_bytes = 0  # on all connections
+        self._last_traffic_bytes = 0  # on all connections
         self._times = 0  # that it is still worth the time
 
-    def give_back(self, traffic_bytes: int) -> None:
+    def release(self, traffic_bytes: int) -> None:
         """The log was truncated.  `traffic_bytes`: on all connections so far."""
-        if traffic_bytes >= self._worked_off_bytes + _WORTHWHILE_BYTES:
-            self._worked_off_bytes = traffic_bytes
+        if traffic_bytes >= self._last_traffic_bytes + _WORTHWHILE_BYTES:
+            self._last_traffic_bytes = traffic_bytes
             self._times = _TRUNCATIONS
         if self._times:
             self._times -= 1

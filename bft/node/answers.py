@@ -21,7 +21,7 @@ from bft.protocol.messages import FetchState, Refusal, Seq
 from bft.scheduling.fair_share import FairShare
 from bft.service import Poll
 
-_NO_RIGHT: Final = encode_frame(Refusal(0, 0, Rejection.NO_RIGHT))
+_PERMISSION_DENIED: Final = encode_frame(Refusal(0, 0, Rejection.NO_RIGHT))
 _EARLY_BYTES_MAX: Final = 256 << 10  # of one connection's questions that wait
 _EARLY_OVERHEAD_BYTES: Final = 256  # of each
 _EARLY_NS: Final = 2_000_000  # of a round, to answer them: meanwhile the replicas' messages wait
@@ -167,9 +167,9 @@ class Answers:
             connection, question = next(iter(self._questions.items()))
             del self._questions[connection]
             # Checked only now, because the replica may have executed a change of rights while the question waited.
-            has_right = self._state.shows_everything(_name(connection))
+            is_permitted = self._state.shows_everything(_name(connection))
             self._clients.send_on(
-                connection, encode_frame(self._core.read_state(question, now)) if has_right else _NO_RIGHT
+                connection, encode_frame(self._core.read_state(question, now)) if is_permitted else _PERMISSION_DENIED
             )
             self._clients.flush()
 

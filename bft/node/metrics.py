@@ -10,8 +10,8 @@ from prometheus_client.registry import Collector
 from bft.core.effects import Rejection
 
 _GAUGES: Final = {
-    "view": "View the replica is in",
-    "primary": "Primary of that view",
+    "view": "Current view",
+    "primary": "Primary of the current view",
     "last_executed": "Last executed sequence number",
     "uptime_s": "Seconds since the start",
     "clients": "Open client connections",
@@ -21,8 +21,8 @@ _COUNTERS: Final = {
     "executed_requests": "Requests in executed batches",
     "executed_batches": "Executed batches",
     "queries": "Queries answered",
-    "view_changes": "Views left",
-    "rounds": "Rounds of the core",
+    "view_changes": "View changes started",
+    "rounds": "Rounds of the event loop that ran the core",
     "frames": "Frames that were authenticated or refused",
     "redundant_votes": "Votes that came when the quorum was complete, and were not verified",
 }
@@ -30,7 +30,7 @@ _BY_LABEL: Final = {
     "rejections": ("reason", "Messages that the protocol rejected"),
     "invalid_frames": ("type", "Frames that were malformed or forged"),
     "received_frames": ("type", "Frames received"),
-    "closed_connections": ("port", "Connections closed for what came on them"),
+    "closed_connections": ("port", "Connections closed because of invalid input"),
 }
 # Told from the start, because Prometheus sees no increase in a series that begins with the first rejections.
 _NO_REJECTIONS: Final = dict.fromkeys(map(str, Rejection), 0)
@@ -59,26 +59,26 @@ class StatusCollector(Collector):
         status = status | {"rejections": _NO_REJECTIONS | status["rejections"]}
         for name, text in _GAUGES.items():
             yield GaugeMetricFamily(f"bft_{name}", text, value=status[name])
-        active = status["active"] and not status["silence"]
+        active = status["active"] and not status["recovery_state"]
         yield GaugeMetricFamily(
-            "bft_active", "1 if it votes, 0 in a view change and while it rejoins", value=int(active)
+            "bft_active", "1 if the replica votes, 0 in a view change and while it is recovering", value=int(active)
         )
         stable = status["stable_checkpoint"]["seq"]
         yield GaugeMetricFamily("bft_stable_checkpoint", "Sequence number of the stable checkpoint", value=stable)
         yield GaugeMetricFamily("bft_evidence", "Replicas proven faulty", value=len(status["evidence"]))
         store = status["store"]
-        yield GaugeMetricFamily("bft_store_bytes", "What the service holds", value=store["bytes"])
-        yield GaugeMetricFamily("bft_store_bytes_max", "What it may hold", value=store["bytes_max"])
+        yield GaugeMetricFamily("bft_store_bytes", "Size of the service's data", value=store["bytes"])
+        yield GaugeMetricFamily("bft_store_bytes_max", "Size limit of the service's data", value=store["bytes_max"])
         used = GaugeMetricFamily(
-            "bft_quota_used", "Bytes or keys under a prefix, or leases of a name", labels=["of", "unit"]
+            "bft_quota_used", "Bytes or keys under a prefix, or leases of a name", labels=["scope", "unit"]
         )
-        most = GaugeMetricFamily("bft_quota_max", "How many there may be", labels=["of", "unit"])
+        limit = GaugeMetricFamily("bft_quota_max", "Limit of the quota", labels=["scope", "unit"])
         for quota in status["quotas"]:
-            used.add_metric([quota["of"], quota["unit"]], quota["used"])
-            most.add_metric([quota["of"], quota["unit"]], quota["most"])
+            used.add_metric([quota["scope"], quota["unit"]], quota["used"])
+            limit.add_metric([quota["scope"], quota["unit"]], quota["limit"])
         yield used
-        yield most
-        queues = GaugeMetricFamily("bft_queue", "What waits, by queue", labels=["queue"])
+        yield limit
+        queues = GaugeMetricFamily("bft_queue", "Length of each queue", labels=["queue"])
         for name, size in status["queues"].items():
             queues.add_metric([name], size)
         yield queues
@@ -96,15 +96,17 @@ class StatusCollector(Collector):
                 family.add_metric([value], count)
             yield family
         connected = GaugeMetricFamily("bft_peer_connected", "1 if connected both ways", labels=["peer"])
-        dropped = CounterMetricFamily("bft_peer_dropped_frames", "Frames given up", labels=["peer"])
+        dropped = CounterMetricFamily("bft_peer_dropped_frames", "Frames dropped before sending", labels=["peer"])
         for peer in status["peers"]:
             connected.add_metric([str(peer["id"])], int(peer["connected"]))
             dropped.add_metric([str(peer["id"])], peer["dropped_frames"])
         yield connected
         yield dropped
         disk = status["disk"]
-        yield GaugeMetricFamily("bft_disk_free_bytes", "Free room on the disk with the data", value=disk["free_bytes"])
-        yield GaugeMetricFamily("bft_disk_short", "1 if large requests are refused to keep it", value=disk["short"])
-        yield CounterMetricFamily("bft_log_syncs", "Group commits of the log", value=status["log"]["syncs"])
-        yield CounterMetricFamily("bft_log_sync_seconds", "Time that they took", value=status["log"]["sync_s"])
-        yield CounterMetricFamily("bft_log_bytes", "Bytes written to the log", value=status["log"]["bytes"])
+        yield GaugeMetricFamily("bft_disk_free_bytes", "Free space on the data disk", value=disk["free_bytes"])
+        yield GaugeMetricFamily(
+            "bft_disk_space_low", "1 if large requests are refused to save disk space", value=disk["space_low"]
+        )
+        yield CounterMetricFamily("bft_wal_syncs", "Group commits of the WAL", value=status["wal"]["syncs"])
+        yield CounterMetricFamily("bft_wal_sync_seconds", "Time spent in WAL syncs", value=status["wal"]["sync_s"])
+        yield CounterMetricFamily("bft_wal_bytes", "Bytes written to the WAL", value=status["wal"]["bytes"])

@@ -16,7 +16,7 @@ _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
 StatusSource: TypeAlias = Callable[[], dict[str, Any]]
 
 
-class AdminServer:
+class MonitoringServer:
     """Serves what `status` returns."""
 
     def __init__(self, address: Address, status: StatusSource) -> None:

@@ -36,9 +36,9 @@ from bft.net.clients import OUTBOUND_BYTES_MAX as CLIENT_OUTBOUND_BYTES_MAX
 from bft.net.clients import ClientPort
 from bft.net.connection import Connection, ConnectionSettings
 from bft.net.inbox import Frame, Inbox
-from bft.net.notices import Notices
 from bft.net.peers import OUTBOUND_BYTES_MAX as PEER_OUTBOUND_BYTES_MAX
 from bft.net.peers import PeerNetwork
+from bft.net.warning_log import WarningLog
 from bft.node.allocator import FreeMemory
 from bft.node.answers import Answers
 from bft.node.gate import ClientQuery, Gate, Opened, StateQuestion
@@ -119,9 +119,11 @@ _REGISTRATION_OPERATIONS: Final = 20  # and a registration as long as so many op
 _PROGRESS: Final = (fx.Executed, fx.CatchingUp)  # a frame that has such effects was useful
 # When all replicas are stopped together, the connections to the others close within this time, and nobody needs another
 # view.
-_TOGETHER_S: Final = 0.2
-_HANDOVER_MAX_S: Final = 8.0  # two seconds more than the core takes to resign; supervisors kill after 10 s or later
-_HANDOVER_POLL_S: Final = 0.01
+_JOINT_STOP_S: Final = 0.2
+_LEADERSHIP_TRANSFER_MAX_S: Final = (
+    8.0  # two seconds more than the core takes to resign; supervisors kill after 10 s or later
+)
+_LEADERSHIP_TRANSFER_POLL_S: Final = 0.01
 _log = structlog.get_logger()
 
 
@@ -170,10 +172,10 @@ class Node:
         self._schedule = Schedule(self._run_round)
         self._round = Round()  # the one under way, or the next one
         self._local: list[Event] = []  # from the shell itself
-        self._has_room = False  # on the disk, as this round has seen
+        self._has_disk_space = False  # on the disk, as this round has seen
         self._repeated_bytes = 0  # in this round, of results that clients asked for again
         self._inbox = Inbox(self._schedule.wake, self._core.shares)
-        notices = Notices()
+        warning_log = WarningLog()
         self._peers = PeerNetwork(
             cluster,
             config.id,
@@ -189,7 +191,7 @@ class Node:
                 epoch_proofs_since=self._epochs.since,
             ),
             inbox=self._inbox,
-            notices=notices,
+            warning_log=warning_log,
             follow=self._follow,
             on_connected=self._on_connected,
         )
@@ -205,7 +207,7 @@ class Node:
                 epoch_proofs_since=self._epochs.since,
             ),
             inbox=self._inbox,
-            notices=notices,
+            warning_log=warning_log,
             on_closed=self._on_client_closed,
         )
         self._answers = Answers(
@@ -255,7 +257,7 @@ class Node:
             recover(config, self._data, recovered, core=self._core, state=self._state, snapshots=self._snapshots)
         self._saved_seq = self._snapshots.saved_seq
         self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
-        self._has_left = False  # `run` has said so, and the next node takes the handoff
+        self._is_handed_off = False  # `run` has said so, and the next node takes the handoff
         if self._state.initial_store_bytes_max != cluster.store_bytes_max:
             _log.warning(
                 "store_bytes_max in cluster.toml has no effect: `bft rights set-store-limit` changes the limit",
@@ -329,24 +331,24 @@ class Node:
             for dialer in self._peers.dialers.values():
                 tasks.create_task(dialer.run())
             following = await self._over
-            self._has_left = True
+            self._is_handed_off = True
             raise following
 
-    async def hand_over(self) -> None:
+    async def transfer_leadership(self) -> None:
         """Before a planned stop: return once another replica leads, or when the others are no quorum by themselves."""
-        if self._is_missed():
-            await asyncio.sleep(_TOGETHER_S)
-        if not self._is_missed():
+        if self._should_transfer_leadership():
+            await asyncio.sleep(_JOINT_STOP_S)
+        if not self._should_transfer_leadership():
             return
         self._local.append(TransferLeadership())
         self._schedule.wake()
         self._snapshots.hurry()
-        until = time.monotonic() + _HANDOVER_MAX_S
-        while self._is_missed() and time.monotonic() < until:  # noqa: ASYNC110 (the core and the connections change it)
-            await asyncio.sleep(_HANDOVER_POLL_S)
-        await asyncio.sleep(_HANDOVER_POLL_S)  # the requests that waited here go to the new primary
+        until = time.monotonic() + _LEADERSHIP_TRANSFER_MAX_S
+        while self._should_transfer_leadership() and time.monotonic() < until:  # noqa: ASYNC110 (the core and the connections change it)
+            await asyncio.sleep(_LEADERSHIP_TRANSFER_POLL_S)
+        await asyncio.sleep(_LEADERSHIP_TRANSFER_POLL_S)  # the requests that waited here go to the new primary
 
-    def _is_missed(self) -> bool:
+    def _should_transfer_leadership(self) -> bool:
         """Whether this replica leads others that are a quorum without it."""
         others = sum(map(self._peers.is_connected, self._peers.dialers))
         return self._core.is_missed and others >= self._core.quorums.quorum
@@ -363,7 +365,7 @@ class Node:
         handoff = self._over.result().handoff if self._over.done() and not self._over.cancelled() else None
         if handoff is None:
             await self._data.close()
-        elif not self._has_left:  # it was told to stop at the same moment
+        elif not self._is_handed_off:  # it was told to stop at the same moment
             await handoff.close()
 
     # --- one round
@@ -380,7 +382,7 @@ class Node:
             return None  # it wakes us
         now = self._now()
         self._repeated_bytes = self._answers.took_ns = 0
-        self._has_room = False
+        self._has_disk_space = False
         # No name holds the iterator, so the time of the last frame ends with the loop.
         for frame in self._inbox.take(
             from_replicas=_FROM_REPLICAS, from_clients=_FROM_CLIENTS, longer_alone=_LONGER_ALONE
@@ -433,7 +435,7 @@ class Node:
             if not source.was_useful:
                 source.demanded_bytes += sum([len(answer) for _, answer in sent[answers:]])
         elif isinstance(opened, ClientRequest):
-            effects = self._refuse_for_lack_of_room(opened.request.message, len(opened.request.payload))
+            effects = self._refuse_if_disk_is_low(opened.request.message, len(opened.request.payload))
             effects = effects or self._core.absorb(opened, now)
             self._gather(effects, self._inbox.took_out_ns)
             self._repeated_bytes += sum(_result_bytes(e.reply) for e in effects if isinstance(e, fx.SendReply))
@@ -464,12 +466,12 @@ class Node:
         governance = self._executor.admin_commands
         self._clients.close_revoked(governance.revocations.serials, governance.administrators)
 
-    def _refuse_for_lack_of_room(self, request: Request, size: int) -> list[Effect]:
+    def _refuse_if_disk_is_low(self, request: Request, size: int) -> list[Effect]:
         """Refuse a large request while the disk is short of room.  Small ones go on: among them are deletes."""
-        if size <= _SMALL_BYTES or self._has_room:
+        if size <= _SMALL_BYTES or self._has_disk_space:
             return []
-        self._has_room = not self._data.is_short_of_space  # once is enough: a round writes only when it ends
-        if self._has_room or self._core.has_executed(request):
+        self._has_disk_space = not self._data.is_short_of_space  # once is enough: a round writes only when it ends
+        if self._has_disk_space or self._core.has_executed(request):
             return []
         return [
             fx.Rejected(request.client, type(request).__name__, Rejection.DISK_FULL),
@@ -495,7 +497,7 @@ class Node:
         if round_.truncated is not None:  # after the certificate that allows it went to the log
             self._data.truncate(round_.truncated)
             connections = (self._peers.traffic, self._clients.traffic)
-            self._free_memory.give_back(sum([connection.sent + connection.received for connection in connections]))
+            self._free_memory.release(sum([connection.sent + connection.received for connection in connections]))
 
     def _gather(self, effects: list[Effect], began_ns: int) -> None:
         """Add the records and messages of these effects to the round; work on them began at that time."""
@@ -562,9 +564,9 @@ class Node:
         if is_ready and state is not None and not self._over.done():
             epochs = self._epochs.extended((make_epoch_proof(stable, state),))
             self._clients.tell_all(encode_frame(EpochProofs(epochs.since(self.config.cluster.epoch))))
-            self._over.set_result(NextEpoch(epochs, self._leave(), amnesiac=self._core.is_amnesiac))
+            self._over.set_result(NextEpoch(epochs, self._detach(), amnesiac=self._core.is_amnesiac))
 
-    def _leave(self) -> EpochHandoff | None:
+    def _detach(self) -> EpochHandoff | None:
         if self._core.is_amnesiac:
             return None
         peer_port, client_port = self._peers.listener.detach(), self._clients.listener.detach()
@@ -604,8 +606,8 @@ class Node:
         if self._is_amnesiac:
             lost = str(self.config.data)
             _log.warning(
-                "data directory lost: silent until nothing that was said before matters; if its disk is only not "
-                "mounted, stop the replica and mount it",
+                "data directory lost: the replica may not sign until its earlier votes no longer matter; if the disk "
+                "is merely not mounted, stop the replica and mount the disk",
                 directory=lost,
             )
         return Start(1 + secrets.randbits(63), self._is_amnesiac)

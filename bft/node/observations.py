@@ -44,24 +44,26 @@ class Observations:
                 kind = type(evidence.first.message).__name__
                 _log.error("replica proven faulty", accused=evidence.accused, conflicting=kind)
             case fx.Convicted(accused, seq):
-                _log.error("on record as faulty", accused=accused, seq=seq)
+                _log.error("replica recorded as faulty", accused=accused, seq=seq)
             case fx.AmnesiaDetected(until, above):
-                _log.warning("what this replica said before is lost: it signs nothing", until=until, above_view=above)
+                _log.warning(
+                    "amnesia: earlier votes are lost, so the replica may not sign yet", until=until, above_view=above
+                )
             case fx.Rejoined(was_amnesiac):
-                _log.info("rejoined" if was_amnesiac else "remembers what it said before", view=in_view)
+                _log.info("rejoined" if was_amnesiac else "no earlier vote is lost: the replica may sign", view=in_view)
             case fx.CatchingUp():
                 self.transfer.advanced(effect, time.monotonic_ns())
             case fx.Diverged(seq, ours, certified):
                 counters.divergences += 1
                 _log.error(
-                    "state diverged: it is fetched from the others", seq=seq, ours=ours.hex(), certified=certified.hex()
+                    "state diverged: fetching the certified state", seq=seq, local=ours.hex(), certified=certified.hex()
                 )
             case fx.Repaired(seq, differences):
                 _log.warning("state repaired", seq=seq, differences=len(differences))
                 for difference in differences:
-                    _log.error("the state differed", seq=seq, **_described(difference))
+                    _log.error("state difference", seq=seq, **_described(difference))
             case fx.CannotRepair(seq, repaired):
-                raise DivergedError(_hopeless(seq, repaired))
+                raise DivergedError(_divergence_error(seq, repaired))
 
 
 def _described(difference: fx.Difference) -> dict[str, str]:
@@ -69,12 +71,12 @@ def _described(difference: fx.Difference) -> dict[str, str]:
     return {
         "key": repr(difference.key),
         "path": hashlib.sha256(difference.key).hexdigest()[:16],
-        "ours": "absent" if difference.ours is None else difference.ours.hex(),
+        "local": "absent" if difference.ours is None else difference.ours.hex(),
         "certified": "absent" if difference.certified is None else difference.certified.hex(),
     }
 
 
-def _hopeless(seq: Seq, repaired: Seq | None) -> str:
+def _divergence_error(seq: Seq, repaired: Seq | None) -> str:
     if repaired is None:
         return "the state is damaged and there is no stable checkpoint to repair it with: restart the replica"
     return (

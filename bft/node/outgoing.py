@@ -58,7 +58,7 @@ class Outgoing:
 
     def __init__(
         self,
-        log: Wal,
+        wal: Wal,
         peers: PeerNetwork,
         clients: ClientPort,
         wake: Callable[[], None],
@@ -70,7 +70,7 @@ class Outgoing:
         With `fast_reads` replies wait for all records, because how far we executed must survive a crash.
         """
         self._may_be_late = frozenset() if fast_reads else _LATE
-        self._log = log
+        self._wal = wal
         self._peers = peers
         self._clients = clients
         self._wake = wake
@@ -80,7 +80,7 @@ class Outgoing:
         self._waiting_bytes = 0  # of frames
         self.phases: Final = Phases()
         self.failure: StorageFailure | None = None  # the log's: nothing is sent any more
-        log.failed.add_done_callback(self._on_log_failed)
+        wal.failed.add_done_callback(self._on_wal_failed)
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -140,7 +140,7 @@ class Outgoing:
             is_urgent |= entry.type not in self._may_be_late
         if is_urgent:
             entries, self._unwritten = self._unwritten, []
-            synced = self._log.append(entries, spare_ns=spare_ns)
+            synced = self._wal.append(entries, spare_ns=spare_ns)
             self._is_quiet = False
             if synced.done() and not self._waiting and synced.exception() is None:
                 self._send(round_)
@@ -174,7 +174,7 @@ class Outgoing:
     def write_late(self) -> None:
         """Write the records for which no message waits."""
         if self._unwritten:
-            self._log.append(self._unwritten).add_done_callback(self._on_synced)
+            self._wal.append(self._unwritten).add_done_callback(self._on_synced)
             self._unwritten = []
 
     async def drain(self) -> None:
@@ -188,7 +188,7 @@ class Outgoing:
 
     def close(self) -> None:
         """Let go of the log, which may outlive this object."""
-        self._log.failed.remove_done_callback(self._on_log_failed)
+        self._wal.failed.remove_done_callback(self._on_wal_failed)
 
     def _on_synced(self, synced: asyncio.Future[None]) -> None:
         if synced.cancelled():
@@ -198,7 +198,7 @@ class Outgoing:
             self._fail(error)
         self._release()
 
-    def _on_log_failed(self, failed: asyncio.Future[StorageFailure]) -> None:
+    def _on_wal_failed(self, failed: asyncio.Future[StorageFailure]) -> None:
         """The log failed, maybe while nobody waited for it."""
         if not failed.cancelled():
             self._fail(failed.result())

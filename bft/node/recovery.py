@@ -58,7 +58,7 @@ def recover(
         )
     snapshots.certified(core.stable)  # a new replica saves the state with which its first epoch begins, too
     if data.fetched is not None and (nodes := state.keep_fetched(data.fetched)):
-        _log.info("the state transfer goes on where it was before the restart", nodes_received=nodes)
+        _log.info("state transfer resumed after the restart", nodes_received=nodes)
 
 
 def advance_epoch(begins: Beginning, *, core: Replica, state: ReplicatedState, snapshots: SnapshotWriter) -> None:

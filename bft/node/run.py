@@ -22,9 +22,9 @@ from bft.governance.versions import UnknownVersion
 from bft.node import logs as telemetry
 from bft.node.allocator import keep_large_blocks, return_free_pages
 from bft.node.identity import load_identity
-from bft.node.monitoring_port import AdminServer
+from bft.node.monitoring_port import MonitoringServer
 from bft.node.node import EpochHandoff, NextEpoch, Node, ReplicaFactory, StateFactory
-from bft.node.outside import Outside, is_inside
+from bft.node.non_member import NonMember, is_member
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
 from bft.storage.directory import note_lost
 
@@ -100,7 +100,7 @@ async def serve(
         config = replace(config, cluster=epochs.current)
         identity = load_identity(config, is_pinned=False)
         inherited, handoff = handoff, None
-        if is_inside(epochs, config.id, identity.key.public.raw) or not (config.joins or epochs.proofs):
+        if is_member(epochs, config.id, identity.key.public.raw) or not (config.joins or epochs.proofs):
             try:
                 await _serve_epoch(config, stop, epochs, inherited, make_replica=make_replica, make_state=make_state)
             except NextEpoch as following:
@@ -109,7 +109,7 @@ async def serve(
         else:
             if inherited is not None:
                 await inherited.close()
-            epochs = await _unless(stop, Outside(config, identity, epochs).run()) or epochs
+            epochs = await _unless(stop, NonMember(config, identity, epochs).run()) or epochs
         epochs.save(config.data / KNOWN_EPOCHS)  # from here on this replica says nothing in an earlier one
     if handoff is not None:
         await handoff.close()
@@ -138,7 +138,7 @@ async def _serve_epoch(
 ) -> None:
     """Serve until told to stop.  Raises also NextEpoch."""
     node = Node(config, make_replica=make_replica, make_state=make_state, epochs=epochs, handoff=handoff)
-    admin = AdminServer(config.listen_admin, node.status)
+    admin = MonitoringServer(config.listen_admin, node.status)
     try:
         node.bind()
         await admin.start()
@@ -161,12 +161,12 @@ async def _serve_epoch(
 
 
 async def _until(stop: asyncio.Event, node: Node) -> None:
-    async def handed_over() -> None:
+    async def leadership_transferred() -> None:
         await stop.wait()
-        await node.hand_over()
+        await node.transfer_leadership()
 
     running = asyncio.ensure_future(node.run())
-    stopping = asyncio.ensure_future(handed_over())
+    stopping = asyncio.ensure_future(leadership_transferred())
     try:
         await asyncio.wait((running, stopping), return_when=asyncio.FIRST_COMPLETED)
     finally:

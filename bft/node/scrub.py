@@ -10,7 +10,7 @@ from bft.state.scrub import Scrub
 
 _SLICE_BYTES: Final = 256 << 10  # about a millisecond, between two rounds of the protocol
 _SLICE_EVERY_S: Final = 0.05  # so at most about a fiftieth of one core, and 5 MB a second
-_REST_S: Final = 60.0  # between passes
+_PASS_INTERVAL_S: Final = 60.0  # between passes
 _log = structlog.get_logger()
 
 
@@ -26,7 +26,7 @@ class Scrubber:
     async def run(self) -> None:
         """Scrub until cancelled."""
         while True:
-            await asyncio.sleep(_REST_S)
+            await asyncio.sleep(_PASS_INTERVAL_S)
             scrub = self._begin()
             while not scrub.done:
                 damage = scrub.advance(_SLICE_BYTES)

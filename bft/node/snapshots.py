@@ -17,8 +17,8 @@ from bft.storage.snapshot import SnapshotStore
 
 # After a save the writer rests this many times as long as the save took, so that it needs at most a fifth of one core.
 # Meanwhile only the truncation of the log waits.
-_REST: Final = 4.0
-_AGAIN_S: Final = 10.0  # after this time a full disk may have room
+_THROTTLE_FACTOR: Final = 4.0
+_RETRY_S: Final = 10.0  # after this time a full disk may have room
 _SCRUB_EVERY_S: Final = 3600.0  # the saved state is read again, in at most a fiftieth of the time
 _SCRUB_SHARE: Final = 50.0
 _log = structlog.get_logger()
@@ -101,17 +101,17 @@ class SnapshotWriter:
             try:
                 await asyncio.get_running_loop().run_in_executor(self._worker, self._save, certificate, state)
             except DiskFull as error:
-                _log.warning("the state is not saved, and the log grows: delete data, or free room", error=str(error))
+                _log.warning("no snapshot saved, and the WAL grows: delete data, or free disk space", error=str(error))
                 self._wanted.setdefault(certificate.seq, state)  # there may be no later one: an epoch can end here
-                asyncio.get_running_loop().call_later(_AGAIN_S, self._advance)
+                asyncio.get_running_loop().call_later(_RETRY_S, self._advance)
                 continue
             self._saved = state
             self._saved_certificate = certificate
             self._on_saved(certificate.seq)
             took = time.monotonic() - began
-            _log.debug("state saved", seq=certificate.seq, seconds=round(took, 3))
+            _log.debug("snapshot saved", seq=certificate.seq, seconds=round(took, 3))
             with contextlib.suppress(TimeoutError):  # as above
-                async with asyncio.timeout(took * _REST):
+                async with asyncio.timeout(took * _THROTTLE_FACTOR):
                     await self._hurried.wait()
 
     async def _scrub(self) -> None:
@@ -120,17 +120,17 @@ class SnapshotWriter:
         if store is None or saved is None:
             return
         loop = asyncio.get_running_loop()
-        what = await loop.run_in_executor(self._worker, store.verify)
+        damage = await loop.run_in_executor(self._worker, store.verify)
         self.scrubs += 1
-        if what is None:
+        if damage is None:
             return
         self.damaged += 1
-        _log.error("the saved state is damaged on disk: it is written anew", path=str(store.path), damage=what)
+        _log.error("the snapshot on disk is damaged: rewriting it", path=str(store.path), damage=damage)
         await loop.run_in_executor(self._worker, store.replace_damaged, certificate, saved)
-        what = await loop.run_in_executor(self._worker, store.verify)
-        if what is not None:
-            raise StorageFailure(f"{store.path}: damaged again as soon as it was written ({what}): replace the disk")
-        _log.warning("the saved state was written anew", seq=certificate.seq)
+        damage = await loop.run_in_executor(self._worker, store.verify)
+        if damage is not None:
+            raise StorageFailure(f"{store.path}: damaged again as soon as it was written ({damage}): replace the disk")
+        _log.warning("snapshot rewritten", seq=certificate.seq)
 
     def close(self) -> None:
         """Wait for a save to end."""

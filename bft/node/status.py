@@ -53,7 +53,7 @@ class StatusReport:
             "cluster": config.cluster.cluster,
             "epoch": config.cluster.epoch,
             "version": __version__,
-            "execution": {"in_force": str(state.versions), "known": str(state.known_versions)},
+            "execution": {"active": str(state.versions), "known": str(state.known_versions)},
             "pid": os.getpid(),
             "uptime_s": round((time.monotonic_ns() - self.started_ns) / 1e9, 3),
             "time": round(time.time(), 3),
@@ -63,12 +63,12 @@ class StatusReport:
             "active": core.active,
             "last_executed": core.last_executed,
             "stable_checkpoint": {"seq": core.stable.seq, "root": core.stable.root.hex()},
-            "saved_state": self.snapshots.saved_seq,
+            "snapshot_seq": self.snapshots.saved_seq,
             "scrubs": {
                 "memory": self.scrubber.passes,
                 "memory_damaged": self.scrubber.found,
-                "saved": self.snapshots.scrubs,
-                "saved_damaged": self.snapshots.damaged,
+                "snapshot": self.snapshots.scrubs,
+                "snapshot_damaged": self.snapshots.damaged,
             },
             "state_root": core.state_root.hex(),
             "store": {"bytes": state.store_bytes, "bytes_max": state.store_bytes_max},
@@ -77,7 +77,7 @@ class StatusReport:
             "transfer": self.observations.transfer.document(time.monotonic_ns()) if core.transferring else None,
             "repairing": core.repairing,
             "divergences": counters.divergences,
-            "silence": core.recovery_state,
+            "recovery_state": core.recovery_state,
             "executed_operations": counters.executed_operations,
             "executed_requests": counters.executed_requests,
             "executed_batches": counters.executed_batches,
@@ -101,7 +101,7 @@ class StatusReport:
                 {
                     "id": peer,
                     "connected": self.peers.is_connected(peer),
-                    "trouble": self.peers.trouble(peer),
+                    "error": self.peers.last_error(peer),
                     "dropped_frames": self.peers.dropped(peer),
                 }
                 for peer in self.peers.dialers
@@ -113,19 +113,19 @@ class StatusReport:
             "rounds": counters.rounds,
             "frames": counters.frames,
             "phase_us": self.outgoing.phases.medians_us(),
-            "disk": {"free_bytes": self.data.free_bytes, "short": int(self.data.is_short_of_space)},
-            "log": {"syncs": log.syncs, "sync_s": round(log.sync_ns / 1e9, 6), "bytes": log.bytes_written},
+            "disk": {"free_bytes": self.data.free_bytes, "space_low": int(self.data.is_short_of_space)},
+            "wal": {"syncs": log.syncs, "sync_s": round(log.sync_ns / 1e9, 6), "bytes": log.bytes_written},
         }
 
     def _quotas(self) -> list[dict[str, Any]]:
         """What is used and what may be: bytes and keys under some prefixes, and limits of the service."""
         under_prefixes = [
-            (prefix.decode(errors="backslashreplace"), unit, used, most)
+            (prefix.decode(errors="backslashreplace"), unit, used, limit)
             for prefix, usage, limits in self.executor.state.quotas
-            for unit, used, most in zip(usage._fields, usage, limits, strict=True)
-            if most is not None
+            for unit, used, limit in zip(usage._fields, usage, limits, strict=True)
+            if limit is not None
         ]
         return [
-            {"of": of, "unit": unit, "used": used, "most": most}
-            for of, unit, used, most in (*under_prefixes, *self.executor.state.nearly_full)
+            {"scope": scope, "unit": unit, "used": used, "limit": limit}
+            for scope, unit, used, limit in (*under_prefixes, *self.executor.state.nearly_full)
         ]

@@ -6,7 +6,7 @@ import structlog
 
 from bft.core.effects import CatchingUp
 
-_TOLD_EVERY_NS: Final = 1_000_000_000
+_LOG_INTERVAL_NS: Final = 1_000_000_000
 _log = structlog.get_logger()
 
 
@@ -15,15 +15,15 @@ class TransferProgress:
 
     def __init__(self) -> None:
         self._latest: CatchingUp | None = None
-        self._told_ns = 0  # monotonic
+        self._logged_ns = 0  # monotonic
 
     def advanced(self, progress: CatchingUp, now_ns: int) -> None:
         """An answer came."""
         begins = self._latest is None or self._latest.since_ns != progress.since_ns
         ends = not progress.nodes_wanted
         self._latest = progress
-        if begins or ends or now_ns - self._told_ns >= _TOLD_EVERY_NS:
-            self._told_ns = now_ns
+        if begins or ends or now_ns - self._logged_ns >= _LOG_INTERVAL_NS:
+            self._logged_ns = now_ns
             _log.info("state received" if ends else "catching up", **_figures(progress, now_ns))
 
     def document(self, now_ns: int) -> dict[str, int | float] | None:

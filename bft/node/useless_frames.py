@@ -21,7 +21,7 @@ class UselessFrames:
     def __init__(self, peers: Sequence[Sender]) -> None:
         self._peers = peers
         self._worked_ns = 0  # by the clock, since the processor's time was read
-        self._processor_ns = time.process_time_ns()
+        self._cpu_ns = time.process_time_ns()
 
     def worked(self, took_ns: int) -> bool:
         """A round took so long; returns whether it is time to charge the peers."""
@@ -30,11 +30,11 @@ class UselessFrames:
 
     def charge(self, *, primary: ReplicaId) -> None:
         """Charge the peers, but not the primary, which needs its time."""
-        processor_ns = time.process_time_ns()
-        had_ns = min(processor_ns - self._processor_ns, self._worked_ns)
+        cpu_ns = time.process_time_ns()
+        had_ns = min(cpu_ns - self._cpu_ns, self._worked_ns)
         for peer in self._peers:
             useless_ns, size = peer.demanded_ns - peer.charged_ns, peer.demanded_bytes
             peer.charged_ns, peer.demanded_bytes = peer.demanded_ns, 0
             if (useless_ns or size) and peer.replica != primary:
                 peer.charge(useless_ns * had_ns // self._worked_ns, size=size, senders=len(self._peers))
-        self._worked_ns, self._processor_ns = 0, processor_ns
+        self._worked_ns, self._cpu_ns = 0, cpu_ns

@@ -52,7 +52,7 @@ class Watches:
         self.waiting: OrderedDict[tuple[Connection, int], _Waiting] = OrderedDict()  # asked longest ago first
         self._of_connection: dict[Connection, set[int]] = {}
         self._of_name: Counter[str] = Counter()
-        self._passed_over: set[tuple[Connection, int]] = set()  # their clients rested; the next sweep asks them
+        self._skipped: set[tuple[Connection, int]] = set()  # their clients rested; the next sweep asks them
         self._sweep: asyncio.TimerHandle | None = None
         self._is_sweep_due = False
         self.refused = 0  # because there were too many
@@ -75,7 +75,7 @@ class Watches:
             self._answer(connection, watch.nonce, executed, answer)
         elif not connection.is_open:
             return
-        elif self._make_room(connection, executed):
+        elif self._make_capacity(connection, executed):
             self._keep(connection, watch, later, executed)
         else:
             self.refused += 1
@@ -97,10 +97,10 @@ class Watches:
                 if time.monotonic_ns() > until_ns:
                     return
                 self._ask_again(key, executed, is_last=True)
-            for key in self._passed_over & self.waiting.keys():
+            for key in self._skipped & self.waiting.keys():
                 self.waiting[key].asked_at = _NEVER
                 self.waiting.move_to_end(key, last=False)
-            self._passed_over.clear()
+            self._skipped.clear()
             self._is_sweep_due = False
             self._arm()
         for _ in range(min(ASKED_AGAIN_MAX, len(self.waiting))):
@@ -110,7 +110,7 @@ class Watches:
             if self._shares.throttled_until_ns(_name(key[0])) > time.monotonic_ns():
                 waiting.asked_at = executed
                 self.waiting.move_to_end(key)
-                self._passed_over.add(key)
+                self._skipped.add(key)
             else:
                 self._ask_again(key, executed)
 
@@ -125,8 +125,8 @@ class Watches:
 
     def _keep(self, connection: Connection, watch: Watch, operation: bytes, asked_at: Seq) -> None:
         """Let the watch wait; `serve` will ask `operation`."""
-        patience = min(watch.wait_ms / 1000, WAIT_MAX_S)
-        deadline = asyncio.get_running_loop().time() + patience
+        wait_s = min(watch.wait_ms / 1000, WAIT_MAX_S)
+        deadline = asyncio.get_running_loop().time() + wait_s
         self.waiting[connection, watch.watch] = _Waiting(watch.nonce, operation, deadline, asked_at)
         self._of_connection.setdefault(connection, set()).add(watch.watch)
         self._of_name[_name(connection)] += 1
@@ -154,16 +154,16 @@ class Watches:
         held = self._of_name[_name(connection)]
         return held < WATCHES_PER_NAME_MAX and len(self._of_connection.get(connection, ())) < WATCHES_PER_CONNECTION_MAX
 
-    def _make_room(self, connection: Connection, executed: Seq) -> bool:
+    def _make_capacity(self, connection: Connection, executed: Seq) -> bool:
         """Whether one more of `connection` may wait.  When all places are taken, the name with most gives one up."""
         if not self._may_wait(connection):
             return False
         if len(self.waiting) < WATCHES_MAX:
             return True
-        greediest, most = self._of_name.most_common(1)[0]
+        top_holder, most = self._of_name.most_common(1)[0]
         if most <= self._of_name[_name(connection)] + 1:
             return False
-        other, watch = next(key for key in self.waiting if _name(key[0]) == greediest)
+        other, watch = next(key for key in self.waiting if _name(key[0]) == top_holder)
         self._answer(other, self.waiting[other, watch].nonce, executed, _TOO_MANY)
         self._forget(other, watch)
         self.refused += 1

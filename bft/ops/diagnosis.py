@@ -16,7 +16,7 @@ from bft.ops import launcher
 from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
 from bft.ops.escaping import plain
 from bft.ops.health import Verdict, judge, stands_still, stuck
-from bft.ops.lifecycle import last_words
+from bft.ops.lifecycle import final_frame
 from bft.ops.observation import Observation, check_certificate, observe
 from bft.ops.upgrade import NotYet, next_versions
 from bft_crypto.ca import KEY_FILE, REVOCATIONS_FILE
@@ -91,7 +91,7 @@ def _nearly_used_up(observations: Sequence[Observation], *, weak: int) -> list[s
     said: Counter[tuple[str, str]] = Counter()
     for o in observations:
         quotas = o.get("quotas") or []
-        said.update({(quota["of"], quota["unit"]) for quota in quotas if 10 * quota["used"] > 9 * quota["most"]})
+        said.update({(quota["scope"], quota["unit"]) for quota in quotas if 10 * quota["used"] > 9 * quota["limit"]})
     return [
         f"{of} has nearly all the leases that it may have: its programs should revoke those that they do not need"
         if unit == "leases"
@@ -108,7 +108,7 @@ def _short_of_room(observations: Sequence[Observation]) -> list[str]:
         f"replica {o.id} has {disk['free_bytes'] >> 20} MB left on its disk and refuses large requests: delete "
         "data from the store, or give it a larger disk"
         for o in observations
-        if (disk := o.get("disk")) and disk.get("short") and "free_bytes" in disk
+        if (disk := o.get("disk")) and disk.get("space_low") and "free_bytes" in disk
     ]
 
 
@@ -140,7 +140,7 @@ def _last_words(cluster: ClusterDirectory, observations: Sequence[Observation]) 
         if observation.reachable or not directory.is_dir():
             continue
         lines = launcher.tail(directory / launcher.LOG_FILE, 1)
-        last = last_words(lines)
+        last = final_frame(lines)
         process = launcher.find(directory)
         state = "does not run" if process is None else "runs"
         if process is None and not any(line.startswith("error: ") for line in lines):  # killed, or the machine was off

@@ -63,7 +63,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
     quorums = Quorums.of(parameters.n)
     reachable = [o for o in observations if o.reachable]
     working = _working_view(reachable)
-    in_view = [o for o in reachable if o.get("active") and o.get("view") == working and not o.get("silence")]
+    in_view = [o for o in reachable if o.get("active") and o.get("view") == working and not o.get("recovery_state")]
     obstacle = _obstacle(reachable, in_view, parameters)
     findings = (
         *_unreachable(observations),
@@ -127,7 +127,7 @@ def _quoted(words: str) -> str:
 
 def _working_view(reachable: Sequence[Observation]) -> int | None:
     """The view in which most replicas work; of several, the highest."""
-    views = Counter(o.get("view") for o in reachable if o.get("active") and not o.get("silence"))
+    views = Counter(o.get("view") for o in reachable if o.get("active") and not o.get("recovery_state"))
     return max(views, key=lambda view: (views[view], view), default=None)
 
 
@@ -151,7 +151,7 @@ def _connections(reachable: Sequence[Observation]) -> list[str]:
     up = {o.id for o in reachable}
     return [
         f"replica {o.id} reports no connection to replica {peer['id']}"
-        + (f": {_quoted(peer['trouble'])}" if peer["trouble"] else "")
+        + (f": {_quoted(peer['error'])}" if peer["error"] else "")
         for o in reachable
         for peer in o.get("peers") or []
         if not peer["connected"] and peer["id"] in up
@@ -190,12 +190,16 @@ def _so_far(transfer: dict[str, Any] | None) -> str:
 
 
 def _silent(reachable: Sequence[Observation]) -> list[str]:
-    return [f"replica {o.id} does not vote: {_quoted(o.get('silence'))}" for o in reachable if o.get("silence")]
+    return [
+        f"replica {o.id} does not vote: {_quoted(o.get('recovery_state'))}"
+        for o in reachable
+        if o.get("recovery_state")
+    ]
 
 
 def _without_disk(reachable: Sequence[Observation]) -> list[int]:
     """The replicas that do not vote because they lost what they had said."""
-    silent = {o.id: o.get("silence") for o in reachable if o.get("silence")}
+    silent = {o.id: o.get("recovery_state") for o in reachable if o.get("recovery_state")}
     if not silent:
         return []
     from bft.core.amnesia import LOST  # loads half the core, which a healthy cluster's status does without

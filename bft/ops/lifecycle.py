@@ -167,7 +167,7 @@ def check_alive(cluster: ClusterDirectory, replica: int, launch: launcher.Launch
     code = launcher.exit_code(launch.process)
     lines = log_tail(cluster, replica, launch)
     raise ReplicaStopped(
-        f"replica {replica} stopped: {last_words(lines) or 'it left no message'}", code=code, log_tail=lines
+        f"replica {replica} stopped: {final_frame(lines) or 'it left no message'}", code=code, log_tail=lines
     )
 
 
@@ -188,7 +188,7 @@ def still_waiting(
         peers = o.get("peers") or []
         if sum(peer["connected"] for peer in peers) < peers_needed:
             missing = [
-                f"{peer['id']} ({peer['trouble'] or 'not linked back'})" for peer in peers if not peer["connected"]
+                f"{peer['id']} ({peer['error'] or 'not linked back'})" for peer in peers if not peer["connected"]
             ]
             waiting[o.id] = f"not linked with replica {', '.join(missing)}"
     return waiting
@@ -209,7 +209,7 @@ def log_tail(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -
     return launcher.tail(cluster.replica(replica) / launcher.LOG_FILE, _TAIL_LINES, since=launch.log_offset)
 
 
-def last_words(lines: Sequence[str]) -> str:
+def final_frame(lines: Sequence[str]) -> str:
     """Why a replica stopped, from its log: its error line, or otherwise its last line; "" if the log is empty."""
     for line in reversed(lines):
         if line.startswith("error: "):

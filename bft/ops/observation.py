@@ -71,7 +71,7 @@ class Observation:
             "stable_root": stable.get("root"),
             "state_root": self.get("state_root"),
             "store": self.get("store"),
-            "silence": self.get("silence"),
+            "recovery_state": self.get("recovery_state"),
             "executed_operations": self.get("executed_operations"),
             "pending": (self.get("queues") or {}).get("pending"),
             "phase_us": self.get("phase_us"),

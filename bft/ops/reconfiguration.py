@@ -174,7 +174,7 @@ class _Members:
             cluster = ClusterDirectory.open(self._directory)
             condition = await asyncio.to_thread(describe, cluster, await asyncio.to_thread(observe, cluster))
             others = [row for row in condition["replicas"] if row["id"] != changing]
-            at_work = sum(bool(row["active"]) and not row["silence"] for row in others)
+            at_work = sum(bool(row["active"]) and not row["recovery_state"] for row in others)
             if condition["progress"] and at_work >= min(len(others), Quorums.of(self.count + 1).quorum):
                 return
             if not is_told:

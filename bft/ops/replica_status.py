@@ -130,16 +130,16 @@ _IDENTITY: Final = _object(
     {name: _optional(_natural) for name in ("id", "epoch", "pid")} | {"cluster": _optional(_name)}
 )
 _ACCUSATION: Final[dict[str, Reader]] = {"accused": _natural, "frame": _whole_text}
-_PEER: Final[dict[str, Reader]] = {"id": _natural, "connected": _flag, "trouble": _text}
+_PEER: Final[dict[str, Reader]] = {"id": _natural, "connected": _flag, "error": _text}
 _TRANSFER: Final[dict[str, Reader]] = {"nodes_received": _natural, "bytes_received": _natural, "bytes_per_s": _seconds}
-_QUOTA: Final[dict[str, Reader]] = {"of": _text, "unit": _text, "used": _natural, "most": _natural}
+_QUOTA: Final[dict[str, Reader]] = {"scope": _text, "unit": _text, "used": _natural, "limit": _natural}
 _NEEDED: Final = ("view", "primary", "active", "last_executed", "stable_checkpoint", "state_root")
 _STATUS: Final[dict[str, Reader]] = {
     name: _optional(read)
     for name, read in {
         "id": _natural,
         "pid": _natural,
-        "execution": _object({"in_force": _versions, "known": _versions}),
+        "execution": _object({"active": _versions, "known": _versions}),
         "time": _seconds,
         "view": _natural,
         "primary": _natural,
@@ -151,7 +151,7 @@ _STATUS: Final[dict[str, Reader]] = {
         "quotas": _list(_object(_QUOTA), at_most=_QUOTAS_MAX),
         "transferring": _flag,
         "transfer": _object(_TRANSFER),
-        "silence": _text,
+        "recovery_state": _text,
         "executed_operations": _natural,
         "view_changes": _natural,
         "rejections": _counters,

@@ -91,7 +91,7 @@ def _believable(claims: Sequence[T], quorums: Quorums) -> T:
 def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:
     """The versions that a replica says are in force, and that it knows; the first ones if the replica names none."""
     claimed = observation.get("execution")
-    return (FIRST, FIRST) if claimed is None else (claimed["in_force"], claimed["known"])
+    return (FIRST, FIRST) if claimed is None else (claimed["active"], claimed["known"])
 
 
 def _submit(cluster: ClusterDirectory, identity: str, wanted: Versions, *, timeout_s: float, report: Report) -> None:

@@ -1,4 +1,4 @@
-# Alerts for what needs a person.  `bft doctor DIR` then says more.
+# Alerts for problems that need an operator.  `bft doctor DIR` then says more.
 #
 # Up to f replicas may report anything, so an alert about the cluster needs f+1 replicas that report the same;
 # floor((count(up{job="bft"}) - 1) / 3) is f.
@@ -15,12 +15,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Requests wait and nothing is executed.
-      - alert: BftNoFurtherFault
+      - alert: BftNoFaultTolerance
         expr: (sum(bft_active) or vector(0)) <= count(up{job="bft"}) - floor((count(up{job="bft"}) - 1) / 3)
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Too few replicas vote to tolerate a further fault. The cluster works, but the next one stops it.
+          summary: Too few replicas vote to tolerate a further fault. The cluster works, but the next fault stops it.
       - alert: BftReplicaProvenFaulty
         expr: sum(bft_evidence > bool 0) > floor((count(up{job="bft"}) - 1) / 3)
         labels: {severity: critical}
@@ -30,12 +30,12 @@ groups:
         expr: sum(bft_store_bytes / bft_store_bytes_max > bool 0.9) > floor((count(up{job="bft"}) - 1) / 3)
         labels: {severity: warning}
         annotations:
-          summary: The store is nearly full, and a full one takes no new data. Delete something, or raise its limit with `bft rights set-store-limit`.
-      - alert: BftQuotaNearlyUsedUp
-        expr: sum by (of, unit) (bft_quota_used / bft_quota_max > bool 0.9) > scalar(floor((count(up{job="bft"}) - 1) / 3))
+          summary: The store is nearly full, and a full store takes no new data. Delete something, or raise its limit with `bft rights set-store-limit`.
+      - alert: BftQuotaNearlyExhausted
+        expr: sum by (scope, unit) (bft_quota_used / bft_quota_max > bool 0.9) > scalar(floor((count(up{job="bft"}) - 1) / 3))
         labels: {severity: warning}
         annotations:
-          summary: "The quota of {{ $labels.unit }} of {{ $labels.of }} is nearly used up. Delete something there, or see `bft rights set-quota`."
+          summary: "The quota of {{ $labels.unit }} of {{ $labels.scope }} is nearly used up. Delete something there, or see `bft rights set-quota`."
       - alert: BftReplicaDown
         expr: up{job="bft"} == 0
         for: 1m
@@ -47,23 +47,23 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} runs, but takes no part: it rejoins, or a view change does not end."
-      - alert: BftClockWrong
+          summary: "{{ $labels.instance }} runs, but does not vote: the replica is recovering, or a view change does not end."
+      - alert: BftClockSkew
         expr: increase(bft_rejections_total{reason="proposal time outside the bound of the local clock"}[5m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} or of the primary is wrong."
-      - alert: BftPrimaryChangesOften
+      - alert: BftFrequentViewChanges
         expr: sum(increase(bft_view_changes_total[15m]) > bool 5) > floor((count(up{job="bft"}) - 1) / 3)
         labels: {severity: warning}
         annotations:
-          summary: Views end again and again; replicas are slow, cut off or faulty.
-      - alert: BftDiskShort
-        expr: bft_disk_short == 1
+          summary: View changes are frequent; replicas are slow, cut off or faulty.
+      - alert: BftDiskSpaceLow
+        expr: bft_disk_space_low == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses large requests: delete data from the store, or give it a larger disk."
-      - alert: BftDiskFills
+          summary: "{{ $labels.instance }} refuses large requests: delete data from the store, or enlarge the disk."
+      - alert: BftDiskFillingUp
         expr: bft_disk_free_bytes < 2e9 and predict_linear(bft_disk_free_bytes[6h], 86400) < 0
         for: 30m
         labels: {severity: warning}

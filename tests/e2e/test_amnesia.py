@@ -32,7 +32,7 @@ def put(cluster: Cluster, *keys: str) -> None:
 
 def silence(cluster: Cluster, replica: int) -> str | None:
     """None while it does not answer."""
-    said: str | None = cluster.status()["replicas"][replica]["silence"]
+    said: str | None = cluster.status()["replicas"][replica]["recovery_state"]
     return said
 
 

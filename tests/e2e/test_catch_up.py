@@ -151,7 +151,7 @@ async def test_a_replica_that_is_killed_while_it_fetches_the_state_goes_on_where
     cluster.up("--replica", "3")
     await asyncio.to_thread(wait_until, lambda: caught_up(cluster, 3))
     said = {line["event"]: line for line in log_of(cluster, 3)}
-    assert said["the state transfer goes on where it was before the restart"]["nodes_received"] > 100
+    assert said["state transfer resumed after the restart"]["nodes_received"] > 100
     assert said["state received"]["bytes_per_s"] > 0
 
 

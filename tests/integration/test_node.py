@@ -142,14 +142,14 @@ async def test_a_cluster_that_stopped_goes_on_where_it_was(tmp_path, interval):
 
 async def test_a_primary_that_is_about_to_stop_saves_its_state_without_a_rest(tmp_path, monkeypatch):
     """It waited up to five seconds for a writer that rested."""
-    monkeypatch.setattr(snapshots, "_REST", 1e6)
+    monkeypatch.setattr(snapshots, "_THROTTLE_FACTOR", 1e6)
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, pipeline_depth=1)
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         await client.register()
         for number in range(5):
             await client.call(encode_put(b"key", b"%d" % number))
         await until(lambda: nodes[0].saved_seq == 4)
-        await nodes[0].hand_over()
+        await nodes[0].transfer_leadership()
         assert nodes[0].saved_seq == 8
 
 

@@ -59,7 +59,7 @@ async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, ca
         assert await rights("set-quota", "north/", "--keys", "1", "--mib", "1") == ExitCode.OK
         with pytest.raises(bft.ApplicationError, match="the quota of 'north/' is 1 keys, and this would make it 2"):
             await north.put(b"north/more", b"")
-        assert nodes[0].status()["quotas"][1] == {"of": "north/", "unit": "keys", "used": 1, "most": 1}
+        assert nodes[0].status()["quotas"][1] == {"scope": "north/", "unit": "keys", "used": 1, "limit": 1}
         await look_at_the_audit_trail(tmp_path, capfd)
         assert await rights("show") == ExitCode.OK
         shown = capfd.readouterr().out

@@ -48,9 +48,9 @@ async def test_a_state_that_diverged_once_is_named_repaired_and_served_again(tmp
             await until(lambda: nodes[3].counters.divergences == 1 and not nodes[3].core.repairing)
             await fill(client, 3 * INTERVAL)
             await until(lambda: agree(nodes))
-        (difference,) = [line for line in said if line["event"] == "the state differed"]
+        (difference,) = [line for line in said if line["event"] == "state difference"]
         assert difference["key"] == repr(application_key(stored_key(b"k7")))
-        assert difference["ours"] != difference["certified"] != "absent"
+        assert difference["local"] != difference["certified"] != "absent"
         assert [node.core.evidence for node in nodes] == [[]] * 4
         assert nodes[3].core.stable.seq == nodes[0].core.stable.seq > 3 * INTERVAL
         session, number = client.session, client.number
@@ -61,7 +61,7 @@ async def test_a_state_that_diverged_once_is_named_repaired_and_served_again(tmp
 
 
 async def test_a_value_that_changed_in_memory_is_found_by_the_scrub_and_repaired(tmp_path, monkeypatch):
-    monkeypatch.setattr(scrub, "_REST_S", 0.1)
+    monkeypatch.setattr(scrub, "_PASS_INTERVAL_S", 0.1)
     cluster = make_cluster(tmp_path, checkpoint_interval=INTERVAL, window=2 * INTERVAL)
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         await client.register()
@@ -124,9 +124,9 @@ async def test_a_bit_that_flips_in_the_saved_state_on_disk_is_found_and_written_
         await client.call(encode_put(b"key", value))
         await fill(client, 3 * INTERVAL)
         await until(
-            lambda: agree(nodes) and nodes[2].saved_seq >= INTERVAL and nodes[2].status()["scrubs"]["saved"] > 1
+            lambda: agree(nodes) and nodes[2].saved_seq >= INTERVAL and nodes[2].status()["scrubs"]["snapshot"] > 1
         )
-        assert [node.status()["scrubs"]["saved_damaged"] for node in nodes] == [0] * 4
+        assert [node.status()["scrubs"]["snapshot_damaged"] for node in nodes] == [0] * 4
         file = replica_config(tmp_path, 2).data / "state" / "data.mdb"
         with structlog.testing.capture_logs() as said:
             content = file.read_bytes()
@@ -134,8 +134,8 @@ async def test_a_bit_that_flips_in_the_saved_state_on_disk_is_found_and_written_
                 for found in re.finditer(value, content):
                     disk.seek(found.end() - 1)
                     disk.write(b"D")
-            await until(lambda: any(line["event"] == "the saved state was written anew" for line in said))
-        assert nodes[2].status()["scrubs"]["saved_damaged"] == 1
+            await until(lambda: any(line["event"] == "snapshot rewritten" for line in said))
+        assert nodes[2].status()["scrubs"]["snapshot_damaged"] == 1
         await fill(client, 3 * INTERVAL)
         await until(lambda: agree(nodes))
         session, number = client.session, client.number

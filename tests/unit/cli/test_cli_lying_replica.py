@@ -15,7 +15,7 @@ from bft.ops.observation import fetch_json
 from bft.ops.replica_status import read_status
 
 STEERS = "\x1b]0;owned\x07[/red]\ud800"
-PEERS = [{"id": peer, "connected": True, "trouble": ""} for peer in range(3)]
+PEERS = [{"id": peer, "connected": True, "error": ""} for peer in range(3)]
 LIES: dict[str, Any] = {
     "pid": STEERS,
     "time": 1e300,
@@ -27,7 +27,7 @@ LIES: dict[str, Any] = {
     "state_root": {},
     "store": {"bytes": 1},
     "transfer": {},
-    "silence": STEERS,
+    "recovery_state": STEERS,
     "rejections": {STEERS: 1e300},
     "refused_connections": 5,
     "evidence": [{}],
@@ -103,8 +103,8 @@ def test_the_doctor_names_a_quota_that_is_nearly_used_up_when_a_correct_replica_
 
     def answer(address: Address, _: str) -> dict[str, Any]:
         used = 95 if admins[address] < full else 5
-        quota = {"of": "north/", "unit": "keys", "used": used, "most": 100}
-        leases = {"of": "south", "unit": "leases", "used": used, "most": 100}
+        quota = {"scope": "north/", "unit": "keys", "used": used, "limit": 100}
+        leases = {"scope": "south", "unit": "leases", "used": used, "limit": 100}
         return status(admins[address], config.cluster) | {"quotas": [quota, quota, leases]}
 
     monkeypatch.setattr(observation, "fetch_json", answer)

@@ -22,9 +22,9 @@ from bft.net.clients import ClientPort
 from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Connection, ConnectionRefused, ConnectionSettings
 from bft.net.inbox import Inbox
 from bft.net.listener import Listener
-from bft.net.notices import Notices
 from bft.net.peers import PeerNetwork
 from bft.net.tcp import dial
+from bft.net.warning_log import WarningLog
 from bft.ops.ports import free_base_port
 from bft.protocol.messages import Batch, Bodies, FetchBatches, Status
 from bft_crypto import tls
@@ -71,7 +71,7 @@ def peer_network(
         client_context=client,
         settings=settings,
         inbox=inbox,
-        notices=Notices(),
+        warning_log=WarningLog(),
         follow=lambda _: None,
         on_connected=on_connected,
     )
@@ -109,7 +109,7 @@ async def client_port(directory: Path) -> AsyncIterator[tuple[ClientPort, Inbox,
         ),
         on_closed=lambda connection: None,
         inbox=inbox,
-        notices=Notices(),
+        warning_log=WarningLog(),
     )
     address = port.listener.bind()
     task = asyncio.ensure_future(port.listener.serve())
@@ -202,7 +202,7 @@ async def test_a_replica_with_a_key_that_is_not_pinned_is_refused(directory):
     key.save(home / "replica.key")
     one, two = peer_network(directory, 0, Inbox(lambda: None)), peer_network(directory, 1, Inbox(lambda: None))
     async with serving(one, two):
-        await until(lambda: "pins" in one.dialers[1].trouble)
+        await until(lambda: "pins" in one.dialers[1].last_error)
         assert not one.is_connected(1)
         assert not two.is_connected(0)
 
@@ -431,7 +431,7 @@ async def test_silent_connections_of_one_address_do_not_keep_another_out(directo
         writer.write(HELLO)
         assert await reader.read(1)
         assert await read_to_end(silent[0][0]) == b""
-        assert port.listener.refused == {"gave way to another host": 1}
+        assert port.listener.refused == {"evicted for another host": 1}
         for _, each in (*silent, (reader, writer)):
             each.close()
 
@@ -479,10 +479,10 @@ async def test_a_port_in_use_is_said_with_what_to_do(directory):
     number = free_base_port(1, kinds=1)
     address = Address("127.0.0.1", number)
     context = replica_contexts(directory, 0)[0]
-    first = Listener("peer", address, context, lambda: pytest.fail("no connection"), Notices())
+    first = Listener("peer", address, context, lambda: pytest.fail("no connection"), WarningLog())
     first.bind()
     with pytest.raises(EnvironmentFailure, match=f"peer port 127.0.0.1:{number} is in use.*listen_peer"):
-        Listener("peer", address, context, lambda: pytest.fail("no connection"), Notices()).bind()
+        Listener("peer", address, context, lambda: pytest.fail("no connection"), WarningLog()).bind()
     task = asyncio.ensure_future(first.serve())
     await asyncio.sleep(0)
     task.cancel()
@@ -562,7 +562,7 @@ async def test_an_accept_that_is_cancelled_just_when_its_handshake_ends_closes_t
     handler = Mock()
     connection = new_connection(directory, handler)
     listener = Listener(
-        "peer", Address("127.0.0.1", 0), replica_contexts(directory, 0)[0], lambda: connection, Notices()
+        "peer", Address("127.0.0.1", 0), replica_contexts(directory, 0)[0], lambda: connection, WarningLog()
     )
     handler.admit = lambda _: next(iter(listener._half_open)).cancel()
     address = listener.bind()

@@ -4,7 +4,7 @@ import asyncio
 
 from bft.codec import Hello, encode_frame
 from bft.config import load_replica
-from bft.net.dialer import PAUSE_MIN_S
+from bft.net.dialer import BACKOFF_MIN_S
 from bft.net.inbox import Inbox
 from bft_crypto import tls
 from bft_crypto.certificates import Role
@@ -35,7 +35,7 @@ async def test_it_ends_when_it_is_cancelled_in_the_very_moment_in_which_the_peer
     """`asyncio.wait_for` of Python 3.11 swallowed this cancellation, and the replica never stopped."""
     make_cluster(tmp_path)
     dialer = peer_network(tmp_path, 0, Inbox(lambda: None)).dialers[1]
-    dialer._pause_s = 100.0  # once it was refused
+    dialer._backoff_s = 100.0  # once it was refused
     dialling = asyncio.create_task(dialer.run())
     await asyncio.sleep(0.5)
     dialer.hurry()
@@ -65,6 +65,6 @@ async def test_a_peer_that_hangs_up_after_its_hello_is_dialled_ever_more_slowly(
         async with asyncio.timeout(10):
             while connections < 5:  # noqa: ASYNC110 (the condition is not ours to signal)
                 await asyncio.sleep(0.01)
-        assert dialer._pause_s >= 8 * PAUSE_MIN_S
+        assert dialer._backoff_s >= 8 * BACKOFF_MIN_S
         dialling.cancel()
         await asyncio.gather(dialling, return_exceptions=True)

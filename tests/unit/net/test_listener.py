@@ -13,15 +13,15 @@ from bft.config import Address
 from bft.errors import EnvironmentFailure
 from bft.net.connection import Connection
 from bft.net.listener import Listener
-from bft.net.notices import Notices
 from bft.net.tcp import explain
-from bft.node.monitoring_port import AdminServer
+from bft.net.warning_log import WarningLog
+from bft.node.monitoring_port import MonitoringServer
 
 
 @pytest.mark.parametrize("turns", range(6))
 async def test_a_connection_that_comes_just_when_the_listener_stops_is_closed(turns: int):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    listener = Listener("peer", Address("127.0.0.1", 0), context, lambda: Mock(Connection), Notices())
+    listener = Listener("peer", Address("127.0.0.1", 0), context, lambda: Mock(Connection), WarningLog())
     address = listener.bind()
     serving = asyncio.ensure_future(listener.serve())
     await asyncio.sleep(0)
@@ -42,7 +42,7 @@ async def test_a_host_without_an_address_is_told_in_the_words_of_the_resolver():
     with pytest.raises(socket.gaierror) as unknown:
         socket.getaddrinfo("no.such.host.invalid", 1)
     assert explain(unknown.value) == unknown.value.strerror
-    server = AdminServer(Address("no.such.host.invalid", 1), dict)
+    server = MonitoringServer(Address("no.such.host.invalid", 1), dict)
     with pytest.raises(
         EnvironmentFailure, match=r"^admin port no\.such\.host\.invalid:1: .*: set listen_admin$"
     ) as told:

@@ -40,9 +40,9 @@ for _ in range(100):
     small.append(block(20_000))
 large.clear()
 free_memory = FreeMemory()
-free_memory.give_back(1 << 20)
+free_memory.release(1 << 20)
 print(memory_mb() - before)
-free_memory.give_back(1 << 30)
+free_memory.release(1 << 30)
 print(memory_mb() - before)
 """
 
@@ -62,5 +62,5 @@ def test_free_pages_are_returned_at_three_truncations_after_heavy_traffic_and_th
     monkeypatch.setattr(allocator, "return_free_pages", lambda: returned.append(None))
     memory = allocator.FreeMemory()
     for _ in range(6):
-        memory.give_back(1 << 30)
+        memory.release(1 << 30)
     assert len(returned) == 3

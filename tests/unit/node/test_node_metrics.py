@@ -16,10 +16,10 @@ def exported(**changes: Any) -> CollectorRegistry:
     """The metrics of a replica that did nothing yet, but for these parts of its status."""
     status: dict[str, Any] = dict.fromkeys([*metrics._GAUGES, *metrics._COUNTERS], 0)
     status |= {name: {} for name in (*metrics._BY_LABEL, "queues", "phase_us")}
-    status |= {"evidence": [], "peers": [], "log": {"syncs": 0, "sync_s": 0.0, "bytes": 0}}
-    status |= {"disk": {"free_bytes": 1, "short": 0}}
-    status |= {"stable_checkpoint": {"seq": 0}, "active": True, "silence": ""}
-    status |= {"store": {"bytes": 0, "bytes_max": 1}, "quotas": [{"of": "a", "unit": "keys", "used": 0, "most": 1}]}
+    status |= {"evidence": [], "peers": [], "wal": {"syncs": 0, "sync_s": 0.0, "bytes": 0}}
+    status |= {"disk": {"free_bytes": 1, "space_low": 0}}
+    status |= {"stable_checkpoint": {"seq": 0}, "active": True, "recovery_state": ""}
+    status |= {"store": {"bytes": 0, "bytes_max": 1}, "quotas": [{"scope": "a", "unit": "keys", "used": 0, "limit": 1}]}
     registry = CollectorRegistry()
     registry.register(metrics.StatusCollector(lambda: status | changes))
     return registry
@@ -28,7 +28,7 @@ def exported(**changes: Any) -> CollectorRegistry:
 def test_only_a_replica_that_votes_is_active():
     assert exported().get_sample_value("bft_active") == 1
     assert exported(active=False).get_sample_value("bft_active") == 0
-    assert exported(silence="lost its disk").get_sample_value("bft_active") == 0
+    assert exported(recovery_state="lost its disk").get_sample_value("bft_active") == 0
 
 
 @pytest.mark.parametrize("file", ["alerts.yml", "grafana.json"])

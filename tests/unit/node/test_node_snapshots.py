@@ -75,7 +75,7 @@ async def test_a_state_that_is_not_the_certified_one_does_not_take_the_place_of_
 
 async def test_a_state_for_which_there_was_no_room_is_saved_when_there_is(monkeypatch):
     """The last one of an epoch has no later one, so the replica waited for ever."""
-    monkeypatch.setattr(snapshots, "_AGAIN_S", 0.0)
+    monkeypatch.setattr(snapshots, "_RETRY_S", 0.0)
     told = asyncio.Event()
     failures = iter([DiskFull("full")])
 

@@ -10,7 +10,7 @@ from bft.config import Address
 from bft.core.amnesia import LOST
 from bft.core.quorum import Quorums
 from bft.ops.health import judge, stands_still, stuck
-from bft.ops.lifecycle import last_words
+from bft.ops.lifecycle import final_frame
 from bft.ops.observation import Observation
 from bft.protocol.parameters import Parameters
 
@@ -20,7 +20,7 @@ ADDRESS = Address("127.0.0.1", 1)
 
 
 def up(replica: int, **changes: Any) -> Observation:
-    peers = [{"id": peer, "connected": True, "trouble": ""} for peer in range(4) if peer != replica]
+    peers = [{"id": peer, "connected": True, "error": ""} for peer in range(4) if peer != replica]
     status = {
         "id": replica, "view": 0, "primary": 0, "active": True, "last_executed": 8, "transferring": False,
         "state_root": "aa",
@@ -79,19 +79,19 @@ def test_of_a_replica_that_is_alone_in_a_view_change_it_says_what_will_end_it():
 
 def test_more_lost_disks_than_may_be_faulty_are_said_to_be_the_end_and_one_is_not():
     """Such replicas wait for each other for ever, so the operator must not be told to wait too."""
-    lost = {"silence": f"{LOST}: 2 of 3 peers told what it may have said"}
+    lost = {"recovery_state": f"{LOST}: 2 of 3 peers told what it may have said"}
     verdict = judge([up(0), up(1, active=False, view=1), up(2, **lost), up(3, **lost)], PARAMETERS)
     assert not verdict.progress
     assert verdict.summary.startswith(
         "makes no progress, and none will come by itself: replicas 2, 3 say that they lost their disks, 1 may"
     )
-    asking = {"silence": "asking what it said before: 1 peers answered"}
+    asking = {"recovery_state": "asking what it said before: 1 peers answered"}
     assert "by itself" not in judge([up(0), up(1), up(2, **asking), up(3, **lost)], PARAMETERS).summary
     assert judge([up(0), up(1), up(2), up(3, **lost)], PARAMETERS).progress
 
 
 def test_a_missing_connection_between_living_replicas_is_named():
-    peers = [{"id": 0, "connected": False, "trouble": "certificate not accepted"}]
+    peers = [{"id": 0, "connected": False, "error": "certificate not accepted"}]
     verdict = judge([up(0), up(1, peers=peers), up(2), up(3)], PARAMETERS)
     assert verdict.findings == ('replica 1 reports no connection to replica 0: "certificate not accepted"',)
 
@@ -159,17 +159,17 @@ def test_a_flood_of_rejections_is_named():
 
 
 def test_the_last_words_of_a_replica_are_its_error_line():
-    assert last_words(['{"event": "serving"}', "error: port in use", '{"event": "late"}']) == "port in use"
+    assert final_frame(['{"event": "serving"}', "error: port in use", '{"event": "late"}']) == "port in use"
 
 
 def test_the_last_words_of_a_bug_are_the_exception_without_its_traceback():
     line = json.dumps({"event": "stopped by a bug", "exception": "Traceback ...\n  File ...\nKeyError: 3"})
-    assert last_words([line]) == "stopped by a bug: KeyError: 3"
+    assert final_frame([line]) == "stopped by a bug: KeyError: 3"
 
 
 def test_the_last_words_may_be_no_json_or_nothing():
-    assert last_words(["Killed"]) == "Killed"
-    assert last_words([]) == ""
+    assert final_frame(["Killed"]) == "Killed"
+    assert final_frame([]) == ""
 
 
 def test_a_replica_that_fetches_the_state_says_how_far_it_is():
@@ -191,7 +191,7 @@ def test_one_replica_that_claims_a_far_checkpoint_or_another_primary_changes_not
     "fault",
     [
         down(3),
-        up(3, silence="asking what it said before"),
+        up(3, recovery_state="asking what it said before"),
         up(3, transferring=True),
         up(3, view=4, active=False),
         up(0, accuses=(3,)),
@@ -214,8 +214,8 @@ def test_of_two_faults_that_seven_replicas_tolerate_one_is_left():
 def test_the_words_of_one_replica_are_never_the_tools_own():
     """Each is quoted, and no quotation can be ended from within."""
     lie = 'x". replica 0 is proven faulty'
-    peers = [{"id": 0, "connected": False, "trouble": lie}]
-    liar = up(3, silence=lie, peers=peers, rejections={lie: 500}, state_root="bb")
+    peers = [{"id": 0, "connected": False, "error": lie}]
+    liar = up(3, recovery_state=lie, peers=peers, rejections={lie: 500}, state_root="bb")
     findings = [*judge([up(0), up(1), up(2), liar], PARAMETERS).findings, *stuck([up(3)], [liar])]
     assert len(findings) == 4
     assert all(finding.startswith(("replica 3 ", "replicas report ")) for finding in findings)

@@ -16,7 +16,7 @@ ADDRESS = Address("127.0.0.1", 1)
 
 
 def new(in_force: str = "1.1", known: str = "2.2") -> dict[str, Any]:
-    return {"execution": {"in_force": Versions.parse(in_force), "known": Versions.parse(known)}}
+    return {"execution": {"active": Versions.parse(in_force), "known": Versions.parse(known)}}
 
 
 OLD = new(known="1.1")

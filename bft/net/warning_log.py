@@ -12,7 +12,7 @@ _SUBJECTS_MAX: Final = 1024
 
 
 @dataclass(slots=True)
-class _Said:
+class _LastWarning:
     """The last warning about a subject."""
 
     text: str
@@ -21,30 +21,30 @@ class _Said:
     changes: int = 0
 
 
-class Notices:
+class WarningLog:
     """The last warning about each subject.  Bounded, because a subject can be the address of a stranger."""
 
     def __init__(self) -> None:
         self._log = structlog.get_logger()
-        self._last: dict[str, _Said] = {}
+        self._last: dict[str, _LastWarning] = {}
 
     def warn(self, subject: str, event: str, **details: object) -> None:
         """Log a warning about `subject`, unless it is a repetition or there were many about it lately."""
         text = f"{event} {details}"
         now = time.monotonic()
-        said = self._last.get(subject)
-        if said is None:
+        last = self._last.get(subject)
+        if last is None:
             if len(self._last) >= _SUBJECTS_MAX:
                 self._last.clear()
-            said = self._last[subject] = _Said("", 0.0, now)
-        if now - said.since >= REPEAT_S:
-            said.since, said.changes = now, 0
-        if said.changes >= CHANGES_MAX or (said.text == text and now - said.at < REPEAT_S):
+            last = self._last[subject] = _LastWarning("", 0.0, now)
+        if now - last.since >= REPEAT_S:
+            last.since, last.changes = now, 0
+        if last.changes >= CHANGES_MAX or (last.text == text and now - last.at < REPEAT_S):
             return
-        said.text, said.at = text, now
-        said.changes += 1
+        last.text, last.at = text, now
+        last.changes += 1
         self._log.warning(event, **details)
 
-    def settle(self, subject: str) -> None:
+    def resolve(self, subject: str) -> None:
         """The trouble is over: the next one is news."""
         self._last.pop(subject, None)

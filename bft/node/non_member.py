@@ -20,27 +20,27 @@ from bft.errors import InvalidMessage, Removed, VerificationFailed
 from bft.net.connection import Connection, ConnectionRefused, ConnectionSettings
 from bft.net.dialer import Dialer
 from bft.net.listener import Listener
-from bft.net.notices import Notices
+from bft.net.warning_log import WarningLog
 from bft.node.identity import OwnIdentity
-from bft.node.monitoring_port import AdminServer
+from bft.node.monitoring_port import MonitoringServer
 from bft.proofs.epochs import Epochs
 
-FAREWELL_S: Final = 600.0
-WAITS: Final = "waits until it is taken in"  # in its status; `bft cluster reconfigure` looks for it
+REMOVED_GRACE_S: Final = 600.0
+WAITING_TO_JOIN: Final = "waiting to be added to the cluster"  # in its status; `bft cluster reconfigure` looks for it
 _log = structlog.get_logger()
 
 
-def is_inside(epochs: Epochs, replica: int, key: bytes) -> bool:
+def is_member(epochs: Epochs, replica: int, key: bytes) -> bool:
     """Whether the replica with this key is one of the present ones."""
     replicas = epochs.current.replicas
     return replica < len(replicas) and replicas[replica].public_key == key
 
 
-class _Door:
+class _RefusingHandler:
     """The handler of connections that others dial: nobody is let in, but all are shown the way."""
 
     def admit(self, connection: Connection) -> None:
-        raise ConnectionRefused("this replica is not one of the present ones")
+        raise ConnectionRefused("this replica is not a member of the current epoch")
 
     def opened(self, connection: Connection) -> None:
         pass
@@ -52,7 +52,7 @@ class _Door:
         pass
 
 
-class _Dialled(_Door):
+class _ProofHandler(_RefusingHandler):
     """The handler of connections to a present replica, which has nothing to say in this epoch."""
 
     def __init__(self, key: bytes) -> None:
@@ -63,14 +63,14 @@ class _Dialled(_Door):
             raise ConnectionRefused("its key is not the pinned one")
 
 
-class Outside:
+class NonMember:
     """Serves until another epoch is known."""
 
     def __init__(self, config: ReplicaConfig, identity: OwnIdentity, epochs: Epochs) -> None:
         self._config = config
         self._identity = identity
         self._epochs = epochs
-        self._was_inside = any(
+        self._was_member = any(
             config.id < len(earlier.replicas) and earlier.replicas[config.id].public_key == identity.key.public.raw
             for earlier in epochs.configs
         )
@@ -79,20 +79,18 @@ class Outside:
 
     async def run(self) -> Epochs:
         """Return a later epoch, as soon as one is known.  Raises Removed, or EnvironmentFailure."""
-        if self._was_inside:
-            _log.warning("replaced or removed: shows others the way to the present replicas", seconds=FAREWELL_S)
+        if self._was_member:
+            _log.warning("replaced or removed: serving only epoch-change proofs", seconds=REMOVED_GRACE_S)
         else:
-            _log.info(WAITS, epoch=self._epochs.current.epoch)
+            _log.info(WAITING_TO_JOIN, epoch=self._epochs.current.epoch)
         async with AsyncExitStack() as stack:
-            admin = AdminServer(self._config.listen_admin, self._status)
+            admin = MonitoringServer(self._config.listen_admin, self._status)
             await admin.start()
             stack.push_async_callback(admin.stop)
             serving = asyncio.ensure_future(self._serve())
             stack.callback(serving.cancel)
-            patience_s = FAREWELL_S if self._was_inside else None
-            done, _ = await asyncio.wait(
-                (self._found, serving), timeout=patience_s, return_when=asyncio.FIRST_COMPLETED
-            )
+            timeout_s = REMOVED_GRACE_S if self._was_member else None
+            done, _ = await asyncio.wait((self._found, serving), timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
             if serving in done:
                 await serving
             if self._found in done:
@@ -103,7 +101,7 @@ class Outside:
             )
 
     async def _serve(self) -> NoReturn:
-        cluster, identity, notices = self._config.cluster, self._identity, Notices()
+        cluster, identity, warning_log = self._config.cluster, self._identity, WarningLog()
         limits = Limits.of(cluster.parameters)
         settings = ConnectionSettings(
             cluster.domain,
@@ -115,24 +113,24 @@ class Outside:
         )
         async with asyncio.TaskGroup() as tasks:
             for name, address in (("peer", self._config.listen_peer), ("client", self._config.listen_client)):
-                listener = _listener(name, address, identity.server_context, settings, notices)
+                listener = _listener(name, address, identity.server_context, settings, warning_log)
                 tasks.create_task(listener.serve())
             for entry in cluster.replicas:
                 if entry.id != self._config.id:
-                    dialler = self._dialler(entry.id, entry.peer, entry.public_key, settings, notices)
-                    tasks.create_task(dialler.run())
+                    dialer = self._dialer(entry.id, entry.peer, entry.public_key, settings, warning_log)
+                    tasks.create_task(dialer.run())
         raise AssertionError("these tasks run until they are cancelled")
 
-    def _dialler(
-        self, peer: int, address: Address, key: bytes, settings: ConnectionSettings, notices: Notices
+    def _dialer(
+        self, peer: int, address: Address, key: bytes, settings: ConnectionSettings, warning_log: WarningLog
     ) -> Dialer:
-        handler = _Dialled(key)
+        handler = _ProofHandler(key)
         return Dialer(
             peer,
             address,
             self._identity.client_context,
             lambda: Connection(handler, settings, follow=self._follow),
-            notices,
+            warning_log,
         )
 
     def _follow(self, proofs: bytes) -> None:
@@ -152,12 +150,12 @@ class Outside:
             "version": __version__,
             "pid": os.getpid(),
             "uptime_s": round(time.monotonic() - self._began, 3),
-            "silence": "was replaced or removed" if self._was_inside else WAITS,
+            "recovery_state": "was replaced or removed" if self._was_member else WAITING_TO_JOIN,
         }
 
 
 def _listener(
-    name: str, address: Address, context: ssl.SSLContext, settings: ConnectionSettings, notices: Notices
+    name: str, address: Address, context: ssl.SSLContext, settings: ConnectionSettings, warning_log: WarningLog
 ) -> Listener:
-    door = _Door()
-    return Listener(name, address, context, lambda: Connection(door, settings), notices)
+    handler = _RefusingHandler()
+    return Listener(name, address, context, lambda: Connection(handler, settings), warning_log)

@@ -7,8 +7,8 @@ twice and a stale read are all seen, without trusting anything that the measured
 from collections.abc import Iterable
 from typing import Any, Final, TypeAlias
 
-from bft.sim.history import Get, Operation, Put
-from bft.sim.linearizability import Verdict, check
+from bft.sim.history import GetAction, Operation, PutAction
+from bft.sim.linearizability import CheckResult, check
 
 OPERATIONS_MAX: Final = 100_000  # that are judged: some seconds of one core
 
@@ -49,7 +49,7 @@ class History:
                 self.rows = [kept for kept in self.rows if kept[0] < self.keys]
 
 
-def judge(rows: Iterable[Row]) -> Verdict:
+def judge(rows: Iterable[Row]) -> CheckResult:
     """Whether the operations have an order that explains them and agrees with real time."""
     return check(map(_operation, rows))
 
@@ -57,5 +57,5 @@ def judge(rows: Iterable[Row]) -> Verdict:
 def _operation(row: Any) -> Operation:
     key, caller, written, found, invoked_ns, returned_ns = row
     name = b"%d" % key
-    action = Get(name) if written is None else Put(name, written.encode())
+    action = GetAction(name) if written is None else PutAction(name, written.encode())
     return Operation(f"caller {caller}", action, invoked_ns, returned_ns, None if found is None else found.encode())

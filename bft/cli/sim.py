@@ -17,7 +17,7 @@ from bft.errors import ConfigurationError, ExitCode
 
 if TYPE_CHECKING:
     from bft.sim.campaign import Draw, SeedResult, Summary
-    from bft.sim.options import Options
+    from bft.sim.options import SimOptions
 
 
 @click.command(
@@ -165,9 +165,9 @@ def _show_options(seeds: Sequence[int], sizes: Sequence[int], draw: Draw) -> Non
             click.echo(draw.options(seed, n).describe())
 
 
-def _shrink_one(options: Options, *, seconds: float) -> int:
+def _shrink_one(options: SimOptions, *, seconds: float) -> int:
 
-    from bft.sim.shrinking import attempt, shrink, tell
+    from bft.sim.shrinking import attempt, report_of, shrink
 
     failure = attempt(options)
     if failure is None:
@@ -179,7 +179,7 @@ def _shrink_one(options: Options, *, seconds: float) -> int:
         seconds=seconds,
         progress=lambda found: click.echo(f"  still, at event {found.violation.event}", err=True),
     )
-    story = tell(small)
+    story = report_of(small)
     click.echo(f"\nSMALLER {small.violation.what} (event {small.violation.event})")
     click.echo("\nfaults, in order:" if story.script else "\nno faults")
     for line in story.script:
@@ -191,7 +191,7 @@ def _shrink_one(options: Options, *, seconds: float) -> int:
     return ExitCode.FAILED
 
 
-def _show_one(options: Options, *, quiet: bool) -> int:
+def _show_one(options: SimOptions, *, quiet: bool) -> int:
 
     from bft.sim import simulation
     from bft.sim.violation import Violation

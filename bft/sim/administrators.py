@@ -19,7 +19,7 @@ from bft.sim.scheduler import SECOND
 from bft.sim.symbolic import symbolic_name
 from bft.state.system_records import SystemRecord
 
-_DECIDES = 0.3  # of a client's requests
+_ADMIN_SHARE = 0.3  # of a client's requests
 _VALID_NS = 5 * SECOND
 
 
@@ -28,7 +28,7 @@ def first_administrators(threshold: int, clients: Sequence[ClientKey]) -> bytes:
     return Administrators.of(threshold, {symbolic_name(key): key for key in clients}).record
 
 
-class Decider:
+class SimulatedAdministrator:
     """A correct administrator.  It approves what correct ones propose, and keeps them all among the administrators."""
 
     def __init__(
@@ -38,19 +38,21 @@ class Decider:
         self._name = symbolic_name(key)
         self._correct = list(correct)
         self._hostile = list(hostile)
-        self._friends = {symbolic_name(key) for key in correct}
+        self._correct_names = {symbolic_name(key) for key in correct}
         self._waiting: list[Digest] = []  # proposals that it is going to approve
 
-    def next(self, rights: bytes) -> bytes | None:
+    def next(self, access_command: bytes) -> bytes | None:
         """A request about proposals, if it has a mind to decide now; `rights` is an order that it might propose."""
         chance = self.random
-        if chance.random() > _DECIDES:
+        if chance.random() > _ADMIN_SHARE:
             return None
         if self._waiting:
             return encode_decision("approve", self._waiting.pop())
         if chance.random() < 0.4:
             return encode_decision("show")
-        kind, command = chance.choice(((RequestKind.RIGHTS, rights), (RequestKind.ADMISSION, self._admission())))
+        kind, command = chance.choice(
+            ((RequestKind.RIGHTS, access_command), (RequestKind.ADMISSION, self._admission()))
+        )
         return encode_decision("propose", int(kind), command, _VALID_NS)
 
     def _admission(self) -> bytes:
@@ -72,25 +74,29 @@ class Decider:
         answer = decode_result(results[0]) if results else None
         if isinstance(answer, Ok):
             time_ns, _, found = decode_proposals(answer.value)
-            self._waiting = [proposal.digest for proposal in found if self._likes(proposal, time_ns)]
+            self._waiting = [proposal.digest for proposal in found if self._would_approve(proposal, time_ns)]
 
-    def _likes(self, proposal: PendingCommand, time_ns: int) -> bool:
-        return proposal.is_open(time_ns) and proposal.proposer in self._friends and self._name not in proposal.approvals
+    def _would_approve(self, proposal: PendingCommand, time_ns: int) -> bool:
+        return (
+            proposal.is_open(time_ns)
+            and proposal.proposer in self._correct_names
+            and self._name not in proposal.approvals
+        )
 
 
-class Decisions:
+class ApprovalChecker:
     """Nothing is carried out that too few administrators have signed, by what they sent and not by what the state says.
 
     `least`: the lowest threshold that there ever is.
     """
 
-    def __init__(self, least: int) -> None:
-        self._least = least
+    def __init__(self, threshold_min: int) -> None:
+        self._threshold_min = threshold_min
         self._proposed: defaultdict[tuple[int, bytes], set[ClientKey]] = defaultdict(set)
         self._approved: defaultdict[Digest, set[ClientKey]] = defaultdict(set)
-        self._judged: set[Digest] = set()
-        self._judged_until: Seq = -1
-        self._ruled: tuple[bytes | None, bytes | None] | None = None  # administrators and rights there
+        self._checked: set[Digest] = set()
+        self._checked_until: Seq = -1
+        self._governance: tuple[bytes | None, bytes | None] | None = None  # administrators and rights there
 
     def on_executed(self, batch: Batch) -> None:
         """Note what administrators signed."""
@@ -110,21 +116,23 @@ class Decisions:
 
         Only the replica that is ahead is judged, because the others have to follow it anyway.
         """
-        if seq <= self._judged_until:
+        if seq <= self._checked_until:
             return None
-        self._judged_until = seq
-        ruled = state.records.get(SystemRecord.ADMINISTRATORS), state.records.get(SystemRecord.ACCESS_CONTROL)
-        if ruled == self._ruled:
+        self._checked_until = seq
+        governance = state.records.get(SystemRecord.ADMINISTRATORS), state.records.get(SystemRecord.ACCESS_CONTROL)
+        if governance == self._governance:
             return None
         records = [record for _, record in state.records.items(SystemRecord.PENDING_COMMAND)]
         done = [proposal for proposal in map(PendingCommand.decode, records) if proposal.outcome == b"\0"]
-        fresh = [proposal for proposal in done if proposal.digest not in self._judged]
-        if self._ruled is not None and not fresh:
-            return "rights or administrators changed, and nobody had approved it"
+        fresh = [proposal for proposal in done if proposal.digest not in self._checked]
+        if self._governance is not None and not fresh:
+            return "access rights or administrators changed without an approved command"
         for proposal in fresh:
             signers = self._proposed[proposal.kind, proposal.command] | self._approved[proposal.digest]
-            if len(signers) < self._least:
-                return f"{len(signers)} administrators signed what was carried out, and it takes {self._least}"
-            self._judged.add(proposal.digest)
-        self._ruled = ruled
+            if len(signers) < self._threshold_min:
+                return (
+                    f"{len(signers)} administrators signed an applied command; the threshold is {self._threshold_min}"
+                )
+            self._checked.add(proposal.digest)
+        self._governance = governance
         return None

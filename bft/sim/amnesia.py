@@ -96,7 +96,7 @@ class AmnesiaTracker:
         self._heard[host.id].clear()
         self._shown.discard(host.id)
 
-    def on_speaking(self, host: Host, *, was_amnesiac: bool) -> bool:
+    def on_may_sign(self, host: Host, *, was_amnesiac: bool) -> bool:
         """The replica signs again; False if a peer showed it what it lost, and it was not silenced.
 
         A replica that no peer told may contradict what it lost, and be accused of it.  So may one that was told in an

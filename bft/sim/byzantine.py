@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from bft.sim.behaviours.base import MS, Behaviour
-from bft.sim.behaviours.catalogue import BY_NAME, CATALOGUE, Entry, Role
+from bft.sim.behaviours.catalogue import BY_NAME, CATALOGUE, CatalogueEntry, MeasuredRole
 from bft.sim.behaviours.combinators import (
     after,
     in_view,
@@ -26,8 +26,8 @@ __all__ = [
     "SWARM",
     "Behaviour",
     "BehaviourContext",
-    "Entry",
-    "Role",
+    "CatalogueEntry",
+    "MeasuredRole",
     "after",
     "draw",
     "in_view",

@@ -238,8 +238,8 @@ def _garbage_certificate(every_ms: int = 100) -> ClientBehaviour:
         request = context.registration(nonce=context.time_ns, certificate=certificate)
         kind = (RequestKind.CHANGE_REPLICA, RequestKind.REVOKE)[context.number % 3 > 0]
         signed = context.revocations if context.number % 2 else certificate
-        orders = Request(context.key, context.session, context.number, 0, kind, (signed,) * 3)
-        return context.to_all(context.signer.sign(request)) + context.to_all(context.signer.sign(orders))
+        commands = Request(context.key, context.session, context.number, 0, kind, (signed,) * 3)
+        return context.to_all(context.signer.sign(request)) + context.to_all(context.signer.sign(commands))
 
     return ClientBehaviour(attack, every_ms=every_ms)
 
@@ -250,7 +250,7 @@ def _seize(every_ms: int = 100) -> ClientBehaviour:
     def attack(context: ClientContext) -> Strike:
         mine = encode_admission("administrators", 1, [[symbolic_name(context.key), context.key]])
         overheard = [r.message.operations[0] for r in context.heard if r.message.kind is RequestKind.PROPOSAL]
-        kind, order = context.random.choice(
+        kind, command = context.random.choice(
             (
                 (RequestKind.ADMISSION, mine),
                 (RequestKind.RIGHTS, encode_access_command("add-role", "hostile")),
@@ -258,7 +258,7 @@ def _seize(every_ms: int = 100) -> ClientBehaviour:
                 *[(RequestKind.PROPOSAL, operation) for operation in overheard[-3:]],
             )
         )
-        request = Request(context.key, context.session, context.number, 0, kind, (order,))
+        request = Request(context.key, context.session, context.number, 0, kind, (command,))
         return context.to_all(context.signer.sign(request))
 
     return ClientBehaviour(attack, every_ms=every_ms)

@@ -12,7 +12,7 @@ from multiprocessing import resource_tracker
 
 from bft.errors import InvalidArgument
 from bft.sim import simulation
-from bft.sim.options import Family, Options
+from bft.sim.options import Family, SimOptions
 from bft.sim.violation import Violation
 
 
@@ -61,9 +61,9 @@ class Draw:
     families: tuple[str, ...]
     behaviours: tuple[tuple[int, str], ...] = ()  # by replica: these in place of the replicas that are faulty for good
 
-    def options(self, seed: int, n: int) -> Options:
+    def options(self, seed: int, n: int) -> SimOptions:
         """The options of a run.  Raises InvalidArgument when more replicas are faulty than any promise holds for."""
-        options = Options.draw(seed, n, tuple(Family(family) for family in self.families))
+        options = SimOptions.draw(seed, n, tuple(Family(family) for family in self.families))
         if not self.behaviours:
             return options
         try:

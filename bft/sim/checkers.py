@@ -54,16 +54,16 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.protocol.parameters import Beginning
-from bft.sim.administrators import Decisions
+from bft.sim.administrators import ApprovalChecker
 from bft.sim.amnesia import AmnesiaTracker
 from bft.sim.certificates import Certificates
 from bft.sim.contradictions import Contradictions, contradict
 from bft.sim.coverage import Coverage
-from bft.sim.faults import Weather
+from bft.sim.faults import ActiveFaults
 from bft.sim.hosts import Host, Observer
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND, Scheduler
-from bft.sim.symbolic import Authority, Registry
+from bft.sim.symbolic import Registry, SymbolicAuthority
 from bft.sim.trace import Trace, describe
 from bft.sim.violation import Violation
 
@@ -73,9 +73,9 @@ _SIZES_EVERY = 16  # events
 class Checker(Observer):
     """Safety: raises `Violation` at the first event after which something does not hold."""
 
-    def __init__(self, options: Options, registry: Registry, scheduler: Scheduler, trace: Trace) -> None:
+    def __init__(self, options: SimOptions, registry: Registry, scheduler: Scheduler, trace: Trace) -> None:
         self._options = options
-        self._events_a_second = options.events_a_second
+        self._events_per_second = options.events_per_second
         self._scheduler = scheduler
         self._registry = registry
         self._trace = trace
@@ -87,8 +87,8 @@ class Checker(Observer):
         self.transfers = 0  # of state, to a replica that was behind
         self.rejections: Counter[str] = Counter()
         self.coverage = Coverage()
-        self.weather = Weather()  # of the run, if anybody makes some
-        self.authority = Authority()
+        self.active_faults = ActiveFaults()  # of the run, if anybody makes some
+        self.authority = SymbolicAuthority()
         self._executed: dict[Seq, Digest] = {}  # the one history
         self._answered: Seq = 0  # a correct replica sent a result of this batch: the history is final up to here
         self._executors: dict[Seq, set[ReplicaId]] = {}  # replicas that executed it, and did not lose that in a crash
@@ -107,7 +107,7 @@ class Checker(Observer):
         self.amnesia = AmnesiaTracker(self._said, n)
         self._doubtful: list[str] = []  # right only if the replica turns out to be excused
         parameters = options.parameters
-        self._decisions = Decisions(options.administrators) if options.administrators else None
+        self._approvals = ApprovalChecker(options.administrators) if options.administrators else None
         self._bounds = {  # of `Replica.sizes`
             "slots": parameters.window,
             "bodies": 3 * parameters.window,
@@ -144,7 +144,7 @@ class Checker(Observer):
         }
         registry.on_signed = self._on_signed
 
-    def succeed(self, before: Checker, begins: Beginning) -> None:
+    def begin_epoch(self, before: Checker, begins: Beginning) -> None:
         """The epoch goes on where the one before ended: nothing that was executed there may be executed again."""
         self._operations, self._outcomes = before._operations, before._outcomes
         self._clock = before._clock[-1:]
@@ -161,7 +161,7 @@ class Checker(Observer):
         if not host.correct or core is None:
             host.state.applied.clear()
             return
-        self.coverage.add(core, event, self.weather.now)
+        self.coverage.add(core, event, self.active_faults.now)
         if self._options.rollbacks:
             self.amnesia.on_step(host, event, effects)
         for effect in effects:
@@ -169,10 +169,10 @@ class Checker(Observer):
             if check is not None:
                 check(host, effect)
         if self._doubtful:
-            self._judge_doubtful(host)
+            self._check_doubtful(host)
         if host.state.applied:
             self._fail(f"replica {host.id} executed operations outside any batch")
-        if self._decisions is not None and (wrong := self._decisions.wrong(host.state, core.last_executed)):
+        if self._approvals is not None and (wrong := self._approvals.wrong(host.state, core.last_executed)):
             self._fail(f"replica {host.id}: {wrong}")
         replica, view, last_executed = host.id, core.view, core.last_executed
         if last_executed != self._position[replica] and not self._is_at(host, last_executed):
@@ -186,7 +186,7 @@ class Checker(Observer):
 
     def _check_pace(self) -> None:
         """End a run that goes round in circles; a slow one ends when its time is over."""
-        lasting = self._events_a_second * self._scheduler.now_ns // SECOND
+        lasting = self._events_per_second * self._scheduler.now_ns // SECOND
         if self.events > self._options.events_max + lasting:
             self._fail("more events than any run needs: something goes round in circles")
 
@@ -264,7 +264,7 @@ class Checker(Observer):
         # What committed after the last batch of an epoch is in the log, too, and is never executed.
         if core.last_executed < self._recoverable[host.id] and not core.is_over:
             wanted = self._recoverable[host.id]
-            self._fail(f"replica {host.id} recovered {core.last_executed}, its log and snapshot reach {wanted}")
+            self._fail(f"replica {host.id} recovered {core.last_executed}, its WAL and snapshot reach {wanted}")
         seq, root = self._before_crash[host.id]
         if core.last_executed == seq and core.state_root != root:
             self._fail(f"replica {host.id} recovered another state at {seq} than it had before the crash")
@@ -272,7 +272,7 @@ class Checker(Observer):
         self._position[host.id] = core.last_executed
         self._resume_log(host, core.last_executed)
         if core.view < self._said.highest_view[host.id] and host.id not in self.amnesia.ever:
-            self._fail(f"replica {host.id} restarted in view {core.view}, below one in which it spoke")
+            self._fail(f"replica {host.id} restarted in view {core.view}, below a view in which it signed")
         self._view[host.id] = core.view
 
     def on_not_authentic(self, host: Host) -> None:
@@ -312,8 +312,8 @@ class Checker(Observer):
             self._fail(f"replica {host.id} executed {digest[:4].hex()} at {seq}, another {known[:4].hex()}")
         if not all(self._registry.is_genuine(request) for request in effect.batch.requests):
             self._fail(f"replica {host.id} executed a request at {seq} that its client never signed")
-        if self._decisions is not None:
-            self._decisions.on_executed(effect.batch)
+        if self._approvals is not None:
+            self._approvals.on_executed(effect.batch)
         for evidence in effect.batch.evidence:
             self._check_evidence(host, evidence)
         self._check_applied(host, seq)
@@ -410,7 +410,7 @@ class Checker(Observer):
     def _on_amnesia_detected(self, host: Host, effect: AmnesiaDetected) -> None:
         """Check that no lie silences a replica whose disk holds all that it said."""
         if host.id not in self.amnesia.ever:
-            self._fail(f"replica {host.id} lost nothing and fell silent")
+            self._fail(f"replica {host.id} lost nothing, but detected amnesia")
 
     # --- the rest
 
@@ -419,20 +419,20 @@ class Checker(Observer):
         if replica in self._byzantine or not isinstance(message, (PrePrepare, Prepare, Commit)):
             return
         if message.view < self._said.left_view[replica]:
-            what = f"replica {replica} speaks in a view that it has left: {describe(message)}"
+            what = f"replica {replica} signs in a view that it has left: {describe(message)}"
             if message.view < self._said.bound_view[replica]:
                 self._fail(what)
             self._doubtful.append(what)
 
-    def _judge_doubtful(self, host: Host) -> None:
+    def _check_doubtful(self, host: Host) -> None:
         """The replica left that view before its disk was rolled back: allowed if no peer could tell it."""
         if not self._said.excused[host.id]:
             self._fail(self._doubtful[0])
         self._doubtful.clear()
 
     def _on_rejoined(self, host: Host, effect: Rejoined) -> None:
-        if not self.amnesia.on_speaking(host, was_amnesiac=effect.was_amnesiac):
-            self._fail(f"replica {host.id} was shown what it lost, and speaks all the same")
+        if not self.amnesia.on_may_sign(host, was_amnesiac=effect.was_amnesiac):
+            self._fail(f"replica {host.id} was shown a lost statement, but signs again at once")
 
     def _check_sizes(self, host: Host, sizes: dict[str, int]) -> None:
         for name, bound in self._bounds.items():

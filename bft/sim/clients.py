@@ -24,18 +24,18 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.service.results import Ok, decode_result
-from bft.sim.administrators import Decider
+from bft.sim.administrators import SimulatedAdministrator
 from bft.sim.byzantine_clients import ClientBehaviour, ClientContext
 from bft.sim.conspiracy import Conspiracy
-from bft.sim.history import Action, Cas, Operation, Put, Range, Witness
+from bft.sim.history import Action, CasAction, Operation, PutAction, RangeAction, Witness
 from bft.sim.observed_state import UPGRADED
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.recorder import decoded, encoded
 from bft.sim.scheduler import MS, SECOND, WALL_EPOCH_NS, Scheduler
 from bft.sim.symbolic import (
-    Authority,
     ClientSigner,
     Registry,
+    SymbolicAuthority,
     symbolic_certificate,
     symbolic_change,
     symbolic_name,
@@ -46,8 +46,8 @@ _RETRY_NS = 700 * MS
 _DELAY_NS = 5 * MS  # of a message; where it takes longer, Byzantine clients strike as much less often
 _KEYS = 5  # few, so that operations of different clients meet
 _NEXT_KEY = 1000  # between the numbers of one client's keys
-_SESSIONS_OF_A_KEY = 5
-_RIGHTS_CHANGED = 0.15  # of a client's requests
+_SESSIONS_PER_KEY = 5
+_ACCESS_CHANGED = 0.15  # of a client's requests
 _STRANGERS = 100  # certificates that nobody uses, revoked while a Byzantine client strikes
 
 Transmit = Callable[[int, ReplicaId, Authenticated[Request]], None]
@@ -78,10 +78,10 @@ class SimulatedClient:
         self,
         index: int,
         *,
-        options: Options,
+        options: SimOptions,
         scheduler: Scheduler,
         registry: Registry,
-        authority: Authority,
+        authority: SymbolicAuthority,
         transmit: Transmit,
         on_accepted: OnAccepted,
     ) -> None:
@@ -102,8 +102,8 @@ class SimulatedClient:
         self._views = ViewTracker(self._quorums)
         self._fast_reads = options.parameters.fast_reads
         self._probe = PrimaryProbe(self._random.random)
-        self._ruler = random.Random(f"rights {options.seed} {index}") if options.rights else None
-        self._decider = _decider(options, registry, index) if options.administrators else None
+        self._access_random = random.Random(f"rights {options.seed} {index}") if options.access_control else None
+        self._administrator = _administrator(options, registry, index) if options.administrators else None
         self._issued = 0
         self._issued_before = 0  # in earlier sessions
         self._sessions = 0
@@ -152,13 +152,17 @@ class SimulatedClient:
                 self._move()
                 return
         elif window.is_open and len(self._collecting) < self._options.in_flight:
-            if self._ruler is not None and self._ruler.random() < _RIGHTS_CHANGED:
-                order = _order_about_rights(symbolic_name(self.key), self._ruler)
-                self._submit_in_session(window, RequestKind.RIGHTS, (order,))
+            if self._access_random is not None and self._access_random.random() < _ACCESS_CHANGED:
+                command = _access_control_command(symbolic_name(self.key), self._access_random)
+                self._submit_in_session(window, RequestKind.RIGHTS, (command,))
                 self._scheduler.after(MS, self._next)
                 return
-            order = _order_about_rights(symbolic_name(self.key), self._decider.random) if self._decider else b""
-            if self._decider is not None and (decision := self._decider.next(order)) is not None:
+            command = (
+                _access_control_command(symbolic_name(self.key), self._administrator.random)
+                if self._administrator
+                else b""
+            )
+            if self._administrator is not None and (decision := self._administrator.next(command)) is not None:
                 self._submit_in_session(window, RequestKind.PROPOSAL, (decision,))
                 self._scheduler.after(MS, self._next)
                 return
@@ -173,7 +177,7 @@ class SimulatedClient:
         self._window = None
         self._issued_before = self._issued
         self._sessions += 1
-        if self._sessions % _SESSIONS_OF_A_KEY == 0 and self._decider is None:  # nobody would admit the new key
+        if self._sessions % _SESSIONS_PER_KEY == 0 and self._administrator is None:  # nobody would admit the new key
             self._former_key = self.key
             self._authority.revoked.append(self.key)
             self.key = self._registry.client_key(self.index + _NEXT_KEY * len(self.keys))
@@ -185,7 +189,7 @@ class SimulatedClient:
         if self._window is not None and self._window.is_open:
             self._submit_in_session(self._window, RequestKind.CHANGE_REPLICA, (symbolic_change(replica, begun),))
 
-    def enter_epoch(self, options: Options, transmit: Transmit, on_accepted: OnAccepted) -> None:
+    def enter_epoch(self, options: SimOptions, transmit: Transmit, on_accepted: OnAccepted) -> None:
         """Go on with other replicas, the same session, and what is under way."""
         self._options = options
         self._transmit, self._on_accepted = transmit, on_accepted
@@ -212,10 +216,12 @@ class SimulatedClient:
         key = b"key-%d" % self._random.randrange(_KEYS)
         kind = self._random.random()
         if kind < 0.5:
-            return Put(key, tag)
+            return PutAction(key, tag)
         if kind < 0.75:
-            return Cas(key, self._last_known.get(key), tag)
-        return Range(key, key + b" " + tag) if kind < 0.95 else Range(b"key-", b"key-~" + tag)  # one key, or all
+            return CasAction(key, self._last_known.get(key), tag)
+        return (
+            RangeAction(key, key + b" " + tag) if kind < 0.95 else RangeAction(b"key-", b"key-~" + tag)
+        )  # one key, or all
 
     def _submit(self, request: Request, actions: tuple[Action, ...] = ()) -> None:
         signed = ClientSigner(self._registry, request.client).sign(request)
@@ -268,8 +274,8 @@ class SimulatedClient:
             self._former_key = None
 
     def _on_decided(self, kind: RequestKind, outcome: Outcome) -> None:
-        if kind is RequestKind.PROPOSAL and self._decider is not None:
-            self._decider.hear(outcome.results)
+        if kind is RequestKind.PROPOSAL and self._administrator is not None:
+            self._administrator.hear(outcome.results)
 
     def _on_registered(self, outcome: Outcome) -> None:
         if outcome.status is ReplyStatus.RESULT_DISCARDED:
@@ -294,17 +300,17 @@ class SimulatedClient:
             observed, revision = decoded(action, answer.value)
             witness = Witness(outcome.seq, revision or None)
             self._told.append(Operation(self._name, action, entry.submitted_ns, now_ns, observed, witness))
-            if isinstance(action, Put):
+            if isinstance(action, PutAction):
                 self._last_known[action.key] = action.value
 
 
-def _decider(options: Options, registry: Registry, index: int) -> Decider:
+def _administrator(options: SimOptions, registry: Registry, index: int) -> SimulatedAdministrator:
     keys = [registry.client_key(number) for number in range(options.clients + len(options.byzantine_clients))]
     correct, hostile = keys[: options.clients], keys[options.clients :]
-    return Decider(f"{options.seed} {index}", keys[index], correct=correct, hostile=hostile)
+    return SimulatedAdministrator(f"{options.seed} {index}", keys[index], correct=correct, hostile=hostile)
 
 
-def _order_about_rights(name: str, chance: random.Random) -> bytes:
+def _access_control_command(name: str, chance: random.Random) -> bytes:
     """Often an impossible one.  Roles are few, so that what one client takes away is another's."""
     role = f"role-{chance.randrange(2)}"
     start = b"key-%d" % chance.randrange(_KEYS)
@@ -343,10 +349,10 @@ class ByzantineClient(SimulatedClient):
         behaviour: ClientBehaviour,
         heard: Sequence[Authenticated[Request]],
         conspiracy: Conspiracy,
-        options: Options,
+        options: SimOptions,
         scheduler: Scheduler,
         registry: Registry,
-        authority: Authority,
+        authority: SymbolicAuthority,
         transmit: Transmit,
     ) -> None:
         super().__init__(

@@ -19,14 +19,14 @@ class Coverage:
         self._steps: dict[tuple[str, type, str], int] = {}
         self._happened: Counter[str] = Counter()
 
-    def add(self, core: Replica, event: Event, weather: str) -> None:
+    def add(self, core: Replica, event: Event, active_faults: str) -> None:
         """One step of a correct replica."""
         kind: type = type(event)
         if isinstance(event, Received):
             message = event.message
             kind = type(message.message) if isinstance(message, Authenticated) else type(message)
         phase = "changing" if not core.active else "view 0" if not core.view else "later view"
-        bucket = (phase, kind, weather)
+        bucket = (phase, kind, active_faults)
         self._steps[bucket] = self._steps.get(bucket, 0) + 1
 
     def on_effect(self, effect: Rejected | ViewChangeStarted | EvidenceFound | CatchingUp) -> None:
@@ -41,8 +41,8 @@ class Coverage:
     def buckets(self) -> dict[str, int]:
         """How often each was seen, by name."""
         steps = {
-            f"{'request from a client' if kind is ClientRequest else kind.__name__} in {phase}, {weather}": count
-            for (phase, kind, weather), count in self._steps.items()
+            f"{'request from a client' if kind is ClientRequest else kind.__name__} in {phase}, {active_faults}": count
+            for (phase, kind, active_faults), count in self._steps.items()
         }
         return {**steps, **self._happened}
 

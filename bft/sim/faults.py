@@ -12,16 +12,16 @@ from bft.sim.amnesia import AmnesiaTracker
 from bft.sim.disk import DiskCopy
 from bft.sim.hosts import Host
 from bft.sim.network import Address, Network
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.twins import Groups
 
-_HANDOVER_POLL_NS = 10 * MS
-_HANDOVER_MAX_NS = 8 * SECOND  # as `bft.node` has it
+_TRANSFER_POLL_NS = 10 * MS
+_TRANSFER_MAX_NS = 8 * SECOND  # as `bft.node` has it
 Note = Callable[[str], None]
 
 
-class Weather:
+class ActiveFaults:
     """Which kinds of faults are at work."""
 
     def __init__(self) -> None:
@@ -50,7 +50,7 @@ class Faults:
 
     def __init__(
         self,
-        options: Options,
+        options: SimOptions,
         scheduler: Scheduler,
         network: Network,
         hosts: Sequence[Host],
@@ -66,7 +66,7 @@ class Faults:
         self._amnesia = amnesia
         self._note = note
         self._healed = False
-        self.weather = Weather()
+        self.active_faults = ActiveFaults()
 
     def schedule(self) -> None:
         options = self._options
@@ -109,7 +109,7 @@ class Faults:
         """From now on the network delivers, and every replica that did not stop for good is up."""
         self._healed = True
         self._network.heal()
-        self.weather.clear()
+        self.active_faults.clear()
         self._note("heal")
         for host in self._hosts:
             self._install(host)
@@ -126,11 +126,11 @@ class Faults:
 
     def _while_faulty(self, delay_ns: int, call: Callable[..., None], *args: object) -> None:
         chance, kind = self._random, self._kind
-        self.weather.begin(kind)
+        self.active_faults.begin(kind)
 
         def unless_healed() -> None:
             if not self._healed:
-                self.weather.end(kind)
+                self.active_faults.end(kind)
                 self._random, self._kind = chance, kind
                 call(*args)
 
@@ -196,18 +196,18 @@ class Faults:
         host = self._victim()
         if not self._healed and host.up:
             self._note(f"{host.id} is about to stop")
-            host.resign()
-            self._stop_unless_missed(host, host.incarnation, self._scheduler.now_ns + _HANDOVER_MAX_NS)
+            host.transfer_leadership()
+            self._stop_unless_missed(host, host.incarnation, self._scheduler.now_ns + _TRANSFER_MAX_NS)
 
     def _stop_unless_missed(self, host: Host, incarnation: int, until_ns: int) -> None:
         if host.core is None or host.incarnation != incarnation:
             return
         if host.core.is_missed and self._scheduler.now_ns < until_ns:
-            self._scheduler.after(_HANDOVER_POLL_NS, self._stop_unless_missed, host, incarnation, until_ns)
+            self._scheduler.after(_TRANSFER_POLL_NS, self._stop_unless_missed, host, incarnation, until_ns)
         else:
             self._note(f"{host.id} stops as planned")
             host.crash()
-            self._scheduler.after(_HANDOVER_POLL_NS, self._restart, host)
+            self._scheduler.after(_TRANSFER_POLL_NS, self._restart, host)
 
     def _install(self, host: Host) -> None:
         """The replica is restarted with the newest code, or will start with it."""
@@ -228,7 +228,7 @@ class Faults:
             host.crash()
             host.restart()
 
-    def _may_forget(self, host: Host) -> bool:
+    def _may_lose_disk(self, host: Host) -> bool:
         """Whether the replica may lose its disk: it is correct, and no more than f replicas are faulty then."""
         faulty = self._amnesia.victims(self._hosts)
         return (
@@ -242,7 +242,7 @@ class Faults:
 
     def _lose_disk(self) -> None:
         host = self._victim()
-        if not self._may_forget(host):
+        if not self._may_lose_disk(host):
             return
         self._note(f"disk of {host.id} is lost")
         host.crash()
@@ -261,7 +261,7 @@ class Faults:
         )
 
     def _roll_back(self, host: Host, copy: DiskCopy, written: frozenset[bytes]) -> None:
-        if not self._may_forget(host):
+        if not self._may_lose_disk(host):
             return
         self._note(f"disk of {host.id} is rolled back")
         host.crash()

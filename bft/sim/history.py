@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 
 @dataclass(frozen=True, slots=True)
-class Put:
+class PutAction:
     """Result: None."""
 
     key: bytes
@@ -21,7 +21,7 @@ class Put:
 
 
 @dataclass(frozen=True, slots=True)
-class Get:
+class GetAction:
     """Result: the value, None if there is none."""
 
     key: bytes
@@ -31,7 +31,7 @@ class Get:
 
 
 @dataclass(frozen=True, slots=True)
-class Delete:
+class DeleteAction:
     """Result: whether there was something to delete."""
 
     key: bytes
@@ -41,7 +41,7 @@ class Delete:
 
 
 @dataclass(frozen=True, slots=True)
-class Cas:
+class CasAction:
     """Result: `Swap`.  None is absence, so it also creates and deletes."""
 
     key: bytes
@@ -53,7 +53,7 @@ class Cas:
 
 
 @dataclass(frozen=True, slots=True)
-class Range:
+class RangeAction:
     """start <= key < end (None: to the last key).  Result: `Listing`."""
 
     start: bytes
@@ -91,7 +91,7 @@ class Witness:
         return f"seq {self.seq}" if self.index is None else f"seq {self.seq} index {self.index}"
 
 
-Action = Put | Get | Delete | Cas | Range
+Action = PutAction | GetAction | DeleteAction | CasAction | RangeAction
 Observed = bytes | Swap | Listing | bool | None
 
 

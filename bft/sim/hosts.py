@@ -136,7 +136,7 @@ class Host:
         self.correct = behaviour is None
         self.disk = Disk()
         self.incarnation = 0
-        self._goes_on = False
+        self._continues = False
         self.paused = False
         self.stopped = False  # for good
         self.old_code = old_code  # knows version 1 alone; changes with the next start
@@ -178,7 +178,7 @@ class Host:
         self._written = 0  # so many are to be synced; the rest are late records
         self._is_quiet = True  # no urgent record came since the last tick
         self._syncing = False
-        self._alarm_ns: int | None = None  # virtual time
+        self._timer_ns: int | None = None  # virtual time
         self._armed_for_ns: int | None = None  # the deadline that the alarm is for, on the host's clock
         self._inbox.clear()
         self._round_due = False
@@ -203,13 +203,13 @@ class Host:
         self.core = core
         return core
 
-    def succeed(self, disk: Disk) -> None:
+    def begin_epoch(self, disk: Disk) -> None:
         """Wait for the start of an epoch, with what the replica has from the one before.
 
         If it has all of that, its process goes on, and has certainly said nothing in the new epoch.
         """
         self.core, self.disk = None, disk
-        self._goes_on = self.correct and self._parameters.begins.seq in disk.snapshots
+        self._continues = self.correct and self._parameters.begins.seq in disk.snapshots
 
     def start(self) -> None:
         """The first of all starts."""
@@ -235,16 +235,16 @@ class Host:
                 self.state.restore(certificate.seq, trie.items())
             core.recover(records, certificate)
         except InvariantViolated:
-            self._break_down()
+            self._on_core_exception()
             return
         except UnknownVersion:
             self._stop_outdated()
             return
         self._observer.on_restart(self)
-        goes_on, self._goes_on = self._goes_on, False
-        self._step(Start() if goes_on else Start(nonce=self.incarnation + 1, amnesiac=self.disk.amnesiac))
+        continues, self._continues = self._continues, False
+        self._step(Start() if continues else Start(nonce=self.incarnation + 1, amnesiac=self.disk.amnesiac))
 
-    def resign(self) -> None:
+    def transfer_leadership(self) -> None:
         """The process will stop soon, as planned."""
         self._handle(TransferLeadership())
 
@@ -258,7 +258,7 @@ class Host:
         self.is_outdated = True
         self.crash()
 
-    def _break_down(self) -> None:
+    def _on_core_exception(self) -> None:
         """Called in an `except` clause: its own lies may break a Byzantine core, nothing may break a correct one."""
         if self.behaviour is None and not self._fail_stop:
             raise  # noqa: PLE0704 - the invariant that did not hold
@@ -341,12 +341,12 @@ class Host:
                     effects += self._observed(event, core.absorb(event, now))
             effects += self._observed(events[-1], core.absorb(events[-1], now) + core.settle(now))
         except InvariantViolated:
-            self._break_down()
+            self._on_core_exception()
             return
         except UnknownVersion:
             self._stop_outdated()
             return
-        self._carry_out(effects)
+        self._apply_effects(effects)
         self._arm(core.next_deadline_ns)
 
     def _is_redundant(self, core: Replica, event: Event) -> bool:
@@ -378,16 +378,16 @@ class Host:
         try:
             effects = core.step(event, now)
         except InvariantViolated:
-            self._break_down()
+            self._on_core_exception()
             return
         except UnknownVersion:
             self._stop_outdated()
             return
         self._observer.on_step(self, event, effects)
-        self._carry_out(effects)
+        self._apply_effects(effects)
         self._arm(core.next_deadline_ns)
 
-    def _carry_out(self, effects: list[Effect]) -> None:
+    def _apply_effects(self, effects: list[Effect]) -> None:
         if not effects:
             return
         disk = self.disk
@@ -473,13 +473,13 @@ class Host:
             return  # when the alarm rings we look again
         at_ns = max(self.clock.when(deadline_ns), self._scheduler.now_ns + 1)
         self._armed_for_ns = deadline_ns
-        self._alarm_ns = at_ns
-        self._scheduler.at(at_ns, self._alarm, self.incarnation, at_ns)
+        self._timer_ns = at_ns
+        self._scheduler.at(at_ns, self._on_timer, self.incarnation, at_ns)
 
-    def _alarm(self, incarnation: int, at_ns: int) -> None:
-        if incarnation != self.incarnation or at_ns != self._alarm_ns or self.core is None:
+    def _on_timer(self, incarnation: int, at_ns: int) -> None:
+        if incarnation != self.incarnation or at_ns != self._timer_ns or self.core is None:
             return
-        self._alarm_ns = self._armed_for_ns = None
+        self._timer_ns = self._armed_for_ns = None
         if self.paused:
             return  # its timers are looked at when it resumes
         deadline_ns = self.core.next_deadline_ns

@@ -39,8 +39,8 @@ class KeyedRegistry(Registry):
         self._signers = [KeySigner(key, _DOMAIN) for key in keys]
         self._client_signers: dict[ClientKey, KeySigner] = {}
         public = [key.public.raw for key in keys]
-        self._doors = [Authenticator(_DOMAIN, public, limits) for _ in range(parameters.n)]
-        self._client_door = Authenticator(_DOMAIN, public, limits)
+        self._authenticators = [Authenticator(_DOMAIN, public, limits) for _ in range(parameters.n)]
+        self._client_authenticator = Authenticator(_DOMAIN, public, limits)
         self._made: set[tuple[bytes, bytes]] = set()  # payload and signature of all that was signed here
 
     def client_key(self, index: int) -> ClientKey:
@@ -73,29 +73,29 @@ class KeyedRegistry(Registry):
     def open(self, receiver: ReplicaId, sender: ReplicaId, sealed: Any) -> PeerMessage | None:
         kind, body = sealed
         try:
-            return self._doors[receiver].open_peer(sender, kind, body)
+            return self._authenticators[receiver].open_peer(sender, kind, body)
         except InvalidMessage as error:
             self._refuse(error)
             return None
 
     def open_request(self, receiver: ReplicaId, client: ClientKey, sealed: Any) -> Authenticated[Request] | None:
         try:
-            return self._doors[receiver].open_request(client, sealed[1])
+            return self._authenticators[receiver].open_request(client, sealed[1])
         except InvalidMessage as error:
             self._refuse(error)
             return None
 
     def open_reply(self, sender: ReplicaId, sealed: Any) -> Reply | Refusal | None:
         kind, body = sealed
-        door = self._client_door
+        authenticator = self._client_authenticator
         try:
             if kind.name == "REFUSAL":
-                return door.open_refusal(body)
-            (reply,) = door.open_replies(sender, body)
+                return authenticator.open_refusal(body)
+            (reply,) = authenticator.open_replies(sender, body)
         except InvalidMessage as error:
             self._refuse(error)
             return None
-        return reply if door.verify_reply(reply) else None
+        return reply if authenticator.verify_reply(reply) else None
 
     def _refuse(self, error: InvalidMessage) -> None:
         self.refused["refused at the gate"] += 1

@@ -21,7 +21,18 @@ from enum import Enum, unique
 from itertools import pairwise
 from typing import Final
 
-from bft.sim.history import Cas, Delete, Get, Listing, Observed, Operation, Put, Range, Swap, Witness
+from bft.sim.history import (
+    CasAction,
+    DeleteAction,
+    GetAction,
+    Listing,
+    Observed,
+    Operation,
+    PutAction,
+    RangeAction,
+    Swap,
+    Witness,
+)
 from bft.sim.register_search import ABSENT, ANYTHING, IMPOSSIBLE, KEEP, PRESENT, Step, search, shrink
 
 BUDGET: Final = 500_000  # configurations a key: some seconds and, at worst, a few hundred MB
@@ -63,7 +74,7 @@ class Counterexample:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class CheckResult:
     """True in a condition iff the history is known to be linearizable."""
 
     judgement: Judgement
@@ -81,7 +92,7 @@ class Verdict:
 
 def check(
     history: Iterable[Operation], *, initial: Mapping[bytes, bytes] | None = None, budget: int = BUDGET
-) -> Verdict:
+) -> CheckResult:
     """Whether some order explains the history, which began with `initial`.  Ignores witnesses.
 
     Explores at most `budget` configurations a key; NO_VERDICT if that was not enough for some key and no other is at
@@ -94,7 +105,7 @@ def check(
 
 def check_by_witness(
     history: Iterable[Operation], *, initial: Mapping[bytes, bytes] | None = None, budget: int = BUDGET
-) -> Verdict:
+) -> CheckResult:
     """Whether the order of the witnesses explains the history, which began with `initial`.
 
     Within a batch, operations without index may be in any order.  What returned before another was invoked must be in
@@ -104,10 +115,10 @@ def check_by_witness(
     operations = sorted(history, key=lambda operation: operation.invoked_ns)
     ranks = _ranks(operations)
     if isinstance(ranks, Counterexample):
-        return Verdict(Judgement.NOT_LINEARIZABLE, counterexample=ranks)
+        return CheckResult(Judgement.NOT_LINEARIZABLE, counterexample=ranks)
     timing = _in_real_time(operations, ranks)
     if isinstance(timing, Counterexample):
-        return Verdict(Judgement.NOT_LINEARIZABLE, counterexample=timing)
+        return CheckResult(Judgement.NOT_LINEARIZABLE, counterexample=timing)
     return _check_results(operations, timing, initial or {}, budget, _NOT_BY_WITNESS)
 
 
@@ -182,11 +193,11 @@ def _check_results(
     initial: Mapping[bytes, bytes],
     budget: int,
     reason: str,
-) -> Verdict:
+) -> CheckResult:
     spans, bounds = timing
     for operation in operations:
-        if isinstance(operation.action, Range) and not _is_well_formed(operation.action, operation.result):
-            return Verdict(Judgement.NOT_LINEARIZABLE, counterexample=Counterexample(_BAD_LISTING, (operation,)))
+        if isinstance(operation.action, RangeAction) and not _is_well_formed(operation.action, operation.result):
+            return CheckResult(Judgement.NOT_LINEARIZABLE, counterexample=Counterexample(_BAD_LISTING, (operation,)))
     explored = 0
     undecided = False
     for key, (first, steps) in _registers(operations, spans, initial).items():
@@ -196,9 +207,9 @@ def _check_results(
             sources = {step.source for step in shrink(steps, first, budget=_SHRINK_BUDGET)}
             sources |= {bounds[source] for source in sources if source in bounds}
             guilty = Counterexample(reason, tuple(operations[source] for source in sorted(sources)), key)
-            return Verdict(Judgement.NOT_LINEARIZABLE, explored, guilty)
+            return CheckResult(Judgement.NOT_LINEARIZABLE, explored, guilty)
         undecided = undecided or found.possible is None
-    return Verdict(Judgement.NO_VERDICT if undecided else Judgement.LINEARIZABLE, explored)
+    return CheckResult(Judgement.NO_VERDICT if undecided else Judgement.LINEARIZABLE, explored)
 
 
 def _registers(
@@ -215,7 +226,7 @@ def _registers(
         for key in _keys(operation):
             registers.setdefault(key, (ABSENT, []))
     for source, (operation, (start, end)) in enumerate(zip(operations, spans, strict=True)):
-        if isinstance(operation.action, Range):
+        if isinstance(operation.action, RangeAction):
             for key, value in _seen(operation.action, operation, registers):
                 registers[key][1].append(Step(start, end, number(value), KEEP, source))
             continue
@@ -229,12 +240,12 @@ def _registers(
 
 
 def _keys(operation: Operation) -> Iterable[bytes]:
-    if not isinstance(operation.action, Range):
+    if not isinstance(operation.action, RangeAction):
         return (operation.action.key,)
     return [key for key, _ in operation.result.items] if isinstance(operation.result, Listing) else ()
 
 
-def _seen(action: Range, operation: Operation, keys: Iterable[bytes]) -> Iterable[tuple[bytes, bytes | None]]:
+def _seen(action: RangeAction, operation: Operation, keys: Iterable[bytes]) -> Iterable[tuple[bytes, bytes | None]]:
     """The result of a range for each key that it covers."""
     if operation.returned_ns is None:
         return
@@ -248,35 +259,39 @@ def _seen(action: Range, operation: Operation, keys: Iterable[bytes]) -> Iterabl
             yield key, held.get(key)
 
 
-def _meaning(action: Put | Get | Delete | Cas, result: Observed, number: Callable[[bytes | None], int]) -> _Meaning:
+def _meaning(
+    action: PutAction | GetAction | DeleteAction | CasAction, result: Observed, number: Callable[[bytes | None], int]
+) -> _Meaning:
     """What an operation with this result required and wrote."""
     match action, result:
-        case Put(value=value), None:
+        case PutAction(value=value), None:
             return ANYTHING, number(value)
-        case Get(), bytes() | None:
+        case GetAction(), bytes() | None:
             return number(result), KEEP
-        case Delete(), bool():
+        case DeleteAction(), bool():
             return (PRESENT, ABSENT) if result else (ABSENT, KEEP)
-        case Cas(expected=expected, new=new), Swap(swapped, previous):
+        case CasAction(expected=expected, new=new), Swap(swapped, previous):
             if swapped != (previous == expected):
                 return IMPOSSIBLE, KEEP
             return number(previous), number(new) if swapped and new != expected else KEEP
     raise TypeError(f"{result!r} is no result of {action}")
 
 
-def _possible_meaning(action: Put | Get | Delete | Cas, number: Callable[[bytes | None], int]) -> _Meaning | None:
+def _possible_meaning(
+    action: PutAction | GetAction | DeleteAction | CasAction, number: Callable[[bytes | None], int]
+) -> _Meaning | None:
     """What an operation with unknown outcome does if it takes effect; None if it changes nothing."""
     match action:
-        case Put(value=value):
+        case PutAction(value=value):
             return ANYTHING, number(value)
-        case Delete():
+        case DeleteAction():
             return PRESENT, ABSENT
-        case Cas(expected=expected, new=new) if new != expected:
+        case CasAction(expected=expected, new=new) if new != expected:
             return number(expected), number(new)
     return None
 
 
-def _is_well_formed(action: Range, result: Observed) -> bool:
+def _is_well_formed(action: RangeAction, result: Observed) -> bool:
     keys = [key for key, _ in result.items] if isinstance(result, Listing) else []
     return all(map(action.covers, keys)) and all(first < second for first, second in pairwise(keys))
 
@@ -298,13 +313,13 @@ def _line(operation: Operation, origin_ns: int) -> str:
 def _told(operation: Operation) -> str:
     result = operation.result
     match operation.action, result:
-        case Put(), _:
+        case PutAction(), _:
             return "done"
-        case Delete(), bool(deleted):
+        case DeleteAction(), bool(deleted):
             return "deleted" if deleted else "nothing to delete"
-        case Cas(), Swap(swapped, previous):
+        case CasAction(), Swap(swapped, previous):
             return f"{'swapped' if swapped else 'refused'}, found {previous!r}"
-        case Range(), Listing(items, more):
+        case RangeAction(), Listing(items, more):
             listed = ", ".join(f"{key!r}: {value!r}" for key, value in items)
             return f"{{{listed}{', ...' if more else ''}}}"
     return repr(result)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from functools import cache
 
-from bft.sim.behaviours.catalogue import CATALOGUE, Entry, Role
-from bft.sim.options import Options
+from bft.sim.behaviours.catalogue import CATALOGUE, CatalogueEntry, MeasuredRole
+from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Run, simulate
 
@@ -28,25 +28,25 @@ class Cost:
         return str(self.run.view), f"{self.goodput:.0%}"
 
 
-def measure(entry: Entry, n: int, seeds: tuple[int, ...] = SEEDS) -> Cost:
+def measure(entry: CatalogueEntry, n: int, seeds: tuple[int, ...] = SEEDS) -> Cost:
     """Raises `Violation` when safety or progress is lost."""
-    scene, liar = _scene(entry.role, n)
+    scene, liar = _scenario(entry.role, n)
     runs = [simulate(replace(scene, seed=seed, byzantine=((liar, entry.name),))) for seed in seeds]
     return Cost(runs[0], liar, _undisturbed(entry.role, n, seeds) / sum(run.done_ns for run in runs))
 
 
 @cache
-def _undisturbed(role: Role, n: int, seeds: tuple[int, ...]) -> int:
-    return sum(simulate(replace(_scene(role, n)[0], seed=seed)).done_ns for seed in seeds)
+def _undisturbed(role: MeasuredRole, n: int, seeds: tuple[int, ...]) -> int:
+    return sum(simulate(replace(_scenario(role, n)[0], seed=seed)).done_ns for seed in seeds)
 
 
-def _scene(role: Role, n: int) -> tuple[Options, int]:
+def _scenario(role: MeasuredRole, n: int) -> tuple[SimOptions, int]:
     """Three clients with four requests under way each, on a network of 20 ms, and where the liar sits.
 
     A liar about new views has to lead one, so the first primary is cut off for a while.  A liar about state transfer
     needs a laggard, so one replica is cut off until the others have forgotten what it lacks.
     """
-    base = Options(
+    base = SimOptions(
         seed=SEEDS[0],
         n=n,
         clients=3,
@@ -59,13 +59,13 @@ def _scene(role: Role, n: int) -> tuple[Options, int]:
         fault_phase_ns=1 * SECOND,
     )
     match role:
-        case Role.PRIMARY:
+        case MeasuredRole.PRIMARY:
             return base, 0
-        case Role.NEW_PRIMARY:
+        case MeasuredRole.NEW_PRIMARY:
             return replace(base, cut_off=((0, 1 * SECOND, 4 * SECOND),), fault_phase_ns=5 * SECOND), 1
-        case Role.SOURCE:
+        case MeasuredRole.SOURCE:
             return replace(base, cut_off=((1, 1 * SECOND, 5 * SECOND),), fault_phase_ns=6 * SECOND), n - 1
-        case Role.BACKUP:
+        case MeasuredRole.BACKUP:
             return base, n - 1
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from itertools import starmap
 from typing import Any
 
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 
 Address = int  # replicas are 0..n-1, clients come after them
@@ -16,7 +16,7 @@ Call = Callable[..., None]
 class Network:
     """Delivers by calling.  Each link keeps the order of its messages, as TCP does, unless reordering is on."""
 
-    def __init__(self, scheduler: Scheduler, options: Options) -> None:
+    def __init__(self, scheduler: Scheduler, options: SimOptions) -> None:
         self._scheduler = scheduler
         self._chance = scheduler.random.random
         self._loss = options.loss

@@ -36,22 +36,22 @@ class Family(StrEnum):
     ROLLBACK = "rollback"
     DAMAGE = "damage"
     PLANNED_STOP = "planned-stop"
-    OTHER_REPLICAS = "other-replicas"
+    RECONFIGURATION = "reconfiguration"
 
 
 ALL_FAMILIES = tuple(Family)
 _KEYED_EVERY = 100  # seeds: one of them with real signatures and real bytes
-_DELAYS_A_REQUEST = 10  # five from client to result, and as many again for view changes and retransmission
-_SAID_AT_A_STATUS = 10  # messages of one replica to another while little moves: STATUS, and what it sets off
+_DELAYS_PER_REQUEST = 10  # five from client to result, and as many again for view changes and retransmission
+_MESSAGES_PER_STATUS = 10  # messages of one replica to another while little moves: STATUS, and what it sets off
 STANDARD_REQUESTS = 200  # of all clients of a drawn seed
-_OF_DISKS = (Family.LOST_DISK, Family.ROLLBACK)
-_DRAWN_APART = (
+_DISK_FAMILIES = (Family.LOST_DISK, Family.ROLLBACK)
+_DRAWN_SEPARATELY = (
     Family.BYZANTINE_CLIENT,
     Family.TWINS,
-    *_OF_DISKS,
+    *_DISK_FAMILIES,
     Family.DAMAGE,
     Family.PLANNED_STOP,
-    Family.OTHER_REPLICAS,
+    Family.RECONFIGURATION,
 )  # with chances of their own: the others' seeds stay what they were
 # limits that Byzantine clients of a simulated cluster can reach
 _TIGHT: dict[str, Any] = {
@@ -65,7 +65,7 @@ QUICK_NS = 1 * MS  # mean delay of a message, when delay is no fault
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
+class SimOptions:
     """One run; equal options give an equal run, event for event.  Times in nanoseconds of virtual time."""
 
     seed: int
@@ -89,13 +89,13 @@ class Options:
     limits: tuple[tuple[str, Any], ...] = ()  # other fields of `Parameters`
     store_bytes_max: int = STORE_BYTES_MAX
     changes: int = 0  # of a replica, one after the other while the clients' requests go on; each begins an epoch
-    rights: bool = False  # clients change who may do what, and refuse each other
+    access_control: bool = False  # clients change who may do what, and refuse each other
     old_code: tuple[int, ...] = ()  # replicas that know version 1 alone until some time; then the cluster upgrades
     administrators: int = 0  # so many clients have to approve each order; 0: none has to
 
     fault_phase_ns: int = 6 * SECOND
     liveness_bound_ns: int = 240 * SECOND  # from healing to the last result, were messages there at once
-    events_max: int = 3_000_000  # besides `events_a_second`
+    events_max: int = 3_000_000  # besides `events_per_second`
     delay_ns: int = QUICK_NS  # mean, one way
     loss: float = 0.0
     duplicate: float = 0.0
@@ -124,18 +124,18 @@ class Options:
     rounds: tuple[Round, ...] = ()  # of the fault phase, one after the other: the groups that can talk
     omitted: tuple[str, ...] = ()  # faults, by kind and index as "crash 2", that do not strike; see `bft.sim.shrinking`
     keyed: bool = False  # real Ed25519 and the real codec; otherwise signatures are symbolic
-    promised: bool = True  # False: more than f may be faulty, and safety is not demanded
+    within_f: bool = True  # False: more than f may be faulty, and safety is not demanded
 
     def __post_init__(self) -> None:
         faulty = {replica for replica, _ in self.byzantine} | set(self.crash_stop) | set(self.twins)
-        if self.promised and len(faulty) > (self.n - 1) // 3:
+        if self.within_f and len(faulty) > (self.n - 1) // 3:
             raise ValueError(f"{len(faulty)} faulty replicas of {self.n}: no promise holds")
 
     @classmethod
-    def draw(cls, seed: int, n: int, families: Sequence[Family] = ALL_FAMILIES) -> Options:
+    def draw(cls, seed: int, n: int, families: Sequence[Family] = ALL_FAMILIES) -> SimOptions:
         """Options of a seed: each family is on in about half of the seeds."""
         chance = random.Random(f"options {seed} {n}")  # hashed with SHA-512: the same in every process
-        on = {family for family in Family if family not in _DRAWN_APART and chance.random() < 0.5} & set(families)
+        on = {family for family in Family if family not in _DRAWN_SEPARATELY and chance.random() < 0.5} & set(families)
         f = (n - 1) // 3
         count = chance.randint(1, f) if f and Family.BYZANTINE in on else 0
         texts = [draw(chance) for _ in range(count)]
@@ -154,7 +154,7 @@ class Options:
         twin = apart.choice([replica for replica in others if replica not in stopped])
         disks = random.Random(f"disks {seed} {n}")
         spare -= len(stopped) + twins
-        on |= {family for family in _OF_DISKS if disks.random() < 0.5 and spare and family in families}
+        on |= {family for family in _DISK_FAMILIES if disks.random() < 0.5 and spare and family in families}
         lost_disks = disks.randint(1, 4) if Family.LOST_DISK in on else 0
         rollbacks = disks.randint(1, 4) if Family.ROLLBACK in on else 0
         damage = random.Random(f"damage {seed} {n}")
@@ -167,14 +167,14 @@ class Options:
         large = batches.random() < 0.2  # a proposal then waits until it is worth its votes beside those in flight
         interval = chance.choice((2, 4, 8))
         clients = chance.choice((1, 2, 4))
-        rights = random.Random(f"rights {seed} {n}").random() < 0.3
+        access_control = random.Random(f"rights {seed} {n}").random() < 0.3
         old = random.Random(f"old code {seed} {n}")
         begins_old = [replica for replica in others if not (twins and replica == twin) and old.random() < 0.7]
-        old_code = tuple(begins_old) if not rights and old.random() < 0.4 else ()
+        old_code = tuple(begins_old) if not access_control and old.random() < 0.4 else ()
         other = random.Random(f"other replicas {seed} {n}")
         is_on = other.random() < 0.15 and 4 <= n <= 7 and not (twins or old_code) and seed % _KEYED_EVERY
-        changes = other.randint(1, 3) if is_on and Family.OTHER_REPLICAS in families else 0
-        on |= {Family.OTHER_REPLICAS} if changes else set()
+        changes = other.randint(1, 3) if is_on and Family.RECONFIGURATION in families else 0
+        on |= {Family.RECONFIGURATION} if changes else set()
         tables = random.Random(f"tables {seed} {n}")
         requests = STANDARD_REQUESTS // clients
         timeout = chance.randint(400, 1200) * MS
@@ -219,7 +219,7 @@ class Options:
             byzantine_clients=hostile_clients,
             restarts=tables.choice((2, 4, 8)),
             changes=changes,
-            rights=rights,
+            access_control=access_control,
             old_code=old_code,
             administrators=0
             if old_code or changes
@@ -232,7 +232,7 @@ class Options:
         )
 
     @property
-    def patience_ns(self) -> int:
+    def liveness_timeout_ns(self) -> int:
         """From healing to the last result: each request may have to wait for the one before it.
 
         A Byzantine client has a turn between two of a correct one's on its own link and, by relay, on every backup's.
@@ -240,15 +240,15 @@ class Options:
         turns = self.clients
         if self.byzantine_clients:
             turns += len(self.byzantine_clients) + self.n - 1
-        return self.liveness_bound_ns + _DELAYS_A_REQUEST * turns * self.requests * self.delay_ns
+        return self.liveness_bound_ns + _DELAYS_PER_REQUEST * turns * self.requests * self.delay_ns
 
     @property
-    def events_a_second(self) -> int:
+    def events_per_second(self) -> int:
         """What a run may need besides its requests for as long as it lasts: replicas go on telling where they stand.
 
-        With messages that take long it may last all of `patience_ns`, and do so with few requests a second.
+        With messages that take long it may last all of `liveness_timeout_ns`, and do so with few requests a second.
         """
-        return _SAID_AT_A_STATUS * self.n**2 * SECOND // self.parameters.status_interval_ns
+        return _MESSAGES_PER_STATUS * self.n**2 * SECOND // self.parameters.status_interval_ns
 
     @property
     def spare(self) -> int:
@@ -288,14 +288,14 @@ class Options:
 
     def describe(self) -> str:
         """All of it on one line, as it would be written."""
-        return "Options(" + ", ".join(f"{f.name}={_written(getattr(self, f.name))}" for f in fields(self)) + ")"
+        return "SimOptions(" + ", ".join(f"{f.name}={_written(getattr(self, f.name))}" for f in fields(self)) + ")"
 
     @property
     def replay(self) -> str:
         """The command that runs this seed again, on one line."""
-        if self == Options.draw(self.seed, self.n):
+        if self == SimOptions.draw(self.seed, self.n):
             return f"bft sim --seed {self.seed} -n {self.n}"
-        if self.families and self == Options.draw(self.seed, self.n, self.families):
+        if self.families and self == SimOptions.draw(self.seed, self.n, self.families):
             return f"bft sim --seed {self.seed} -n {self.n}" + "".join(
                 f" --family {family}" for family in self.families
             )

@@ -11,13 +11,13 @@ from bft.protocol.messages import ReplicaId, Seq
 from bft.protocol.parameters import Beginning
 from bft.sim.byzantine import draw
 from bft.sim.hosts import Host
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.state.trie import MerkleTrie
 
 _N = (4, 7)  # replicas, between which a cluster grows and shrinks
 
 
-def draw_changed(options: Options, chance: random.Random) -> tuple[ReplicaId, int]:
+def draw_changed(options: SimOptions, chance: random.Random) -> tuple[ReplicaId, int]:
     """The replica that changes, and how many there are then.  A faulty one is replaced if there is one."""
     n = options.n
     if options.byzantine and chance.random() < 0.5:
@@ -27,7 +27,7 @@ def draw_changed(options: Options, chance: random.Random) -> tuple[ReplicaId, in
     return (chance.randrange(n) if size == n else min(n, size)), size
 
 
-def following(options: Options, changed: ReplicaId, n: int, begins: Beginning, chance: random.Random) -> Options:
+def following(options: SimOptions, changed: ReplicaId, n: int, begins: Beginning, chance: random.Random) -> SimOptions:
     """The options of the next epoch: as many may be faulty as before, but not always the same ones."""
     byzantine = [(replica, text) for replica, text in options.byzantine if replica != changed and replica < n]
     byzantine = byzantine[: (n - 1) // 3]

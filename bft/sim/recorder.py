@@ -9,7 +9,19 @@ from typing import Final, Protocol
 from bft import kv
 from bft.client import ClientClosed, Result
 from bft.errors import ApplicationError, NoQuorum, Overloaded, Timeout
-from bft.sim.history import Action, Cas, Delete, Get, Listing, Observed, Operation, Put, Range, Swap, Witness
+from bft.sim.history import (
+    Action,
+    CasAction,
+    DeleteAction,
+    GetAction,
+    Listing,
+    Observed,
+    Operation,
+    PutAction,
+    RangeAction,
+    Swap,
+    Witness,
+)
 
 
 class Caller(Protocol):
@@ -58,32 +70,32 @@ class Recorder:
 def encoded(action: Action) -> bytes:
     """The operation of the key-value service."""
     match action:
-        case Put(key, value):
+        case PutAction(key, value):
             return kv.encode_put(key, value)
-        case Get(key):
+        case GetAction(key):
             return kv.encode_get(key)
-        case Delete(key):
+        case DeleteAction(key):
             return kv.encode_delete(key)
-        case Cas(key, expected, new):
+        case CasAction(key, expected, new):
             return kv.encode_cas(key, expected, new)
-        case Range(start, end):
+        case RangeAction(start, end):
             return kv.encode_range(start, end)
 
 
 def decoded(action: Action, value: bytes) -> tuple[Observed, int]:
     """The result, and the revision of what was written; 0 if nothing was."""
     match action:
-        case Put():
+        case PutAction():
             return None, kv.decode_put(value)
-        case Get():
+        case GetAction():
             return _value(kv.decode_get(value)), 0
-        case Delete():
+        case DeleteAction():
             deletion = kv.decode_delete(value)
             return deletion.deleted, deletion.revision
-        case Cas():
+        case CasAction():
             swap = kv.decode_cas(value)
             return Swap(swap.swapped, _value(swap.previous)), swap.revision
-        case Range():
+        case RangeAction():
             found = kv.decode_range(value)
             return Listing(tuple((key, entry.value) for key, entry in found.items), found.more), 0
 

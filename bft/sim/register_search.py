@@ -113,7 +113,7 @@ class _Timeline:
 
         Safe without alternatives: a read changes nothing, so an order in which it comes later also has it here.
         """
-        position, done, used, value, hungry = configuration
+        position, done, used, value, needs_reader = configuration
         bits, requires, writes = self._bits, self._requires, self._writes
         while position < self.length:
             if done & bits[position]:
@@ -123,11 +123,11 @@ class _Timeline:
             for at in self._pending[position]:
                 if requires[at] == value and writes[at] == KEEP and not done & bits[at]:
                     done |= bits[at]
-                    hungry = False
+                    needs_reader = False
                     break
             else:
                 break
-        return position, done, used, value, hungry
+        return position, done, used, value, needs_reader
 
     def successors(self, configuration: _Configuration) -> list[_Configuration]:
         """What may take effect next: steps in order of their ends, then open ones.
@@ -136,7 +136,7 @@ class _Timeline:
         any other write.  A value that is not written again is not overwritten while somebody has yet to read it.  An
         open step is of use only if what comes next depends on what it wrote; until then a configuration is `hungry`.
         """
-        position, done, used, value, hungry = configuration
+        position, done, used, value, needs_reader = configuration
         found: list[_Configuration] = []
         waiting = [at for at in self._pending[position] if not done & self._bits[at]]
         unread = done
@@ -148,7 +148,7 @@ class _Timeline:
             required, bit = self._requires[at], self._bits[at]
             if final - {at} and self._writes[at] != value:
                 continue
-            if required == ANYTHING and not hungry:
+            if required == ANYTHING and not needs_reader:
                 found.append((position, unread | bit, used, self._writes[at], False))
             elif required == value or (required == PRESENT and value != ABSENT):
                 found.append((position, done | bit, used, self._writes[at], False))
@@ -160,7 +160,7 @@ class _Timeline:
             required, written = step.requires, step.writes
             if used >> index & 1 or written == value or (required, written) in tried:
                 continue
-            if not (required == value or (not hungry and _accepts(required, value))):
+            if not (required == value or (not needs_reader and _accepts(required, value))):
                 continue
             if written in wanted or written in self._open_requires or (PRESENT in wanted and written != ABSENT):
                 tried.add((required, written))

@@ -42,7 +42,9 @@ def main(arguments: list[str]) -> int:
         sys.stderr.write(f"error: {error}\n")
         return error.exit_code
     signal.signal(SIGNAL, lambda *_: pull_trigger(behaviour))
-    sys.stderr.write(f"WARNING: this replica is BYZANTINE on purpose ({options.behaviour}); never run it in earnest\n")
+    sys.stderr.write(
+        f"WARNING: this replica is BYZANTINE on purpose ({options.behaviour}); never run it in production\n"
+    )
     return run(
         options.directory,
         make_replica=partial(ByzantineReplica, behaviour=behaviour, chance=chance),

@@ -6,16 +6,16 @@ import argparse
 import sys
 from collections import Counter
 
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS
 from bft.sim.simulation import simulate
 from bft.sim.twins import Scenario, enumerate_scenarios, sample
 from bft.sim.violation import Violation
 
 
-def options_of(scenario: Scenario, n: int) -> Options:
+def options_of(scenario: Scenario, n: int) -> SimOptions:
     """The run of a scenario: its rounds are the fault phase."""
-    return Options(
+    return SimOptions(
         seed=0,
         n=n,
         twins=(scenario.twin,),
@@ -36,17 +36,17 @@ def main(arguments: list[str]) -> int:
     total = sum(1 for _ in enumerate_scenarios(chosen.n, depth=chosen.depth))
     scenarios = sample(chosen.n, depth=chosen.depth, budget=chosen.budget)
     sys.stdout.write(f"n = {chosen.n}, {chosen.depth} rounds: {total} scenarios, {len(scenarios)} of them run\n")
-    came_of_it: Counter[str] = Counter()
+    outcomes: Counter[str] = Counter()
     for scenario in scenarios:
         try:
             run = simulate(options_of(scenario, chosen.n))
         except Violation as violation:
             sys.stdout.write(f"VIOLATION {violation}\n")
-            came_of_it["violated"] += 1
+            outcomes["violated"] += 1
         else:
-            came_of_it["held, twins convicted" if run.accused else "held"] += 1
-    sys.stdout.write(", ".join(f"{what}: {count}" for what, count in sorted(came_of_it.items())) + "\n")
-    return 1 if came_of_it["violated"] else 0
+            outcomes["held, twins convicted" if run.accused else "held"] += 1
+    sys.stdout.write(", ".join(f"{what}: {count}" for what, count in sorted(outcomes.items())) + "\n")
+    return 1 if outcomes["violated"] else 0
 
 
 if __name__ == "__main__":

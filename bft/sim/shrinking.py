@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from bft.sim.options import QUICK_NS, Options
+from bft.sim.options import QUICK_NS, SimOptions
 from bft.sim.simulation import simulate
 from bft.sim.violation import Violation
 
@@ -34,7 +34,7 @@ _ORDINARY = {
     "limits": (),
     "session_requests": 0,
     "changes": 0,
-    "rights": False,
+    "access_control": False,
     "administrators": 0,
     "old_code": (),
 }
@@ -45,24 +45,24 @@ _TAIL = 40  # lines of the trace that are kept
 class Failure:
     """A failing run."""
 
-    options: Options
+    options: SimOptions
     violation: Violation
 
     @property
-    def way(self) -> str:
+    def signature(self) -> str:
         """What failed, without the numbers and digests that differ from run to run."""
         return re.sub(r"\b[0-9a-f]{8}\b|\d+", "#", self.violation.what.partition("\n")[0].partition(";")[0])
 
 
 @dataclass(frozen=True, slots=True)
-class Story:
+class FailureReport:
     """A failing run for people."""
 
     script: tuple[str, ...]  # the faults that struck, in order
     tail: tuple[str, ...]  # the end of the trace
 
 
-def attempt(options: Options) -> Failure | None:
+def attempt(options: SimOptions) -> Failure | None:
     """The failure of the run; None if everything holds."""
     try:
         simulate(options)
@@ -71,7 +71,7 @@ def attempt(options: Options) -> Failure | None:
     return None
 
 
-def tell(failure: Failure) -> Story:
+def report_of(failure: Failure) -> FailureReport:
     """Run it again and take notes."""
     script: list[str] = []
     tail: deque[str] = deque(maxlen=_TAIL)
@@ -83,7 +83,7 @@ def tell(failure: Failure) -> Story:
 
     with suppress(Violation):
         simulate(failure.options, take)
-    return Story(tuple(script), tuple(tail))
+    return FailureReport(tuple(script), tuple(tail))
 
 
 def shrink(
@@ -102,14 +102,14 @@ def shrink(
             if clock() > ends:
                 return failure
             found = attempt(candidate)
-            if found is not None and found.way == failure.way:
+            if found is not None and found.signature == failure.signature:
                 failure, smaller = found, True
                 progress(failure)
                 break
     return failure
 
 
-def _candidates(options: Options) -> Iterator[Options]:
+def _candidates(options: SimOptions) -> Iterator[SimOptions]:
     """One step smaller each, the largest steps first."""
     for change in _changes(options):
         try:
@@ -120,7 +120,7 @@ def _candidates(options: Options) -> Iterator[Options]:
             yield candidate
 
 
-def _changes(options: Options) -> Iterator[Mapping[str, object]]:
+def _changes(options: SimOptions) -> Iterator[Mapping[str, object]]:
     yield from _smaller_load(options)  # first: it makes every later attempt short
     for n in (4, 7):
         if n < options.n and all(replica < n for replica, _ in options.byzantine):
@@ -140,7 +140,7 @@ def _changes(options: Options) -> Iterator[Mapping[str, object]]:
             yield {"byzantine": (*options.byzantine[:index], (replica, part), *options.byzantine[index + 1 :])}
 
 
-def _fewer_faults(options: Options) -> Iterator[Mapping[str, object]]:
+def _fewer_faults(options: SimOptions) -> Iterator[Mapping[str, object]]:
     for field, kind in _COUNTED.items():
         count = getattr(options, field, 0)
         if count:
@@ -153,7 +153,7 @@ def _fewer_faults(options: Options) -> Iterator[Mapping[str, object]]:
                     yield {"omitted": (*options.omitted, name)}
 
 
-def _smaller_load(options: Options) -> Iterator[Mapping[str, object]]:
+def _smaller_load(options: SimOptions) -> Iterator[Mapping[str, object]]:
     if options.clients > 1:
         yield {"clients": 1}
     for name in _LOAD:

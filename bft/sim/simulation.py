@@ -22,9 +22,9 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.protocol.parameters import Beginning
+from bft.sim.accountability import AccountabilityChecker
 from bft.sim.administrators import first_administrators
 from bft.sim.behaviours.base import Behaviour
-from bft.sim.bystander import Bystander
 from bft.sim.byzantine import parse
 from bft.sim.byzantine_clients import parse as parse_client
 from bft.sim.checkers import Checker
@@ -38,10 +38,10 @@ from bft.sim.keyed import KeyedRegistry
 from bft.sim.linearizability import check, check_by_witness
 from bft.sim.network import Address, Network
 from bft.sim.observed_state import UPGRADED
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.reconfiguration import draw_changed, following, inherited
 from bft.sim.scheduler import MS, SECOND, Scheduler
-from bft.sim.symbolic import Authority, Registry
+from bft.sim.symbolic import Registry, SymbolicAuthority
 from bft.sim.trace import Trace
 from bft.sim.violation import Violation
 from bft.state.trie import MerkleTrie
@@ -53,7 +53,7 @@ _SETTLED_EVERY_NS = 100 * MS
 class Run:
     """A run in which everything held."""
 
-    options: Options
+    options: SimOptions
     trace_hash: str
     events: int  # steps of replicas
     messages: int  # handed to the network
@@ -76,7 +76,7 @@ class Simulation(Carrier):
     """One world.  `run` once."""
 
     def __init__(
-        self, options: Options, show: Callable[[str], None] | None = None, *, before: Simulation | None = None
+        self, options: SimOptions, show: Callable[[str], None] | None = None, *, before: Simulation | None = None
     ) -> None:
         """`before`: the world of the epoch before, whose clients go on here."""
         self.options = options
@@ -86,11 +86,11 @@ class Simulation(Carrier):
             self._registry = KeyedRegistry(options.parameters) if options.keyed else Registry(options.n)
             self._trace = Trace(show)
         else:
-            self._scheduler, self._registry, self._trace = before.surroundings
+            self._scheduler, self._registry, self._trace = before.shared_parts
             self._registry.n = options.n
         self._network = Network(self._scheduler, options)
-        judge = Checker if options.promised else Bystander
-        self.checker = judge(options, self._registry, self._scheduler, self._trace)
+        checker_class = Checker if options.within_f else AccountabilityChecker
+        self.checker = checker_class(options, self._registry, self._scheduler, self._trace)
         self.conspiracy = Conspiracy()
         instances = (*range(options.n), *options.twins)
         keys = [self._registry.client_key(index) for index in range(options.clients + len(options.byzantine_clients))]
@@ -111,20 +111,20 @@ class Simulation(Carrier):
                 round_ns=options.round_ns,
                 behaviour=self._behaviour(replica),
                 conspiracy=self.conspiracy,
-                fail_stop=not options.promised,
+                fail_stop=not options.within_f,
                 old_code=replica in options.old_code,
                 administrators=first_administrators(options.administrators, keys) if options.administrators else b"",
             )
             for address, replica in enumerate(instances)
         ]
-        self._doors = [
+        self._endpoints = [
             [(host.address, host.receive, host.receive_request) for host in self.hosts if host.id == replica]
             for replica in range(options.n)
         ]
-        self._owed = 0
+        self._target_seq = 0
         self._is_over = False
         self._client_address = len(instances)  # of the first
-        authority = Authority() if before is None else before.checker.authority
+        authority = SymbolicAuthority() if before is None else before.checker.authority
         self.checker.authority = authority
         self.clients: list[SimulatedClient] = [
             SimulatedClient(
@@ -160,10 +160,10 @@ class Simulation(Carrier):
         self._done_ns = 0
         self._restarted = 0
         self._faults = Faults(options, self._scheduler, self._network, self.hosts, self.checker.amnesia, self._note)
-        self.checker.weather = self._faults.weather
+        self.checker.active_faults = self._faults.active_faults
 
     @property
-    def surroundings(self) -> tuple[Scheduler, Registry, Trace]:
+    def shared_parts(self) -> tuple[Scheduler, Registry, Trace]:
         """What all epochs of a world share."""
         return self._scheduler, self._registry, self._trace
 
@@ -203,12 +203,12 @@ class Simulation(Carrier):
         self._settle()
         if self.options.old_code:
             self._upgrade()
-        self._judge_history()
+        self._check_history()
         return self._report()
 
     def _settle(self) -> None:
-        scheduler, self._owed = self._scheduler, 0
-        deadline_ns = scheduler.now_ns + self.options.patience_ns
+        scheduler, self._target_seq = self._scheduler, 0
+        deadline_ns = scheduler.now_ns + self.options.liveness_timeout_ns
         while not self._settled():
             if scheduler.now_ns >= deadline_ns:
                 raise Violation(self._why_stuck(), event=self.checker.events, now_ns=scheduler.now_ns)
@@ -236,7 +236,7 @@ class Simulation(Carrier):
         scheduler, chance = self._scheduler, self._scheduler.random
         changed, n = draw_changed(self.options, chance)
         healed_ns = scheduler.now_ns + self.options.fault_phase_ns
-        deadline_ns = healed_ns + self.options.patience_ns
+        deadline_ns = healed_ns + self.options.liveness_timeout_ns
         scheduler.run_until(scheduler.now_ns + chance.randrange(self.options.fault_phase_ns // 2))
         while not all(host.core is not None and host.core.is_over and not host.core.repairing for host in self.correct):
             if scheduler.now_ns >= deadline_ns:
@@ -267,9 +267,9 @@ class Simulation(Carrier):
         """Run an epoch that follows another one, whose replicas left these states."""
         begins = self.options.parameters.begins
         if self._before is not None:
-            self.checker.succeed(self._before.checker, begins)
+            self.checker.begin_epoch(self._before.checker, begins)
         for host, saved in zip(self.hosts, states, strict=True):
-            host.succeed(Disk(begins, saved))
+            host.begin_epoch(Disk(begins, saved))
         return self._run()
 
     def watch(self, after_ns: int) -> None:
@@ -294,8 +294,10 @@ class Simulation(Carrier):
         executed = [host.core.last_executed for host in self.correct if host.core is not None]
         if not self.options.byzantine_clients:
             return len(set(executed)) == 1
-        self._owed = self._owed or max(executed)  # Byzantine clients never end: everybody has to come as far as this
-        return min(executed) >= self._owed
+        self._target_seq = self._target_seq or max(
+            executed
+        )  # Byzantine clients never end: everybody has to come as far as this
+        return min(executed) >= self._target_seq
 
     def _why_stuck(self) -> str:
         replicas = [
@@ -305,15 +307,15 @@ class Simulation(Carrier):
             if (core := host.core) is not None
         ]
         clients = [f"client {c.index}: {c.accepted}/{self.options.requests}, waiting {c.waiting}" for c in self.clients]
-        return f"no progress within {self.options.patience_ns / SECOND:.0f} s of healing; " + "; ".join(
+        return f"no progress within {self.options.liveness_timeout_ns / SECOND:.0f} s of healing; " + "; ".join(
             replicas + clients
         )
 
-    def _judge_history(self) -> None:
+    def _check_history(self) -> None:
         """The correct clients' history is linearizable: in the order that the replies claim, and by search."""
         history = [operation for client in self.clients[: self.options.clients] for operation in client.history]
-        for judge in (check_by_witness, check):
-            verdict = judge(history)
+        for checker_class in (check_by_witness, check):
+            verdict = checker_class(history)
             if not verdict:  # no verdict is not enough
                 raise Violation(str(verdict), event=self.checker.events, now_ns=self._scheduler.now_ns)
 
@@ -350,7 +352,7 @@ class Simulation(Carrier):
 
     def to_replica(self, source: Address, target: ReplicaId, message: PeerMessage) -> None:
         sender, sealed = self.hosts[source].id, self._registry.seal(message)
-        for address, receive, _ in self._doors[target]:
+        for address, receive, _ in self._endpoints[target]:
             self._network.transmit(source, address, receive, sender, sealed)
 
     def to_client(self, source: Address, client: bytes, reply: Reply | Refusal) -> None:
@@ -371,8 +373,8 @@ class Simulation(Carrier):
             self._heard.append(request)
             client = request.message.client  # one of the keys that this client ever had
         address, sealed = self._client_address + index, self._registry.seal(request)
-        for door, _, receive in self._doors[replica]:
-            self._network.transmit(address, door, receive, client, sealed)
+        for endpoint, _, receive in self._endpoints[replica]:
+            self._network.transmit(address, endpoint, receive, client, sealed)
 
     # --- helpers
 
@@ -406,14 +408,14 @@ class Simulation(Carrier):
         )
 
 
-def simulate(options: Options, show: Callable[[str], None] | None = None) -> Run:
+def simulate(options: SimOptions, show: Callable[[str], None] | None = None) -> Run:
     """Run it; `show` gets each event as a line.  Raises `Violation`, labelled with options and replay command."""
-    with _garbage_left_alone():
+    with _gc_disabled():
         return Simulation(options, show).run()
 
 
 @contextmanager
-def _garbage_left_alone() -> Iterator[None]:
+def _gc_disabled() -> Iterator[None]:
     """Collect garbage once, at the end: the collector took a seventh of a run, which keeps nearly all it makes."""
     if not gc.isenabled():
         yield
@@ -430,4 +432,4 @@ def _garbage_left_alone() -> Iterator[None]:
 
 def scenario(seed: int = 0, **settings: Any) -> Run:
     """A run with chosen options instead of drawn ones."""
-    return simulate(Options(seed=seed, **settings))
+    return simulate(SimOptions(seed=seed, **settings))

@@ -181,7 +181,7 @@ def symbolic_appointment(administrators: bytes) -> bytes:
     return _APPOINT_PREFIX + administrators
 
 
-class Authority:
+class SymbolicAuthority:
     """The CA of a simulated world.  Each of its lists revokes all that the list before it revoked, and one more."""
 
     def __init__(self) -> None:
@@ -221,11 +221,11 @@ class SymbolicAdmission:
         each = [serials[at : at + _SERIAL_BYTES] for at in range(0, len(serials), _SERIAL_BYTES)]
         return RevokedCertificates(int.from_bytes(number, "big"), frozenset([int.from_bytes(s, "big") for s in each]))
 
-    def changes_replica(self, order: bytes, *, time_ns: int) -> bool:
-        return order.startswith(_CHANGE_PREFIX + self._begun.to_bytes(8, "big"))
+    def changes_replica(self, command: bytes, *, time_ns: int) -> bool:
+        return command.startswith(_CHANGE_PREFIX + self._begun.to_bytes(8, "big"))
 
-    def appointed(self, order: bytes, *, time_ns: int) -> bytes | None:
-        return order.removeprefix(_APPOINT_PREFIX) if order.startswith(_APPOINT_PREFIX) else None
+    def appointed(self, command: bytes, *, time_ns: int) -> bytes | None:
+        return command.removeprefix(_APPOINT_PREFIX) if command.startswith(_APPOINT_PREFIX) else None
 
 
 def statements_of(message: PeerMessage) -> Iterable[Authenticated[Any]]:

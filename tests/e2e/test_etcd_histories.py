@@ -10,7 +10,19 @@ import grpc
 import pytest
 
 from bft.etcd import messages as m
-from bft.sim.history import Action, Cas, Delete, Get, Listing, Observed, Operation, Put, Range, Swap, Witness
+from bft.sim.history import (
+    Action,
+    CasAction,
+    DeleteAction,
+    GetAction,
+    Listing,
+    Observed,
+    Operation,
+    PutAction,
+    RangeAction,
+    Swap,
+    Witness,
+)
 from bft.sim.linearizability import check, check_by_witness
 from tests.e2e.etcd import gateway
 from tests.e2e.harness import Cluster
@@ -33,12 +45,12 @@ class Client:
         while not stop.is_set():
             key, value = self._chance.choice([b"a", b"b", b"c"]), f"{self._name}/{number}".encode()
             number += 1
-            choices: list[Action] = [Put(key, value), Get(key), Delete(key), Range(b"a", b"z")]
+            choices: list[Action] = [PutAction(key, value), GetAction(key), DeleteAction(key), RangeAction(b"a", b"z")]
             if seen is not None:
-                choices.append(Cas(key, seen, value))
+                choices.append(CasAction(key, seen, value))
             action = self._chance.choice(choices)
             result = await self._perform(action)
-            if isinstance(action, Get) and isinstance(result, bytes):
+            if isinstance(action, GetAction) and isinstance(result, bytes):
                 seen = result
 
     async def _perform(self, action: Action) -> Observed:
@@ -50,18 +62,18 @@ class Client:
 
     async def _carry_out(self, action: Action) -> tuple[m.TxnResponse, Observed]:
         match action:
-            case Put(key, value):
+            case PutAction(key, value):
                 return await self._call("KV/Put", m.PutRequest(key=key, value=value)), None
-            case Get(key):
+            case GetAction(key):
                 answer = await self._call("KV/Range", m.RangeRequest(key=key))
                 return answer, answer.kvs[0].value if answer.kvs else None
-            case Delete(key):
+            case DeleteAction(key):
                 answer = await self._call("KV/DeleteRange", m.DeleteRangeRequest(key=key))
                 return answer, answer.deleted == 1
-            case Range(start, end):
+            case RangeAction(start, end):
                 answer = await self._call("KV/Range", m.RangeRequest(key=start, range_end=end or b"\0"))
                 return answer, Listing(tuple([(pair.key, pair.value) for pair in answer.kvs]))
-            case Cas(key, expected, new):
+            case CasAction(key, expected, new):
                 compare = m.Compare(key=key, target=m.CompareTarget.VALUE, value=expected or b"")
                 put = m.RequestOp(request_put=m.PutRequest(key=key, value=new or b""))
                 get = m.RequestOp(request_range=m.RangeRequest(key=key))
@@ -78,7 +90,7 @@ def in_order(history: list[Operation]) -> list[Operation]:
     """The history with a place of its own for each operation: a write has its revision, and reads come after it."""
 
     def place(operation: Operation) -> tuple[int, bool, int]:
-        wrote = isinstance(operation.action, Put) or operation.result is True
+        wrote = isinstance(operation.action, PutAction) or operation.result is True
         wrote = wrote or (isinstance(operation.result, Swap) and operation.result.swapped)
         return operation.witness.seq if operation.witness else 0, not wrote, operation.invoked_ns
 

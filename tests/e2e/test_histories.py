@@ -19,7 +19,7 @@ from bft.client import Client, ClientSettings, connect
 from bft.config import Address, ClusterConfig, load_cluster
 from bft.errors import BftError, Overloaded, Timeout
 from bft.ops import launcher
-from bft.sim.history import Action, Cas, Delete, Get, Listing, Operation, Put, Range
+from bft.sim.history import Action, CasAction, DeleteAction, GetAction, Listing, Operation, PutAction, RangeAction
 from bft.sim.linearizability import check, check_by_witness
 from bft.sim.recorder import Recorder
 from bft_bench.network import Links, Profile, proxied
@@ -119,10 +119,16 @@ class Use:
         while not self.stop:
             key, value = source.choice([b"a", b"b", b"c"]), b"%s/%d" % (name.encode(), number)
             number += 1
-            choices: list[Action] = [Put(key, value), Get(key), Cas(key, seen, value), Delete(key), Range(b"a", b"z")]
+            choices: list[Action] = [
+                PutAction(key, value),
+                GetAction(key),
+                CasAction(key, seen, value),
+                DeleteAction(key),
+                RangeAction(b"a", b"z"),
+            ]
             (action,) = source.choices(choices, weights=(4, 6, 4, 1, 1))
             result = await self.recorder.perform(name, client, action)
-            if isinstance(action, Get) and not isinstance(result, Listing | tuple | bool):
+            if isinstance(action, GetAction) and not isinstance(result, Listing | tuple | bool):
                 seen = result
             self.done += 1
 

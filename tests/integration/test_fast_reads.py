@@ -15,7 +15,7 @@ from bft import kv
 from bft.execution.replicated_state import ReplicatedState
 from bft.proofs.state_proof import StateProof
 from bft.service.results import encode_ok
-from bft.sim.history import Action, Cas, Delete, Get, Operation, Put, Range
+from bft.sim.history import Action, CasAction, DeleteAction, GetAction, Operation, PutAction, RangeAction
 from bft.sim.linearizability import check
 from bft.sim.recorder import Recorder
 from bft.state.store import application_key
@@ -129,7 +129,13 @@ async def history_of(directory, liar: type[ReplicatedState], *, seconds_max: flo
         while not stop:
             key, value = source.choice(KEYS), b"%s/%d" % (name.encode(), number)
             number += 1
-            choices: list[Action] = [Put(key, value), Get(key), Cas(key, None, value), Delete(key), Range(b"a", b"z")]
+            choices: list[Action] = [
+                PutAction(key, value),
+                GetAction(key),
+                CasAction(key, None, value),
+                DeleteAction(key),
+                RangeAction(b"a", b"z"),
+            ]
             (action,) = source.choices(choices, weights=(3, 8, 1, 2, 1))
             await recorder.perform(name, client, action)
             done += 1

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import bft
-from bft.sim.history import Action, Cas, Delete, Get, Listing, Put, Range
+from bft.sim.history import Action, CasAction, DeleteAction, GetAction, Listing, PutAction, RangeAction
 from bft.sim.linearizability import check, check_by_witness
 from bft.sim.recorder import Recorder
 from tests.integration.fake_replicas import until
@@ -34,10 +34,16 @@ async def test_a_history_of_concurrent_clients_through_a_view_change_is_lineariz
         while not stop:
             key, value = source.choice(keys), b"%s/%d" % (name.encode(), number)
             number += 1
-            choices: list[Action] = [Put(key, value), Get(key), Cas(key, seen, value), Delete(key), Range(b"a", b"z")]
+            choices: list[Action] = [
+                PutAction(key, value),
+                GetAction(key),
+                CasAction(key, seen, value),
+                DeleteAction(key),
+                RangeAction(b"a", b"z"),
+            ]
             (action,) = source.choices(choices, weights=(4, 6, 4, 1, 1))
             result = await recorder.perform(name, client, action)
-            if isinstance(action, Get) and not isinstance(result, Listing | tuple | bool):
+            if isinstance(action, GetAction) and not isinstance(result, Listing | tuple | bool):
                 seen = result
             done += 1
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from bft.sim.options import Family, Options
+from bft.sim.options import Family, SimOptions
 from bft.sim.simulation import Simulation, scenario
 
 pytestmark = pytest.mark.sim
@@ -21,7 +21,7 @@ def test_four_replicas_lose_disks_one_after_another_and_rejoin(seed):
 @pytest.mark.parametrize("seed", range(4))
 def test_a_rollback_is_noticed_when_the_network_delivers(seed):
     """Every peer answers: the replica either lacks nothing that anybody holds, or falls silent; nobody is accused."""
-    simulation = Simulation(Options(seed=seed, rollbacks=3, **DISKS))
+    simulation = Simulation(SimOptions(seed=seed, rollbacks=3, **DISKS))
     assert simulation.run().accused == ()
 
 
@@ -29,16 +29,16 @@ def test_disks_are_lost_while_a_byzantine_replica_of_seven_lies():
     scenario(2, n=7, lost_disks=2, rollbacks=2, byzantine=((1, "equivocate_split"),), loss=0.1, crashes=4, **DISKS)
 
 
-def test_a_copy_that_lacks_nothing_but_the_newest_snapshot_makes_nobody_silent():
+def test_a_copy_that_lacks_only_the_newest_snapshot_causes_no_amnesia():
     """Found by seed 210039: a state had been transferred, its certificate was in the copy and its snapshot not yet."""
-    options = replace(Options.draw(210039, 4), byzantine=(), crash_stop=(), byzantine_clients=(), crashes=6)
+    options = replace(SimOptions.draw(210039, 4), byzantine=(), crash_stop=(), byzantine_clients=(), crashes=6)
     Simulation(replace(options, rollbacks=4, requests=30)).run()
 
 
-def test_a_silent_primary_of_an_idle_cluster_does_not_keep_itself_silent():
+def test_a_recovering_primary_of_an_idle_cluster_rejoins():
     """Found by seed 25: the primary lost its disk after the last request, and nobody filled the log up to H."""
     families = (Family.DUPLICATE, Family.PARTITION, Family.CRASH)
-    drawn = replace(Options.draw(25, 4, families), batch_requests_max=2, in_flight=1)  # as then
+    drawn = replace(SimOptions.draw(25, 4, families), batch_requests_max=2, in_flight=1)  # as then
     Simulation(replace(drawn, lost_disks=2, byzantine=(), requests=15)).run()
 
 
@@ -50,32 +50,32 @@ def test_a_silent_primary_of_an_idle_cluster_does_not_keep_itself_silent():
         (403312, (Family.CRASH, Family.LOST_DISK, Family.ROLLBACK)),
     ],
 )
-def test_a_copy_of_a_disk_from_when_its_replica_was_silent_is_noticed(seed, families):
+def test_a_copy_of_a_recovering_replicas_disk_is_noticed(seed, families):
     """It spoke again after the copy was made; the bounds in the copy were too low for what it said then."""
-    Simulation(Options.draw(seed, 4, families)).run()
+    Simulation(SimOptions.draw(seed, 4, families)).run()
 
 
 @pytest.mark.parametrize(
     ("seed", "families"),
     [(703293, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK)), (706450, (Family.DUPLICATE, Family.ROLLBACK))],
 )
-def test_a_silent_primary_rejoins_also_while_another_replica_is_alone_in_a_view_change(seed, families):
+def test_a_recovering_primary_rejoins_also_while_another_replica_is_alone_in_a_view_change(seed, families):
     """The two others refused to change the view for it: the one that it needs counts from that of the lone replica."""
-    Simulation(Options.draw(seed, 4, families)).run()
+    Simulation(SimOptions.draw(seed, 4, families)).run()
 
 
-def test_what_a_second_rollback_brings_back_is_on_the_disk_again():
+def test_statements_that_a_second_rollback_restores_are_durable_again():
     """Found by seed 806151: its copy held a CHECKPOINT that the first rollback had lost; the checker did not know."""
-    Simulation(Options.draw(806151, 4, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK))).run()
+    Simulation(SimOptions.draw(806151, 4, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK))).run()
 
 
-def test_what_is_struck_and_who_is_faulty_stays_within_f():
+def test_amnesiac_and_faulty_replicas_together_are_at_most_f():
     with pytest.raises(ValueError, match="no promise holds"):
-        Options(seed=1, crash_stop=(1,), byzantine=((0, "silent"),))
-    assert Options(seed=1, crash_stop=(1,)).spare == 0
-    assert Options(seed=1, n=7, crash_stop=(1,)).spare == 1
+        SimOptions(seed=1, crash_stop=(1,), byzantine=((0, "silent"),))
+    assert SimOptions(seed=1, crash_stop=(1,)).spare == 0
+    assert SimOptions(seed=1, n=7, crash_stop=(1,)).spare == 1
 
 
 def test_a_replica_was_shown_nothing_if_the_telling_answer_was_lost_and_its_sender_restarted():
     """Replica 0 answers the same question twice, and no longer knows the lost VIEW-CHANGE the second time."""
-    Simulation(Options.draw(910, 4)).run()
+    Simulation(SimOptions.draw(910, 4)).run()

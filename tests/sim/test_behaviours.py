@@ -5,15 +5,19 @@ from pathlib import Path
 
 import pytest
 
-from bft.sim.behaviours.catalogue import Guilt
-from bft.sim.byzantine import CATALOGUE, Entry, draw, parse
+from bft.sim.behaviours.catalogue import ExpectedEvidence
+from bft.sim.byzantine import CATALOGUE, CatalogueEntry, draw, parse
 from bft.sim.measure import SEEDS, measure
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.simulation import scenario
 
 pytestmark = pytest.mark.sim
 
-ALLOWED_EVIDENCE = {Guilt.NONE: ("none",), Guilt.POSSIBLE: ("none", "liar"), Guilt.PROVEN: ("liar",)}
+ALLOWED_EVIDENCE = {
+    ExpectedEvidence.NONE: ("none",),
+    ExpectedEvidence.POSSIBLE: ("none", "liar"),
+    ExpectedEvidence.PROVEN: ("liar",),
+}
 # Three seeds cannot tell here: the goodput of one seed is 85 to 96 %, that of twelve is 91 %, and 90 % are promised.
 MORE_SEEDS = {("replayed_requests", 4): tuple(range(1, 13))}
 
@@ -21,7 +25,7 @@ MORE_SEEDS = {("replayed_requests", 4): tuple(range(1, 13))}
 @pytest.mark.campaign
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("entry", CATALOGUE, ids=lambda entry: entry.name)
-def test_with_one_liar_all_holds_that_the_catalogue_promises(entry: Entry, n):
+def test_the_catalogues_guarantees_hold_with_one_byzantine_replica(entry: CatalogueEntry, n):
     cost = measure(entry, n, MORE_SEEDS.get((entry.name, n), SEEDS))
     assert cost.run.view <= entry.view_max
     assert cost.goodput >= entry.goodput_min
@@ -37,7 +41,7 @@ def test_the_catalogue_says_what_each_behaviour_does_and_what_must_hold():
         assert 0 < entry.goodput_min <= 1
 
 
-def test_unsigned_requests_are_turned_away_at_the_door_and_counted():
+def test_unsigned_requests_are_rejected_at_the_gate_and_counted():
     run = scenario(byzantine=((0, "unsigned_requests"),))
     assert run.rejections["not authentic"] > 0
 
@@ -55,7 +59,7 @@ def test_seeds_draw_compositions_that_can_be_written_and_read():
 
 
 def test_a_seed_prints_its_composition_for_replay():
-    composed = (Options.draw(seed, 4) for seed in range(200))
+    composed = (SimOptions.draw(seed, 4) for seed in range(200))
     options = next(o for o in composed if any("after(" in text for _, text in o.byzantine))
     assert options.byzantine[0][1] in options.describe()
 

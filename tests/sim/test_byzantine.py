@@ -82,7 +82,7 @@ def test_split_votes_conflict_and_are_signed(registry):
     assert all(registry.is_genuine(effect.message) for effect in sent)
 
 
-def test_what_it_relays_for_others_is_not_forged(registry):
+def test_relayed_statements_of_other_replicas_are_not_forged(registry):
     vote = SymbolicSigner(registry, 2).sign(Commit(0, 1, b"d" * 32, 2))
     assert parse("wrong_digest").transform([Broadcast(vote)], context(registry, me=1)) == [Broadcast(vote)]
 

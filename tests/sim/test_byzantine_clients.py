@@ -3,7 +3,7 @@
 import pytest
 
 from bft.sim.byzantine_clients import DESCRIPTIONS, NAMES, SWARM, parse
-from bft.sim.options import Family, Options
+from bft.sim.options import Family, SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario, simulate
 
@@ -51,30 +51,30 @@ def test_byzantine_clients_help_no_byzantine_primary(behaviour):
 
 
 def hostile_seeds():
-    return [seed for seed in range(100) if Options.draw(seed, 4).byzantine_clients]
+    return [seed for seed in range(100) if SimOptions.draw(seed, 4).byzantine_clients]
 
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("seed", range(6))
 def test_drawn_byzantine_clients_stop_nothing(seed):
-    simulate(Options.draw(hostile_seeds()[seed], 4))
+    simulate(SimOptions.draw(hostile_seeds()[seed], 4))
 
 
 def test_seeds_draw_byzantine_clients():
-    drawn = [Options.draw(seed, 4).byzantine_clients for seed in range(40)]
+    drawn = [SimOptions.draw(seed, 4).byzantine_clients for seed in range(40)]
     assert any(drawn)
     assert not all(drawn)
 
 
 def test_the_other_families_of_a_seed_do_not_depend_on_whether_clients_may_be_byzantine():
     for seed in range(20):
-        all_on = Options.draw(seed, 4)
-        without = Options.draw(seed, 4, tuple(f for f in Family if f is not Family.BYZANTINE_CLIENT))
+        all_on = SimOptions.draw(seed, 4)
+        without = SimOptions.draw(seed, 4, tuple(f for f in Family if f is not Family.BYZANTINE_CLIENT))
         assert (all_on.byzantine, all_on.requests, all_on.loss) == (without.byzantine, without.requests, without.loss)
 
 
 @pytest.mark.parametrize("text", ["nonsense", "flood:count", "flood:hours=3", "flood+", ""])
-def test_what_names_no_client_behaviour_is_refused(text):
+def test_an_invalid_client_behaviour_is_refused(text):
     with pytest.raises(ValueError, match=r"behaviour|key=integer"):
         parse(text)
 
@@ -101,4 +101,4 @@ def test_requests_that_a_replica_took_in_before_it_knew_their_session_depose_no_
 
 def test_an_old_registration_may_open_a_second_session_when_the_first_one_is_forgotten():
     """Nobody but its client can use either."""
-    simulate(Options.draw(400143, 4))
+    simulate(SimOptions.draw(400143, 4))

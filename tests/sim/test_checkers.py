@@ -42,7 +42,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.sim.checkers import Checker
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND, Scheduler
 from bft.sim.symbolic import ClientSigner, Registry, SymbolicSigner
 from bft.sim.trace import Trace
@@ -57,7 +57,7 @@ class World:
     def __init__(self, n=4, **options):
         self.registry = Registry(n)
         self.scheduler = Scheduler(0)
-        self.checker = Checker(Options(seed=0, n=n, **options), self.registry, self.scheduler, Trace())
+        self.checker = Checker(SimOptions(seed=0, n=n, **options), self.registry, self.scheduler, Trace())
         self.signers = [SymbolicSigner(self.registry, replica) for replica in range(n)]
         self.hosts = [self._host(replica) for replica in range(n)]
 
@@ -198,7 +198,7 @@ def test_a_replica_that_contradicts_itself_is_a_violation(world):
         world.checker.on_sent(world.hosts[0], Proposal(second, Batch(1, ())))
 
 
-def test_what_a_replica_lost_and_nobody_who_answered_held_it_may_contradict():
+def test_a_replica_may_contradict_a_lost_statement_that_no_answering_peer_held():
     world = World(rollbacks=1)
     first, second = world.header(A), world.header(B)
     world.say(0, first)
@@ -210,14 +210,14 @@ def test_what_a_replica_lost_and_nobody_who_answered_held_it_may_contradict():
     world.step(1, EvidenceFound(Evidence(first, second)))
 
 
-def test_to_speak_after_an_answer_of_who_holds_what_was_lost_is_a_violation():
+def test_signing_after_an_answer_from_a_peer_that_holds_a_lost_statement_is_a_violation():
     world = World(rollbacks=1)
     header = world.header(A)
     world.say(0, header)
     world.hear(1, 0, Proposal(header, Batch(1, ())))
     world.roll_back(0)
     world.answer(0, peer=1)
-    with pytest.raises(Violation, match="was shown what it lost"):
+    with pytest.raises(Violation, match="was shown a lost statement"):
         world.step(0, Rejoined(was_amnesiac=False))
 
 
@@ -257,7 +257,7 @@ def test_a_copy_that_holds_what_an_older_one_had_lost_has_it_on_the_disk_again()
     world.checker.on_sent(world.hosts[0], Proposal(header, Batch(1, ())))
 
 
-def test_a_replica_that_was_silenced_may_contradict_nothing():
+def test_a_replica_that_detected_amnesia_may_contradict_nothing():
     world = World(rollbacks=1)
     world.say(0, world.header(A))
     world.roll_back(0)
@@ -293,13 +293,13 @@ def test_joining_a_view_change_that_only_faulty_replicas_want_is_a_violation(wor
         world.step(0, ViewChangeStarted(5, ViewChangeCause.JOINED))
 
 
-def test_a_restart_from_before_the_truncated_log_is_a_violation(world):
+def test_a_restart_from_before_the_truncated_wal_is_a_violation(world):
     world.checker.on_truncated(world.hosts[0], 4)
-    with pytest.raises(Violation, match="recovered 0, its log and snapshot reach 4"):
+    with pytest.raises(Violation, match="recovered 0, its WAL and snapshot reach 4"):
         world.checker.on_restart(world.hosts[0])
 
 
-def test_what_one_replica_executed_and_lost_in_a_crash_did_not_happen(world):
+def test_a_batch_that_one_replica_executed_and_lost_in_a_crash_did_not_happen(world):
     """Its reply had not left yet."""
     world.execute(0, 1, Batch(1, ()), b"one")
     world.checker.on_crash(world.hosts[0])
@@ -319,7 +319,7 @@ def test_a_batch_of_which_a_client_was_told_outlives_the_crash(world):
         world.execute(1, 1, Batch(2, ()), b"two")
 
 
-def test_what_was_executed_and_is_durable_outlives_the_crash(world):
+def test_a_durable_executed_batch_outlives_the_crash(world):
     commits = tuple(world.signers[r].sign(Commit(0, 1, Batch(1, ()).digest, r)) for r in range(3))
     world.checker.on_durable(world.hosts[0], [Committed(commits)])
     world.execute(0, 1, Batch(1, ()), b"one")
@@ -338,10 +338,10 @@ def crashed_after(world, seq):
     world.checker.on_crash(world.hosts[0])
 
 
-def test_a_replay_that_stops_short_of_the_durable_log_is_a_violation(world):
+def test_a_replay_that_stops_short_of_the_durable_wal_is_a_violation(world):
     crashed_after(world, 2)
     world.hosts[0].core.last_executed = 1
-    with pytest.raises(Violation, match="recovered 1, its log and snapshot reach 2"):
+    with pytest.raises(Violation, match="recovered 1, its WAL and snapshot reach 2"):
         world.checker.on_restart(world.hosts[0])
 
 

@@ -4,8 +4,8 @@ import pytest
 
 from bft.core.evidence import proofs_in
 from bft.protocol.messages import ViewChange
-from bft.sim.bystander import Bystander
-from bft.sim.options import Options
+from bft.sim.accountability import AccountabilityChecker
+from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation, scenario
 
@@ -45,19 +45,19 @@ def broken(*, n, colluders, behaviour, groups, seed=0, **settings):
     The checker of such a world still demands that no correct replica is accused by any evidence.
     """
     rounds = ((2 * SECOND, groups),)
-    options = Options(
+    options = SimOptions(
         seed=seed,
         n=n,
         byzantine=tuple((colluder, behaviour) for colluder in colluders),
         rounds=rounds,
-        promised=False,
+        within_f=False,
         fault_phase_ns=2 * SECOND,
         think_ns=50 * MS,
         **settings,
     )
     world = Simulation(options)
     world.watch(5 * SECOND)
-    assert isinstance(world.checker, Bystander)
+    assert isinstance(world.checker, AccountabilityChecker)
     logs = [host.disk.recover()[0] for host in world.hosts if host.correct]
     return world.checker.forked_at, [proof.accused for proof in proofs_in(logs)]
 
@@ -86,15 +86,15 @@ def test_f_plus_1_of_seven_fork_the_others_and_an_audit_names_exactly_them(seed)
     assert accused == [0, 1, 2]
 
 
-def test_who_denies_in_a_new_view_what_was_committed_before_is_named():
+def test_a_replica_that_denies_its_commit_in_a_new_view_is_named():
     """No statement contradicts another at one place: the COMMITs convict, and the VIEW-CHANGEs that hide them."""
     rounds = ((SECOND, ((0, 1, 2), (3,))), (3 * SECOND, ((0, 1, 3), (2,))))
     world = Simulation(
-        Options(
+        SimOptions(
             seed=0,
             byzantine=((0, "forget_together"), (1, "forget_together")),
             rounds=rounds,
-            promised=False,
+            within_f=False,
             fault_phase_ns=4 * SECOND,
             think_ns=50 * MS,
             requests=80,
@@ -108,13 +108,13 @@ def test_who_denies_in_a_new_view_what_was_committed_before_is_named():
     assert {type(proof.second.message) for proof in proofs} == {ViewChange}
 
 
-def test_an_audit_of_one_log_alone_names_nobody():
+def test_an_audit_of_one_wal_alone_names_nobody():
     """Each half was shown one consistent story."""
-    options = Options(
+    options = SimOptions(
         seed=0,
         byzantine=((0, "fork_together"), (1, "fork_together")),
         rounds=((2 * SECOND, ((0, 1, 2), (0, 1, 3))),),
-        promised=False,
+        within_f=False,
         fault_phase_ns=2 * SECOND,
     )
     world = Simulation(options)
@@ -126,7 +126,7 @@ def test_an_audit_of_one_log_alone_names_nobody():
 def test_an_audit_of_correct_replicas_names_nobody_correct(seed):
     """Crashes, partitions and view changes make nobody look like a liar."""
     world = Simulation(
-        Options(seed=seed, crashes=6, partitions=3, byzantine=((seed % 4, "equivocate_votes"),), loss=0.1)
+        SimOptions(seed=seed, crashes=6, partitions=3, byzantine=((seed % 4, "equivocate_votes"),), loss=0.1)
     )
     world.run()
     accused = {proof.accused for proof in proofs_in([host.disk.recover()[0] for host in world.hosts if host.correct])}

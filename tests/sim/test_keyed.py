@@ -3,17 +3,17 @@
 import pytest
 
 from bft.sim.byzantine import NAMES
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.simulation import scenario, simulate
 
 
 def test_one_seed_in_a_hundred_has_real_signatures():
-    assert [seed for seed in range(301) if Options.draw(seed, 4).keyed] == [0, 100, 200, 300]
+    assert [seed for seed in range(301) if SimOptions.draw(seed, 4).keyed] == [0, 100, 200, 300]
 
 
 @pytest.mark.sim
 def test_messages_as_bytes_keep_every_promise_under_drawn_faults():
-    simulate(Options.draw(100, 4))
+    simulate(SimOptions.draw(100, 4))
 
 
 @pytest.mark.sim

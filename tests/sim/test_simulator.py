@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from bft.core.replica import Replica
-from bft.sim.byzantine import CATALOGUE, Role
-from bft.sim.options import Options
+from bft.sim.byzantine import CATALOGUE, MeasuredRole
+from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import scenario, simulate
 from tests.seeds import some_of
@@ -25,19 +25,19 @@ print(simulate(Options.draw(int(sys.argv[1]), int(sys.argv[2]))).trace_hash)
 
 @pytest.mark.parametrize("seed", some_of(24))
 def test_four_replicas_keep_every_promise_under_drawn_faults(seed):
-    simulate(Options.draw(seed, 4))
+    simulate(SimOptions.draw(seed, 4))
 
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("seed", some_of(8))
 def test_seven_replicas_keep_every_promise_under_drawn_faults(seed):
-    simulate(Options.draw(seed, 7))
+    simulate(SimOptions.draw(seed, 7))
 
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("n", [1, 2, 3, 5, 6, 10, pytest.param(13, marks=pytest.mark.slow)])
 def test_clusters_of_other_sizes_keep_every_promise_under_drawn_faults(n):
-    simulate(Options.draw(1, n))
+    simulate(SimOptions.draw(1, n))
 
 
 @pytest.mark.slow
@@ -46,14 +46,14 @@ def test_clusters_of_other_sizes_keep_every_promise_under_drawn_faults(n):
 @pytest.mark.parametrize("start", range(1000, 1200, 50))
 def test_hundreds_of_seeds_keep_every_promise(n, start):
     for seed in range(start, start + 50):
-        simulate(Options.draw(seed, n))
+        simulate(SimOptions.draw(seed, n))
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 def test_a_client_among_flooding_ones_gets_its_turn_on_a_slow_network():
     """Backups that showed the primary its whole backlog at every STATUS were most of 3 million events."""
-    assert simulate(Options.draw(30, 7)).events < 2_500_000
+    assert simulate(SimOptions.draw(30, 7)).events < 2_500_000
 
 
 @pytest.mark.parametrize(("seed", "n"), [(3, 4), (12, 7)])
@@ -72,7 +72,7 @@ def test_one_seed_gives_one_trace_hash_whatever_the_hash_seed(seed, n):
 
 
 def test_different_seeds_give_different_traces():
-    assert simulate(Options.draw(1, 4)).trace_hash != simulate(Options.draw(2, 4)).trace_hash
+    assert simulate(SimOptions.draw(1, 4)).trace_hash != simulate(SimOptions.draw(2, 4)).trace_hash
 
 
 @pytest.mark.parametrize("n", [4, 7])
@@ -113,7 +113,7 @@ def test_one_byzantine_backup_changes_no_view(behaviour):
     assert run.view_changes == 0
 
 
-@pytest.mark.parametrize("behaviour", [entry.name for entry in CATALOGUE if entry.role is not Role.SOURCE])
+@pytest.mark.parametrize("behaviour", [entry.name for entry in CATALOGUE if entry.role is not MeasuredRole.SOURCE])
 def test_a_byzantine_primary_stops_nothing_even_while_messages_are_lost(behaviour):
     scenario(byzantine=((0, behaviour),), loss=0.05, partitions=1)
 

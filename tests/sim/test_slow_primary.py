@@ -3,7 +3,7 @@
 import pytest
 
 from bft.core.effects import ViewChangeCause
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation
 
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.sim
 
 
 def world(seed: int = 1, n: int = 4, **settings) -> Simulation:
-    ran = Simulation(Options(seed=seed, n=n, requests=60, **settings))
+    ran = Simulation(SimOptions(seed=seed, n=n, requests=60, **settings))
     ran.run()
     return ran
 

@@ -4,7 +4,7 @@ import pytest
 
 from bft.execution.sessions import Sessions
 from bft.service.state_machine import STORE_BYTES_MAX
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.simulation import Run, scenario
 from bft.sim.violation import Violation
 
@@ -53,7 +53,7 @@ def test_results_that_are_forgotten_in_memory_alone_are_noticed(monkeypatch):
 
 
 def test_seeds_draw_tables_that_overflow_and_restarts_that_meet_them():
-    drawn = [Options.draw(seed, 4) for seed in range(100)]
+    drawn = [SimOptions.draw(seed, 4) for seed in range(100)]
     assert 50 < sum(bool(options.limits) for options in drawn) < 90
     assert all(options.restarts and options.session_requests for options in drawn)
     assert 15 < sum(options.store_bytes_max < STORE_BYTES_MAX for options in drawn) < 50

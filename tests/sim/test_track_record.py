@@ -45,7 +45,7 @@ def test_no_request_timer_fires_while_a_view_change_is_under_way():
     assert run.view_changes == 3  # each correct replica left one view
 
 
-def test_who_missed_everything_catches_up_though_nobody_asks_for_anything_any_more():
+def test_a_replica_that_missed_everything_catches_up_in_an_idle_cluster():
     """All requests are done before replica 3 can be reached."""
     away = ((5 * SECOND, ((0, 1, 2), (3,))),)
     run = scenario(rounds=away, fault_phase_ns=5 * SECOND, think_ns=30 * MS)
@@ -104,7 +104,7 @@ def test_a_proposal_under_the_next_number_to_one_replica_breaks_no_agreement():
     assert [effect.seq for effect in stage.effects if isinstance(effect, Executed)] == [1]
 
 
-def test_what_one_replica_committed_alone_is_what_the_new_view_begins_with():
+def test_the_new_view_keeps_a_batch_that_one_replica_committed_alone():
     """The primary reaches two of three, then nobody any more."""
     run = scenario(
         byzantine=((0, "drop_to + after(1500ms, silent)"),),
@@ -116,7 +116,7 @@ def test_what_one_replica_committed_alone_is_what_the_new_view_begins_with():
     assert run.accepted == 90
 
 
-def test_view_numbers_run_away_with_nobody():
+def test_one_faulty_replica_cannot_make_view_numbers_run_away():
     """One replica votes for ever higher views while the primary cannot be reached."""
     run = scenario(
         byzantine=((3, "view_change_spam:jump=1000"),),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.sim.options import Family, Options
+from bft.sim.options import Family, SimOptions
 from bft.sim.run_twins import main, options_of
 from bft.sim.scheduler import MS
 from bft.sim.simulation import scenario, simulate
@@ -62,15 +62,15 @@ def test_twins_that_lead_two_halves_equivocate_and_are_convicted():
 
 
 def test_seeds_draw_twins_with_rounds_that_fill_the_fault_phase():
-    drawn = [options for seed in range(80) if (options := Options.draw(seed, 4)).twins]
+    drawn = [options for seed in range(80) if (options := SimOptions.draw(seed, 4)).twins]
     assert drawn
     assert all(sum(length for length, _ in options.rounds) == options.fault_phase_ns for options in drawn)
 
 
 @pytest.mark.parametrize("number", range(3))
 def test_drawn_twins_stop_nothing(number):
-    seeds = [seed for seed in range(80) if Options.draw(seed, 4, tuple(Family)).twins]
-    simulate(Options.draw(seeds[number], 4))
+    seeds = [seed for seed in range(80) if SimOptions.draw(seed, 4, tuple(Family)).twins]
+    simulate(SimOptions.draw(seeds[number], 4))
 
 
 def test_a_campaign_says_how_many_scenarios_there_are_and_how_many_it_ran(capsys):

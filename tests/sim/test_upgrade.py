@@ -1,6 +1,6 @@
 """Replicas get new code in the midst of requests and faults, and all end with the same version of execution."""
 
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.simulation import scenario, simulate
 
 
@@ -9,6 +9,6 @@ def test_replicas_that_crash_while_they_get_new_code_all_end_with_the_next_versi
 
 
 def test_some_seeds_have_an_upgrade():
-    drawn = [seed for seed in range(100) if Options.draw(seed, 4).old_code]
+    drawn = [seed for seed in range(100) if SimOptions.draw(seed, 4).old_code]
     assert 10 <= len(drawn) <= 40
-    simulate(Options.draw(drawn[0], 4))
+    simulate(SimOptions.draw(drawn[0], 4))

@@ -12,7 +12,7 @@ from bft.protocol.messages import GENESIS, Checkpoint, CheckpointCertificate, Vi
 from bft.sim.clock import Clock
 from bft.sim.disk import Disk
 from bft.sim.network import Network
-from bft.sim.options import Family, Options
+from bft.sim.options import Family, SimOptions
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.simulation import simulate
 from bft.sim.symbolic import Registry, SymbolicSigner
@@ -25,7 +25,7 @@ def stable(seq):
     return Stable(CheckpointCertificate(votes))
 
 
-def test_what_was_synced_survives_a_crash_and_the_rest_is_lost_from_its_end():
+def test_a_crash_keeps_the_synced_records_and_a_prefix_of_the_unsynced_records():
     for seed in range(20):
         disk = Disk()
         records = [stable(seq) for seq in (4, 8, 12, 16)]
@@ -68,7 +68,7 @@ def test_truncation_keeps_views_and_what_is_above():
 
 
 @pytest.mark.parametrize("drift_ppm", [-500, 0, 333])
-def test_an_alarm_rings_when_the_clock_shows_its_time_and_not_before(drift_ppm):
+def test_a_timer_fires_when_the_clock_shows_its_time_and_not_before(drift_ppm):
     clock = Clock(random.Random(1), wall_offset_ns=0, drift_ppm=drift_ppm)
     deadline = clock.read(5 * SECOND).monotonic_ns + 12_345
     at = clock.when(deadline)
@@ -86,12 +86,12 @@ def delivered(network, scheduler, count):
 
 def test_a_link_without_faults_delivers_all_in_order():
     scheduler = Scheduler(0)
-    assert delivered(Network(scheduler, Options(seed=0)), scheduler, 50) == list(range(50))
+    assert delivered(Network(scheduler, SimOptions(seed=0)), scheduler, 50) == list(range(50))
 
 
 def test_loss_duplication_and_reordering_happen_and_end_with_healing():
     scheduler = Scheduler(0)
-    network = Network(scheduler, Options(seed=0, loss=0.2, duplicate=0.2, reorder=0.3))
+    network = Network(scheduler, SimOptions(seed=0, loss=0.2, duplicate=0.2, reorder=0.3))
     arrived = delivered(network, scheduler, 200)
     assert set(arrived) < set(range(200))
     assert len(set(arrived)) < len(arrived)
@@ -102,7 +102,7 @@ def test_loss_duplication_and_reordering_happen_and_end_with_healing():
 
 def test_a_link_that_two_partitions_cut_is_mended_by_the_second_mending():
     scheduler = Scheduler(0)
-    network = Network(scheduler, Options(seed=0))
+    network = Network(scheduler, SimOptions(seed=0))
     network.cut([(0, 1)])
     network.cut([(0, 1)])
     network.mend([(0, 1)])
@@ -113,45 +113,45 @@ def test_a_link_that_two_partitions_cut_is_mended_by_the_second_mending():
 
 def test_a_cut_is_directed():
     scheduler = Scheduler(0)
-    network = Network(scheduler, Options(seed=0))
+    network = Network(scheduler, SimOptions(seed=0))
     network.cut([(1, 0)])
     assert delivered(network, scheduler, 3) == [0, 1, 2]
 
 
 def test_more_than_f_faulty_replicas_are_refused():
     with pytest.raises(ValueError, match="no promise holds"):
-        Options(seed=0, n=4, byzantine=((0, "silent"),), crash_stop=(1,))
+        SimOptions(seed=0, n=4, byzantine=((0, "silent"),), crash_stop=(1,))
 
 
 def test_a_seed_draws_only_from_the_families_it_may():
     for seed in range(50):
-        options = Options.draw(seed, 7, (Family.LOSS, Family.CRASH))
+        options = SimOptions.draw(seed, 7, (Family.LOSS, Family.CRASH))
         assert set(options.families) <= {Family.LOSS, Family.CRASH}
         assert not options.byzantine
         assert not options.partitions
 
 
 def test_every_family_is_drawn_in_some_seed_and_left_out_in_another():
-    drawn = [set(Options.draw(seed, 7).families) for seed in range(60)]
+    drawn = [set(SimOptions.draw(seed, 7).families) for seed in range(60)]
     assert set.union(*drawn) == set(Family)
     assert not set.intersection(*drawn)
 
 
 def test_the_replay_command_names_the_seed_and_the_families_when_they_were_chosen():
-    assert Options.draw(3, 4).replay == "bft sim --seed 3 -n 4"
-    some = Options.draw(3, 4, (Family.LOSS, Family.CRASH, Family.PAUSE))
+    assert SimOptions.draw(3, 4).replay == "bft sim --seed 3 -n 4"
+    some = SimOptions.draw(3, 4, (Family.LOSS, Family.CRASH, Family.PAUSE))
     assert some.replay.startswith("bft sim --seed 3 -n 4 --family ")
 
 
 def test_chosen_options_replay_as_written():
-    options = Options(seed=5, n=4, byzantine=((0, "silent"),), delay_ns=2 * MS)
+    options = SimOptions(seed=5, n=4, byzantine=((0, "silent"),), delay_ns=2 * MS)
     expression = options.replay.split("simulate(")[1].removesuffix(", print)'")
-    assert eval(expression, {"Options": Options}) == options  # noqa: S307 - our own text
+    assert eval(expression, {"SimOptions": SimOptions}) == options  # noqa: S307 - our own text
     assert simulate(options).trace_hash == simulate(options).trace_hash
 
 
 def test_some_seeds_hold_requests_back_until_they_are_worth_a_batch_beside_those_in_flight(monkeypatch):
-    large = [options for seed in range(40) if (options := Options.draw(seed, 4)).batch_requests_max >= 64]
+    large = [options for seed in range(40) if (options := SimOptions.draw(seed, 4)).batch_requests_max >= 64]
     judged: Counter[bool] = Counter()
     is_worth_a_batch = Ordering.is_worth_a_batch
 
@@ -168,7 +168,7 @@ def test_some_seeds_hold_requests_back_until_they_are_worth_a_batch_beside_those
 
 def test_larger_batches_shift_nothing_else_that_a_seed_draws():
     """Seeds of old findings stay what they were; these are of before larger batches were drawn."""
-    large = Options.draw(25, 4)
+    large = SimOptions.draw(25, 4)
     assert (large.batch_requests_max, large.in_flight) == (16, 8)
     assert (large.operations, large.sync_ns, large.snapshot_ns, large.partitions) == (3, 500_000, MS, 2)
 
@@ -183,5 +183,5 @@ def test_a_message_that_waits_at_a_host_says_since_when(monkeypatch):
         waited_ns.append(self._context.now_ns - self.arrived_ns)
 
     monkeypatch.setattr(Suspicion, "on_message", measured)
-    simulate(Options.draw(5, 4))
+    simulate(SimOptions.draw(5, 4))
     assert max(waited_ns) > SECOND

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from bft.core.effects import Broadcast, Effect, Send
 from bft.protocol.messages import Authenticated, Checkpoint, Commit, PeerMessage, Prepare, PrePrepare, Seq, View
-from bft.sim.behaviours.base import Behaviour, own_statement, receivers, tell
+from bft.sim.behaviours.base import Behaviour, own_statement, receivers, send_each
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.behaviours.view_change import wrong
 
@@ -33,7 +33,7 @@ class WrongVotes(Behaviour):
             return (effect,)
         honest = effect.message
         lied_to = context.second_half if self._split else context.others
-        return tell(effect, lambda target: lie if target in lied_to else honest, context)
+        return send_each(effect, lambda target: lie if target in lied_to else honest, context)
 
 
 class EarlyCommits(Behaviour):
@@ -60,4 +60,4 @@ class LyingCheckpoints(Behaviour):
         honest = effect.message
         lie = context.signer.sign(replace(checkpoint, root=wrong(checkpoint.root)))
         lied_to = context.second_half if self._split else context.others
-        return tell(effect, lambda target: lie if target in lied_to else honest, context)
+        return send_each(effect, lambda target: lie if target in lied_to else honest, context)

@@ -23,7 +23,7 @@ class Behaviour:
     """Changes nothing; subclasses do."""
 
     wake_ns: int | None = None  # on the context's clock: call `transform` again by then
-    keeps_core_ignorant: bool = True  # of what would convict it, so that the core goes on as if nothing were wrong
+    hides_evidence: bool = True  # of what would convict it, so that the core goes on as if nothing were wrong
 
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
         """The events that the core gets in place of this one."""
@@ -71,7 +71,7 @@ def receivers(effect: Send | Broadcast, context: BehaviourContext) -> list[Repli
     return [effect.to] if isinstance(effect, Send) else context.others
 
 
-def tell(
+def send_each(
     effect: Send | Broadcast, story: Callable[[ReplicaId], PeerMessage], context: BehaviourContext
 ) -> list[Effect]:
     """Send each receiver of `effect` its own story."""

@@ -42,10 +42,10 @@ class Replayed(Behaviour):
         return effects
 
     def propose(self, batch: Batch, context: BehaviourContext) -> Batch:
-        room = context.parameters.batch_requests_max - len(batch.requests)
+        capacity = context.parameters.batch_requests_max - len(batch.requests)
         new = set(batch.requests)
         old = [request for request in self._old if request not in new]
-        return replace(batch, requests=(*old[:room], *batch.requests))
+        return replace(batch, requests=(*old[:capacity], *batch.requests))
 
 
 class WrongClock(Behaviour):

@@ -33,7 +33,7 @@ from bft.protocol.messages import (
     Status,
     ViewChange,
 )
-from bft.sim.behaviours.base import MS, Behaviour, own_statement, tell
+from bft.sim.behaviours.base import MS, Behaviour, own_statement, send_each
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.behaviours.view_change import wrong
 from bft.sim.conspiracy import Conspiracy
@@ -64,7 +64,7 @@ class ForkTogether(Behaviour):
     The colluder that is primary makes up the second batch; all say nothing else about that sequence number.
     """
 
-    keeps_core_ignorant = False
+    hides_evidence = False
 
     def __init__(self) -> None:
         self._voted: set[tuple[int, int]] = set()
@@ -85,8 +85,8 @@ class ForkTogether(Behaviour):
             return self._tell_both(message, context)
         vote = own_statement(message, context, Prepare) or own_statement(message, context, Commit)
         # its own core notices what it does: it must not confess, nor leave the view in which it just committed
-        confesses = isinstance(message, Evidence) or own_statement(message, context, ViewChange) is not None
-        silent = confesses or (vote is not None and (vote.view, vote.seq) in conspiracy.stories)
+        incriminates = isinstance(message, Evidence) or own_statement(message, context, ViewChange) is not None
+        silent = incriminates or (vote is not None and (vote.view, vote.seq) in conspiracy.stories)
         return () if silent else (effect,)
 
     def _tell_both(self, proposal: Proposal, context: BehaviourContext) -> list[Effect]:
@@ -106,7 +106,7 @@ class ForgetTogether(Behaviour):
     that the NEW-VIEW puts null in place of everything below it, and they vote for that.
     """
 
-    keeps_core_ignorant = False
+    hides_evidence = False
 
     def __init__(self) -> None:
         self._voted: set[int] = set()  # identities of headers; the conspiracy keeps them alive
@@ -124,11 +124,11 @@ class ForgetTogether(Behaviour):
         message = effect.message
         if (view_change := own_statement(message, context, ViewChange)) is not None:
             lie = context.signer.sign(replace(view_change, prepared=view_change.prepared[-1:]))
-            return tell(effect, lambda _: lie, context)
+            return send_each(effect, lambda _: lie, context)
         if (new_view := own_statement(message, context, NewView)) is not None:
-            return tell(effect, lambda _: self._forged(new_view, context), context)
+            return send_each(effect, lambda _: self._forged(new_view, context), context)
         targets = [effect.to] if isinstance(effect, Send) else context.others
-        kept_from = _victims(context)[1] if _is_of_the_past(message) else []
+        kept_from = _victims(context)[1] if _reveals_commit(message) else []
         return [Send(target, message) for target in targets if target not in kept_from]
 
     def _forged(self, new_view: NewView, context: BehaviourContext) -> Authenticated[NewView]:
@@ -161,10 +161,10 @@ class CertifyTogether(Behaviour):
                 context.signer.sign(replace(view_change, prepared=self._prepared(view_change, context, spin=spin)))
                 for spin in (0, 1)
             ]
-            return tell(effect, lambda target: lies[target in second_half], context)
+            return send_each(effect, lambda target: lies[target in second_half], context)
         if isinstance(message, Status):
             stable = [StableCheckpoint(self._stable(message.stable, context, spin=spin)) for spin in (0, 1)]
-            return (effect, *tell(effect, lambda target: stable[target in second_half], context))
+            return (effect, *send_each(effect, lambda target: stable[target in second_half], context))
         if isinstance(message, Batches):
             after = message.batches[-1].seq if message.batches else self._last_seq
             forged = [*message.batches, self._committed(after + 1, context)]
@@ -228,7 +228,7 @@ def _votes(header: Header, context: BehaviourContext) -> list[Authenticated[Prep
     return [*votes, sign(Commit(told.view, told.seq, told.digest, context.id))]
 
 
-def _is_of_the_past(message: object) -> bool:
+def _reveals_commit(message: object) -> bool:
     """Whether the message would show the second half that something committed without it."""
     if isinstance(message, Authenticated):
         said = message.message

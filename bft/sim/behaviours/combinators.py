@@ -18,7 +18,7 @@ class Together(Behaviour):
 
     def __init__(self, *parts: Behaviour) -> None:
         self._parts = parts
-        self.keeps_core_ignorant = all(part.keeps_core_ignorant for part in parts)
+        self.hides_evidence = all(part.hides_evidence for part in parts)
 
     @property
     def wake_ns(self) -> int | None:  # type: ignore[override]  # computed here, a plain field elsewhere
@@ -50,12 +50,12 @@ class Together(Behaviour):
         return result
 
 
-class Gate(Behaviour):
+class Conditional(Behaviour):
     """The inner behaviour while the gate is open; while it is shut, the replica is correct."""
 
     def __init__(self, inner: Behaviour) -> None:
         self._inner = inner
-        self.keeps_core_ignorant = inner.keeps_core_ignorant
+        self.hides_evidence = inner.hides_evidence
         self._open = False
         self._opens_ns: int | None = None  # known beforehand, of a gate that time opens
 
@@ -87,7 +87,7 @@ class Gate(Behaviour):
         return self._inner.answer(operation, result) if self._open else result
 
 
-class After(Gate):
+class After(Conditional):
     """Correct for the first `delay_ns`, counted from its first step."""
 
     def __init__(self, delay_ns: int, inner: Behaviour) -> None:
@@ -100,7 +100,7 @@ class After(Gate):
         return context.now_ns >= self._opens_ns
 
 
-class Until(Gate):
+class Until(Conditional):
     """Correct from `delay_ns` on, counted from its first step."""
 
     def __init__(self, delay_ns: int, inner: Behaviour) -> None:
@@ -114,7 +114,7 @@ class Until(Gate):
         return context.now_ns < self._ends_ns
 
 
-class InView(Gate):
+class InView(Conditional):
     """Faulty only while its own core is in one of these views."""
 
     def __init__(self, views: tuple[range, ...], inner: Behaviour) -> None:
@@ -125,7 +125,7 @@ class InView(Gate):
         return any(context.view in views for views in self._views)
 
 
-class WithProbability(Gate):
+class WithProbability(Conditional):
     """Faulty with this chance in each step; otherwise correct."""
 
     def __init__(self, chance: float, inner: Behaviour) -> None:
@@ -140,7 +140,7 @@ class WithProbability(Gate):
         return self._inner.wake_ns  # what it waits for comes, whatever this step's draw was
 
 
-class OnSignal(Gate):
+class OnSignal(Conditional):
     """Correct until the host pulls the trigger, and again when it pulls it a second time; see `pull_trigger`."""
 
     _pulled = False
@@ -159,7 +159,7 @@ class OnlyTo(Behaviour):
         self._targets = targets
         self._clients = clients
         self._inner = inner
-        self.keeps_core_ignorant = inner.keeps_core_ignorant
+        self.hides_evidence = inner.hides_evidence
 
     @property
     def wake_ns(self) -> int | None:  # type: ignore[override]  # computed here, a plain field elsewhere
@@ -199,7 +199,7 @@ def _apart(effect: Effect, context: BehaviourContext) -> list[Effect]:
 
 def pull_trigger(behaviour: Behaviour) -> None:
     """Open, or shut again, every gate of the behaviour that waits for a signal."""
-    if isinstance(behaviour, Together | Gate | OnlyTo):
+    if isinstance(behaviour, Together | Conditional | OnlyTo):
         behaviour.pull()
 
 

@@ -18,7 +18,7 @@ from bft.protocol.messages import (
     RequestKind,
     Seq,
 )
-from bft.sim.behaviours.base import Behaviour, receivers, tell
+from bft.sim.behaviours.base import Behaviour, receivers, send_each
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.behaviours.network import Delay
 
@@ -54,7 +54,7 @@ class Equivocate(Behaviour):
                 return honest
             return other_proposal(honest, replace(honest.batch, time_ns=honest.batch.time_ns + number), context)
 
-        return tell(effect, told, context)
+        return send_each(effect, told, context)
 
 
 class BodySwap(Behaviour):
@@ -67,7 +67,7 @@ class BodySwap(Behaviour):
         honest = proposal
         other = Proposal(honest.header, replace(honest.batch, time_ns=honest.batch.time_ns + 1))
         half = context.second_half
-        return tell(effect, lambda target: other if target in half else honest, context)
+        return send_each(effect, lambda target: other if target in half else honest, context)
 
 
 class SlowPrimary(Delay):
@@ -106,7 +106,7 @@ class _Clients(Behaviour):
         self._index = client
         self._seen: list[ClientKey] = []
 
-    def is_of_the_one(self, event: Event) -> bool | None:
+    def is_from_target(self, event: Event) -> bool | None:
         """Whether the event is a request of the client with the chosen number; None: no request at all."""
         request = _request_of(event)
         if request is None:
@@ -124,7 +124,7 @@ class Censor(_Clients):
         request = _request_of(event)
         if request is None or request.kind is RequestKind.REGISTER:
             return (event,)
-        return () if self.is_of_the_one(event) else (event,)
+        return () if self.is_from_target(event) else (event,)
 
 
 class Favour(_Clients):
@@ -138,7 +138,7 @@ class Favour(_Clients):
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
         due = [held for at_ns, held in self._waiting if at_ns <= context.now_ns]
         self._waiting = self._waiting[len(due) :]
-        if self.is_of_the_one(event) is False and len(self._waiting) < 1000:
+        if self.is_from_target(event) is False and len(self._waiting) < 1000:
             delay_ns = context.parameters.request_timeout_ns * self._percent // 100
             self._waiting.append((context.now_ns + delay_ns, event))
             event = Tick()

@@ -42,7 +42,7 @@ class ByzantineReplica(Replica):
         self._chance = chance
         self._conspiracy = conspiracy
         # an honest twin does not know that it is one
-        self._hides = behaviour.keeps_core_ignorant and type(behaviour) is not Behaviour
+        self._hides = behaviour.hides_evidence and type(behaviour) is not Behaviour
 
     @property
     def next_deadline_ns(self) -> int | None:
@@ -71,7 +71,7 @@ class ByzantineReplica(Replica):
 
     def _say(self, effects: list[Effect], now: Instant) -> list[Effect]:
         if self._hides:
-            effects = self._without_confessions(effects)
+            effects = self._without_own_evidence(effects)
         return self._behaviour.transform(effects, self._look(now))
 
     def _next_batch(self, proofs: tuple[Evidence, ...]) -> Batch:
@@ -106,7 +106,7 @@ class ByzantineReplica(Replica):
             case _:
                 return False
 
-    def _without_confessions(self, effects: Iterable[Effect]) -> list[Effect]:
+    def _without_own_evidence(self, effects: Iterable[Effect]) -> list[Effect]:
         return [
             effect
             for effect in effects

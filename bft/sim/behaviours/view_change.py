@@ -100,7 +100,7 @@ class ViewChangeSpam(Behaviour):
         return out
 
 
-class Resigning(Behaviour):
+class RepeatedLeadershipTransfer(Behaviour):
     """Resigns each time it is primary, as a correct one does that is about to stop, and never stops."""
 
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:

@@ -23,7 +23,7 @@ def said(behaviour, **where):
     return behaviour.transform(SAID, context(**where))
 
 
-class Mute(Behaviour):
+class DropMessages(Behaviour):
     """Sends nothing to so many of the others, or nothing at all."""
 
     def __init__(self, spared: int = 0) -> None:
@@ -33,7 +33,7 @@ class Mute(Behaviour):
         return [Send(target, effect.message) for target in context.others[: self._spared]]
 
 
-def test_a_behaviour_of_ones_own_is_written_by_its_class():
+def test_a_custom_behaviour_is_named_by_its_class():
     assert said(parse(f"{__name__}:Mute")) == []
     assert said(parse(f"until(2s, {__name__}:Mute(spared=1)) + no_replies")) == TO_EACH[:1]
 
@@ -47,7 +47,7 @@ def test_a_behaviour_of_ones_own_is_written_by_its_class():
         ("collections:OrderedDict", "no bft.sim.byzantine.Behaviour"),
     ],
 )
-def test_what_is_no_behaviour_of_ones_own_says_why(text, says):
+def test_an_invalid_custom_behaviour_is_refused_with_the_reason(text, says):
     with pytest.raises(ValueError, match=says):
         parse(text)
 
@@ -151,7 +151,7 @@ def test_settings_are_written_either_way(text):
         ("after(1s," * 30 + "silent" + ")" * 30, "combinators in one another"),
     ],
 )
-def test_what_makes_no_sense_is_refused_in_one_line_that_says_what_does(text, says):
+def test_a_syntax_error_is_one_line_that_shows_the_valid_form(text, says):
     with pytest.raises(ValueError, match=r"^behaviour ") as refused:
         parse(text)
     assert says in str(refused.value)

@@ -7,7 +7,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.sim.history import Cas, Delete, Get, Listing, Operation, Put, Range, Swap, Witness
+from bft.sim.history import (
+    CasAction,
+    DeleteAction,
+    GetAction,
+    Listing,
+    Operation,
+    PutAction,
+    RangeAction,
+    Swap,
+    Witness,
+)
 from bft.sim.linearizability import Judgement, check, check_by_witness
 
 X, Y = b"x", b"y"
@@ -24,100 +34,108 @@ def op(action, invoked, returned, result=None, at=None, client="c"):
 
 ACCEPTED = {
     "nothing happened": [],
-    "a read of an absent key": [op(Get(X), 0, 1, None)],
-    "a read of what was written": [op(Put(X, b"1"), 0, 1), op(Get(X), 2, 3, b"1")],
-    "a read during a write sees the new value": [op(Put(X, b"1"), 0, 9), op(Get(X), 1, 2, b"1")],
-    "a read during a write sees the old value": [op(Put(X, b"1"), 0, 9), op(Get(X), 1, 2, None)],
-    "concurrent writes, the first stays": [op(Put(X, b"1"), 0, 9), op(Put(X, b"2"), 1, 8), op(Get(X), 10, 11, b"1")],
-    "concurrent writes, the second stays": [op(Put(X, b"1"), 0, 9), op(Put(X, b"2"), 1, 8), op(Get(X), 10, 11, b"2")],
-    "equal times say nothing": [op(Put(X, b"1"), 0, 5), op(Get(X), 5, 6, None)],
-    "keys do not disturb each other": [op(Put(X, b"1"), 0, 1), op(Get(Y), 2, 3, None)],
-    "an unknown put that takes effect late": [
-        op(Put(X, b"1"), 0, None),
-        op(Put(X, b"2"), 1, 2),
-        op(Get(X), 3, 4, b"2"),
-        op(Get(X), 5, 6, b"1"),
+    "a read of an absent key": [op(GetAction(X), 0, 1, None)],
+    "a read of what was written": [op(PutAction(X, b"1"), 0, 1), op(GetAction(X), 2, 3, b"1")],
+    "a read during a write sees the new value": [op(PutAction(X, b"1"), 0, 9), op(GetAction(X), 1, 2, b"1")],
+    "a read during a write sees the old value": [op(PutAction(X, b"1"), 0, 9), op(GetAction(X), 1, 2, None)],
+    "concurrent writes, the first stays": [
+        op(PutAction(X, b"1"), 0, 9),
+        op(PutAction(X, b"2"), 1, 8),
+        op(GetAction(X), 10, 11, b"1"),
     ],
-    "an unknown put that never takes effect": [op(Put(X, b"1"), 0, None), op(Get(X), 1, 2, None)],
+    "concurrent writes, the second stays": [
+        op(PutAction(X, b"1"), 0, 9),
+        op(PutAction(X, b"2"), 1, 8),
+        op(GetAction(X), 10, 11, b"2"),
+    ],
+    "equal times say nothing": [op(PutAction(X, b"1"), 0, 5), op(GetAction(X), 5, 6, None)],
+    "keys do not disturb each other": [op(PutAction(X, b"1"), 0, 1), op(GetAction(Y), 2, 3, None)],
+    "an unknown put that takes effect late": [
+        op(PutAction(X, b"1"), 0, None),
+        op(PutAction(X, b"2"), 1, 2),
+        op(GetAction(X), 3, 4, b"2"),
+        op(GetAction(X), 5, 6, b"1"),
+    ],
+    "an unknown put that never takes effect": [op(PutAction(X, b"1"), 0, None), op(GetAction(X), 1, 2, None)],
     "an unknown delete before a write that is read as absent": [
-        op(Put(X, b"1"), 0, 1),
-        op(Delete(X), 2, None),
-        op(Get(X), 3, 4, b"1"),
-        op(Get(X), 5, 6, None),
+        op(PutAction(X, b"1"), 0, 1),
+        op(DeleteAction(X), 2, None),
+        op(GetAction(X), 3, 4, b"1"),
+        op(GetAction(X), 5, 6, None),
     ],
     "an unknown cas upon an unknown put": [
-        op(Put(X, b"1"), 0, None),
-        op(Cas(X, b"1", b"2"), 0, None),
-        op(Get(X), 1, 2, None),
-        op(Get(X), 3, 4, b"2"),
+        op(PutAction(X, b"1"), 0, None),
+        op(CasAction(X, b"1", b"2"), 0, None),
+        op(GetAction(X), 1, 2, None),
+        op(GetAction(X), 3, 4, b"2"),
     ],
     "two unknown puts of one value, both seen": [
-        op(Put(X, b"1"), 0, None),
-        op(Put(X, b"1"), 0, None),
-        op(Get(X), 1, 2, b"1"),
-        op(Put(X, b"2"), 3, 4),
-        op(Get(X), 5, 6, b"1"),
+        op(PutAction(X, b"1"), 0, None),
+        op(PutAction(X, b"1"), 0, None),
+        op(GetAction(X), 1, 2, b"1"),
+        op(PutAction(X, b"2"), 3, 4),
+        op(GetAction(X), 5, 6, b"1"),
     ],
-    "a delete that finds what an unknown put left": [op(Put(X, b"1"), 0, None), op(Delete(X), 1, 2, True)],
+    "a delete that finds what an unknown put left": [op(PutAction(X, b"1"), 0, None), op(DeleteAction(X), 1, 2, True)],
     "cas creates, replaces, refuses and deletes": [
-        op(Cas(X, None, b"1"), 0, 1, Swap(True, None)),
-        op(Cas(X, b"1", b"2"), 2, 3, Swap(True, b"1")),
-        op(Cas(X, b"1", b"3"), 4, 5, Swap(False, b"2")),
-        op(Cas(X, b"2", None), 6, 7, Swap(True, b"2")),
-        op(Delete(X), 8, 9, False),
+        op(CasAction(X, None, b"1"), 0, 1, Swap(True, None)),
+        op(CasAction(X, b"1", b"2"), 2, 3, Swap(True, b"1")),
+        op(CasAction(X, b"1", b"3"), 4, 5, Swap(False, b"2")),
+        op(CasAction(X, b"2", None), 6, 7, Swap(True, b"2")),
+        op(DeleteAction(X), 8, 9, False),
     ],
     "of two concurrent cas one wins": [
-        op(Cas(X, None, b"1"), 0, 9, Swap(False, b"2")),
-        op(Cas(X, None, b"2"), 0, 9, Swap(True, None)),
+        op(CasAction(X, None, b"1"), 0, 9, Swap(False, b"2")),
+        op(CasAction(X, None, b"2"), 0, 9, Swap(True, None)),
     ],
     "a range with a limit says nothing of what is beyond": [
-        op(Put(X, b"1"), 0, 1),
-        op(Put(Y, b"2"), 2, 3),
-        op(Range(b"a"), 4, 5, Listing(((X, b"1"),), more=True)),
+        op(PutAction(X, b"1"), 0, 1),
+        op(PutAction(Y, b"2"), 2, 3),
+        op(RangeAction(b"a"), 4, 5, Listing(((X, b"1"),), more=True)),
     ],
 }
 
 REFUSED = {
-    "a stale read": [op(Put(X, b"1"), 0, 1), op(Put(X, b"2"), 2, 3), op(Get(X), 4, 5, b"1")],
-    "a stale read of absence": [op(Put(X, b"1"), 0, 1), op(Get(X), 2, 3, None)],
-    "a read of what nobody wrote": [op(Put(X, b"1"), 0, 1), op(Get(X), 2, 3, b"7")],
-    "a read of what is written only later": [op(Get(X), 0, 1, b"1"), op(Put(X, b"1"), 2, 3)],
+    "a stale read": [op(PutAction(X, b"1"), 0, 1), op(PutAction(X, b"2"), 2, 3), op(GetAction(X), 4, 5, b"1")],
+    "a stale read of absence": [op(PutAction(X, b"1"), 0, 1), op(GetAction(X), 2, 3, None)],
+    "a read of what nobody wrote": [op(PutAction(X, b"1"), 0, 1), op(GetAction(X), 2, 3, b"7")],
+    "a read of what is written only later": [op(GetAction(X), 0, 1, b"1"), op(PutAction(X, b"1"), 2, 3)],
     "a lost update": [
-        op(Put(X, b"0"), 0, 1),
-        op(Cas(X, b"0", b"1"), 2, 9, Swap(True, b"0")),
-        op(Cas(X, b"0", b"2"), 3, 8, Swap(True, b"0")),
+        op(PutAction(X, b"0"), 0, 1),
+        op(CasAction(X, b"0", b"1"), 2, 9, Swap(True, b"0")),
+        op(CasAction(X, b"0", b"2"), 3, 8, Swap(True, b"0")),
     ],
     "a value that goes back": [
-        op(Put(X, b"1"), 0, 9),
-        op(Put(X, b"2"), 0, 9),
-        op(Get(X), 10, 11, b"1"),
-        op(Get(X), 12, 13, b"2"),
+        op(PutAction(X, b"1"), 0, 9),
+        op(PutAction(X, b"2"), 0, 9),
+        op(GetAction(X), 10, 11, b"1"),
+        op(GetAction(X), 12, 13, b"2"),
     ],
     "two readers who disagree on the order of two writes": [
-        op(Put(X, b"1"), 0, 30),
-        op(Put(X, b"2"), 0, 30),
-        op(Get(X), 1, 2, b"1"),
-        op(Get(X), 3, 4, b"2"),
-        op(Get(X), 5, 6, b"1"),
+        op(PutAction(X, b"1"), 0, 30),
+        op(PutAction(X, b"2"), 0, 30),
+        op(GetAction(X), 1, 2, b"1"),
+        op(GetAction(X), 3, 4, b"2"),
+        op(GetAction(X), 5, 6, b"1"),
     ],
-    "an unknown put seen before it was invoked": [op(Get(X), 0, 1, b"1"), op(Put(X, b"1"), 2, None)],
+    "an unknown put seen before it was invoked": [op(GetAction(X), 0, 1, b"1"), op(PutAction(X, b"1"), 2, None)],
     "an unknown put that takes effect twice": [
-        op(Put(X, b"1"), 0, None),
-        op(Get(X), 1, 2, b"1"),
-        op(Put(X, b"2"), 3, 4),
-        op(Get(X), 5, 6, b"1"),
+        op(PutAction(X, b"1"), 0, None),
+        op(GetAction(X), 1, 2, b"1"),
+        op(PutAction(X, b"2"), 3, 4),
+        op(GetAction(X), 5, 6, b"1"),
     ],
-    "a delete of what is absent": [op(Delete(X), 0, 1, True)],
-    "a delete that misses what is there": [op(Put(X, b"1"), 0, 1), op(Delete(X), 2, 3, False)],
-    "a cas that swaps what it did not expect": [op(Cas(X, b"1", b"2"), 0, 1, Swap(True, None))],
-    "a cas that refuses what it expected": [op(Cas(X, None, b"2"), 0, 1, Swap(False, None))],
+    "a delete of what is absent": [op(DeleteAction(X), 0, 1, True)],
+    "a delete that misses what is there": [op(PutAction(X, b"1"), 0, 1), op(DeleteAction(X), 2, 3, False)],
+    "a cas that swaps what it did not expect": [op(CasAction(X, b"1", b"2"), 0, 1, Swap(True, None))],
+    "a cas that refuses what it expected": [op(CasAction(X, None, b"2"), 0, 1, Swap(False, None))],
     "both of two concurrent cas win": [
-        op(Cas(X, None, b"1"), 0, 9, Swap(True, None)),
-        op(Cas(X, None, b"2"), 0, 9, Swap(True, None)),
+        op(CasAction(X, None, b"1"), 0, 9, Swap(True, None)),
+        op(CasAction(X, None, b"2"), 0, 9, Swap(True, None)),
     ],
-    "a range that misses a key": [op(Put(X, b"1"), 0, 1), op(Range(b"a"), 2, 3, Listing(()))],
-    "a range with a key that was never written": [op(Range(b"a"), 0, 1, Listing(((Y, b"1"),)))],
-    "a range that lists a key outside of it": [op(Range(b"a", b"x"), 0, 1, Listing(((X, b"1"),)))],
+    "a range that misses a key": [op(PutAction(X, b"1"), 0, 1), op(RangeAction(b"a"), 2, 3, Listing(()))],
+    "a range with a key that was never written": [op(RangeAction(b"a"), 0, 1, Listing(((Y, b"1"),)))],
+    "a range that lists a key outside of it": [op(RangeAction(b"a", b"x"), 0, 1, Listing(((X, b"1"),)))],
 }
 
 
@@ -138,17 +156,17 @@ def test_the_order_in_which_a_history_is_written_down_does_not_matter():
 
 
 def test_a_history_may_begin_with_values():
-    history = [op(Get(X), 0, 1, b"1"), op(Delete(X), 2, 3, True)]
+    history = [op(GetAction(X), 0, 1, b"1"), op(DeleteAction(X), 2, 3, True)]
     assert check(history, initial={X: b"1"})
     assert not check(history)
-    assert not check([op(Range(b"a"), 0, 1, Listing(()))], initial={X: b"1"})
+    assert not check([op(RangeAction(b"a"), 0, 1, Listing(()))], initial={X: b"1"})
 
 
 def test_a_result_of_the_wrong_kind_is_the_callers_mistake():
     with pytest.raises(TypeError):
-        check([op(Delete(X), 0, 1, None)])
+        check([op(DeleteAction(X), 0, 1, None)])
     with pytest.raises(ValueError, match="before it was invoked"):
-        op(Get(X), 1, 0)
+        op(GetAction(X), 1, 0)
 
 
 # --- budget and counterexamples
@@ -156,9 +174,9 @@ def test_a_result_of_the_wrong_kind_is_the_callers_mistake():
 
 def hard_history(values):
     """Each value is written twice, nobody can say when, and the last read is wrong: many orders have to be tried."""
-    writes = [op(Put(X, b"%d" % (i % values)), 0, 1000) for i in range(2 * values)]
-    reads = [op(Get(X), 10 * i + 1, 10 * i + 5, b"%d" % i) for i in range(values)]
-    return [*writes, *reads, op(Get(X), 999, 999, b"never written")]
+    writes = [op(PutAction(X, b"%d" % (i % values)), 0, 1000) for i in range(2 * values)]
+    reads = [op(GetAction(X), 10 * i + 1, 10 * i + 5, b"%d" % i) for i in range(values)]
+    return [*writes, *reads, op(GetAction(X), 999, 999, b"never written")]
 
 
 def test_when_the_budget_ends_there_is_no_verdict_and_that_is_no_success():
@@ -171,7 +189,7 @@ def test_when_the_budget_ends_there_is_no_verdict_and_that_is_no_success():
 
 
 def test_a_key_that_is_at_fault_decides_although_another_has_no_verdict():
-    history = [*hard_history(6), op(Get(Y), 0, 1, b"never written")]
+    history = [*hard_history(6), op(GetAction(Y), 0, 1, b"never written")]
     verdict = check(history, budget=50)
     assert verdict.judgement is Judgement.NOT_LINEARIZABLE
     assert verdict.counterexample is not None
@@ -179,10 +197,10 @@ def test_a_key_that_is_at_fault_decides_although_another_has_no_verdict():
 
 
 def test_the_counterexample_is_the_few_operations_that_have_no_order():
-    noise = [op(Put(X, b"n%d" % i), 10 * i, 10 * i + 5) for i in range(50)]
-    noise += [op(Get(X), 10 * i + 6, 10 * i + 9, b"n%d" % i) for i in range(50)]
-    stale = [op(Put(X, b"1"), 1000, 1001), op(Put(X, b"2"), 1002, 1003), op(Get(X), 1004, 1005, b"1")]
-    later = [op(Put(X, b"l%d" % i), 2000 + i, 2000 + i) for i in range(50)]
+    noise = [op(PutAction(X, b"n%d" % i), 10 * i, 10 * i + 5) for i in range(50)]
+    noise += [op(GetAction(X), 10 * i + 6, 10 * i + 9, b"n%d" % i) for i in range(50)]
+    stale = [op(PutAction(X, b"1"), 1000, 1001), op(PutAction(X, b"2"), 1002, 1003), op(GetAction(X), 1004, 1005, b"1")]
+    later = [op(PutAction(X, b"l%d" % i), 2000 + i, 2000 + i) for i in range(50)]
     found = check([*noise, *stale, *later]).counterexample
     assert found is not None
     assert found.key == X
@@ -198,9 +216,9 @@ def test_a_counterexample_keeps_the_write_of_what_was_read():
 
 def test_a_counterexample_reads_as_a_list_of_operations():
     history = [
-        op(Put(X, b"1"), 5_000_000, 6_000_000, client="alice"),
-        op(Delete(X), 6_500_000, None, client="bob"),
-        op(Get(X), 7_000_000, 7_500_000, b"2", at=(3, 1), client="carol"),
+        op(PutAction(X, b"1"), 5_000_000, 6_000_000, client="alice"),
+        op(DeleteAction(X), 6_500_000, None, client="bob"),
+        op(GetAction(X), 7_000_000, 7_500_000, b"2", at=(3, 1), client="carol"),
     ]
     assert str(check(history)) == (
         "not linearizable: key b'x': no order of these operations explains their results\n"
@@ -214,18 +232,18 @@ def test_a_counterexample_reads_as_a_list_of_operations():
 
 def test_the_witness_order_explains_what_real_time_allows():
     history = [
-        op(Put(X, b"1"), 0, 10, at=(2, 1)),
-        op(Put(X, b"2"), 0, 10, at=(1, 1)),
-        op(Get(X), 11, 12, b"1", at=(3, 1)),
+        op(PutAction(X, b"1"), 0, 10, at=(2, 1)),
+        op(PutAction(X, b"2"), 0, 10, at=(1, 1)),
+        op(GetAction(X), 11, 12, b"1", at=(3, 1)),
     ]
     assert check_by_witness(history)
 
 
 def test_a_witness_order_that_does_not_explain_the_results_is_refused_though_another_order_would():
     history = [
-        op(Put(X, b"1"), 0, 10, at=(1, 1)),
-        op(Put(X, b"2"), 0, 10, at=(2, 1)),
-        op(Get(X), 11, 12, b"1", at=(3, 1)),
+        op(PutAction(X, b"1"), 0, 10, at=(1, 1)),
+        op(PutAction(X, b"2"), 0, 10, at=(2, 1)),
+        op(GetAction(X), 11, 12, b"1", at=(3, 1)),
     ]
     assert check(history)
     verdict = check_by_witness(history)
@@ -235,7 +253,7 @@ def test_a_witness_order_that_does_not_explain_the_results_is_refused_though_ano
 
 
 def test_a_witness_order_against_real_time_is_refused_also_between_keys():
-    history = [op(Put(X, b"1"), 0, 1, at=(2, 1)), op(Put(Y, b"1"), 2, 3, at=(1, 1))]
+    history = [op(PutAction(X, b"1"), 0, 1, at=(2, 1)), op(PutAction(Y, b"1"), 2, 3, at=(1, 1))]
     assert check(history)
     found = check_by_witness(history).counterexample
     assert found is not None
@@ -244,7 +262,7 @@ def test_a_witness_order_against_real_time_is_refused_also_between_keys():
 
 
 def test_two_operations_cannot_have_one_place():
-    history = [op(Put(X, b"1"), 0, 5, at=(1, 1)), op(Put(Y, b"1"), 0, 5, at=(1, 1))]
+    history = [op(PutAction(X, b"1"), 0, 5, at=(1, 1)), op(PutAction(Y, b"1"), 0, 5, at=(1, 1))]
     found = check_by_witness(history).counterexample
     assert found is not None
     assert "same place" in found.reason
@@ -253,9 +271,9 @@ def test_two_operations_cannot_have_one_place():
 def test_operations_without_index_may_be_anywhere_in_their_batch_but_not_outside():
     def history(read_at):
         return [
-            op(Put(X, b"1"), 0, 10, at=(1, 1)),
-            op(Put(X, b"2"), 0, 10, at=(1, 2)),
-            op(Get(X), 0, 10, b"1", at=read_at),
+            op(PutAction(X, b"1"), 0, 10, at=(1, 1)),
+            op(PutAction(X, b"2"), 0, 10, at=(1, 2)),
+            op(GetAction(X), 0, 10, b"1", at=read_at),
         ]
 
     assert check_by_witness(history(1))
@@ -263,8 +281,8 @@ def test_operations_without_index_may_be_anywhere_in_their_batch_but_not_outside
     assert not check_by_witness(history((1, 3)))
 
 
-def test_what_returned_earlier_is_in_an_earlier_batch_or_has_the_lower_index():
-    first, second = op(Get(X), 0, 1, None, at=1), op(Get(X), 2, 3, None, at=1)
+def test_an_operation_that_returned_earlier_is_in_an_earlier_batch_or_has_the_lower_index():
+    first, second = op(GetAction(X), 0, 1, None, at=1), op(GetAction(X), 2, 3, None, at=1)
     assert not check_by_witness([first, second])
     assert not check_by_witness([first, replace(second, witness=Witness(1, 1))])
     assert check_by_witness([replace(first, witness=Witness(1, 1)), replace(second, witness=Witness(1, 2))])
@@ -272,23 +290,23 @@ def test_what_returned_earlier_is_in_an_earlier_batch_or_has_the_lower_index():
 
 
 def test_an_operation_with_unknown_outcome_needs_no_witness_and_one_with_known_outcome_does():
-    unknown = op(Put(X, b"1"), 5, None)
-    assert check_by_witness([unknown, op(Get(X), 6, 7, None, at=1), op(Get(X), 8, 9, b"1", at=2)])
-    assert not check_by_witness([unknown, op(Get(X), 6, 7, b"1", at=1), op(Get(X), 8, 9, None, at=2)])
-    assert not check_by_witness([unknown, op(Get(X), 0, 1, b"1", at=1)])
+    unknown = op(PutAction(X, b"1"), 5, None)
+    assert check_by_witness([unknown, op(GetAction(X), 6, 7, None, at=1), op(GetAction(X), 8, 9, b"1", at=2)])
+    assert not check_by_witness([unknown, op(GetAction(X), 6, 7, b"1", at=1), op(GetAction(X), 8, 9, None, at=2)])
+    assert not check_by_witness([unknown, op(GetAction(X), 0, 1, b"1", at=1)])
     with pytest.raises(ValueError, match="no witness"):
-        check_by_witness([op(Get(X), 0, 1)])
+        check_by_witness([op(GetAction(X), 0, 1)])
 
 
 def test_only_the_witness_order_sees_that_a_range_mixed_two_moments():
     history = [
-        op(Put(X, b"1"), 0, 10, at=(1, 1)),
-        op(Put(Y, b"1"), 11, 20, at=(2, 1)),
-        op(Range(b"a"), 0, 30, Listing(((Y, b"1"),)), at=(3, 1)),
+        op(PutAction(X, b"1"), 0, 10, at=(1, 1)),
+        op(PutAction(Y, b"1"), 11, 20, at=(2, 1)),
+        op(RangeAction(b"a"), 0, 30, Listing(((Y, b"1"),)), at=(3, 1)),
     ]
     assert check(history)
     assert not check_by_witness(history)
-    whole = op(Range(b"a"), 0, 30, Listing(((X, b"1"), (Y, b"1"))), at=(3, 1))
+    whole = op(RangeAction(b"a"), 0, 30, Listing(((X, b"1"), (Y, b"1"))), at=(3, 1))
     assert check_by_witness([*history[:2], whole])
 
 
@@ -298,14 +316,14 @@ def test_only_the_witness_order_sees_that_a_range_mixed_two_moments():
 def apply(state, action):
     """One operation of the service on a dict; its result."""
     match action:
-        case Put(key, value):
+        case PutAction(key, value):
             state[key] = value
             return None
-        case Get(key):
+        case GetAction(key):
             return state.get(key)
-        case Delete(key):
+        case DeleteAction(key):
             return state.pop(key, None) is not None
-        case Cas(key, expected, new):
+        case CasAction(key, expected, new):
             previous = state.get(key)
             if previous != expected:
                 return Swap(False, previous)
@@ -313,7 +331,7 @@ def apply(state, action):
             if new is not None:
                 state[key] = new
             return Swap(True, previous)
-        case Range():
+        case RangeAction():
             return Listing(tuple((key, state[key]) for key in sorted(state) if action.covers(key)))
     raise AssertionError(action)
 
@@ -343,14 +361,16 @@ def has_an_order(operations, state, *, by_witness=False):
 keys = st.sampled_from([X, Y])
 values = st.sampled_from([b"1", b"2", b"3"])
 maybe = st.none() | values
-writes = st.builds(Put, keys, values) | st.builds(Delete, keys) | st.builds(Cas, keys, maybe, maybe)
-actions = st.builds(Get, keys) | writes
+writes = st.builds(PutAction, keys, values) | st.builds(DeleteAction, keys) | st.builds(CasAction, keys, maybe, maybe)
+actions = st.builds(GetAction, keys) | writes
 results_of = {
-    Put: st.none(),
-    Get: maybe,
-    Delete: st.booleans(),
-    Cas: st.builds(Swap, st.booleans(), maybe),
-    Range: st.lists(st.tuples(keys, values), unique_by=lambda item: item[0]).map(lambda i: Listing(tuple(sorted(i)))),
+    PutAction: st.none(),
+    GetAction: maybe,
+    DeleteAction: st.booleans(),
+    CasAction: st.builds(Swap, st.booleans(), maybe),
+    RangeAction: st.lists(st.tuples(keys, values), unique_by=lambda item: item[0]).map(
+        lambda i: Listing(tuple(sorted(i)))
+    ),
 }
 
 
@@ -370,12 +390,12 @@ def executions(draw, sizes, choice):
                 history.append(op(action, invoked, None))
             else:
                 result = apply(state, action)
-                at = (seq, index) if indexed or isinstance(action, Range) else seq
+                at = (seq, index) if indexed or isinstance(action, RangeAction) else seq
                 history.append(op(action, invoked, 10 * seq + draw(st.integers(0, 25)), result, at))
     return history
 
 
-@given(executions(st.integers(1, 25), actions | st.just(Range(b"a")) | st.just(Range(X, Y))))
+@given(executions(st.integers(1, 25), actions | st.just(RangeAction(b"a")) | st.just(RangeAction(X, Y))))
 def test_a_history_that_was_really_executed_is_accepted(history):
     by_search, by_witness = check(history), check_by_witness(history)
     assert by_search.judgement is Judgement.LINEARIZABLE, str(by_search)
@@ -419,7 +439,7 @@ def test_a_forged_result_is_found_if_it_is_impossible(history, data):
     assert bool(check(history)) == has_an_order(history, {})
 
 
-@given(executions(st.integers(1, 5), actions | st.just(Range(b"a"))), st.data())
+@given(executions(st.integers(1, 5), actions | st.just(RangeAction(b"a"))), st.data())
 def test_a_forged_result_is_found_if_it_contradicts_the_witness_order(history, data):
     history = forged(history, data)
     if all(o.witness is None or o.witness.index is not None for o in history):
@@ -440,7 +460,7 @@ def busy_history(*, clients, operations, keys, seed):
         key, value = b"%d" % source.randrange(keys), b"%d" % number
         kind = source.random()
         held = state.get(key)
-        action = Put(key, value) if kind < 0.4 else Get(key) if kind < 0.8 else Cas(key, held, value)
+        action = PutAction(key, value) if kind < 0.4 else GetAction(key) if kind < 0.8 else CasAction(key, held, value)
         moment = free_at[client] + source.randrange(1, 100)
         history.append((moment, client, action, free_at[client]))
         free_at[client] = moment + source.randrange(1, 100)
@@ -456,7 +476,7 @@ def test_a_lost_write_is_found_in_a_long_history_of_many_clients():
     history = busy_history(clients=10, operations=200, keys=5, seed=1)
     assert check(history)
     assert check_by_witness(history)
-    reads = [at for at, operation in enumerate(history) if isinstance(operation.action, Get)]
+    reads = [at for at, operation in enumerate(history) if isinstance(operation.action, GetAction)]
     at = reads[len(reads) // 2]
     history[at] = replace(history[at], result=b"0")  # long overwritten
     for verdict in (check(history), check_by_witness(history)):

@@ -7,10 +7,10 @@ import pytest
 
 from bft.client import ClientClosed, Result
 from bft.errors import ApplicationError, BftError, NoQuorum, Overloaded, SessionLost, Timeout
-from bft.sim.history import Get, Operation, Put, Witness
+from bft.sim.history import GetAction, Operation, PutAction, Witness
 from bft.sim.recorder import Recorder
 
-PUT = Put(b"k", b"v")
+PUT = PutAction(b"k", b"v")
 
 
 class Scripted:
@@ -32,10 +32,10 @@ def recorder():
 async def test_a_result_is_recorded_with_its_place_in_the_order():
     record = recorder()
     await record.perform("c", Scripted(Result(b"\x07", 3)), PUT)
-    assert await record.perform("c", Scripted(Result(b"\xc0", 4)), Get(b"k")) is None
+    assert await record.perform("c", Scripted(Result(b"\xc0", 4)), GetAction(b"k")) is None
     assert record.history == [
         Operation("c", PUT, 0, 1, None, Witness(3, 7)),
-        Operation("c", Get(b"k"), 2, 3, None, Witness(4)),
+        Operation("c", GetAction(b"k"), 2, 3, None, Witness(4)),
     ]
 
 
@@ -44,7 +44,7 @@ async def test_a_result_is_recorded_with_its_place_in_the_order():
     [Timeout("", ambiguous=True), ClientClosed("", ambiguous=True), SessionLost(""), asyncio.CancelledError()],
     ids=lambda error: type(error).__name__,
 )
-async def test_what_may_have_happened_is_recorded_with_unknown_outcome(error):
+async def test_an_ambiguous_failure_is_recorded_with_unknown_outcome(error):
     record = recorder()
     with pytest.raises(type(error)):
         await record.perform("c", Scripted(error), PUT)
@@ -56,7 +56,7 @@ async def test_what_may_have_happened_is_recorded_with_unknown_outcome(error):
     [Timeout("", ambiguous=False), ClientClosed(""), Overloaded(""), NoQuorum(""), ApplicationError("bad_key", "")],
     ids=lambda error: type(error).__name__,
 )
-async def test_what_certainly_changed_nothing_is_not_recorded(error: BftError):
+async def test_an_operation_that_certainly_changed_nothing_is_not_recorded(error: BftError):
     record = recorder()
     with pytest.raises(type(error)):
         await record.perform("c", Scripted(error), PUT)

@@ -35,12 +35,12 @@ def sends(effects: list[Effect]) -> list[Effect]:
     return [effect for effect in effects if isinstance(effect, Send | Broadcast)]
 
 
-def test_what_its_core_decides_passes_through_the_behaviour():
+def test_the_cores_effects_pass_through_the_behaviour():
     assert sends(replica(Behaviour()).step(Start(), NOW))
     assert sends(replica(parse("silent")).step(Start(), NOW)) == []
 
 
-def test_what_its_core_hears_passes_through_the_behaviour():
+def test_the_cores_events_pass_through_the_behaviour():
     class Deaf(Behaviour):
         def hear(self, event: Event, context: BehaviourContext):
             return ()
@@ -48,13 +48,13 @@ def test_what_its_core_hears_passes_through_the_behaviour():
     assert replica(Deaf()).step(Start(), NOW) == []
 
 
-def test_the_host_is_asked_to_come_back_when_the_behaviour_wants_to_speak():
+def test_the_next_deadline_includes_the_behaviours_wake_time():
     faulty = replica(parse("delay(ms=5)"))
     faulty.step(Start(), NOW)
     assert faulty.next_deadline_ns == NOW.monotonic_ns + 5_000_000
 
 
-def test_it_neither_hears_nor_spreads_the_proof_against_itself():
+def test_a_byzantine_replica_neither_receives_nor_spreads_evidence_against_itself():
     registry = Registry(4)
     first, second = (registry.mint(Commit(0, 1, digest, 0)) for digest in (b"a" * 32, b"b" * 32))
     faulty = replica(parse("stale"))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.simulation import scenario, simulate
 
 
@@ -21,17 +21,17 @@ def test_replicas_that_crash_while_an_epoch_ends_find_the_next_one():
 
 
 def test_a_tenth_of_the_seeds_has_changes():
-    drawn = [seed for seed in range(100) if Options.draw(seed, 4).changes]
+    drawn = [seed for seed in range(100) if SimOptions.draw(seed, 4).changes]
     assert 5 <= len(drawn) <= 25
-    simulate(Options.draw(drawn[0], 4))
+    simulate(SimOptions.draw(drawn[0], 4))
 
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("seed", [200050, 200127])
 def test_a_damaged_state_is_repaired_before_or_after_the_change(seed):
-    simulate(Options.draw(seed, 4))
+    simulate(SimOptions.draw(seed, 4))
 
 
 @pytest.mark.campaign
 def test_replicas_get_the_state_over_slow_links_though_only_one_has_it():
-    simulate(Options.draw(200645, 4))
+    simulate(SimOptions.draw(200645, 4))

@@ -7,7 +7,7 @@ from bft.protocol.messages import GENESIS, Authenticated, Status, View, ViewChan
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.hosts import Host
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation
 from tests.seeds import some_of
@@ -48,7 +48,7 @@ def positions(hosts: list[Host]) -> set[tuple[View, bool]]:
 def test_a_replica_that_was_cut_off_for_one_timeout_takes_part_again_without_any_fault(n, seed):
     """The others have no reason of their own to change the view."""
     cut_off = ((n - 1, 2 * SECOND, 4 * SECOND),)
-    options = Options(seed=seed, n=n, cut_off=cut_off, fault_phase_ns=5 * SECOND, requests=300, think_ns=20 * MS)
+    options = SimOptions(seed=seed, n=n, cut_off=cut_off, fault_phase_ns=5 * SECOND, requests=300, think_ns=20 * MS)
     world = Simulation(options)
     world.watch(0)
     assert positions(world.hosts[:-1]) == {(0, True)}
@@ -60,12 +60,12 @@ def test_a_replica_that_was_cut_off_for_one_timeout_takes_part_again_without_any
 
 
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.campaign)])
-def test_one_that_asks_for_ever_costs_six_view_changes_at_most_in_two_minutes(n):
+def test_a_perpetual_straggler_costs_at_most_six_view_changes_in_two_minutes(n):
     """After 3, 6, 12, 24 and 48 s, whoever is primary; without that account it would be 40.
 
     One more if the first primary's own VIEW-CHANGE overtakes the one that it passes on, so that nobody counts it.
     """
-    options = Options(seed=1, n=n, byzantine=((n - 1, "silent"),), think_ns=2 * SECOND)
+    options = SimOptions(seed=1, n=n, byzantine=((n - 1, "silent"),), think_ns=2 * SECOND)
     world = World(options)
     world.watch(117 * SECOND)  # past the view that the faulty one of seven replicas should lead
     ((view, active),) = positions(world.hosts[:-1])

@@ -11,7 +11,7 @@ from bft.sim.checkers import Checker
 from bft.sim.hosts import Host
 
 
-class Bystander(Checker):
+class AccountabilityChecker(Checker):
     """Notes what each correct replica executed."""
 
     def __init__(self, *world: Any) -> None:

@@ -21,7 +21,7 @@ PIP := $(PY) -m pip --quiet --disable-pip-version-check --no-input
 READY := .venv/.ready
 LOCK := deploy/requirements-dev.lock
 
-.PHONY: help setup demo test check format sim crash soak attacks mutants mutants-sim track-record twins bench lock clean
+.PHONY: help setup demo test test-install check format sim crash soak attacks mutants mutants-sim track-record twins bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -34,6 +34,9 @@ demo: $(READY) ## Four replica processes survive an equivocating primary (under 
 
 test: $(READY) ## Run the tests, without clusters of processes and long campaigns; ARGS=tests/unit for a part, ARGS='-m "not slow"' as CI does
 	@$(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder $(or $(ARGS),-m "not slow and not e2e and not campaign")
+
+test-install: $(READY) ## Install the wheel into a fresh environment, and run the README's first commands there
+	@$(PY) -m pytest -q tests/e2e/test_install.py
 
 check: $(READY) ## Formatting, lint, types, import contracts, and that the mutants still fit the code
 	@$(BIN)/ruff format --check --quiet --output-format=concise . || { echo "run 'make format'"; exit 1; }

@@ -280,7 +280,7 @@ def _results(out: Path | None) -> Iterator[Path]:
     Raises EnvironmentFailure or OSError before anything is measured.
     """
     if find_spec("matplotlib") is None:
-        raise EnvironmentFailure("the pictures need matplotlib: pip install 'bft-service[bench]'")
+        raise EnvironmentFailure("the pictures need matplotlib: run `pip install '.[bench]'` in the clone")
     directory = out or Path("bench-results") / datetime.now(UTC).strftime("%Y-%m-%d-%H%M%S")
     directory.mkdir(parents=True, exist_ok=True)
     if any(directory.iterdir()):

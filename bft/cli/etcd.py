@@ -67,7 +67,7 @@ def etcd(directory: Path, listen: str, certificate: Path | None, key: Path | Non
         from bft.etcd.credentials import server_credentials
         from bft.etcd.run import run
     except ModuleNotFoundError as error:
-        raise EnvironmentFailure(f"{error.name} is not installed: pip install 'bft-service[etcd]'") from error
+        raise EnvironmentFailure(f"{error.name} is not installed: run `pip install '.[etcd]'` in the clone") from error
     import uvloop
 
     credentials = None if certificate is None or key is None else server_credentials(directory, certificate, key)

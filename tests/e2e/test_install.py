@@ -1,0 +1,66 @@
+"""The wheel, installed into a fresh environment, does what the README's first commands say: `make test-install`."""
+
+import os
+import re
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from bft.ops.ports import free_base_port
+from tests.e2e.harness import ROOT
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
+
+README = (ROOT / "README.md").read_text()
+PIP = ("-m", "pip", "--quiet", "--disable-pip-version-check", "--no-input")
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    dist = tmp_path_factory.mktemp("dist")
+    subprocess.run([sys.executable, *PIP, "wheel", "--no-deps", "--no-build-isolation", "-w", dist, ROOT], check=True)
+    (built,) = dist.glob("*.whl")
+    return built
+
+
+@pytest.fixture(scope="module")
+def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The `bin` directory of an environment with the wheel and the dependencies that the wheel names, as locked."""
+    place = tmp_path_factory.mktemp("installed")
+    pins = re.findall(r"^\S+==\S+", (ROOT / "deploy" / "requirements.lock").read_text(), re.MULTILINE)
+    (place / "pins.txt").write_text("\n".join(pins))
+    subprocess.run([sys.executable, "-m", "venv", place / "venv"], check=True)
+    scripts = place / "venv" / "bin"
+    subprocess.run([scripts / "python", *PIP, "install", "--constraint", place / "pins.txt", wheel], check=True)
+    return scripts
+
+
+def first_commands() -> str:
+    """The README's tour up to the killed primary, as one shell script."""
+    tour = README[README.index("## Five minutes") : README.index("Now kill the primary")]
+    blocks = re.findall(r"^```(\w*)\n(.*?)^```$", tour, re.MULTILINE | re.DOTALL)
+    script = "".join(f"python - <<'END'\n{code}END\n" if language else code for language, code in blocks)
+    return script.replace("cluster init mycluster", f"cluster init mycluster --base-port {free_base_port(4)}")
+
+
+def test_the_wheel_has_only_names_that_are_bft_or_begin_with_bft_(wheel: Path) -> None:
+    with zipfile.ZipFile(wheel) as archive:
+        names = {name.split("/")[0] for name in archive.namelist()}
+    assert {name for name in names if not name.endswith(".dist-info")} == {"bft", "bft_bench", "bft_crypto"}
+
+
+def test_the_first_commands_of_the_readme_work_beside_a_users_own_modules(installed: Path, tmp_path: Path) -> None:
+    for name in ("bench", "crypto", "deploy"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('a module of the user was imported')\n")
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    environment["PATH"] = f"{installed}{os.pathsep}{os.defpath}"
+    script = f"set -e; trap 'bft cluster down mycluster' EXIT\n{first_commands()}"
+    typed = subprocess.run(
+        ["bash", "-c", script], cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
+    )
+    assert typed.returncode == 0, typed.stderr
+    for said in ("hello", "True b'alice'", "True b'bob'", "valid"):
+        assert said in typed.stdout

@@ -1,24 +1,24 @@
-"""`cluster.toml`: what all replicas and clients of a cluster share.  It holds no secret.
+"""`cluster.toml`: the configuration that all replicas and clients of a cluster share.  The file holds no secret.
 
 cluster = "demo-3f9a2c1b"
 service = "bft.kv:KeyValue"
 ca = "ca.crt"                      # relative to this file
-execution = "1.2"                  # the versions of execution that it begins with, if not the first: docs/consensus.md
+execution = "1.2"                  # the initial execution versions, if not the first: docs/consensus.md
 store_bytes_max = 4294967296       # the initial limit of the store's size: see docs/key-value.md
-genesis_root = "..."               # only of a restored cluster: the Merkle root of the state that it begins with
-threshold = 2                      # so many administrators decide together, if several do; agreed when it begins
+genesis_root = "..."               # only of a restored cluster: the Merkle root of the initial state
+threshold = 2                      # with several administrators: how many must approve an admin command, initially
 
-[[replica]]                        # one each, ids from 0 in order
+[[replica]]                        # a table for each replica, ids from 0 in order
 id = 0
 public_key = "..."                 # Ed25519, 64 hexadecimal digits: the key is pinned
-peer = "10.0.0.1:7100"             # where others reach it: replicas,
+peer = "10.0.0.1:7100"             # the advertised addresses: for replicas,
 client = "10.0.0.1:7200"           # clients,
 admin = "127.0.0.1:7300"           # and the administrator
 
-[administrators]                   # all of them, with their Ed25519 keys: docs/rights.md
+[administrators]                   # every administrator's Ed25519 key: docs/rights.md
 north = "..."
 
-[service_options]                  # what the service is made with, if it takes something
+[service_options]                  # the service's constructor arguments, if any
 history_revisions = 50000
 
 [protocol]                         # deviations from the defaults of `bft.protocol.parameters`, times in ms
@@ -80,7 +80,7 @@ _FLAGS: Final = frozenset({"fast_reads"})
 
 @dataclass(frozen=True, slots=True)
 class ReplicaEntry:
-    """What everybody knows of one replica: its pinned key and the addresses under which others reach it."""
+    """The public facts of a replica: the pinned key and the advertised addresses."""
 
     id: int
     public_key: bytes  # raw Ed25519, 32 bytes
@@ -91,19 +91,19 @@ class ReplicaEntry:
 
 @dataclass(frozen=True, slots=True)
 class ClusterConfig:
-    """A cluster as its replicas and clients know it."""
+    """The configuration that all replicas and clients of a cluster share."""
 
     cluster: str
-    epoch: int  # 0 in cluster.toml; each change of a replica begins the next one (`bft.proofs.epochs`)
+    epoch: int  # 0 in cluster.toml; each reconfiguration begins the next epoch (`bft.proofs.epochs`)
     service: str  # "package.module:Class"
     ca: Path
     replicas: tuple[ReplicaEntry, ...]  # by id: 0, 1, 2, ...
     parameters: Parameters
     service_options: Mapping[str, Option] = field(default_factory=dict, hash=False)
     versions: Versions = FIRST  # of execution, that the cluster begins with
-    store_bytes_max: int = STORE_BYTES_MAX  # what the service may hold, until an administrator sets a limit
+    store_bytes_max: int = STORE_BYTES_MAX  # the store's size limit, until an administrator changes the limit
     genesis_root: bytes | None = None  # of the restored state that the cluster begins with; None: of nothing
-    administrators: Administrators = CA_DECIDES  # who decide together, when the cluster begins
+    administrators: Administrators = CA_DECIDES  # the initial administrators and their threshold
 
     @property
     def domain(self) -> Domain:
@@ -112,7 +112,7 @@ class ClusterConfig:
 
     @property
     def domains(self) -> list[Domain]:
-        """Where clients may have signed what this epoch answers: here, or earlier with the sessions that go on."""
+        """The domains in which clients may have signed requests: this epoch, and earlier epochs whose sessions last."""
         return [Domain(self.cluster, epoch) for epoch in range(self.epoch, -1, -1)]
 
     @property
@@ -149,7 +149,7 @@ class ClusterConfig:
         )
 
     def dump(self, *, ca: str) -> str:
-        """The file's text; `ca` is the CA certificate's path relative to the file it goes to."""
+        """The file's text; `ca` is the CA certificate's path, relative to the file."""
         document: dict[str, Any] = {
             "cluster": self.cluster,
             "service": self.service,

@@ -1,21 +1,21 @@
-"""`replica.toml`: what one replica keeps to itself.  Relative paths start at the file's directory.
+"""`replica.toml`: the settings of a single replica.  Relative paths start at the file's directory.
 
     id = 0
     cluster = "cluster.toml"
     certificate = "replica.crt"
     key = "replica.key"
     data = "data"
-    genesis = "genesis"                # of a restored cluster: the state that it begins with
+    genesis = "genesis"                # of a restored cluster: the initial state
     listen_peer = "0.0.0.0:7100"       # default: the address that cluster.toml advertises; likewise
     listen_client = "0.0.0.0:7200"
     listen_admin = "127.0.0.1:7300"
     durability = "fsync"               # "os": survives a crash of the process only; "memory": survives nothing
     log_level = "info"                 # debug, info, warning, error
-    joins = true                       # cluster.toml does not name it yet: it waits until the cluster takes it in
+    joins = true                       # the replica is not in cluster.toml, and waits to be added
 
 Each key but `cluster` (BFT_CLUSTER names the cluster that the commands of clients mean) can be overridden by an
-environment variable: BFT_ and the key in capitals, as in BFT_LISTEN_PEER. Other variables with that prefix are not ours
-to judge (Kubernetes makes some for every service) and are left alone.
+environment variable: BFT_ and the key in capitals, as in BFT_LISTEN_PEER. Other variables with that prefix are ignored,
+because Kubernetes makes some for every service.
 """
 
 import os
@@ -52,7 +52,7 @@ _KEYS: Final = (
 
 
 class Durability(StrEnum):
-    """What an acknowledged operation survives."""
+    """The failures that an acknowledged operation survives."""
 
     FSYNC = "fsync"  # power loss of all replicas at once
     OS = "os"  # a crash of the process; not of the machine
@@ -61,7 +61,7 @@ class Durability(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ReplicaConfig:
-    """One replica's own settings, together with its cluster's."""
+    """A replica's own settings, together with the cluster's configuration."""
 
     id: int
     cluster: ClusterConfig
@@ -71,7 +71,7 @@ class ReplicaConfig:
     listen_peer: Address
     listen_client: Address
     listen_admin: Address
-    genesis: Path  # the restored state, if cluster.toml names its root
+    genesis: Path  # the restored state, if cluster.toml has a genesis_root
     first_start: Path  # marks a replica that never ran
     durability: Durability = Durability.FSYNC
     log_level: str = "info"
@@ -84,7 +84,7 @@ class ReplicaConfig:
 
     @classmethod
     def load(cls, path: Path, environment: Mapping[str, str] | None = None) -> Self:
-        """Read the file `path` and the cluster file it names.  Raises ConfigurationError or EnvironmentFailure."""
+        """Read `path` and the cluster file named there. Raises ConfigurationError or EnvironmentFailure."""
         variables = os.environ if environment is None else environment
         overrides = {
             key: (f"environment variable {_PREFIX}{key.upper()}", variables[_PREFIX + key.upper()])
@@ -122,6 +122,6 @@ def load_replica(directory: Path, environment: Mapping[str, str] | None = None) 
 
 
 def dump_replica(replica_id: int, **settings: str | int | bool) -> str:
-    """The text of a replica.toml with these settings, everything else at its default."""
+    """The text of a replica.toml with the given settings; all other settings keep their defaults."""
     document: dict[str, Any] = {"id": replica_id} | settings
     return tomli_w.dumps(document)

@@ -11,7 +11,7 @@ from bft.errors import ConfigurationError, EnvironmentFailure
 
 
 def read_file(path: Path) -> bytes:
-    """The content of a file.  Raises EnvironmentFailure when it cannot be read."""
+    """The content of a file. Raises EnvironmentFailure if the file cannot be read."""
     try:
         return path.read_bytes()
     except OSError as error:
@@ -19,7 +19,7 @@ def read_file(path: Path) -> bytes:
 
 
 def read_toml(path: Path) -> dict[str, Any]:
-    """The content of a TOML file.  Raises ConfigurationError, or EnvironmentFailure when it cannot be read."""
+    """The content of a TOML file. Raises ConfigurationError, or EnvironmentFailure if the file cannot be read."""
     try:
         return tomllib.loads(path.read_text(encoding="utf-8"))
     except FileNotFoundError as error:
@@ -31,10 +31,10 @@ def read_toml(path: Path) -> dict[str, Any]:
 
 
 class Table:
-    """One table of a file, in which only `keys` may appear.
+    """A table of a TOML file that may have no other keys than `keys`.
 
-    `origin` says in messages where the values are from: the file, and the table within.  `overrides` are texts that
-    replace values; each has an origin of its own.
+    `origin` names the source of the values in error messages: the file, and the table within.  `overrides` are texts
+    that replace values; each override has a separate origin.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class Table:
         return key in self._values or key in self._overrides
 
     def fail(self, key: str, problem: str) -> ConfigurationError:
-        """The error that says what is wrong with the value of `key`."""
+        """The error that reports `problem` with the value of `key`."""
         if key in self._overrides:
             return ConfigurationError(f"{self._overrides[key][0]}: {problem}")
         return ConfigurationError(f'{self._origin}: "{key}" {problem}')

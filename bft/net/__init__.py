@@ -1,1 +1,1 @@
-"""TLS connections between replicas and from clients. A connection hands on frames only after it knows its other end."""
+"""TLS connections between replicas and from clients. Frames are delivered only from an authenticated remote end."""

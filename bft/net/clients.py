@@ -17,7 +17,7 @@ from bft.protocol.messages import Refusal
 from bft_crypto.certificates import Certificate, Role
 
 CONNECTIONS_MAX: Final = 512
-CONNECTIONS_PER_CLIENT_MAX: Final = 64  # as many as it may have sessions, by default: one each for a pool of processes
+CONNECTIONS_PER_CLIENT_MAX: Final = 64  # the default session limit: a connection for each process of a pool
 INBOUND_ITEMS_MAX: Final = 512
 INBOUND_BYTES_MAX: Final = 1 << 20
 OUTBOUND_BYTES_MAX: Final = 8 << 20  # of one connection, when there are few connections
@@ -25,7 +25,7 @@ OUTBOUND_ALL_BYTES_MAX: Final = 32 << 20
 _LARGE_BYTES: Final = 4096
 _SENDING_NS: Final = 5  # a byte, to encrypt and to copy, which happens later
 _EVICTED: Final = "evicted: the connection limit is reached, and this client had the most connections"
-_REVOKED: Final = {  # why a certificate is refused, and what its holder is told
+_REVOKED: Final = {  # for each reason to refuse a certificate, the frame that tells the client
     reason: encode_frame(Refusal(0, 0, reason)) for reason in (Rejection.REVOKED, Rejection.NOT_ADMITTED)
 }
 _TELL_CLIENT_FULL: Final = encode_frame(Refusal(0, 0, CLIENT_HAS_TOO_MANY))
@@ -34,7 +34,7 @@ _SESSIONS_PER_CLIENT_MAX: Final = 256  # answers to further sessions go to all c
 
 
 class _Client:
-    """One identity, with all its connections."""
+    """A client identity, with all its connections."""
 
     __slots__ = ("connections", "name", "sessions", "source")
 
@@ -74,7 +74,7 @@ class ClientPort:
         self.listener: Final = Listener(
             "client", listen, server_context, lambda: Connection(self, settings), warning_log
         )
-        self.closed_for_cause = 0  # connections that sent what no client of this version sends
+        self.closed_for_cause = 0  # connections closed for input that no client of this version sends
 
     def __len__(self) -> int:
         return self._connections
@@ -82,7 +82,7 @@ class ClientPort:
     # --- answering
 
     def remember(self, client: bytes, session: int, connection: Connection) -> None:
-        """Answers to this session go to this connection from now on."""
+        """Route the session's answers to `connection` from now on."""
         known = self._clients.get(client)
         if known is None or connection not in known.connections:
             return
@@ -93,7 +93,7 @@ class ClientPort:
                 sessions.popitem(last=False)
 
     def connection_of(self, client: bytes, session: int) -> Connection | None:
-        """The connection on which the session sent last; None if there is none or it is closed."""
+        """The connection that the session used last; None if there is no such open connection."""
         known = self._clients.get(client)
         return None if known is None else known.sessions.get(session)
 
@@ -106,11 +106,11 @@ class ClientPort:
         return known.connections if connection is None else (connection,)
 
     def is_connected(self, client: bytes) -> bool:
-        """Whether the client has a connection here.  Otherwise nobody needs to encode its answers."""
+        """Whether the client has a connection here. Otherwise answers to the client need not be encoded."""
         return client in self._clients
 
     def send(self, client: bytes, session: int, frame: bytes) -> None:
-        """Queue an answer to a session, if its client is still connected."""
+        """Queue an answer to a session, if the client is still connected."""
         for connection in self.route(client, session):
             self.send_on(connection, frame)
 
@@ -129,16 +129,16 @@ class ClientPort:
         self.flush()
 
     def flush(self) -> None:
-        """Send what is queued."""
+        """Send the queued frames."""
         if self._unflushed:
             for connection in self._unflushed:
                 connection.flush()
             self._unflushed.clear()
 
     def close_revoked(self, revoked: frozenset[int], administrators: Administrators) -> None:
-        """Refuse connections with these certificates, or that the administrators do not admit, from now on.
+        """From now on, refuse revoked certificates and certificates that the administrators do not admit.
 
-        Tell the clients on open ones why, and close them.
+        Open connections with such a certificate are told the reason and closed.
         """
         if revoked is self._revoked and administrators is self._administrators:
             return
@@ -150,7 +150,7 @@ class ClientPort:
                 connection.close(reason)
 
     def _refusal(self, certificate: Certificate) -> Rejection | None:
-        """Why a client with this valid certificate is shut out, or None."""
+        """Why a client with this valid certificate is refused, or None."""
         if certificate.serial in self._revoked:
             return Rejection.REVOKED
         subject = certificate.subject_identity
@@ -222,7 +222,7 @@ class ClientPort:
             )
 
     def _count(self, connections: int) -> None:
-        """Count connections, and share the memory for unread answers equally among them."""
+        """Count connections, and give each connection an equal share of the memory for unread answers."""
         self._connections += connections
         share = OUTBOUND_ALL_BYTES_MAX // max(self._connections, 1)
         self._settings.waiting_bytes_max = min(self._outbound_bytes_max, share)

@@ -17,17 +17,17 @@ from bft_crypto.tls import peer_certificate
 HANDSHAKE_TIMEOUT_S: Final = 5.0
 HELLO_TIMEOUT_S: Final = 5.0
 SHUTDOWN_TIMEOUT_S: Final = 1.0
-# Reasons of a REFUSAL that a replica sends before it closes a client's new connection; it names no request.
+# Reasons of the REFUSAL that a replica sends before closing a client's new connection.  The REFUSAL names no request.
 CLIENT_HAS_TOO_MANY: Final = "this client has too many connections"
 ALL_HAVE_TOO_MANY: Final = "too many connections"
 _STEADY_BYTES_PER_S: Final = 125_000  # a frame that comes in more slowly counts as stuck
-_WRITE_HIGH_BYTES: Final = 1 << 20  # more than this unsent: what follows waits, and may be dropped, in `_waiting`
+_WRITE_HIGH_BYTES: Final = 1 << 20  # above so many unsent bytes, frames stay in `_waiting` and may be dropped
 
 
 class ConnectionRefused(Exception):
-    """The other end may not have this connection; `args[0]` says why, in one line.
+    """The remote end may not have this connection; `args[0]` says why, in a single line.
 
-    `final_frame` is a frame that tells the other end, after our HELLO.
+    `final_frame` follows the local HELLO and tells the remote end the reason.
     """
 
     def __init__(self, reason: str, *, final_frame: bytes = b"") -> None:
@@ -49,7 +49,7 @@ class ConnectionHandler(Protocol):
     def received(self, connection: "Connection", frames: list[tuple[int, bytes]]) -> None: ...
 
     def closed(self, connection: "Connection", reason: str) -> None:
-        """An admitted connection ended; `reason` is empty if the other end closed it."""
+        """An admitted connection ended; `reason` is empty if the remote end closed the connection."""
         ...
 
 
@@ -86,26 +86,25 @@ class ConnectionSettings:
         self.limits: Final = limits
         self.bounds: Final = bounds  # frame types taken, and how long
         self.waiting_bytes_max = waiting_bytes_max  # frames kept for an end that does not read
-        self.epoch_proofs_since: Final = (
-            epoch_proofs_since  # what leads from an earlier epoch to ours; empty if we do not know
-        )
+        # The epoch-change proofs from an earlier epoch to the local epoch; empty if unknown.
+        self.epoch_proofs_since: Final = epoch_proofs_since
         self.traffic: Final = Traffic()
 
 
 class Connection(asyncio.Protocol):
-    """Sends HELLO at once, and hands frames on after a HELLO that agrees with the other end's certificate.
+    """Sends HELLO at once, and delivers frames after a HELLO that agrees with the remote end's certificate.
 
-    An end that dialled from an earlier epoch gets the epoch-change proofs up to ours, for `follow`, and the connection
-    ends.  `follow` raises InvalidMessage for what leads nowhere.
+    An end that dialled from an earlier epoch receives the epoch-change proofs up to the listener's epoch and passes the
+    proofs to `follow`; then the connection ends.  `follow` raises InvalidMessage for invalid proofs.
     """
 
     def __init__(
         self, handler: ConnectionHandler, settings: ConnectionSettings, *, follow: Callable[[bytes], None] | None = None
     ) -> None:
         self._handler = handler
-        self._follow = follow  # None: we did not dial
-        self._is_behind = False  # the other end is in a later epoch, and proofs follow its HELLO
-        self._refusal = ""  # why the other end is not admitted; it may be from an earlier epoch
+        self._follow = follow  # None: the remote end dialled
+        self._is_behind = False  # the remote end is in a later epoch, and proofs follow the HELLO
+        self._refusal = ""  # why the remote end, perhaps of an earlier epoch, is not admitted
         self._settings = settings
         self._splitter = FrameSplitter(settings.bounds)
         self._transport: asyncio.Transport | None = None
@@ -122,7 +121,7 @@ class Connection(asyncio.Protocol):
         self.is_open = False
         self.dropped = 0  # frames given up because the other end does not read
         loop = asyncio.get_running_loop()
-        self.begun: asyncio.Future[None] = loop.create_future()  # it is open, or will never be
+        self.begun: asyncio.Future[None] = loop.create_future()  # the connection is open, or will never be
         self.lost: asyncio.Future[None] = loop.create_future()
 
     @property
@@ -151,9 +150,10 @@ class Connection(asyncio.Protocol):
     # --- sending
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame; `flush` sends what is queued in one write.  The oldest give way when nobody reads.
+        """Queue a frame for `flush`. The oldest frames are evicted if the remote end does not read.
 
-        A large frame is not queued while an equal one is still on its way (see `in_transit`).
+        `flush` sends the queue in a single write.  A large frame is not queued while an equal frame is still in transit
+        (see `in_transit`).
         """
         if not self._in_transit.takes(frame):
             return
@@ -170,7 +170,7 @@ class Connection(asyncio.Protocol):
     def flush(self) -> None:
         """Hand the queue to the transport, piece by piece, until the transport holds too much.
 
-        Otherwise 8 MiB for a slow reader would be copied and encrypted at once, while everybody else waits.
+        Otherwise 8 MiB for a slow reader would be copied and encrypted at once, while all other connections wait.
         """
         waiting = self._waiting
         while waiting and self._writable and not self._closing and self._transport is not None:
@@ -189,7 +189,7 @@ class Connection(asyncio.Protocol):
     def _note_arrivals(self) -> None:
         sock = None if self._transport is None else self._transport.get_extra_info("socket")
         if sock is not None:
-            with suppress(OSError):  # the connection is gone, of which we hear a moment later
+            with suppress(OSError):  # the connection is gone, and `connection_lost` follows
                 self._in_transit.arrived(bytes_acknowledged(sock))
 
     def pause_reading(self) -> None:
@@ -201,16 +201,16 @@ class Connection(asyncio.Protocol):
             self._transport.resume_reading()
 
     def close(self, reason: str = "") -> None:
-        """Close after the transport has sent what it has.  Frames that still come in are ignored."""
+        """Close after the transport has sent the buffered data. Frames that still come in are ignored."""
         if not self._closing:
             self._closing = True
             self._reason = reason
-            # A transport that is closing already stays alone: asyncio of Python 3.11.2 could not abort it later.
+            # Do not close a transport twice: asyncio of Python 3.11.2 could not abort the transport afterwards.
             if self._transport is not None and not self._transport.is_closing():
                 self._transport.close()
 
     def abort(self, reason: str) -> None:
-        """Close at once, without what the transport still has to send."""
+        """Close at once, and discard the transport's unsent data."""
         self.close(reason)
         if self._transport is not None:
             self._transport.abort()

@@ -1,4 +1,4 @@
-"""The outgoing connection to one peer: dialled again, after random pauses that grow, as long as the replica runs."""
+"""The outgoing connection to one peer: redialled after a jittered exponential backoff, as long as the replica runs."""
 
 import asyncio
 import math
@@ -18,12 +18,12 @@ from bft.net.warning_log import WarningLog
 
 BACKOFF_MIN_S: Final = 0.05
 BACKOFF_MAX_S: Final = 1.0
-_BACKOFF_LOGGED_S: Final = 0.4  # shorter pauses are not logged: a peer that restarts is no news
+_BACKOFF_LOGGED_S: Final = 0.4  # shorter backoffs are not logged, because a peer's restart is normal
 _log = structlog.get_logger()
 
 
 class Dialer:
-    """Keeps one connection to a peer open; `connection` is the current one."""
+    """Keeps a connection to a peer open; `connection` is the current connection."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Dialer:
         return self._dropped_before + (0 if self.connection is None else self.connection.dropped)
 
     def hurry(self) -> None:
-        """The peer just dialled us, so it is there: dial now."""
+        """Dial now: the peer has just dialled this replica, so the peer is up."""
         self._hurry.set()
 
     async def run(self) -> None:
@@ -79,14 +79,14 @@ class Dialer:
                 )
             self._hurry.clear()
             with suppress(TimeoutError):
-                # Jitter spreads the load of many; it hides nothing.  Not wait_for, which in Python 3.11 loses a
-                # cancellation that comes together with the event.
+                # The jitter only spreads load and need not be unpredictable.  Not wait_for, which in Python 3.11 loses
+                # a cancellation that comes together with the event.
                 async with asyncio.timeout(self._backoff_s * random.uniform(0.5, 1.0)):  # noqa: S311
                     await self._hurry.wait()
             self._backoff_s = min(self._backoff_s * 2, BACKOFF_MAX_S)
 
     async def _dial_once(self) -> str:
-        """Dial, and wait until the connection ends; returns why it did."""
+        """Dial, and wait until the connection ends; returns the reason for the end."""
         connection = self._make_connection()
         try:
             transport = await dial(connection, self._address, self._context)

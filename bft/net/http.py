@@ -1,7 +1,8 @@
-"""A small HTTP server: the standard library reads requests on threads of their own, the event loop answers them.
+"""A small HTTP server: the standard library reads each request on a thread, and the event loop answers.
 
-A connection carries one request and ends after ten seconds.  When too many are open, the oldest ends, so that a
-stranger who holds connections open cannot keep monitoring out or use up the descriptors of a replica.
+A connection carries a single request and ends after ten seconds.  When too many connections are open, the oldest is
+evicted, so that an attacker cannot lock monitoring out or use up a replica's file descriptors by holding connections
+open.
 """
 
 import asyncio
@@ -41,7 +42,7 @@ Page: TypeAlias = Callable[[], Awaitable[Document]]
 
 
 class HttpServer:
-    """Serves one document for each path.  Every `Page` runs on the event loop, so that it may look at all its state."""
+    """Serves a document for each path. Every `Page` runs on the event loop, and so may read the loop's state."""
 
     def __init__(self, pages: Mapping[str, Page], headers: Mapping[str, str] | None = None) -> None:
         self._pages = pages
@@ -93,7 +94,7 @@ class HttpServer:
             return asyncio.run_coroutine_threadsafe(answer(), loop).result(_DEADLINE_S)
 
         try:
-            with connection, suppress(OSError):  # the caller hung up, or we did
+            with connection, suppress(OSError):  # either end hung up
                 connection.settimeout(_DEADLINE_S)
                 _Exchange(connection, self._pages, self._headers, ask)
         finally:
@@ -102,7 +103,7 @@ class HttpServer:
 
 
 class _Exchange(BaseHTTPRequestHandler):
-    """One request and its answer."""
+    """An HTTP request and the response."""
 
     def __init__(
         self,
@@ -145,5 +146,5 @@ class _Exchange(BaseHTTPRequestHandler):
 
 
 def _hang_up(connection: socket.socket) -> None:
-    with suppress(OSError):  # it ended already
+    with suppress(OSError):  # the connection has ended already
         connection.shutdown(socket.SHUT_RDWR)

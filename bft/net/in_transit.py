@@ -1,7 +1,7 @@
-"""Which large frames are still on their way on one connection, so that no copy is queued behind the first.
+"""Tracks the large frames in transit on a connection, so that no copy is queued behind the original.
 
-The protocol repeats what may have been lost, several times a second.  TCP loses nothing while a connection lasts: on a
-full connection a copy brings nothing and delays everything behind it, the votes included.
+The protocol retransmits possibly lost messages several times a second.  TCP loses nothing while a connection lasts: on
+a congested connection a copy is useless and delays all later frames, the votes included.
 """
 
 import socket
@@ -26,14 +26,14 @@ class InTransit:
     """The latest large frames of one connection."""
 
     def __init__(self) -> None:
-        # By hash, which is salted anew in each process: no attacker can make two frames that are taken for one.
-        self._queued_ns: dict[int, int] = {}  # when; the frames that are on their way
+        # Keyed by a hash that each process salts anew, so an attacker cannot make two frames collide.
+        self._queued_ns: dict[int, int] = {}  # for each frame in transit, when the frame was queued
         self._throttled_until_ns: OrderedDict[int, int] = OrderedDict()  # frames that arrived
-        self.frames: deque[tuple[int, int]] = deque()  # with the transport or the network: (where it ends, frame)
-        self._given_bytes = 0  # to the transport, as TLS sends them
+        self.frames: deque[tuple[int, int]] = deque()  # handed to the transport: (end offset, frame hash)
+        self._given_bytes = 0  # to the transport, including TLS overhead
 
     def takes(self, frame: bytes) -> bool:
-        """Whether the frame is to be queued now; if so, it is on its way from now on."""
+        """Whether to queue the frame now; if so, the frame counts as in transit from now on."""
         if len(frame) < LARGE_BYTES:
             return True
         now_ns = time.monotonic_ns()
@@ -44,11 +44,11 @@ class InTransit:
         return True
 
     def dropped(self, frame: bytes) -> None:
-        """The frame was given up before the transport got it."""
+        """The frame was dropped before reaching the transport."""
         self._queued_ns.pop(hash(frame), None)
 
     def given(self, frames: Iterable[bytes]) -> None:
-        """The transport got these frames in one piece."""
+        """The transport got the frames in a single write."""
         begin, size = self._given_bytes, 0
         for frame in frames:
             size += len(frame)

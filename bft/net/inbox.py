@@ -1,11 +1,11 @@
-"""Frames that wait for the node: one bounded queue for each sender, served in turn.
+"""Frames that wait for the node: a bounded queue for each sender, served round-robin.
 
 When a queue is full, the node stops reading the sender's connection until half of the queue is served, and TCP slows
-the sender down.  Replicas and clients have separate circles, so that many clients cannot crowd out the replicas' votes.
+the sender down.  Replicas and clients have separate rings, so that many clients cannot crowd out the replicas' votes.
 
 Turns alone are not fair, because frames differ: the answer to a question of 8 bytes takes as long as hundreds of votes.
-So a sender's turns in a round end when they took long, and a sender that took more than its share of the time rests.  A
-replica may take enough at once for several view changes.
+So a sender's turns in a round have a time budget, and a sender that took more than its share of the time is throttled.
+A replica's burst allowance is enough for several view changes.
 """
 
 import time
@@ -19,34 +19,34 @@ from msgspec import Struct
 from bft.net.connection import Connection
 from bft.scheduling.fair_share import FairShare
 
-TURNS_NS: Final = 2_000_000  # of one replica in a round; the last turn may go past it
-CLIENT_TURNS_NS: Final = 10_000_000  # of one client: long enough for what it sends at once to become one batch
+TURNS_NS: Final = 2_000_000  # a replica's budget in a round; the last turn may exceed the budget
+CLIENT_TURNS_NS: Final = 10_000_000  # a client's budget: long enough for a burst of requests to become one batch
 CHARGED_PART: Final = 4  # all replicas together may take this part of the time (1 / 4) with frames that are charged
-SAVED_NS: Final = 12_000_000_000  # a replica that took nothing for so long may take its share of that at once
+SAVED_NS: Final = 12_000_000_000  # the burst allowance: an idle replica saves its share of at most so much time
 THROTTLE_MAX_NS: Final = 500_000_000  # shorter than any timeout, even after a NEW-VIEW that took long
-# A byte, to decrypt and split it, or to encrypt and send it.  A long frame that nobody asked for costs nothing else,
-# and a question for the state or for batches hardly anything but the answer.
+# The cost of decrypting and splitting a byte, or of encrypting and sending a byte.  An unsolicited long frame has no
+# other cost, and a request for state or batches costs hardly more than the answer.
 READING_NS: Final = 4
 
 
 class Frame(Struct, frozen=True):
-    """A frame and where it is from."""
+    """A frame and its origin."""
 
     source: "Sender"
     connection: Connection
     type: int
     body: bytes
     arrived_ns: int  # monotonic
-    demanded_ns: int  # by its source until then
+    demanded_ns: int  # the source's `demanded_ns` at arrival
 
     @property
     def waits_since_ns(self) -> int:
-        """When it was read, plus the time that useless frames of its sender took before it: a delay of its own."""
+        """The arrival time plus the delay that the sender caused with earlier useless frames."""
         return self.arrived_ns + self.source.demanded_ns - self.demanded_ns
 
 
 class Sender:
-    """One sender: a replica, or a client with all its connections."""
+    """A replica, or a client with all its connections."""
 
     __slots__ = (
         "bytes_max",
@@ -72,19 +72,19 @@ class Sender:
         self.bytes_max: Final = bytes_max
         self.frames: deque[Frame] = deque()
         self.waiting_bytes = 0
-        self.paused: list[Connection] = []  # not read from until there is room
+        self.paused: list[Connection] = []  # not read from until the queue has capacity
         self.was_useful = False  # whether the latest frame brought the protocol on; the node says so
-        self.demanded_ns = 0  # the time that its useless frames took so far
-        self.charged_ns = 0  # for so much of that it was charged
-        self.demanded_bytes = 0  # of useless frames that it was not charged for, and of the answers
-        self.throttled_until_ns = 0  # monotonic; the further in the past, the more it may take at once
+        self.demanded_ns = 0  # the time that the sender's useless frames took so far
+        self.charged_ns = 0  # the part of `demanded_ns` that was charged
+        self.demanded_bytes = 0  # of useless frames not yet charged, and of the answers
+        self.throttled_until_ns = 0  # monotonic; the further in the past, the larger the allowed burst
 
     @property
     def has_capacity(self) -> bool:
         return len(self.frames) <= self.items_max // 2 and self.waiting_bytes <= self.bytes_max // 2
 
     def charge(self, took_ns: int, *, size: int, senders: int) -> None:
-        """Its frame, of so many bytes with the answer, took so long; so many senders may each take as much."""
+        """Charge for a frame of `size` bytes, the answer included. Each of the `senders` has an equal share."""
         now_ns = time.monotonic_ns()
         cost_ns = took_ns + size * READING_NS
         until_ns = max(self.throttled_until_ns, now_ns - SAVED_NS) + CHARGED_PART * senders * cost_ns
@@ -92,12 +92,12 @@ class Sender:
 
 
 class Inbox:
-    """All queues.  `wake` is called when a frame comes and none was there; `shares` says which clients rest."""
+    """All queues. `wake` is called when frames arrive; `shares` says which clients are throttled."""
 
     def __init__(self, wake: Callable[[], None], shares: FairShare | None = None) -> None:
         self._wake = wake
         self._shares = shares or FairShare()
-        self._replicas: deque[Sender] = deque()  # those with frames, next one first
+        self._replicas: deque[Sender] = deque()  # senders with frames, in serving order
         self._clients: deque[Sender] = deque()
         self.took_out_ns = 0  # when the latest frame was taken out, monotonic
 
@@ -109,7 +109,7 @@ class Inbox:
         return self.throttle_ns == 0
 
     def has_frames(self) -> bool:
-        """Whether any frame waits, even if its sender rests."""
+        """Whether any frame waits, even from a throttled sender."""
         return bool(self._replicas or self._clients)
 
     @property
@@ -123,11 +123,11 @@ class Inbox:
         return max(0, until_ns - time.monotonic_ns())
 
     def charge(self, client: str, took_ns: int) -> None:
-        """Something else than its frames took time for the clients of this name."""
+        """Charge the clients of this name for work other than handling frames."""
         self._shares.charge(client, took_ns, now_ns=time.monotonic_ns(), asked=False)
 
     def put(self, source: Sender, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
-        """Queue frames of one sender; stops reading its connection when that fills the queue."""
+        """Queue a sender's frames; stops reading the connection when the queue is full."""
         if not source.frames:
             (self._clients if source.replica is None else self._replicas).append(source)
         now_ns = time.monotonic_ns()
@@ -153,10 +153,10 @@ class Inbox:
         _resume(source)
 
     def take(self, *, from_replicas: int, from_clients: int, longer_alone: int = 1) -> Iterator[Frame]:
-        """The next round's frames, at most so many: one of each sender in turn, until its turns are over.
+        """The next round's frames, up to the limits: round-robin, until each sender's time budget is used up.
 
-        The time until the caller asks for the next frame, or for no more, counts as the time that the frame took.
-        If only one client has asked for anything lately, it gets `longer_alone` times the frames and the time.  The
+        The time until the caller asks for the next frame, or for no more, counts as the time that the frame took. If
+        only a single client was active lately, that client gets `longer_alone` times the frames and the time.  The
         first frame of another client may wait for one such round.
         """
         of_replicas = self._serve(self._replicas, from_replicas, turns_ns=TURNS_NS)
@@ -169,7 +169,7 @@ class Inbox:
     def _serve(self, ring: deque[Sender], limit: int, *, turns_ns: int) -> Iterator[Frame]:
         if not ring:
             return
-        left_ns: dict[Sender, int] = {}  # of its turns
+        left_ns: dict[Sender, int] = {}  # of each sender's budget
         self.took_out_ns = time.monotonic_ns()
         try:
             while ring and limit:
@@ -198,9 +198,10 @@ class Inbox:
                     self._shares.charge(source.name, turns_ns - unused_ns, now_ns=self.took_out_ns)
 
     def _next(self, ring: deque[Sender], left_ns: dict[Sender, int], now_ns: int) -> Sender | None:
-        """The first that neither rests nor has had its turns.
+        """The first sender that is not throttled and has budget left.
 
-        A source that is served once takes all its turns: a round for each of its frames would cost more than they do.
+        A sender that is served once may use the whole budget, because a round for each frame would cost more than the
+        frames do.
         """
         for source in ring:
             if left_ns[source] > 0 if source in left_ns else self._throttled_until_ns(source) <= now_ns:

@@ -1,6 +1,6 @@
-"""A listening port, with a bounded number of connections that are not open connections yet.
+"""A listening port, with a bounded number of half-open connections.
 
-The TLS handshake may take 5 s, and so may the HELLO after it.
+The TLS handshake may take 5 s, and so may the HELLO that follows.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ _OUT_OF_DESCRIPTORS_PAUSE_S: Final = 0.1
 
 
 class Listener:
-    """Accepts connections and makes a connection of each that completes its handshake."""
+    """Accepts sockets, and makes a `Connection` of each socket that completes the TLS handshake."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class Listener:
         self.refused: Counter[str] = Counter()  # connections, by reason
 
     def bind(self, inherited: socket.socket | None = None) -> Address:
-        """Listen, and return the address.  Raises EnvironmentFailure if it cannot be used.
+        """Listen, and return the address. Raises EnvironmentFailure if the address cannot be used.
 
         `inherited` listens there already: see `detach`.
         """
@@ -54,7 +54,7 @@ class Listener:
         return Address(host, port)
 
     def detach(self) -> socket.socket | None:
-        """A socket that goes on listening when this listener ends; until another one takes it, connections wait."""
+        """A socket that goes on listening after this listener ends; connections wait for the next listener."""
         return None if self._socket is None else self._socket.dup()
 
     async def serve(self) -> None:
@@ -70,10 +70,10 @@ class Listener:
                     await _arrival(listening)
                     try:
                         sock, place = listening.accept()
-                    except BlockingIOError:  # it is gone again
+                    except BlockingIOError:  # the connection is gone again
                         continue
                     except OSError as error:
-                        # Out of descriptors, or the caller hung up before we answered: neither is a reason to stop.
+                        # Out of descriptors, or the remote end hung up before the accept: neither is a reason to stop.
                         self.refused[os.strerror(error.errno or 0)] += 1
                         await asyncio.sleep(_OUT_OF_DESCRIPTORS_PAUSE_S)
                         continue
@@ -91,7 +91,7 @@ class Listener:
             self._socket = None
 
     def _make_capacity(self, host: str) -> bool:
-        """Whether one more of `host` may begin.  When all places are taken, the host with most of them gives one up."""
+        """Whether `host` may begin another handshake. At the limit, evicts a handshake of the host with the most."""
         held = Counter(self._half_open.values())
         if held[host] >= HALF_OPEN_PER_ADDRESS_MAX:
             return False
@@ -144,7 +144,7 @@ class Listener:
 
 
 async def _arrival(listening: socket.socket) -> None:
-    """Wait for a connection.  Cancelled just then, `loop.sock_accept` would lose it without closing it."""
+    """Wait for a connection. Not `loop.sock_accept`, which leaks a connection that arrives during cancellation."""
     loop = asyncio.get_running_loop()
     arrived = asyncio.Event()
     loop.add_reader(listening, arrived.set)

@@ -1,7 +1,7 @@
-"""The connections between replicas: each dials every other and sends on the connection that it dialled.
+"""The connections between replicas: each replica dials every peer and sends only on the dialled connections.
 
-Each connection carries one direction.  So two replicas that dial each other at once need not agree on one connection,
-and a peer that we cannot reach can still reach us.
+Each connection carries one direction.  So two replicas that dial each other at once need not agree on a connection, and
+a replica can still receive from a peer that the replica cannot dial.
 """
 
 import ssl
@@ -38,7 +38,7 @@ def check_replica(connection: Connection, cluster: ClusterConfig, own: int) -> i
 
 
 class _OutboundHandler:
-    """The handler of connections that we dialled: only a HELLO comes back on them."""
+    """The handler of outbound connections, on which the peer sends only a HELLO."""
 
     def __init__(self, network: "PeerNetwork", peer: int) -> None:
         self._network = network
@@ -57,11 +57,11 @@ class _OutboundHandler:
         connection.close("frames on a send-only connection")
 
     def closed(self, connection: Connection, reason: str) -> None:
-        pass  # the dialer waits for the end of its connection
+        pass  # the dialer waits for the end of the connection
 
 
 class PeerNetwork:
-    """All connections to and from the other replicas; the handler of those that others dialled."""
+    """All connections to and from the other replicas; also the handler of inbound connections."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class PeerNetwork:
                 self.dialers[replica.id] = self._dialer(replica.id, replica.peer, client_context, settings)
         self._unflushed = False
         self.unsent: Counter[int] = Counter()  # frames for peers that were not connected
-        self.closed_for_cause = 0  # connections that sent what no peer of this version sends
+        self.closed_for_cause = 0  # connections closed for input that no peer of this version sends
 
     @property
     def sources(self) -> list[Sender]:
@@ -115,7 +115,7 @@ class PeerNetwork:
     # --- sending
 
     def send(self, peer: int, frame: bytes) -> None:
-        """Queue a frame for `peer`.  Without a connection the frame is lost and counted; the protocol repeats it."""
+        """Queue a frame for `peer`. Without a connection the frame is dropped and counted; the protocol retransmits."""
         dialer = self.dialers.get(peer)
         if dialer is None or dialer.connection is None:
             self.unsent[peer] += 1
@@ -133,7 +133,7 @@ class PeerNetwork:
                 dialer.connection.send(frame)
 
     def flush(self) -> None:
-        """Send what is queued."""
+        """Send the queued frames."""
         if self._unflushed:
             self._unflushed = False
             for dialer in self.dialers.values():
@@ -157,7 +157,7 @@ class PeerNetwork:
         return self._inbound[peer].is_receiving_steadily or any(f.type == MessageType.PROPOSAL for f in waiting)
 
     def last_error(self, peer: int) -> str:
-        """Why we cannot send to `peer`; empty if we can."""
+        """Why there is no outbound connection to `peer`; empty while connected."""
         return self.dialers[peer].last_error
 
     def dropped(self, peer: int) -> int:
@@ -172,7 +172,7 @@ class PeerNetwork:
         ):
             connection.close()
 
-    # --- connections that others dialled
+    # --- inbound connections
 
     def admit(self, connection: Connection) -> None:
         self._senders[connection] = self._sources[check_replica(connection, self.cluster, self.own)]

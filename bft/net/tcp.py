@@ -1,4 +1,4 @@
-"""TCP: connecting, keep-alive, and one line for each way in which a connection fails."""
+"""TCP: connecting, keep-alive, and a line of explanation for each connection error."""
 
 import asyncio
 import errno
@@ -81,7 +81,7 @@ def cannot_listen(port: str, address: Address, error: OSError) -> EnvironmentFai
 
 
 def _listener(port: int) -> str:
-    """Number and command line of the process that listens on a port; "" if it is not ours to see.  proc(5)"""
+    """PID and command line of the process that listens on a port; "" if the process is not visible. proc(5)"""
     with suppress(OSError, ValueError):
         sockets = {
             f"socket:[{columns[9]}]"
@@ -90,7 +90,7 @@ def _listener(port: int) -> str:
             if columns[3] == _LISTENS and int(columns[1].rpartition(":")[2], 16) == port
         }
         for descriptor in Path("/proc").glob("[0-9]*/fd/*"):
-            with suppress(OSError):  # it ended, or belongs to another user
+            with suppress(OSError):  # the process ended, or belongs to another user
                 if str(descriptor.readlink()) in sockets:
                     process = descriptor.parents[1]
                     words = process.joinpath("cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")

@@ -1,4 +1,4 @@
-"""Warnings that repeat: logged once, and again when the trouble changes or lasts."""
+"""Warnings that repeat: logged once, and again when the problem changes or lasts."""
 
 import time
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ class _LastWarning:
 
     text: str
     at: float
-    since: float  # when its changes were last counted from 0
+    since: float  # when `changes` was last reset
     changes: int = 0
 
 
@@ -29,7 +29,7 @@ class WarningLog:
         self._last: dict[str, _LastWarning] = {}
 
     def warn(self, subject: str, event: str, **details: object) -> None:
-        """Log a warning about `subject`, unless it is a repetition or there were many about it lately."""
+        """Log a warning about `subject`, unless the warning is a repetition or the subject had many warnings lately."""
         text = f"{event} {details}"
         now = time.monotonic()
         last = self._last.get(subject)
@@ -46,5 +46,5 @@ class WarningLog:
         self._log.warning(event, **details)
 
     def resolve(self, subject: str) -> None:
-        """The trouble is over: the next one is news."""
+        """The problem is over: log the next warning about `subject` at once."""
         self._last.pop(subject, None)

@@ -24,11 +24,11 @@ from bft.service import Poll
 _PERMISSION_DENIED: Final = encode_frame(Refusal(0, 0, Rejection.NO_RIGHT))
 _EARLY_BYTES_MAX: Final = 256 << 10  # of one connection's questions that wait
 _EARLY_OVERHEAD_BYTES: Final = 256  # of each
-_EARLY_NS: Final = 2_000_000  # of a round, to answer them: meanwhile the replicas' messages wait
+_EARLY_NS: Final = 2_000_000  # a round's budget for early queries, because the replicas' messages wait meanwhile
 
 
 class Answers:
-    """Reads the present state.  `wake` brings a round, and with it a call of `serve`."""
+    """Reads the current state. `wake` schedules a round, and the round calls `serve`."""
 
     def __init__(
         self,
@@ -47,15 +47,13 @@ class Answers:
         self._clients = clients
         self._status = status
         self._shares = shares
-        # Questions to answer when a batch is executed; connections in order of their turns, and how much memory each
-        # takes.
+        # Queries that wait for a batch to be executed, by connection in round-robin order, and each connection's memory
+        # use.
         self._early: OrderedDict[Connection, deque[tuple[Seq, Query]]] = OrderedDict()
         self._early_bytes: Counter[Connection] = Counter()
-        self._questions: dict[
-            Connection, FetchState
-        ] = {}  # of administrators who make a backup: the latest of each connection
+        self._questions: dict[Connection, FetchState] = {}  # of backups: the latest question of each connection
         self.watches: Final = Watches(clients, self._poll, wake, shares)
-        self.took_ns = 0  # the questions of this round; the node sets it back
+        self.took_ns = 0  # for the queries of this round; the node resets the sum
 
     def __bool__(self) -> bool:
         """Whether `serve` has something to do."""
@@ -64,18 +62,18 @@ class Answers:
         return bool(self._questions) or (self._core.readable and self.watches.is_behind(self._core.last_executed))
 
     def has_questions(self) -> bool:
-        """Whether any query, watch or backup waits, even if it cannot be answered yet."""
+        """Whether any query, watch or backup waits, answerable or not."""
         return bool(self._early or self._questions or self.watches.waiting)
 
     def ask(self, question: StateQuestion) -> None:
-        """Keep a question for a backup until `serve` answers it."""
+        """Keep a backup's question for `serve` to answer."""
         self._questions[question.connection] = question.message
 
     def answer(self, question: ClientQuery, round_: Round) -> None:
-        """Answer from the present state, if there is an answer yet.  It leaves after the records of that state."""
+        """Answer from the current state, if possible yet. The answer is sent after that state's records are on disk."""
         began_ns = time.monotonic_ns()
         connection, query = question
-        if isinstance(query, Inspect):  # at once: the disk that the round waits for may be what is wrong
+        if isinstance(query, Inspect):  # at once, because the disk that the round waits for may be the problem
             self._clients.send_on(connection, encode_frame(Inspection(query.nonce, self._status())))
             self._clients.flush()
         elif isinstance(query, Prove):
@@ -89,7 +87,7 @@ class Answers:
             else:
                 self.watches.hold(connection, query)
         elif not self._core.readable:
-            pass  # the client asks others
+            pass  # the client asks other replicas
         else:
             self._take_query(connection, query, round_)
         self.took_ns += time.monotonic_ns() - began_ns
@@ -102,9 +100,7 @@ class Answers:
         until = self._core.last_executed if self._cluster.parameters.fast_reads else self._core.last_prepared
         if until <= self._core.last_executed:
             self._answer_query(connection, query, round_)
-        elif (
-            self._early_bytes[connection] + _size(query) <= _EARLY_BYTES_MAX
-        ):  # otherwise the client has its read ordered
+        elif self._early_bytes[connection] + _size(query) <= _EARLY_BYTES_MAX:  # otherwise the client orders the read
             self._early.setdefault(connection, deque()).append((until, query))
             self._early_bytes[connection] += _size(query)
 
@@ -120,9 +116,9 @@ class Answers:
         return min(due, default=None)
 
     def answer_early(self, round_: Round) -> None:
-        """Answer queries that waited for what is executed now: one of each connection in turn, for a bounded time.
+        """Answer the queries whose batch is now executed: round-robin over the connections, for a bounded time.
 
-        A client may have a thousand of them, which together would hold up the replica for seconds.
+        A client may have a thousand such queries, which together would hold up the replica for seconds.
         """
         if not self._early:
             return
@@ -159,14 +155,15 @@ class Answers:
         )
 
     def serve(self, now: Instant) -> None:
-        """Tell watches the news, and answer one question for a backup: more at once would delay everybody."""
+        """Serve the watches, and answer a single question of a backup: more at once would delay all clients."""
         if self._core.readable:
             self.watches.serve(self._core.last_executed)
         self._clients.flush()
         if self._questions:
             connection, question = next(iter(self._questions.items()))
             del self._questions[connection]
-            # Checked only now, because the replica may have executed a change of rights while the question waited.
+            # Checked only now, because the replica may have executed a change of access rights while the question
+            # waited.
             is_permitted = self._state.shows_everything(_name(connection))
             self._clients.send_on(
                 connection, encode_frame(self._core.read_state(question, now)) if is_permitted else _PERMISSION_DENIED

@@ -1,4 +1,4 @@
-"""The counters that a replica shows in its status."""
+"""The counters in a replica's status."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -13,7 +13,7 @@ class Counters:
     executed_batches: int = 0
     executed_requests: int = 0
     executed_operations: int = 0
-    view_changes: int = 0  # views left
-    divergences: int = 0  # of our state from the certified one, each repaired
+    view_changes: int = 0  # started
+    divergences: int = 0  # of the local state from the certified state, each repaired
     queries: int = 0
     rejections: Counter[str] = field(default_factory=Counter)  # by reason, an enumeration

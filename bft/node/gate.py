@@ -1,7 +1,7 @@
-"""Frames become events: decoded, and their signatures verified.
+"""Turns frames into events: decodes the frames and verifies the signatures.
 
-This happens when it is the sender's turn and not when the frame arrives, so that a flood uses up only the turns of its
-own sender.
+The gate opens a frame in the sender's turn and not on arrival, so that a flood uses up only the flooding sender's
+turns.
 """
 
 from collections import Counter
@@ -32,7 +32,7 @@ from bft.protocol.messages import (
 from bft_crypto.certificates import Role
 
 _VOTES: Final = frozenset({MessageType.PREPARE, MessageType.COMMIT})
-_ANSWERS: Final[dict[int, type]] = {  # large, and useful only as an answer to our question
+_ANSWERS: Final[dict[int, type]] = {  # large, and useful only if this replica asked
     MessageType.BATCHES: Batches,
     MessageType.BODIES: Bodies,
     MessageType.STATE_CHUNK: StateChunk,
@@ -60,9 +60,9 @@ Opened: TypeAlias = Event | ClientQuery | StateQuestion | None
 
 
 class Gate:
-    """Authenticates frames.  A frame that is refused is counted, and its connection closed.
+    """Authenticates frames. A refused frame is counted, and the connection is closed.
 
-    Open a frame only after the core consumed the one before, because that decides whether a vote is redundant.
+    Open a frame only after the core consumed the previous frame, which decides whether a vote is redundant.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class Gate:
         self._clients = clients
         self._is_redundant = is_redundant
         self._expects = expects
-        # Those that somebody still holds, by client and hash of the frame.
+        # Large requests that are still referenced, by client and hash of the frame.
         self._large: WeakValueDictionary[tuple[ClientKey, int], Authenticated[Request]] = WeakValueDictionary()
         self.invalid: Counter[str] = Counter()  # frames that were refused, by type
         self.received: Counter[str] = Counter()  # frames that came, by type
@@ -136,10 +136,10 @@ class Gate:
         raise InvalidMessage("a client sends requests, queries and watches")
 
     def _open_request(self, client: ClientKey, body: bytes) -> Authenticated[Request]:
-        """A client may repeat a request until it has an answer; while a large one waits, its copies are not read."""
+        """A client may retransmit a request until answered; while a large request waits, copies are not decoded."""
         if len(body) < _LARGE_BYTES:
             return self._authenticator.open_request(client, body)
-        # The hash is salted anew in each process.  Two frames with one hash would harm only the client that made them.
+        # The hash is salted anew in each process.  A collision would harm only the client that made both frames.
         key = client, hash(body)
         request = self._large.get(key)
         if request is None:
@@ -148,6 +148,6 @@ class Gate:
 
 
 def answer_key(request: Authenticated[Request]) -> int:
-    """The number by which an answer finds its connection: the session, or a registration's nonce."""
+    """The number that routes an answer to a connection: the session, or a registration's nonce."""
     message = request.message
     return message.number if message.kind is RequestKind.REGISTER else message.session

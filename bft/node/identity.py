@@ -1,4 +1,4 @@
-"""A replica's own key and certificates, checked against the cluster before it opens a port."""
+"""A replica's own key and certificates, checked against the cluster before any port is opened."""
 
 import ssl
 import time
@@ -83,16 +83,16 @@ def load_identity(config: ReplicaConfig, *, is_pinned: bool = True) -> OwnIdenti
 
 
 class CertificateAdmission:
-    """The core's `Admission`: the cluster's CA decides, at the agreed time, who is a client."""
+    """The executor's `Admission`: the cluster's CA decides, at the agreed time, which keys belong to clients."""
 
     def __init__(self, domain: Domain, ca_der: bytes, cluster: ClusterConfig | None = None) -> None:
-        """Without `cluster` no change of its replicas is accepted."""
+        """Without `cluster` no reconfiguration is accepted."""
         self._domain = domain
         self._ca_der = ca_der
         self._cluster = cluster
 
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
-        """The client that holds this key; None if the certificate does not admit it."""
+        """The client that holds the key; None if the certificate does not admit the client."""
         try:
             found = verify_certificate(certificate, self._ca_der, cluster=self._domain.cluster, at_time_ns=time_ns)
         except InvalidCertificate:
@@ -103,7 +103,7 @@ class CertificateAdmission:
         return CertifiedClient(subject.name, found.serial, subject.role is Role.ADMIN)
 
     def revoked(self, encoded: bytes) -> RevokedCertificates | None:
-        """The certificates that this list revokes; None if our CA did not sign the list."""
+        """The certificates that the list revokes; None if the cluster's CA did not sign the list."""
         try:
             found = verify_revocations(encoded, self._ca_der)
         except InvalidCertificate:
@@ -111,7 +111,7 @@ class CertificateAdmission:
         return RevokedCertificates(found.number, found.serials)
 
     def changes_replica(self, command: bytes, *, time_ns: int) -> bool:
-        """Whether our CA orders at this time a change to this epoch's replicas that they can make while they work."""
+        """Whether `command` is a reconfiguration of this epoch, signed by the CA and valid at `time_ns`."""
         if self._cluster is None:
             return False
         try:
@@ -121,7 +121,7 @@ class CertificateAdmission:
         return True
 
     def appointed(self, command: bytes, *, time_ns: int) -> bytes | None:
-        """The administrators who decide from now on as our CA orders at this time; None if it did not order it."""
+        """The administrators that the CA appoints by `command`; None if the command is not valid at `time_ns`."""
         signed, administrators = command[:COMMAND_SIZE], command[COMMAND_SIZE:]
         if not self._is_given(signed, CaCommand.APPOINT, time_ns) or named_in(signed) != sha256(administrators):
             return None

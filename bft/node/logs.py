@@ -6,7 +6,7 @@ import logging
 import sys
 from typing import Any
 
-# structlog loads rich, where it is installed, for tracebacks that we do not want: 4 MiB in each replica.
+# structlog loads rich, if installed, for unwanted tracebacks: 4 MiB in each replica.
 if "rich" not in sys.modules:
     sys.modules["rich"] = None  # type: ignore[assignment]  # `import rich` fails until this is deleted
     import structlog
@@ -16,7 +16,7 @@ import structlog
 
 
 class _LossyFile(io.FileIO):
-    """Loses what it cannot write, instead of raising."""
+    """Drops data that cannot be written, instead of raising."""
 
     def write(self, data: Any, /) -> int:
         with contextlib.suppress(OSError):
@@ -29,7 +29,7 @@ def protect_standard_error() -> None:
     try:
         file = _LossyFile(sys.stderr.fileno(), "w", closefd=False)
     except io.UnsupportedOperation:
-        return  # it is not a file but a buffer in memory
+        return  # standard error is not a file but a buffer in memory
     sys.stderr = io.TextIOWrapper(file, errors="backslashreplace", line_buffering=True)
 
 
@@ -42,7 +42,7 @@ def configure(level: str) -> None:
         structlog.processors.TimeStamper(fmt="iso", utc=True),
     ]
     if stream.isatty():
-        # Those of rich would show local variables, and with them keys.
+        # The tracebacks of rich would show local variables, including keys.
         plain = structlog.dev.ConsoleRenderer(exception_formatter=structlog.dev.plain_traceback)
         final: list[structlog.typing.Processor] = [plain]
     else:

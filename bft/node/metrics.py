@@ -1,4 +1,4 @@
-"""The status as Prometheus metrics.  They are computed when Prometheus asks, so the hot path pays nothing."""
+"""The status as Prometheus metrics, computed at each scrape so that the hot path pays nothing."""
 
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -37,7 +37,7 @@ _NO_REJECTIONS: Final = dict.fromkeys(map(str, Rejection), 0)
 
 
 def exposition(status: dict[str, Any]) -> bytes:
-    """The metrics of a `status()`, as Prometheus reads them."""
+    """The metrics of a `status()`, in the text format of Prometheus."""
     registry = CollectorRegistry()
     registry.register(StatusCollector(lambda: status))
     return generate_latest(registry)

@@ -1,6 +1,7 @@
-"""HTTP for people and monitoring: /healthz, /status and /metrics.
+"""HTTP for operators and monitoring: /healthz, /status and /metrics.
 
-It is plain HTTP without login, so it should listen on 127.0.0.1.  It changes nothing, and shows none of the data.
+The port serves plain HTTP without login, and so should listen on 127.0.0.1.  No request changes anything or shows
+stored data.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ StatusSource: TypeAlias = Callable[[], dict[str, Any]]
 
 
 class MonitoringServer:
-    """Serves what `status` returns."""
+    """Serves the document that `status` returns."""
 
     def __init__(self, address: Address, status: StatusSource) -> None:
         self._address = address

@@ -1,4 +1,4 @@
-"""One replica: rounds that feed the core, with connections, log and snapshots around it."""
+"""A replica's node: the rounds that feed the core, and the connections, WAL and snapshots around the core."""
 
 import asyncio
 import json
@@ -76,19 +76,19 @@ from bft.storage.wal_format import Identity
 
 @dataclass(frozen=True, slots=True)
 class EpochHandoff:
-    """What a node leaves to the one of the next epoch in the same process, so that clients hardly wait.
+    """The resources that a node passes to the next epoch's node in the same process, so that clients hardly wait.
 
-    To open the data again would take time that grows with the state.
+    Opening the data again would take time that grows with the state.
     """
 
-    state: ReplicatedState  # with which the next epoch begins; it is on disk
+    state: ReplicatedState  # the next epoch's initial state, already on disk
     data: DataDirectory
-    peer_port: socket.socket | None  # both go on listening, so that nobody is refused between the two nodes
+    peer_port: socket.socket | None  # both go on listening, so that no connection is refused between the two nodes
     client_port: socket.socket | None
-    is_first: bool  # no epoch after the one that ended had begun when this process asked what it had said before
+    is_first: bool  # no later epoch had begun when this process asked the peers for the replica's earlier votes
 
     async def close(self) -> None:
-        """Nobody takes it."""
+        """Release the resources, because no next node follows."""
         for port in (self.peer_port, self.client_port):
             if port is not None:
                 port.close()
@@ -96,13 +96,13 @@ class EpochHandoff:
 
 
 class NextEpoch(Exception):
-    """The replica's epoch is over: a node with the present one of `epochs` takes the place of this one."""
+    """The replica's epoch is over: a node for `epochs.current` replaces the running node."""
 
     def __init__(self, epochs: Epochs, handoff: EpochHandoff | None, *, amnesiac: bool) -> None:
         super().__init__(f"epoch {epochs.current.epoch} has begun")
         self.epochs: Final = epochs
         self.handoff: Final = handoff  # None: the replica was behind, or lost its disk
-        self.amnesiac: Final = amnesiac  # it may have forgotten what it said in the next epoch, too
+        self.amnesiac: Final = amnesiac  # the replica may have lost votes of the next epoch, too
 
 
 ReplicaFactory: TypeAlias = Callable[..., Replica]  # called as Replica is
@@ -112,25 +112,23 @@ _FROM_REPLICAS: Final = 128  # frames of a round, at most
 _FROM_CLIENTS: Final = 64
 _LONGER_ALONE: Final = 4  # so that the frames of one busy client fill a batch
 _ANSWERING_NS: Final = 2_000_000  # of a round, for queries, because the replicas' messages wait meanwhile
-_SMALL_BYTES: Final = 4096  # of a request that is taken also when the disk is short of room
+_SMALL_BYTES: Final = 4096  # a request up to this size is accepted even when disk space is low
 _REPEATED_BYTES: Final = 1 << 18  # of a round, for results that clients ask for again, which take 3 ms a megabyte
 _OPERATION_BYTES: Final = 1000  # to execute an operation takes as long as to store so many bytes
 _REGISTRATION_OPERATIONS: Final = 20  # and a registration as long as so many operations
 _PROGRESS: Final = (fx.Executed, fx.CatchingUp)  # a frame that has such effects was useful
-# When all replicas are stopped together, the connections to the others close within this time, and nobody needs another
-# view.
+# When all replicas are stopped together, the peer connections close within this time, and no view change is needed.
 _JOINT_STOP_S: Final = 0.2
-_LEADERSHIP_TRANSFER_MAX_S: Final = (
-    8.0  # two seconds more than the core takes to resign; supervisors kill after 10 s or later
-)
+# Two seconds more than the core's leadership transfer takes; supervisors kill after 10 s or later.
+_LEADERSHIP_TRANSFER_MAX_S: Final = 8.0
 _LEADERSHIP_TRANSFER_POLL_S: Final = 0.01
 _log = structlog.get_logger()
 
 
 class Node:
-    """A running replica.  `run` serves until cancelled or until the replica must stop; `close` writes what waits.
+    """A running replica. `run` serves until cancelled or until the replica must stop; `close` flushes the WAL.
 
-    Tests and benchmarks make faulty replicas with subclasses of core and state, through an entry point of their own.
+    Tests and benchmarks make faulty replicas with subclasses of core and state, through a separate entry point.
     """
 
     def __init__(
@@ -164,14 +162,14 @@ class Node:
             executor=self._executor,
             state=self._state,
         )
-        # `recovered` is not kept: it may hold hundreds of megabytes of batches, which the core frees as it goes on.
+        # `recovered` is not kept, because the core could not free its batches then: up to hundreds of megabytes.
         self._data, recovered = _open_data(config, handoff, limits)
         if handoff is None:  # only now: beside data of another format, the versions in cluster.toml mean something else
             self._state.begin_by(cluster.versions)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
         self._schedule = Schedule(self._run_round)
-        self._round = Round()  # the one under way, or the next one
-        self._local: list[Event] = []  # from the shell itself
+        self._round = Round()  # the current round, or the next round
+        self._local: list[Event] = []  # events that the node generates
         self._has_disk_space = False  # on the disk, as this round has seen
         self._repeated_bytes = 0  # in this round, of results that clients asked for again
         self._inbox = Inbox(self._schedule.wake, self._core.shares)
@@ -257,7 +255,7 @@ class Node:
             recover(config, self._data, recovered, core=self._core, state=self._state, snapshots=self._snapshots)
         self._saved_seq = self._snapshots.saved_seq
         self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
-        self._is_handed_off = False  # `run` has said so, and the next node takes the handoff
+        self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
         if self._state.initial_store_bytes_max != cluster.store_bytes_max:
             _log.warning(
                 "store_bytes_max in cluster.toml has no effect: `bft rights set-store-limit` changes the limit",
@@ -265,10 +263,10 @@ class Node:
                 agreed=self._state.store_bytes_max,
             )
 
-    # --- what observers may read
+    # --- read-only views
 
     def status(self) -> dict[str, Any]:
-        """The replica's condition, as administrators see it."""
+        """The replica's status document, for administrators."""
         return self._status.document()
 
     @property
@@ -303,10 +301,10 @@ class Node:
 
     @property
     def saved_seq(self) -> Seq:
-        """The checkpoint whose state is on disk; 0: none is."""
+        """The sequence number of the snapshot on disk; 0: there is no snapshot."""
         return self._snapshots.saved_seq
 
-    # --- life
+    # --- lifecycle
 
     def bind(self) -> tuple[Address, Address]:
         """Listen for peers and for clients; returns both addresses.  Raises EnvironmentFailure."""
@@ -317,7 +315,7 @@ class Node:
     async def run(self) -> None:
         """Serve until cancelled.
 
-        Raises StorageFailure or DataDirectoryError when the replica must stop, and NextEpoch when it is to go on.
+        Raises StorageFailure or DataDirectoryError when the replica must stop, and NextEpoch when a new epoch begins.
         """
         now = self._now()
         self._gather(self._core.step(self._start(), now), now.monotonic_ns)
@@ -335,7 +333,7 @@ class Node:
             raise following
 
     async def transfer_leadership(self) -> None:
-        """Before a planned stop: return once another replica leads, or when the others are no quorum by themselves."""
+        """Before a planned stop: return once another replica leads, or when the peers alone are no quorum."""
         if self._should_transfer_leadership():
             await asyncio.sleep(_JOINT_STOP_S)
         if not self._should_transfer_leadership():
@@ -349,12 +347,12 @@ class Node:
         await asyncio.sleep(_LEADERSHIP_TRANSFER_POLL_S)  # the requests that waited here go to the new primary
 
     def _should_transfer_leadership(self) -> bool:
-        """Whether this replica leads others that are a quorum without it."""
+        """Whether this replica leads, and the connected peers alone are a quorum."""
         others = sum(map(self._peers.is_connected, self._peers.dialers))
         return self._core.is_missed and others >= self._core.quorums.quorum
 
     async def close(self) -> None:
-        """Write what waits, close all connections, release the data directory."""
+        """Write the pending records, close all connections, release the data directory."""
         if self._outgoing.failure is None:
             await self._outgoing.drain()
         self._peers.close()
@@ -365,7 +363,7 @@ class Node:
         handoff = self._over.result().handoff if self._over.done() and not self._over.cancelled() else None
         if handoff is None:
             await self._data.close()
-        elif not self._is_handed_off:  # it was told to stop at the same moment
+        elif not self._is_handed_off:  # the node was told to stop at the same moment
             await handoff.close()
 
     # --- one round
@@ -375,11 +373,11 @@ class Node:
         return Instant(time.monotonic_ns(), time.time_ns())
 
     def _run_round(self) -> int | None:
-        """Frames, the shell's own events, and the timers; returns when the next round is due, as `Schedule` has it."""
+        """Handle frames, local events and timers; returns when the next round is due, as `Schedule` expects."""
         if self._outgoing.failure is not None:
             raise self._outgoing.failure
         if self._outgoing.is_full:
-            return None  # it wakes us
+            return None  # `Outgoing` wakes the schedule
         now = self._now()
         self._repeated_bytes = self._answers.took_ns = 0
         self._has_disk_space = False
@@ -393,7 +391,7 @@ class Node:
         return self._end_round(now)
 
     def _end_round(self, now: Instant) -> int | None:
-        """Send what the round that began then has to say; returns as `_run_round`."""
+        """Send the messages of the round that began at `now`; returns as `_run_round`."""
         self._settle(now)
         if self._answers.has_questions():
             self._close_revoked()
@@ -410,7 +408,7 @@ class Node:
         return self._next_due_ns()
 
     def _next_due_ns(self) -> int | None:
-        """0 if there is more to do; otherwise when a sender has rested or the core has a deadline."""
+        """0 if there is more to do; otherwise when a sender's throttle ends or the core has a deadline."""
         throttle_ns = self._inbox.throttle_ns
         if throttle_ns == 0 or self._local or self._answers:
             return 0
@@ -419,9 +417,9 @@ class Node:
         return min([due_ns for due_ns in due if due_ns is not None], default=None)
 
     def _consume(self, frame: Frame, opened: Opened, now: Instant) -> None:
-        """Handle one frame, and note whether it brought the protocol on.
+        """Handle a frame, and note whether the frame advanced the protocol.
 
-        Its effects are encoded at once, so that the time for an answer counts as the time of the question.
+        The effects are encoded at once, so that the time for an answer counts as the time of the question.
         """
         self.counters.frames += 1
         source, sent = frame.source, self._round.to_peers
@@ -447,7 +445,7 @@ class Node:
             self._answers.ask(opened)
 
     def _settle(self, now: Instant) -> None:
-        """Tell the core what the shell has to tell, and that the round is over."""
+        """Pass the local events to the core, and tell the core that the round is over."""
         began_ns = time.monotonic_ns()
         core = self._core
         effects: list[Effect] = []
@@ -467,10 +465,10 @@ class Node:
         self._clients.close_revoked(governance.revocations.serials, governance.administrators)
 
     def _refuse_if_disk_is_low(self, request: Request, size: int) -> list[Effect]:
-        """Refuse a large request while the disk is short of room.  Small ones go on: among them are deletes."""
+        """Refuse a large request while disk space is low. Small requests pass, because deletes are small."""
         if size <= _SMALL_BYTES or self._has_disk_space:
             return []
-        self._has_disk_space = not self._data.is_short_of_space  # once is enough: a round writes only when it ends
+        self._has_disk_space = not self._data.is_short_of_space  # once is enough: a round writes only at the end
         if self._has_disk_space or self._core.has_executed(request):
             return []
         return [
@@ -479,7 +477,7 @@ class Node:
         ]
 
     def _charge_clients(self, batches: list[Batch], answers: list[fx.SendReply], began_ns: int) -> None:
-        """Charge the time since then to the clients whose requests were executed, by size of request and result."""
+        """Charge the time since `began_ns` to the clients of the executed requests, by size of request and result."""
         sizes = _sizes_by_client(batches, answers)
         if total := sum(sizes.values()):
             now_ns, core = time.monotonic_ns(), self._core
@@ -489,18 +487,18 @@ class Node:
     # --- effects
 
     def _submit(self) -> None:
-        """End the round: its messages leave when its records are on disk."""
+        """End the round: the messages are sent once the round's records are on disk."""
         round_, self._round = self._round, Round()
         has_time = round_.entries and not self._inbox.has_frames()
         self._outgoing.submit(round_, spare_ns=self._spare_time.expected_ns() if has_time else 0)
         self._close_revoked()
-        if round_.truncated is not None:  # after the certificate that allows it went to the log
+        if round_.truncated is not None:  # after the certificate that allows the truncation went to the WAL
             self._data.truncate(round_.truncated)
             connections = (self._peers.traffic, self._clients.traffic)
             self._free_memory.release(sum([connection.sent + connection.received for connection in connections]))
 
     def _gather(self, effects: list[Effect], began_ns: int) -> None:
-        """Add the records and messages of these effects to the round; work on them began at that time."""
+        """Add the effects' records and messages to the round; work on the effects began at `began_ns`."""
         outgoing, round_ = self._outgoing, self._round
         batches: list[Batch] = []
         answers: list[fx.SendReply] = []
@@ -520,7 +518,7 @@ class Node:
                     round_.executed.append(seq)
                     self._observations.note(effect, in_view=self._core.view)
                 case fx.SaveSnapshot(seq):
-                    # None if a later checkpoint of this round is stable already: then that one is saved.
+                    # None if a later checkpoint of this round is stable already: then the later checkpoint is saved.
                     if (state := self._state.trie_at(seq)) is not None:
                         self._snapshots.want(seq, state)
                 case fx.TruncateWal(seq):
@@ -556,7 +554,7 @@ class Node:
     # --- the next epoch
 
     def _advance_epoch(self) -> None:
-        """Go on in the next epoch once the last checkpoint of this one is certified and on disk."""
+        """Advance to the next epoch once the current epoch's last checkpoint is certified and on disk."""
         self._snapshots.hurry()
         stable = self._core.stable
         state = self._state.trie_at(stable.seq)
@@ -574,18 +572,18 @@ class Node:
         return EpochHandoff(self._state, self._data, peer_port, client_port, is_first)
 
     def _is_first_here(self) -> bool:
-        """Whether no earlier process of this replica can have said anything in this epoch."""
+        """Whether no earlier process of this replica can have signed anything in this epoch."""
         return self._handoff is not None and self._handoff.is_first
 
     def _follow(self, proofs: bytes) -> None:
-        """A peer is in a later epoch, to which these proofs lead.  Raises InvalidMessage if they do not."""
+        """Follow a peer's proofs to a later epoch. Raises InvalidMessage if the proofs are invalid."""
         try:
             epochs = self._epochs.follow(proofs)
         except VerificationFailed as error:
             raise InvalidMessage(str(error)) from error
         if self._core.is_over and not (self._core.is_amnesiac or self._core.repairing):
-            # The next epoch may need our copy of the state, so it goes to disk first (`_advance_epoch`).  The others
-            # have left, and no longer tell that the checkpoint is stable.
+            # The next epoch may need this replica's copy of the state, so the state goes to disk first
+            # (`_advance_epoch`).  The peers have left the epoch, and no longer announce that the checkpoint is stable.
             certificate = certificate_in(epochs.proofs[len(self._epochs.proofs)], self.config.cluster)
             others = [vote.message.replica for vote in certificate.checkpoints if vote.message.replica != self._core.id]
             self._local.append(Received(others[0], StableCheckpoint(certificate)))
@@ -596,10 +594,10 @@ class Node:
     # --- start
 
     def _start(self) -> Start:
-        """Every process asks the peers what this replica said before: its files may be old ones that were put back.
+        """Every process asks the peers for this replica's earlier votes, because the files may be an old copy.
 
-        Files of an earlier epoch hide what was said in later ones, so even a replica that goes on has to be sure that
-        there was none.
+        Files of an earlier epoch hide the votes of later epochs, so even a replica that advances to the next epoch has
+        to be sure that no later epoch had begun.
         """
         if self._is_first_here():
             return Start()
@@ -631,13 +629,13 @@ def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedSt
     state = make_state(service)
     state.on_bug = ServiceBugs()
     state.initial_store_bytes_max = cluster.store_bytes_max
-    if cluster.administrators.threshold:  # until a state is adopted, which has its own
+    if cluster.administrators.threshold:  # an adopted state brings its own administrators
         state.records.put(SystemRecord.ADMINISTRATORS, cluster.administrators.record)
     return state
 
 
 def _sizes_by_client(batches: list[Batch], answers: list[fx.SendReply]) -> dict[ClientKey, int]:
-    """The part of each client in these batches and answers, in relation to the others."""
+    """Each client's relative weight in the batches and answers."""
     if len(batches) == len(answers) == len(batches[0].requests) == 1:
         return {batches[0].requests[0].message.client: 1}
     requests = [request for batch in batches for request in batch.requests]
@@ -654,7 +652,7 @@ def _sizes_by_client(batches: list[Batch], answers: list[fx.SendReply]) -> dict[
 def _size_of(request: Authenticated[Request]) -> int:
     """The cost of executing a request, in bytes that cost as much to store."""
     message = request.message
-    is_expensive = message.kind is RequestKind.REGISTER  # it brings a certificate to verify
+    is_expensive = message.kind is RequestKind.REGISTER  # a registration brings a certificate to verify
     return len(request.payload) + _OPERATION_BYTES * (
         _REGISTRATION_OPERATIONS if is_expensive else len(message.operations)
     )

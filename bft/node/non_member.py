@@ -1,7 +1,7 @@
-"""A replica that is not one of its cluster's present ones: it will join, or it was replaced or removed.
+"""A replica that is not a member of the current epoch: the replica will join, or was replaced or removed.
 
-It votes nowhere.  It dials the present replicas until they show it an epoch of which it is a part.  If it was a part of
-an earlier one, it shows others the way to the present replicas for a while, because clients may know it alone.
+A non-member never votes, and dials the members until epoch-change proofs show an epoch that includes the replica.  A
+former member serves epoch-change proofs for a while, because some clients may know no other replica.
 """
 
 import asyncio
@@ -26,18 +26,18 @@ from bft.node.monitoring_port import MonitoringServer
 from bft.proofs.epochs import Epochs
 
 REMOVED_GRACE_S: Final = 600.0
-WAITING_TO_JOIN: Final = "waiting to be added to the cluster"  # in its status; `bft cluster reconfigure` looks for it
+WAITING_TO_JOIN: Final = "waiting to be added to the cluster"  # the `recovery_state` in the status of a joining replica
 _log = structlog.get_logger()
 
 
 def is_member(epochs: Epochs, replica: int, key: bytes) -> bool:
-    """Whether the replica with this key is one of the present ones."""
+    """Whether the replica with this key is a member of the current epoch."""
     replicas = epochs.current.replicas
     return replica < len(replicas) and replicas[replica].public_key == key
 
 
 class _RefusingHandler:
-    """The handler of connections that others dial: nobody is let in, but all are shown the way."""
+    """The handler of inbound connections: admits no connection, so that only epoch-change proofs are sent."""
 
     def admit(self, connection: Connection) -> None:
         raise ConnectionRefused("this replica is not a member of the current epoch")
@@ -53,7 +53,7 @@ class _RefusingHandler:
 
 
 class _ProofHandler(_RefusingHandler):
-    """The handler of connections to a present replica, which has nothing to say in this epoch."""
+    """The handler of connections to a member, from which only epoch-change proofs are expected."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key

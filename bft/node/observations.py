@@ -1,4 +1,4 @@
-"""Counts and logs what the core reports, for people."""
+"""Counts and logs the core's reports, for operators."""
 
 import hashlib
 import time
@@ -67,7 +67,7 @@ class Observations:
 
 
 def _described(difference: fx.Difference) -> dict[str, str]:
-    """A difference for the log: the key as the trie has it, and the hashes of both values."""
+    """A difference for the log: the key in the trie, and the hashes of both values."""
     return {
         "key": repr(difference.key),
         "path": hashlib.sha256(difference.key).hexdigest()[:16],

@@ -1,7 +1,6 @@
-"""Persist before you speak: a round's messages leave after its records, and all records before them, are on disk.
+"""Persist before sending: a round's messages leave after the round's records, and all earlier records, are on disk.
 
-The disk writes one round while the core processes the next ones.  Messages keep the order in which the core decided
-them.
+The disk writes a round while the core processes the next rounds.  Messages keep the order of the core's effects.
 """
 
 import asyncio
@@ -22,12 +21,12 @@ from bft.protocol.messages import Outcome, PeerMessage, Refusal, ReplicaId, Repl
 from bft.storage.records import RecordType, WalEntry
 from bft.storage.wal import Wal
 
-ROUNDS_MAX: Final = 4  # more rounds than these do not wait for the disk: the core waits too
-WAITING_BYTES_MAX: Final = 32 << 20  # of frames in these rounds
+ROUNDS_MAX: Final = 4  # if more rounds wait for the disk, the core waits too
+WAITING_BYTES_MAX: Final = 32 << 20  # of frames in the waiting rounds
 LATE_MAX: Final = 256
-_LARGE_BYTES: Final = 4096  # larger results travel alone, so that a frame of many replies keeps its bound
-# No message waits for these records.  A batch that committed cannot be lost without them: a quorum sent COMMITs, and
-# so has its prepared certificates on disk.  A replica that lacks the record after a crash fetches the batch.
+_LARGE_BYTES: Final = 4096  # larger results travel alone, so that a frame of many replies stays bounded
+# No message waits for these records.  A committed batch is safe without the record: a quorum sent COMMITs, and so has
+# prepared certificates on disk.  A replica that lacks the record after a crash fetches the batch.
 _LATE: Final = frozenset({RecordType.COMMITTED})
 
 
@@ -35,21 +34,21 @@ class Round(Struct):
     """The records and messages of one round, encoded already, so that encoding overlaps the disk's work."""
 
     entries: list[WalEntry] = field(default_factory=list)
-    to_peers: list[tuple[ReplicaId | None, bytes]] = field(default_factory=list)  # None: to all others
+    to_peers: list[tuple[ReplicaId | None, bytes]] = field(default_factory=list)  # None: to all peers
     to_clients: list[tuple[bytes, int, bytes]] = field(default_factory=list)  # client, session, frame
     to_connections: list[tuple[Connection, bytes]] = field(default_factory=list)  # answers to queries
     executed: list[Seq] = field(default_factory=list)  # batches that this round executed
-    truncated: Seq | None = None  # once these entries are in the log, it needs nothing up to here
+    truncated: Seq | None = None  # once the entries are written, the WAL may be truncated up to here
 
     def __bool__(self) -> bool:
-        """Whether it did anything."""
+        """Whether the round did anything."""
         return bool(
             self.entries or self.to_peers or self.to_clients or self.to_connections or self.executed or self.truncated
         )
 
     @property
     def frame_bytes(self) -> int:
-        """The memory that its frames take until they are sent."""
+        """The memory that the round's unsent frames take."""
         return sum([len(sent[-1]) for part in (self.to_peers, self.to_clients, self.to_connections) for sent in part])
 
 
@@ -65,9 +64,9 @@ class Outgoing:
         *,
         fast_reads: bool = False,
     ) -> None:
-        """`wake` is called when there is room again, and when the log failed.
+        """`wake` is called when there is capacity again, and when the WAL fails.
 
-        With `fast_reads` replies wait for all records, because how far we executed must survive a crash.
+        With `fast_reads` replies wait for all records, because the last executed sequence number must survive a crash.
         """
         self._may_be_late = frozenset() if fast_reads else _LATE
         self._wal = wal
@@ -79,7 +78,7 @@ class Outgoing:
         self._waiting: deque[tuple[asyncio.Future[None], Round]] = deque()
         self._waiting_bytes = 0  # of frames
         self.phases: Final = Phases()
-        self.failure: StorageFailure | None = None  # the log's: nothing is sent any more
+        self.failure: StorageFailure | None = None  # of the WAL: nothing is sent any more
         wal.failed.add_done_callback(self._on_wal_failed)
 
     def __len__(self) -> int:
@@ -119,7 +118,7 @@ class Outgoing:
             round_.to_clients.append((client, session, encode_frame(Replies(tuple(replies)))))
 
     def _remember_session(self, registered: Outcome) -> None:
-        """Answers to the new session go to the connection that sent its registration, if it came to this replica.
+        """Route the new session's answers to the connection that sent the registration, if this replica received it.
 
         The client may have other connections here, of other processes.
         """
@@ -128,15 +127,15 @@ class Outgoing:
             self._clients.remember(registered.client, int.from_bytes(registered.results[0], "big"), connection)
 
     def submit(self, round_: Round, *, spare_ns: int = 0) -> None:
-        """Send the round after its records are on disk.  Raises StorageFailure.
+        """Send the round after the round's records are on disk. Raises StorageFailure.
 
-        `spare_ns`: how long this thread has nothing else to do.
+        `spare_ns`: how long this thread expects to be idle.
         """
         if self.failure is not None:
             raise self.failure
         is_urgent = False
         for entry in round_.entries:
-            self._unwritten.append(entry)  # in order: replay needs a batch before the record that it committed
+            self._unwritten.append(entry)  # in order: replay needs a batch before the batch's commit record
             is_urgent |= entry.type not in self._may_be_late
         if is_urgent:
             entries, self._unwritten = self._unwritten, []
@@ -163,7 +162,7 @@ class Outgoing:
             self.write_late()
 
     def on_tick(self) -> None:
-        """Write the late records, unless urgent ones keep coming: a sync of their own would delay the next vote.
+        """Write the late records, unless urgent records keep coming: a separate sync would delay the next vote.
 
         The last late record of a burst waits for the second tick: up to 1.2 s with the default status intervals.
         """
@@ -182,12 +181,12 @@ class Outgoing:
         self.write_late()
         while self._waiting:
             await asyncio.shield(self._waiting[0][0])
-            if self.failure is not None:  # of a later round: this one is on disk, but is not sent any more
+            if self.failure is not None:  # of a later round: this round is on disk, but is not sent any more
                 raise self.failure
             self._release()
 
     def close(self) -> None:
-        """Let go of the log, which may outlive this object."""
+        """Detach from the WAL, which may outlive this object."""
         self._wal.failed.remove_done_callback(self._on_wal_failed)
 
     def _on_synced(self, synced: asyncio.Future[None]) -> None:
@@ -199,7 +198,7 @@ class Outgoing:
         self._release()
 
     def _on_wal_failed(self, failed: asyncio.Future[StorageFailure]) -> None:
-        """The log failed, maybe while nobody waited for it."""
+        """The WAL failed, maybe while no round was waiting."""
         if not failed.cancelled():
             self._fail(failed.result())
 
@@ -208,7 +207,7 @@ class Outgoing:
         self._wake()
 
     def _release(self) -> None:
-        """Send the first rounds whose records are on disk.  A failed one stops everything behind it."""
+        """Send the leading rounds whose records are on disk. A failed round blocks all later rounds."""
         sent, was_full = False, self.is_full
         while self._waiting and self.failure is None:
             synced, round_ = self._waiting[0]
@@ -233,10 +232,8 @@ class Outgoing:
                 self._peers.broadcast(frame)
             else:
                 self._peers.send(to, frame)
-        for (
-            connection,
-            frame,
-        ) in round_.to_connections:  # before replies, which may be from a newer state of the same round
+        # Before the replies, which may be from a newer state of the same round.
+        for connection, frame in round_.to_connections:
             self._clients.send_on(connection, frame)
         for client, session, frame in round_.to_clients:
             self._clients.send(client, session, frame)

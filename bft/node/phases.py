@@ -22,7 +22,7 @@ class Phase(IntEnum):
     PREPARED = 1
     COMMITTED = 2
     EXECUTED = 3
-    REPLIED = 4  # its records are on disk, its replies handed to the connections
+    REPLIED = 4  # the records are on disk, and the replies are handed to the connections
 
 
 class Phases:
@@ -47,12 +47,12 @@ class Phases:
                 self.passed(commits[0].message.seq, Phase.COMMITTED)
 
     def passed(self, seq: Seq, phase: Phase) -> None:
-        """The batch passes this phase now, and with it all earlier ones that it skipped, as a fetched batch does."""
+        """The batch passes `phase` now, and also all earlier phases that were skipped, as for a fetched batch."""
         if seq == self.timed:
             self._stamps_ns += [time.monotonic_ns()] * (phase + 1 - len(self._stamps_ns))
             if phase is Phase.REPLIED:
                 self._latest.append(self._stamps_ns)
-        if phase is Phase.REPLIED and seq >= self.timed:  # state transfer may have passed over the timed one
+        if phase is Phase.REPLIED and seq >= self.timed:  # state transfer may have skipped the timed batch
             self.timed = 0
 
     def medians_us(self) -> dict[str, int]:

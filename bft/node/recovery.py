@@ -1,4 +1,4 @@
-"""Starts a replica with the state in its data directory, or with the one that its cluster was restored with."""
+"""Starts a replica with the state in the data directory, or with the genesis state of a restored cluster."""
 
 import structlog
 
@@ -25,9 +25,9 @@ def recover(
     state: ReplicatedState,
     snapshots: SnapshotWriter,
 ) -> None:
-    """Bring a new core and its state to the condition in the data directory.
+    """Recover a new core and the replicated state from the data directory.
 
-    Raises DataDirectoryError if the saved state is damaged, or if this version cannot read it.
+    Raises DataDirectoryError if the snapshot is damaged, or if this version cannot read the snapshot.
     """
     genesis_root = config.cluster.genesis_root
     if recovered.items is None and genesis_root is not None:
@@ -56,7 +56,7 @@ def recover(
             last_executed=core.last_executed,
             view=core.view,
         )
-    snapshots.certified(core.stable)  # a new replica saves the state with which its first epoch begins, too
+    snapshots.certified(core.stable)  # a new replica also saves the initial state of its first epoch
     if data.fetched is not None and (nodes := state.keep_fetched(data.fetched)):
         _log.info("state transfer resumed after the restart", nodes_received=nodes)
 

@@ -1,4 +1,4 @@
-"""The life of a replica's process, from its directory to its exit code."""
+"""The life of a replica's process, from reading the directory to the exit code."""
 
 import asyncio
 import gc
@@ -28,14 +28,14 @@ from bft.node.non_member import NonMember, is_member
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
 from bft.storage.directory import note_lost
 
-# The log's writer thread needs the interpreter after each system call.  With the default of 5 ms it would wait that
-# long twice for each commit while the protocol is busy.
+# The WAL's writer thread needs the interpreter after each system call.  With the default of 5 ms the thread would wait
+# that long twice for each commit while the protocol is busy.
 _SWITCH_INTERVAL_S: Final = 0.0005
-# Reference counts free the messages, which are trees, so the collector hardly ever has to look at everything.  It stops
-# the replica while it looks, and all replicas together, because they allocate alike: so it takes few objects at a time.
+# Reference counts free the messages, which are trees, so a full collection is hardly ever needed.  A collection pauses
+# the replica, and all replicas together because replicas allocate alike: so each collection covers few objects.
 _COLLECTOR_THRESHOLDS: Final = (2_000, 5, 5_000)
-# 512 connections of clients, half-open ones, peers and administrators come near 1024, the default of many systems.  If
-# the next segment of the log cannot be opened then, the replica stops.
+# 512 client connections, plus half-open connections, peers and administrators, come near 1024, the default of many
+# systems.  If the next segment of the WAL cannot be opened then, the replica stops.
 _OPEN_FILES: Final = 4096
 _log = structlog.get_logger()
 
@@ -43,9 +43,9 @@ _log = structlog.get_logger()
 def run(
     directory: Path, *, make_replica: ReplicaFactory = Replica, make_state: StateFactory = ReplicatedState
 ) -> ExitCode:
-    """Run the replica configured in `directory` until SIGTERM or SIGINT; the exit code says how it ended."""
+    """Run the replica configured in `directory` until SIGTERM or SIGINT; returns the exit code."""
     telemetry.protect_standard_error()
-    # It comes when a terminal closes or logs are rotated, and by default ends a process without a word.
+    # SIGHUP comes when a terminal closes or logs are rotated, and by default ends a process silently.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         config = load_replica(directory)
@@ -71,12 +71,12 @@ def run(
 
 
 def collect_in_small_steps() -> None:
-    """Let the garbage collector look at about 10,000 objects at a time, which takes it some 10 ms."""
+    """Let the garbage collector look at about 10,000 objects at a time, in some 10 ms."""
     gc.set_threshold(*_COLLECTOR_THRESHOLDS)
 
 
 def allow_open_files() -> None:
-    """Raise the limit on open files to what all connections can need, as far as the system allows."""
+    """Raise the limit on open files high enough for all connections, as far as the system allows."""
     granted, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _OPEN_FILES if most == resource.RLIM_INFINITY else min(_OPEN_FILES, most)
     if granted != resource.RLIM_INFINITY and granted < wanted:
@@ -86,9 +86,9 @@ def allow_open_files() -> None:
 async def serve(
     config: ReplicaConfig, *, make_replica: ReplicaFactory = Replica, make_state: StateFactory = ReplicatedState
 ) -> None:
-    """Serve until SIGTERM or SIGINT, in one epoch after the other.
+    """Serve until SIGTERM or SIGINT, epoch after epoch.
 
-    Raises the one BftError, or bug, that stopped the replica.
+    Raises the BftError, or the bug, that stopped the replica.
     """
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -110,7 +110,7 @@ async def serve(
             if inherited is not None:
                 await inherited.close()
             epochs = await _unless(stop, NonMember(config, identity, epochs).run()) or epochs
-        epochs.save(config.data / KNOWN_EPOCHS)  # from here on this replica says nothing in an earlier one
+        epochs.save(config.data / KNOWN_EPOCHS)  # from here on this replica signs nothing in an earlier epoch
     if handoff is not None:
         await handoff.close()
 
@@ -142,9 +142,9 @@ async def _serve_epoch(
     try:
         node.bind()
         await admin.start()
-        if not gc.get_freeze_count():  # later, what an earlier epoch left would stay, too
-            gc.freeze()  # what is there now stays
-            return_free_pages()  # recovery has read whole segments of the log
+        if not gc.get_freeze_count():  # only once: later, an earlier epoch's garbage would be frozen, too
+            gc.freeze()  # the objects that exist now are permanent
+            return_free_pages()  # recovery has read whole segments of the WAL
         _log.info(
             "serving",
             peer=str(config.listen_peer),
@@ -178,7 +178,7 @@ async def _until(stop: asyncio.Event, node: Node) -> None:
 
 
 def _cause(error: BaseException) -> BaseException:
-    """The error that stopped the group of tasks; an error for the user comes before others."""
+    """The error that stopped the group of tasks; an error for the user takes precedence."""
     if not isinstance(error, BaseExceptionGroup):
         return error
     causes = [_cause(inner) for inner in error.exceptions]

@@ -12,22 +12,23 @@ _READING_S: Final = 0.001
 
 
 class Schedule:
-    """Runs a round when it is due or when somebody wakes it.
+    """Runs a round when the round is due or when `wake` is called.
 
-    Each is a plain callback of the event loop, because a task and a future for each would cost a tenth of an operation.
+    A round is a plain callback of the event loop, because a task and a future for each round would cost a tenth of an
+    operation.
     """
 
     def __init__(self, run: Callable[[], int | None]) -> None:
-        """`run` says when it is due again, monotonic, 0: at once; None: when it is woken."""
+        """`run` returns when the next round is due, monotonic; 0: at once; None: after `wake`."""
         self._run = run
         self._loop = asyncio.get_running_loop()
         self._end: asyncio.Future[None] = self._loop.create_future()  # has the error of the last round
-        self._is_next_due = True  # the next round is on its way; there is none before `serve`
+        self._is_next_due = True  # the next round is scheduled; no round runs before `serve`
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due_ns = 0
 
     async def serve(self) -> None:
-        """Run rounds until one raises an error, which is raised here, or until this is cancelled."""
+        """Run rounds until cancelled, or until a round raises an error, which is raised here."""
         self._begin()
         try:
             await self._end

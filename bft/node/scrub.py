@@ -1,4 +1,4 @@
-"""Hashes the state in memory again in the background, to find values that changed by themselves."""
+"""Hashes the state in memory again in the background, to find silently corrupted values."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,7 +15,7 @@ _log = structlog.get_logger()
 
 
 class Scrubber:
-    """Checks the whole state again and again, and calls `on_damage` whenever it finds some."""
+    """Checks the whole state again and again, and calls `on_damage` for each damage found."""
 
     def __init__(self, begin: Callable[[], Scrub], on_damage: Callable[[], None]) -> None:
         self._begin = begin

@@ -1,4 +1,4 @@
-"""Tells the operator what the service raised, of which clients and the replicated state learn nothing."""
+"""Logs the service's exceptions for the operator; clients and the replicated state learn nothing of the exceptions."""
 
 from pathlib import PurePath
 from traceback import format_exception_only, walk_tb

@@ -1,4 +1,4 @@
-"""Saves the state of stable checkpoints, in a thread of its own, while the protocol goes on."""
+"""Saves the state of stable checkpoints, in a separate thread, while the protocol goes on."""
 
 import asyncio
 import contextlib
@@ -15,19 +15,19 @@ from bft.state.trie import MerkleTrie
 from bft.storage.disk_space import DiskFull
 from bft.storage.snapshot import SnapshotStore
 
-# After a save the writer rests this many times as long as the save took, so that it needs at most a fifth of one core.
-# Meanwhile only the truncation of the log waits.
+# After a save the writer is throttled for this many times the save's duration, and so needs at most a fifth of a core.
+# Meanwhile only the truncation of the WAL waits.
 _THROTTLE_FACTOR: Final = 4.0
-_RETRY_S: Final = 10.0  # after this time a full disk may have room
+_RETRY_S: Final = 10.0  # after this time a full disk may have free space
 _SCRUB_EVERY_S: Final = 3600.0  # the saved state is read again, in at most a fiftieth of the time
 _SCRUB_SHARE: Final = 50.0
 _log = structlog.get_logger()
 
 
 class SnapshotWriter:
-    """Saves the latest checkpoint that the core asked for and that is stable, and calls `on_saved` when it is durable.
+    """Saves the latest stable checkpoint that the core asked for, and calls `on_saved` once the snapshot is durable.
 
-    It saves certified states only, so recovery can start from whatever is saved.
+    The writer saves certified states only, so recovery can start from any snapshot.
     """
 
     def __init__(self, store: SnapshotStore | None, on_saved: Callable[[Seq], None]) -> None:
@@ -37,7 +37,7 @@ class SnapshotWriter:
         self._saved: MerkleTrie | None = None  # in the store; the next save writes the difference
         self._saved_certificate: CheckpointCertificate = GENESIS
         self.scrubs = 0  # of the saved state, completed
-        self.damaged = 0  # saved states that were damaged and written anew
+        self.damaged = 0  # saved states that were damaged and rewritten
         self._certificate: CheckpointCertificate = GENESIS  # the latest known
         self._wanted: dict[Seq, MerkleTrie] = {}  # from the latest certified on: at most a window's checkpoints
         self._asked = asyncio.Event()
@@ -51,15 +51,15 @@ class SnapshotWriter:
 
     @property
     def saved_seq(self) -> Seq:
-        """The checkpoint whose state is saved; 0 if there is none."""
+        """The sequence number of the snapshot; 0 if there is no snapshot."""
         return self._saved_certificate.seq
 
     def hurry(self) -> None:
-        """Save quickly and rest no more, because the replica waits for the next state to be on disk."""
+        """Save quickly and stop throttling, because the replica waits for the next state to be on disk."""
         self._hurried.set()
 
     def want(self, seq: Seq, state: MerkleTrie) -> None:
-        """Save the state at checkpoint `seq` soon after it is stable, unless a later one is by then."""
+        """Save the state at checkpoint `seq` soon after `seq` is stable, unless a later checkpoint overtakes `seq`."""
         if self._store is None:
             self._on_saved(seq)
             return
@@ -79,7 +79,7 @@ class SnapshotWriter:
             self._asked.set()
 
     async def run(self) -> None:
-        """Save states and check the saved one, until cancelled.  Raises StorageFailure."""
+        """Save states and scrub the snapshot, until cancelled. Raises StorageFailure."""
         scrub_at = time.monotonic() + _SCRUB_EVERY_S
         while True:
             # Not wait_for, which in Python 3.11 loses a cancellation that comes together with the event.
@@ -95,7 +95,7 @@ class SnapshotWriter:
             self._asked.clear()
             certificate = self._certificate
             state = self._wanted.pop(certificate.seq, None)
-            if state is None or state.root != certificate.root:  # a state that is not the certified one is not kept
+            if state is None or state.root != certificate.root:  # only the certified state is saved
                 continue
             began = time.monotonic()
             try:
@@ -115,7 +115,7 @@ class SnapshotWriter:
                     await self._hurried.wait()
 
     async def _scrub(self) -> None:
-        """Read the saved state from the disk.  If it is damaged, write it anew from memory."""
+        """Read the snapshot from the disk, and rewrite a damaged snapshot from memory."""
         store, saved, certificate = self._store, self._saved, self._saved_certificate
         if store is None or saved is None:
             return

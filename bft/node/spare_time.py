@@ -1,6 +1,6 @@
 """How much time the protocol's thread has to spare.
 
-A thread with time to spare writes to the disk itself, because that is cheaper than handing the write to another thread.
+A thread with time to spare writes to the disk directly, which is cheaper than handing the write to another thread.
 """
 
 import time
@@ -17,7 +17,7 @@ SPARE_WHEN_LIGHT_NS: Final = 20_000_000
 class SpareTime:
     """Predicts from the last tenth of a second: a thread that used less than half of a core will not need more soon.
 
-    It counts CPU time, because waiting for the disk, or for a core that other processes use, is no work.
+    The prediction counts CPU time, because waiting for the disk, or for a core that other processes use, is no work.
     """
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""A replica's condition, as administrators see it."""
+"""A replica's status document, for administrators."""
 
 import os
 import time
@@ -118,7 +118,7 @@ class StatusReport:
         }
 
     def _quotas(self) -> list[dict[str, Any]]:
-        """What is used and what may be: bytes and keys under some prefixes, and limits of the service."""
+        """Usage and limit of each quota: bytes and keys under some prefixes, and limits of the service."""
         under_prefixes = [
             (prefix.decode(errors="backslashreplace"), unit, used, limit)
             for prefix, usage, limits in self.executor.state.quotas

@@ -1,4 +1,4 @@
-"""How far state transfer is, for status and log: nodes, bytes and their rate."""
+"""The progress of state transfer, for status and log: nodes, bytes and rate."""
 
 from typing import Final
 
@@ -27,7 +27,7 @@ class TransferProgress:
             _log.info("state received" if ends else "catching up", **_figures(progress, now_ns))
 
     def document(self, now_ns: int) -> dict[str, int | float] | None:
-        """For the status while there is a transfer; None before its first answer."""
+        """For the status while there is a transfer; None before the first answer."""
         latest = self._latest
         return None if latest is None or not latest.nodes_wanted else _figures(latest, now_ns)
 

@@ -1,8 +1,8 @@
-"""Charges each replica for the time that its useless frames take.
+"""Charges each peer for the time that the peer's useless frames take.
 
-By the clock, a peer would pay for everything else that the machine does, and a replica that is behind on a busy machine
-would hardly hear the others.  To read the processor's time takes as long as a vote on some machines.  So it is read
-once in 10 ms of work, and says for which part of them this process had a core.
+By wall-clock time, a peer would pay for all other work on the machine, and a lagging replica on a busy machine would
+throttle all peers.  Reading the CPU time takes as long as a vote on some machines.  So the CPU time is read once in 10
+ms of work, and says for which part of the 10 ms the process had a core.
 """
 
 import time
@@ -16,20 +16,20 @@ _CHARGED_EVERY_NS: Final = 10_000_000
 
 
 class UselessFrames:
-    """Those of one replica's peers, each of which may take as much as the others."""
+    """The useless frames of a replica's peers; all peers have equal shares."""
 
     def __init__(self, peers: Sequence[Sender]) -> None:
         self._peers = peers
-        self._worked_ns = 0  # by the clock, since the processor's time was read
+        self._worked_ns = 0  # wall-clock time, since the CPU time was read
         self._cpu_ns = time.process_time_ns()
 
     def worked(self, took_ns: int) -> bool:
-        """A round took so long; returns whether it is time to charge the peers."""
+        """Note a round's duration; returns whether charging the peers is due."""
         self._worked_ns += took_ns
         return self._worked_ns >= _CHARGED_EVERY_NS
 
     def charge(self, *, primary: ReplicaId) -> None:
-        """Charge the peers, but not the primary, which needs its time."""
+        """Charge the peers, except the primary, which must not be throttled."""
         cpu_ns = time.process_time_ns()
         had_ns = min(cpu_ns - self._cpu_ns, self._worked_ns)
         for peer in self._peers:

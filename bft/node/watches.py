@@ -1,7 +1,7 @@
-"""Queries that wait for news, bounded in number, time and work.
+"""Queries that wait for a change, bounded in number, time and work.
 
-When the state has changed, a bounded number of them are asked again in each round, the one that was asked longest ago
-first.  The service says what to ask next time (`StateMachine.poll`), so that it looks at nothing twice.
+When the state has changed, each round polls a bounded number of watches, the least recently polled first.  The service
+returns the operation for the next poll (`StateMachine.poll`), so that nothing is scanned twice.
 """
 
 import asyncio
@@ -24,8 +24,8 @@ WATCHES_MAX: Final = 4096
 WATCHES_PER_NAME_MAX: Final = 1024  # of all clients with one certified name
 WATCHES_PER_CONNECTION_MAX: Final = 128
 ASKED_AGAIN_MAX: Final = 32  # a round
-SERVING_NS: Final = 10_000_000  # of a round; the next one goes on with the others
-SWEEP_S: Final = 0.25  # how often we look for watches whose time is over
+SERVING_NS: Final = 10_000_000  # a round's budget; the next round serves the remaining watches
+SWEEP_S: Final = 0.25  # the interval of the search for expired watches
 _NEVER: Final = -1  # `asked_at` of a watch that was not asked yet
 _TOO_MANY: Final = encode_error("too_many_watches", "this replica holds as many watches as it can: end some, try later")
 
@@ -37,14 +37,14 @@ class _Waiting:
     nonce: int
     operation: bytes
     deadline: float  # of the event loop's clock
-    asked_at: Seq  # the last executed batch when it was asked
+    asked_at: Seq  # the last executed batch at the latest poll
 
 
 class Watches:
     """The waiting queries of all connections of one replica."""
 
     def __init__(self, clients: ClientPort, ask: Ask, wake: Callable[[], None], shares: FairShare) -> None:
-        """`ask` asks the service; `wake` brings a round, and with it `serve`; `shares` says which clients rest."""
+        """`ask` polls the service; `wake` schedules a round, which calls `serve`; `shares` throttles clients."""
         self._clients = clients
         self._ask = ask
         self._wake = wake
@@ -52,7 +52,7 @@ class Watches:
         self.waiting: OrderedDict[tuple[Connection, int], _Waiting] = OrderedDict()  # asked longest ago first
         self._of_connection: dict[Connection, set[int]] = {}
         self._of_name: Counter[str] = Counter()
-        self._skipped: set[tuple[Connection, int]] = set()  # their clients rested; the next sweep asks them
+        self._skipped: set[tuple[Connection, int]] = set()  # of throttled clients; polled after the next sweep
         self._sweep: asyncio.TimerHandle | None = None
         self._is_sweep_due = False
         self.refused = 0  # because there were too many
@@ -68,7 +68,7 @@ class Watches:
         return first is not None and first.asked_at != executed
 
     def take(self, connection: Connection, watch: Watch, executed: Seq) -> None:
-        """Answer the watch now, or let it wait."""
+        """Answer the watch now, or keep the watch waiting."""
         self._forget(connection, watch.watch)
         answer, later = self._ask(connection, watch.operation)
         if later is None or watch.wait_ms == 0:
@@ -82,14 +82,14 @@ class Watches:
             self._answer(connection, watch.nonce, executed, _TOO_MANY)
 
     def hold(self, connection: Connection, watch: Watch) -> None:
-        """The state may not be read now, as after a start.  The watch waits until it may be."""
+        """Keep the watch waiting until the state is readable again, as after a start."""
         self._forget(connection, watch.watch)
         if watch.wait_ms and connection.is_open and self._may_wait(connection) and len(self.waiting) < WATCHES_MAX:
             self._keep(connection, watch, watch.operation, _NEVER)
             self.waiting.move_to_end((connection, watch.watch), last=False)
 
     def serve(self, executed: Seq) -> None:
-        """Ask a bounded number of watches again, and answer those whose time is over."""
+        """Poll a bounded number of watches, and answer the expired watches."""
         until_ns = time.monotonic_ns() + SERVING_NS
         if self._is_sweep_due:
             now = asyncio.get_running_loop().time()
@@ -155,7 +155,7 @@ class Watches:
         return held < WATCHES_PER_NAME_MAX and len(self._of_connection.get(connection, ())) < WATCHES_PER_CONNECTION_MAX
 
     def _make_capacity(self, connection: Connection, executed: Seq) -> bool:
-        """Whether one more of `connection` may wait.  When all places are taken, the name with most gives one up."""
+        """Whether `connection` may add a watch. At the limit, evicts a watch of the name with the most watches."""
         if not self._may_wait(connection):
             return False
         if len(self.waiting) < WATCHES_MAX:

@@ -33,7 +33,7 @@ async def until(condition: Callable[[], bool], seconds: float = 20) -> None:
             await asyncio.sleep(0.01)
 
 
-Answer = Callable[[Outcome], Reply | Refusal | bytes | None]  # what one replica makes of the true outcome
+Answer = Callable[[Outcome], Reply | Refusal | bytes | None]  # a replica's answer, given the true outcome
 
 
 def reply_of(replica: int, outcome: Outcome, *, view: int = 0) -> Reply:
@@ -50,7 +50,7 @@ def silent(replica: int) -> Answer:
 
 
 def lying(replica: int) -> Answer:
-    """Another result, and a view in which it is the primary itself."""
+    """Another result, and a view in which the liar is the primary."""
 
     def lie(outcome: Outcome) -> Reply:
         results = tuple(b"\0lie" + bytes(len(result)) for result in outcome.results)
@@ -72,7 +72,7 @@ def refusing(replica: int) -> Answer:
 
 
 class FakeReplicas:
-    """As if one order was agreed on at once: executes each request on arrival, and every replica answers it its way."""
+    """As if ordering took no time: executes each request on arrival, and each replica answers by its `Answer`."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class FakeReplicas:
         self.connections: list[list[Connection]] = [[] for _ in range(n)]
         self.executed: dict[tuple[int, int], Outcome] = {}
         self.bundles: list[Request] = []
-        self.deaf: set[int] = set()  # these take no request
+        self.deaf: set[int] = set()  # replicas that take no request
         self.received = [0] * n  # requests, by replica
         self._directory = directory
         self._cluster = cluster

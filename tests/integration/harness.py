@@ -78,7 +78,7 @@ EffectsFilter = Callable[[list[Effect], Instant], list[Effect]]
 
 
 class Filtered(Replica):
-    """A replica of which something else leaves than its core decided."""
+    """A replica whose effects are altered after the core emitted them."""
 
     def __init__(self, effects_filter: EffectsFilter, **parts: Any) -> None:
         super().__init__(**parts)
@@ -121,7 +121,7 @@ async def running_cluster(directory: Path, n: int = 4) -> AsyncIterator[list[Nod
 
 
 async def until_all_executed(nodes: Sequence[Node]) -> None:
-    """Wait until every node has executed what any has.  A result comes from f + 1 nodes, and others may lag."""
+    """Wait until all nodes have executed equally far. A result comes from f + 1 nodes, and the other nodes may lag."""
     seq = max(node.core.last_executed for node in nodes)
     while any(node.core.last_executed < seq for node in nodes):  # noqa: ASYNC110 (the core signals nothing)
         await asyncio.sleep(0.01)

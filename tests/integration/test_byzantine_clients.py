@@ -37,7 +37,7 @@ def context_of(mallory: RawClient, heard: list[Authenticated[Request]], revocati
 
 
 async def strike(mallory: RawClient, name: str, heard: list[Authenticated[Request]], revocations: bytes) -> None:
-    """Sends what a strike consists of; a replica that has had enough closes the connection, and is dialled again."""
+    """Sends the strike's frames; a replica that closes the connection is dialled again."""
     behaviour = parse(name)
     for _ in range(STRIKES):
         closed = [replica for replica, writer in mallory.writers.items() if writer.is_closing()]

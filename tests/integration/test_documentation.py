@@ -1,4 +1,4 @@
-"""What README.md and the SDK's docstrings show runs against a real cluster, exactly as printed."""
+"""The examples of README.md and of the SDK's docstrings run against a real cluster, exactly as printed."""
 
 import ast
 import asyncio

@@ -66,7 +66,7 @@ async def test_a_transfer_without_cover_happens_on_neither_side(world: World) ->
 
 
 async def test_a_coordinator_that_dies_undecided_blocks_nobody(world: World) -> None:
-    """What is reserved comes back as soon as anybody asks: nothing was decided, so his "abort" is the decision."""
+    """Any client can release the reservation: nothing was decided, so that client's "abort" is the decision."""
     with pytest.raises(tpc.Crashed):
         await tpc.transfer(world.home, world.away, PAY, crash_after="prepare")
     assert await world.balances() == (70, 100)
@@ -104,7 +104,7 @@ async def test_nobody_commits_without_a_receipt_of_the_home_cluster(world: World
 
 
 async def test_the_story_of_two_phase_commit_ends_as_it_says(world: World, tmp_path: Path, capsys) -> None:
-    """As `python docs/examples/two_phase_commit.py HOME AWAY` tells it, and again on the same clusters."""
+    """Runs `python docs/examples/two_phase_commit.py HOME AWAY`, and again on the same clusters."""
     for _ in range(2):
         await tpc.main(str(tmp_path / "home"), str(tmp_path / "away"), identity="test")
         told = re.findall(r"^  (.*?) +Anna +(\d+), Bert +(\d+)$", capsys.readouterr().out, re.MULTILINE)
@@ -117,7 +117,7 @@ async def test_the_story_of_two_phase_commit_ends_as_it_says(world: World, tmp_p
 
 
 async def test_classic_two_phase_commit_blocks_when_its_coordinator_dies(world: World) -> None:
-    """The promise stays for ever: nobody else may decide, and the one who may is gone."""
+    """The promise stays for ever: only the coordinator may decide, and the coordinator is gone."""
     coordinator = tpc.Blocking()
     await world.home.call(b"prepare t1 a -30")
     await world.away.call(b"prepare t1 b 30")

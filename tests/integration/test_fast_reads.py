@@ -35,7 +35,7 @@ KEYS = [b"a", b"b"]
 
 
 class LivesInThePast(ReplicatedState):
-    """To the same question it gives its first answer for ever."""
+    """Repeats the first answer to a query for ever."""
 
     def __init__(self, service) -> None:
         super().__init__(service)
@@ -46,7 +46,7 @@ class LivesInThePast(ReplicatedState):
 
 
 class MakesUp(ReplicatedState):
-    """Every key holds what nobody wrote, and no range holds anything."""
+    """Every key holds a value that was never written, and every range is empty."""
 
     def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
         if operation[1] == kv.Opcode.GET:
@@ -100,7 +100,7 @@ async def test_with_one_replica_dead_and_one_behind_a_read_is_ordered_instead(tm
 
 
 class FastCaller:
-    """A client that orders no read if it need not."""
+    """A client that orders a read only if necessary."""
 
     def __init__(self, client: bft.Client) -> None:
         self._client = client
@@ -115,7 +115,7 @@ class FastCaller:
 
 
 async def history_of(directory, liar: type[ReplicatedState], *, seconds_max: float = 50) -> tuple[list[Operation], int]:
-    """What five clients are told that mix fast reads and writes; replica 3 is the liar, and 1 restarts."""
+    """The history of five clients that mix fast reads and writes; replica 3 is the liar, and 1 restarts."""
     names = ["test", *(f"c{number}" for number in range(1, 5))]
     for name in names[1:]:
         add_client(directory, name)

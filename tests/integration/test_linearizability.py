@@ -1,4 +1,4 @@
-"""What concurrent clients of real nodes are told, judged as a whole."""
+"""The history of concurrent clients of real nodes is linearizable."""
 
 import asyncio
 import random

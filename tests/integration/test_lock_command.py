@@ -1,4 +1,4 @@
-"""`bft kv lock` ends what it started before somebody else can have the lock."""
+"""`bft kv lock` ends the child process before another client can have the lock."""
 
 import os
 import signal
@@ -37,7 +37,7 @@ def code_of(cluster: Path, *arguments: str) -> int:
 
 
 def ends(process: int) -> bool:
-    """Whether this process, which is no child of ours, is gone soon."""
+    """Whether the process, which is not a child of the test, is gone soon."""
     for _ in range(100):
         try:
             if Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] == "Z":

@@ -1,4 +1,4 @@
-"""Watches of the SDK against real nodes of which one lies to whoever watches, from the first answer on."""
+"""Watches of the SDK against real nodes, while one node lies to all watchers from the first answer on."""
 
 import asyncio
 import random
@@ -21,11 +21,11 @@ WRITES = 15
 FAR = 1 << 60
 LAST = b"k/last"
 RawEvents = list[list[Any]]  # events as an answer has them: revision, kind, key and, of a put, the entry
-Lie = Callable[[RawEvents, int, int], tuple[RawEvents, int]]  # of the true events, what was asked for and the true next
+Lie = Callable[[RawEvents, int, int], tuple[RawEvents, int]]  # of the true events, the start and the true next revision
 
 
 def invents(events: RawEvents, since: int, following: int) -> tuple[RawEvents, int]:
-    """A write that nobody made, before all others."""
+    """An invented write, before all true events."""
     return [[since, 0, b"k/forged", since, since, 1, b"lie"], *[e for e in events if e[0] != since]], following
 
 
@@ -50,7 +50,7 @@ def withholds_all(events: RawEvents, since: int, following: int) -> tuple[RawEve
 
 
 def swaps_neighbours(events: RawEvents, since: int, following: int) -> tuple[RawEvents, int]:
-    """Each revision in its place, with what happened at the next."""
+    """Each revision in place, but with the events of the next revision."""
     others = [*events[1:], *events[:1]]
     return [[e[0], *other[1:]] for e, other in zip(events, others, strict=True)], following
 
@@ -68,7 +68,7 @@ def leads_back(events: RawEvents, since: int, following: int) -> tuple[RawEvents
 
 
 class LiesToWatchers(ReplicatedState):
-    """Executes as it should; whoever asks for events is told what `lie` makes of them, at once."""
+    """Executes correctly, but answers every watch at once with the events as altered by `lie`."""
 
     def __init__(self, service, lie: Lie) -> None:
         super().__init__(service)
@@ -85,7 +85,7 @@ class LiesToWatchers(ReplicatedState):
 
 
 class Says(ReplicatedState):
-    """Whatever it is asked by somebody who waits."""
+    """Gives a fixed answer to every watch."""
 
     def __init__(self, service, answer: bytes) -> None:
         super().__init__(service)
@@ -119,7 +119,7 @@ SAYS = {
 
 
 async def write(client: bft.Client, source: random.Random, lied: asyncio.Event) -> list[bft.Event]:
-    """Puts, deletions and transactions, the last after a lie; what a watch has to tell of them."""
+    """Puts, deletions and transactions, the last after a lie; returns the events that a watch has to report."""
     happened: list[bft.Event] = []
     versions: dict[bytes, tuple[int, int]] = {}  # of keys that exist: create_revision and version
 

@@ -1,4 +1,4 @@
-"""Replicas that go on in the next epoch: what they have on disk before, and how soon they work there."""
+"""Replicas that advance to the next epoch: the state on disk before, and how soon the new epoch works."""
 
 import asyncio
 import threading
@@ -28,7 +28,7 @@ from tests.integration.test_node import until
 
 
 def tell_only_replica_0(effects: list[Effect], _: Instant) -> list[Effect]:
-    """It alone learns that a checkpoint is stable."""
+    """Only replica 0 learns that a checkpoint is stable."""
     told: list[Effect] = []
     for effect in effects:
         message = getattr(effect, "message", None)
@@ -51,7 +51,10 @@ async def ending(node: Node) -> NextEpoch:
 
 
 async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_others_to_the_next(tmp_path, monkeypatch):
-    """A faulty replica could show the next epoch to all others at once.  They dropped the state, and nobody had it."""
+    """A faulty replica could show the next epoch to all peers at once.
+
+    The peers dropped the state, so no copy was left.
+    """
     may_save, save = threading.Event(), SnapshotStore.save
 
     def save_later(store: SnapshotStore, *state, **since) -> None:
@@ -79,13 +82,13 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
     assert not any(task.done() for task in endings)
     may_save.set()
     found = await asyncio.gather(*endings)
-    estates = [over.handoff for over in found if over.handoff is not None]
-    assert len(estates) == 4
-    assert not any(handoff.is_first for handoff in estates)  # an earlier process may have spoken in the next epoch
-    for handoff in estates:
+    handoffs = [over.handoff for over in found if over.handoff is not None]
+    assert len(handoffs) == 4
+    assert not any(handoff.is_first for handoff in handoffs)  # an earlier process may have signed in the next epoch
+    for handoff in handoffs:
         await handoff.close()
 
-    epochs = found[0].epochs  # killed now, replica 0 goes on with what is on its disk
+    epochs = found[0].epochs  # killed now, replica 0 restarts from the disk
     again = Node(replace(replica_config(tmp_path, 0), cluster=epochs.current), epochs=epochs)
     assert again.core.last_executed == 4
     await again.close()
@@ -95,7 +98,7 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
 async def test_a_lost_disk_is_remembered_in_the_next_epoch_until_the_replica_has_spoken_again(
     tmp_path, monkeypatch, amnesiac
 ):
-    """One that had rejoined long ago called itself an amnesiac once more when it was restarted in the next epoch."""
+    """A replica that had rejoined long ago reported amnesia again after a restart in the next epoch."""
     epochs = Epochs((make_cluster(tmp_path),))
     config = replica_config(tmp_path, 0)
     (config.data / LOST).touch()
@@ -110,7 +113,10 @@ async def test_a_lost_disk_is_remembered_in_the_next_epoch_until_the_replica_has
 
 
 async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_it_before(tmp_path):
-    """Nobody asks what was said before, opens the data again, or is refused.  A later start finds it all on disk."""
+    """No replica asks for earlier votes or opens the data again, and no client is refused.
+
+    A later start finds all data on disk.
+    """
     make_cluster(tmp_path, checkpoint_interval=4, window=8)
     old = [Node(replica_config(tmp_path, replica)) for replica in range(3)]
     endings = [asyncio.ensure_future(ending(node)) for node in old]

@@ -64,7 +64,7 @@ async def test_what_was_put_is_read_and_all_replicas_reach_one_state(tmp_path):
 async def test_a_session_hears_also_the_replicas_that_knew_only_another_connection_of_its_client_when_it_was_opened(
     tmp_path,
 ):
-    """Two processes have one identity, and the second opened its session before it had reached everybody."""
+    """Two processes have one identity, and the second opened a session before reaching all replicas."""
     cluster = make_cluster(tmp_path, durability="memory")
     async with AsyncExitStack() as stack:
         nodes = await stack.enter_async_context(running_cluster(tmp_path))
@@ -81,7 +81,7 @@ async def test_a_session_hears_also_the_replicas_that_knew_only_another_connecti
         assert connections == [2, 2]
 
 
-async def test_with_little_room_on_disk_replicas_refuse_large_requests_that_are_new(tmp_path, monkeypatch):
+async def test_with_low_disk_space_replicas_refuse_large_requests_that_are_new(tmp_path, monkeypatch):
     cluster = make_cluster(tmp_path)
     async with running_cluster(tmp_path), RawClient(tmp_path, cluster) as client:
         await client.register()
@@ -140,8 +140,8 @@ async def test_a_cluster_that_stopped_goes_on_where_it_was(tmp_path, interval):
             assert value_of((await client.call(encode_get(b"k%d" % index)))[0]) == b"v%d" % index
 
 
-async def test_a_primary_that_is_about_to_stop_saves_its_state_without_a_rest(tmp_path, monkeypatch):
-    """It waited up to five seconds for a writer that rested."""
+async def test_a_primary_that_is_about_to_stop_saves_its_state_unthrottled(tmp_path, monkeypatch):
+    """The primary waited up to five seconds for a throttled snapshot writer."""
     monkeypatch.setattr(snapshots, "_THROTTLE_FACTOR", 1e6)
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, pipeline_depth=1)
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
@@ -153,7 +153,7 @@ async def test_a_primary_that_is_about_to_stop_saves_its_state_without_a_rest(tm
         assert nodes[0].saved_seq == 8
 
 
-async def test_what_was_read_from_the_log_at_the_start_is_not_kept(tmp_path):
+async def test_records_read_from_the_wal_at_the_start_are_not_kept(tmp_path):
     """A window's batches, hundreds of megabytes if they are large, stayed in memory until the next restart."""
 
     def held() -> list[Recovered]:
@@ -193,7 +193,7 @@ async def test_a_query_is_answered_by_one_replica(tmp_path):
 
 
 async def test_a_flood_of_queries_that_take_long_delays_nobody(tmp_path):
-    """One client could else stop a cluster: a round would answer 64 of them before it looked at any vote."""
+    """One client could otherwise stop a cluster: a round would answer 64 of them before it looked at any vote."""
 
     class Slow(ReplicatedState):
         def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
@@ -280,8 +280,8 @@ async def test_copies_of_a_proposal_are_their_senders_own_delay(tmp_path):
     assert read_ns[9] - read_ns[1] >= 8 * 0.02e9
 
 
-async def test_no_replica_pays_for_the_time_in_which_another_did_not_get_the_processor(tmp_path):
-    """On a busy machine who was behind hardly heard the others, and stayed behind: 11,000 frames waited."""
+async def test_no_replica_pays_for_the_time_in_which_another_did_not_get_the_cpu(tmp_path):
+    """On a busy machine a lagging replica hardly heard the peers, and stayed behind: 11,000 frames waited."""
     heard = 0
 
     class Interrupted(Replica):

@@ -1,4 +1,4 @@
-"""Replicas as processes: how they start, how they stop, and what their exit code says."""
+"""Replicas as processes: start, stop and exit codes."""
 
 import asyncio
 import json
@@ -40,7 +40,7 @@ async def status(cluster: ClusterConfig, replica: int) -> dict[str, Any]:
 
 
 async def until_connected(cluster: ClusterConfig, replicas: list[int]) -> None:
-    """Every one of them is connected both ways with every other."""
+    """Wait until all the given replicas are connected in both directions."""
     async with asyncio.timeout(TIMEOUT_S):
         for replica in replicas:
             while True:
@@ -103,7 +103,7 @@ async def test_four_processes_serve_survive_a_kill_of_the_primary_and_stop_clean
 
 
 async def test_a_replica_outlives_its_terminal_and_the_rotation_of_its_log(tmp_path):
-    """Both send SIGHUP, which ends a process that does not know it, without a word and as if nothing were wrong."""
+    """Both send SIGHUP, which by default ends a process silently, as if nothing were wrong."""
     cluster = make_cluster(tmp_path)
     process = launch(tmp_path, 0)
     try:

@@ -126,7 +126,7 @@ async def test_the_command_line_saves_and_verifies_what_it_did(tmp_path, capfd):
         assert (
             await cli("kv", "put", "x", "1", *where[:4], "--receipt", tmp_path / "none" / "r") == ExitCode.ENVIRONMENT
         )
-        assert await cli("kv", "get", "x", *where[:4]) == ExitCode.FAILED  # it was not even asked
+        assert await cli("kv", "get", "x", *where[:4]) == ExitCode.FAILED  # the cluster was not even asked
     assert await cli("receipt", "verify", tmp_path / "r", "--cluster", public / "cluster.toml", "--json") == ExitCode.OK
     document = json.loads(capfd.readouterr().out)
     assert (document["valid"], document["cluster"], len(document["signers"])) == (True, "test-0badcafe", 2)

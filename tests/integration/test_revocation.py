@@ -1,4 +1,4 @@
-"""A stolen client key is shut out of a running cluster for good: sessions, reads, watches, connections."""
+"""A stolen client key is revoked in a running cluster for good: sessions, reads, watches, connections."""
 
 import asyncio
 import json
@@ -30,7 +30,7 @@ from tests.integration.test_state_reader import administrator
 
 
 def sign(directory, *names: str) -> bytes:
-    """What `bft ca revoke` tells the cluster."""
+    """The revocation list that `bft ca revoke` submits to the cluster."""
     with CertificateRegistry.open(directory) as register:
         return register.revoke(register.find(names, ())).der
 
@@ -127,7 +127,7 @@ async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_
         assert f"the next `bft ca revoke {tmp_path}` takes it over" in await findings()
 
 
-async def test_who_revokes_itself_learns_that_it_is_shut_out(tmp_path):
+async def test_an_administrator_that_revokes_itself_learns_of_the_revocation(tmp_path):
     make_cluster(tmp_path)
     add_client(tmp_path, "alice")
     async with running_cluster(tmp_path), bft.connect(tmp_path, identity="alice", timeout=60) as alice:
@@ -153,7 +153,7 @@ async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_
         await until_all_executed(nodes)
         laggard = nodes[3]
         await until(lambda: laggard.core.readable)
-        laggard._outgoing._waiting_bytes += 1 << 40  # it takes no round, as behind a slow disk
+        laggard._outgoing._waiting_bytes += 1 << 40  # the node runs no round, as behind a slow disk
         await Admin(client).revoke(sign(tmp_path, "alice"))
         await client.put(b"a", b"secret")
         alice.writers[3].write(encode_frame(question))
@@ -175,7 +175,7 @@ async def test_a_revoked_administrator_reads_no_state(tmp_path):
             await reader.read()
 
 
-async def test_a_replica_that_was_away_shuts_out_whom_the_state_that_it_fetches_names(tmp_path):
+async def test_a_replica_that_was_away_refuses_clients_that_the_fetched_state_revokes(tmp_path):
     make_cluster(tmp_path, checkpoint_interval=4, window=8, archive_batches_max=4)
     add_client(tmp_path, "alice")
     async with AsyncExitStack() as stack:

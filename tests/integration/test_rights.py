@@ -44,7 +44,7 @@ async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, ca
             with pytest.raises(bft.ApplicationError, match="south has no right to write 'north/price'"):
                 await south.put(b"north/price", b"1")
         for refused in (
-            anext(watch),  # it began while rights were off
+            anext(watch),  # it began while access control was disabled
             north.get(b"south/price"),
             north.get(b"south/price", consistency="linearizable"),
         ):
@@ -68,7 +68,7 @@ async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, ca
 
 
 async def look_at_the_audit_trail(directory, capfd):
-    """Save it twice, with a change between, and prove it with the public keys alone."""
+    """Save the trail twice, with a change between, and verify the trail with the public keys alone."""
     saved, keys = directory / "trail", directory / "cluster.toml"
 
     async def audit(*words: object) -> str:

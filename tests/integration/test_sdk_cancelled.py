@@ -1,4 +1,4 @@
-"""Calls that are cancelled at any moment, by the thousand: the session stays whole, and nothing is left of them."""
+"""Calls that are cancelled at any moment, by the thousand: the session stays whole, and nothing leaks."""
 
 import asyncio
 import gc
@@ -22,14 +22,14 @@ def open_files() -> int:
 
 
 def held_by_clients() -> Counter[str]:
-    """Live objects of the SDK and what callers wait for, by type."""
+    """Live objects of the SDK and awaited futures, by type."""
     gc.collect()
     names = (f"{type(each).__module__}.{type(each).__name__}" for each in gc.get_objects())
     return Counter(name for name in names if name.startswith("bft.client") or name.endswith(("Future", "Task")))
 
 
 async def cancel_at_random(client: Client, rng: random.Random, operations: list[bytes]) -> Counter[str]:
-    """Submit these, a hundred at a time, and cancel each at some moment; how they ended."""
+    """Submit the operations, a hundred at a time, and cancel each at some moment; returns the outcomes."""
     ended: Counter[str] = Counter()
     for first in range(0, len(operations), 100):
         calls = [asyncio.create_task(client.call(operation)) for operation in operations[first : first + 100]]

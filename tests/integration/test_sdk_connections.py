@@ -1,4 +1,4 @@
-"""The SDK over real TLS, against replicas that lie, keep silent, garble, are somebody else, or are not there."""
+"""The SDK over real TLS, against replicas that lie, keep silent, garble, have a wrong identity, or are down."""
 
 import asyncio
 import logging

@@ -13,7 +13,7 @@ from tests.integration.harness import make_cluster, running_cluster
 from tests.integration.test_sdk_nodes import client_of, cluster_on_a_thread
 
 
-async def test_those_who_wait_get_the_lock_in_their_order_with_growing_tokens(tmp_path):
+async def test_waiters_get_the_lock_in_order_with_growing_tokens(tmp_path):
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path), AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(client_of(tmp_path)) for _ in range(3)]

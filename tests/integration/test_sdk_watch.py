@@ -189,7 +189,7 @@ async def test_a_closed_client_waits_for_no_replica(tmp_path):
 
 
 async def test_a_watch_ends_when_the_connections_fail(tmp_path, monkeypatch):
-    """A bug of ours: nothing comes any more, and whoever waits must hear of it."""
+    """After a bug in the SDK no event comes any more, so every waiting caller must get an error."""
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         watching = asyncio.ensure_future(take(client.watch(since=1), 1, seconds=10))

@@ -1,4 +1,4 @@
-"""A replica whose state goes wrong says so, gets the certified one from the others, and does not do so for ever."""
+"""A replica whose state diverges logs the fact, fetches the certified state, and does not retry for ever."""
 
 import asyncio
 import re
@@ -54,7 +54,7 @@ async def test_a_state_that_diverged_once_is_named_repaired_and_served_again(tmp
         assert [node.core.evidence for node in nodes] == [[]] * 4
         assert nodes[3].core.stable.seq == nodes[0].core.stable.seq > 3 * INTERVAL
         session, number = client.session, client.number
-    async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:  # its log remembers it all
+    async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:  # the WAL remembers it all
         client.session, client.number = session, number
         await client.call(encode_put(b"more", b"1"))
         await until(lambda: agree(nodes))

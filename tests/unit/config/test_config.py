@@ -1,4 +1,4 @@
-"""Configuration: what is written reads back, and what is wrong is said in one line that names it."""
+"""Configuration: a written file reads back, and each error is a single line that names the setting."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Connections over real TLS on loopback: who is refused, what is bounded, what a garbage frame costs."""
+"""Connections over real TLS on loopback: admission, bounds, and the cost of a garbage frame."""
 
 import asyncio
 import ssl
@@ -133,7 +133,7 @@ async def until(condition, seconds: float = 10.0) -> None:
 
 
 async def read_to_end(reader: asyncio.StreamReader) -> bytes:
-    """What came before the other side closed."""
+    """The bytes that came before the other side closed."""
     data = b""
     try:
         async with asyncio.timeout(10):
@@ -353,7 +353,7 @@ async def test_a_name_with_many_connections_of_different_keys_does_not_keep_anot
 
 
 @pytest.mark.parametrize("reason", [Rejection.REVOKED, Rejection.NOT_ADMITTED])
-async def test_a_client_that_is_shut_out_is_told_and_heard_no_more(directory, reason):
+async def test_a_revoked_client_is_told_and_heard_no_more(directory, reason):
     add_client(directory, "other")
     certificates = [
         Certificate.from_pem((directory / "clients" / name / "client.crt").read_bytes()) for name in ("test", "other")
@@ -381,7 +381,7 @@ async def test_a_client_that_is_shut_out_is_told_and_heard_no_more(directory, re
 
 
 async def test_a_client_that_connects_again_and_again_fills_one_queue_only(directory):
-    """While the node is busy: each connection would else leave a queue behind, with a turn of its own."""
+    """While the node is busy: each connection would otherwise leave a queue behind, with a turn of its own."""
     async with client_port(directory) as (port, inbox, address):
         for _ in range(5):
             _, writer = await connect(address, client_context(directory))
@@ -437,7 +437,7 @@ async def test_silent_connections_of_one_address_do_not_keep_another_out(directo
 
 
 async def test_a_connection_without_hello_is_half_open_still(directory, monkeypatch):
-    """A replica could else hold any number of them, until there is no descriptor left for the log."""
+    """A replica could otherwise hold any number of them, until there is no descriptor left for the WAL."""
     monkeypatch.setattr("bft.net.listener.HALF_OPEN_PER_ADDRESS_MAX", 3)
     network = peer_network(directory, 0, Inbox(lambda: None))
     address = network.listener.bind()
@@ -453,7 +453,7 @@ async def test_a_connection_without_hello_is_half_open_still(directory, monkeypa
 
 
 async def test_nothing_larger_than_a_hello_is_kept_of_a_connection_that_is_not_open(directory):
-    """Half-open connections of a replica could else hold ten megabytes each."""
+    """Half-open connections of a replica could otherwise hold ten megabytes each."""
     network = peer_network(directory, 0, Inbox(lambda: None))
     address = network.listener.bind()
     async with serving(network):
@@ -489,7 +489,7 @@ async def test_a_port_in_use_is_said_with_what_to_do(directory):
     await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_the_oldest_frames_give_way_when_the_other_end_does_not_read(directory):
+async def test_the_oldest_frames_are_evicted_when_the_other_end_does_not_read(directory):
     limits = Limits.of(load_replica(directory / "replica-0", {}).cluster.parameters)
     domain = load_replica(directory / "replica-0", {}).cluster.domain
     settings = ConnectionSettings(
@@ -532,7 +532,7 @@ class Deaf(asyncio.Protocol):
 
 
 async def test_a_dial_that_is_cancelled_just_when_its_handshake_ends_closes_the_connection(directory, monkeypatch):
-    """It stayed open until the other end said goodbye, so a command that ended at once left a socket behind."""
+    """The connection stayed open until the remote end closed, so a command that ended at once leaked a socket."""
     monkeypatch.setattr("bft.net.tcp.SHUTDOWN_TIMEOUT_S", 1000)
     other_end, context = Deaf(), replica_contexts(directory, 0)[0]
     connection = new_connection(directory, Mock(admit=lambda _: dialling.cancel()))
@@ -579,7 +579,7 @@ async def test_an_accept_that_is_cancelled_just_when_its_handshake_ends_closes_t
 
 
 async def test_a_connection_can_be_given_up_in_the_moment_between_its_end_and_hearing_of_it(directory):
-    """A client that the replicas just had shut out printed a traceback of each of its connections when it ended."""
+    """A client that the replicas just had revoked printed a traceback of each of its connections when it ended."""
     async with client_port(directory) as (port, _, address):
         connection, transport = await dialled(directory, address)
         port.close()
@@ -591,7 +591,7 @@ async def test_a_connection_can_be_given_up_in_the_moment_between_its_end_and_he
         await connection.lost
 
 
-async def test_a_connection_lets_go_of_its_connection_at_its_end(directory):
+async def test_a_connection_releases_its_transport_at_its_end(directory):
     """Its buffers and TLS state are 100 kB, which a closed client held until the garbage collector came."""
     async with client_port(directory) as (port, _, address):
         connection, transport = await dialled(directory, address)
@@ -603,7 +603,7 @@ async def test_a_connection_lets_go_of_its_connection_at_its_end(directory):
 
 
 async def test_what_waits_for_a_slow_reader_is_copied_and_encrypted_piece_by_piece(directory):
-    """When it read again, 8 MiB at once took 70 ms, in which the replica did nothing else."""
+    """When the reader resumed, 8 MiB at once took 70 ms, in which the replica did nothing else."""
 
     class Transport:
         def __init__(self) -> None:
@@ -691,7 +691,7 @@ def test_settings_name_the_sender_in_hello(directory):
 
 
 async def test_a_connection_sends_a_large_frame_once_while_the_peer_does_not_read(directory):
-    """Against real TCP: what the transport took is not yet with the peer, which must say so itself."""
+    """Against real TCP: a frame that the transport took has arrived only when the peer acknowledges the frame."""
     received = Inbox(lambda: None)
     one, two = peer_network(directory, 0, Inbox(lambda: None)), peer_network(directory, 1, received)
     frame = encode_frame(Bodies((Batch(1, (), ()),) * 8000))

@@ -28,7 +28,7 @@ def test_a_copy_is_refused_while_the_first_frame_waits_or_travels(clock):
     assert not connection.takes(FRAME)
 
 
-def test_a_copy_may_follow_after_a_pause_that_grows_with_the_way(clock):
+def test_a_copy_may_follow_after_a_pause_that_grows_with_the_transit_time(clock):
     connection = InTransit()
     connection.takes(FRAME)
     connection.given([FRAME])

@@ -1,4 +1,4 @@
-"""The inbox: nobody starves, nobody's queue grows without bound."""
+"""The inbox: no sender starves, and no queue grows without bound."""
 
 from types import SimpleNamespace
 from typing import cast
@@ -36,7 +36,7 @@ def source(
 
 @pytest.fixture
 def clock(monkeypatch):
-    """What the inbox takes for the time; it stands until a test moves it."""
+    """The inbox's clock, which stands still until a test advances the time."""
     clock = SimpleNamespace(now_ns=1 << 50)
     monkeypatch.setattr(module, "time", SimpleNamespace(monotonic_ns=lambda: clock.now_ns))
     return clock
@@ -107,7 +107,7 @@ def test_a_replica_that_has_taken_its_share_is_served_many_small_frames_a_round_
     liar, connection, _ = source(1, items=100_000)
     inbox.put(liar, connection, [(MessageType.COMMIT, b"")] * 50_000)
     served = []
-    for _ in range(1000):  # more than what it may take at once
+    for _ in range(1000):  # more than the burst allowance
         served.append(0)
         for frame in inbox.take(from_replicas=128, from_clients=0):
             clock.now_ns += 100_000
@@ -130,7 +130,7 @@ def test_a_long_frame_that_nobody_looks_at_is_charged_for_its_bytes(clock):
     assert taken < 300
 
 
-def test_who_was_quiet_is_served_several_view_changes_at_once(clock):
+def test_a_replica_that_was_idle_is_served_several_view_changes_at_once(clock):
     inbox = make()
     peer, connection, _ = source(1)
     inbox.put(peer, connection, [(MessageType.VIEW_CHANGE, b"")] * 6)
@@ -139,7 +139,7 @@ def test_who_was_quiet_is_served_several_view_changes_at_once(clock):
         peer.charge(150_000_000, size=0, senders=3)
 
 
-def test_who_rests_is_served_again_before_any_timeout(clock):
+def test_a_throttled_replica_is_served_again_before_any_timeout(clock):
     inbox = make()
     peer, connection, _ = source(1)
     inbox.put(peer, connection, [(MessageType.NEW_VIEW, b"")])
@@ -196,7 +196,7 @@ def test_what_a_closed_connection_brought_is_forgotten_and_the_others_of_its_sen
 
 
 def test_what_a_sender_had_us_do_first_is_not_our_own_slowness(clock):
-    """Else a primary that asks a lot before each proposal delays them all, and is never found slow."""
+    """Otherwise a primary that asks a lot before each proposal delays them all, and is never found slow."""
     inbox = make()
     began_ns = clock.now_ns
     sender, connection, _ = source(1)
@@ -222,7 +222,7 @@ def test_a_client_has_longer_rounds_only_while_no_other_one_waits_or_was_served_
     assert [next_round(), next_round()] == [2, 2]
 
 
-def test_a_client_that_used_up_its_share_rests_while_others_are_served(clock):
+def test_a_client_that_used_up_its_share_is_throttled_while_others_are_served(clock):
     shares = FairShare()
     inbox = Inbox(lambda: None, shares)
     greedy, modest = source(None, items=100, key=b"greedy"), source(None, items=100, key=b"modest")

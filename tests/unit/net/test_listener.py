@@ -1,4 +1,4 @@
-"""What becomes of connections that come at a bad moment."""
+"""Connections that arrive at a bad moment."""
 
 import asyncio
 import gc

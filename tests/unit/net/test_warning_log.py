@@ -25,7 +25,7 @@ def test_the_same_is_said_once_and_again_after_a_while_or_when_it_changes(clock)
     assert [line["reason"] for line in lines] == ["a", "b", "a", "a", "a"]
 
 
-def test_who_fails_in_ever_other_ways_fills_no_disk(clock):
+def test_a_host_that_fails_in_ever_new_ways_fills_no_disk(clock):
     with capture_logs() as lines:
         warning_log = WarningLog()
         for number in range(1000):

@@ -1,4 +1,4 @@
-"""Who may open a session: judged by certificate and agreed time alone, so alike at every replica, whenever it looks."""
+"""Admission depends on certificate and agreed time alone, and so is the same at every replica at any time."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""What a replica answers by itself: only while it may be read from, and no proof of what the service keeps back."""
+"""Answers without ordering: only while the state is readable, and no proof of a key that the service hides."""
 
 from collections.abc import Callable
 from itertools import count
@@ -34,7 +34,7 @@ class Ada:
 def replica(
     sent: list[bytes], *, readable: bool = True, on_flush: Callable[[], object] = lambda: None
 ) -> tuple[Answers, SimpleNamespace]:
-    """One that has one entry, `k`, in its state at the stable checkpoint 4, and its core."""
+    """A replica with a single entry, `k`, in the state at the stable checkpoint 4, and the replica's core."""
     state = ReplicatedState(KeyValue())
     state.apply(encode_put(b"k", b"v"), client=bytes(32), client_name="ada", seq=4, time_ns=1)
     root, stage = state.checkpoint(4), Stage(n=4, me=1)
@@ -56,13 +56,13 @@ def answers_to(query: Query | Watch | Prove | Inspect, *, readable: bool = True)
 
 @pytest.mark.parametrize("query", [Query(7, encode_get(b"k")), Watch(0, 7, 0, encode_get(b"k"))])
 def test_a_replica_that_may_not_be_read_from_answers_no_query(query):
-    """It forgot how far it was: a quorum of fast reads with its answer in it may miss a write that was acknowledged."""
+    """The replica forgot its progress: a quorum of fast reads with its answer may miss an acknowledged write."""
     assert len(answers_to(query)) == 1
     assert answers_to(query, readable=False) == []
 
 
 def test_news_that_a_watch_finds_at_once_leaves_at_once():
-    """It waited for the next round that had something to send: up to a second for each answer in an idle cluster."""
+    """The answer waited for the next round with something to send: up to a second in an idle cluster."""
     queued: list[bytes] = []
     left: list[bytes] = []
     answers, _ = replica(queued, on_flush=lambda: left.extend(queued))
@@ -95,7 +95,7 @@ def test_an_administrator_is_told_the_status_in_every_condition(condition):
 
 
 def test_a_query_is_answered_after_all_that_the_replica_had_prepared():
-    """Otherwise a client misses a write whose result others were told by those who executed it first."""
+    """Otherwise a client misses a write whose result faster replicas already gave to other clients."""
     answers, core = replica([])
     core.last_prepared = 6
     round_ = Round()

@@ -1,4 +1,4 @@
-"""What monitoring is told of a status."""
+"""The metrics of a status."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Persist before you speak: what a round sends waits for the disk, in order and bounded. Connections that take note."""
+"""Persist before sending: a round's messages wait for the disk, in order and bounded."""
 
 import asyncio
 import errno
@@ -29,7 +29,7 @@ ENTRY = WalEntry(RecordType.LEFT_VIEW, 1, b"")
 
 
 class World:
-    """A log whose syncs wait for `disk`, and everything that was sent."""
+    """A WAL whose syncs wait for `disk`, and everything that was sent."""
 
     def __init__(self, log: FileWal) -> None:
         self.log = log
@@ -52,7 +52,7 @@ def answer(size: int) -> Round:
 
 
 async def test_a_disk_that_fails_when_all_before_was_written_ends_the_waiting(world, monkeypatch):
-    """The rounds before are on disk, but their turn to be sent had not come: it does not come any more."""
+    """The earlier rounds are on disk but were not sent yet, and are never sent."""
     for _ in range(ROUNDS_MAX):
         world.outgoing.submit(Round(entries=[ENTRY]))
     time.sleep(0.2)  # noqa: ASYNC251 - they are written, and the loop has not heard of it yet
@@ -85,8 +85,8 @@ async def test_answers_that_wait_for_a_slow_disk_are_bounded(world, monkeypatch)
     assert len(world.sent) == 11
 
 
-class HeldLog:
-    """A log of which the test says what is on disk; killed processes would not tell, for the system writes for them."""
+class HeldWal:
+    """A WAL of which the test says what is on disk; killed processes would not tell, for the system writes for them."""
 
     syncs = sync_ns = bytes_written = 0
 
@@ -101,7 +101,7 @@ class HeldLog:
         return self._appended[-1]
 
     async def sync(self, append: int = 0) -> None:
-        """What came with this call of `append` is on disk, and everybody has heard of it."""
+        """Complete the sync of this call of `append`, and let all callbacks run."""
         self._appended[append].set_result(None)
         await asyncio.sleep(0)
 
@@ -110,7 +110,7 @@ class Held:
     """What leaves for the other replicas while `log` is held."""
 
     def __init__(self, *, fast_reads: bool = False) -> None:
-        self.log = HeldLog()
+        self.log = HeldWal()
         self.sent: list[bytes] = []
         peers = cast("Any", SimpleNamespace(broadcast=self.sent.append, flush=lambda: None))
         clients = cast("Any", SimpleNamespace(flush=lambda: None))
@@ -183,7 +183,7 @@ async def test_a_tick_writes_that_a_batch_committed_only_once_no_votes_come_that
 
 
 async def test_with_fast_reads_a_reply_waits_until_it_is_on_disk_that_the_batch_committed():
-    """Else a crash takes back how far this replica was, and a quorum of reads may miss the write (docs/reads.md)."""
+    """Otherwise a crash loses this replica's progress, and a quorum of reads may miss the write (docs/reads.md)."""
     held = Held(fast_reads=True)
     held.submit(b"reply", RecordType.COMMITTED)
     assert held.sent == []

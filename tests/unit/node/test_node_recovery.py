@@ -1,4 +1,4 @@
-"""What the data directory held becomes the state, or the replica says why not."""
+"""The content of the data directory becomes the state, or the replica says why not."""
 
 from pathlib import Path
 from types import SimpleNamespace

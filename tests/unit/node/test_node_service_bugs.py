@@ -1,4 +1,4 @@
-"""What an operator learns of a service that fails."""
+"""The log lines about a service that fails."""
 
 from structlog.testing import capture_logs
 
@@ -6,7 +6,7 @@ from bft.node.service_bugs import ServiceBugs
 
 
 def failure(operation: bytes) -> Exception:
-    """What this raises depends on where it fails."""
+    """The exception depends on where the operation fails."""
     try:
         int(operation)
         b"".index(operation)

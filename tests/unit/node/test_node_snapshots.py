@@ -34,7 +34,7 @@ def certified(seq: Seq, root: bytes) -> CheckpointCertificate:
 
 
 async def test_a_checkpoint_is_saved_only_when_it_is_durable():
-    """On that word the log is truncated: told too early, a crash leaves neither the log nor the state."""
+    """`on_saved` truncates the WAL: if called too early, a crash leaves neither the WAL nor the snapshot."""
     disk, told = threading.Event(), asyncio.Event()
     store = cast("SnapshotStore", SimpleNamespace(save=lambda *_, **__: disk.wait(), interrupt=lambda: None))
     writer = SnapshotWriter(store, lambda _: told.set())
@@ -73,7 +73,7 @@ async def test_a_state_that_is_not_the_certified_one_does_not_take_the_place_of_
         writer.close()
 
 
-async def test_a_state_for_which_there_was_no_room_is_saved_when_there_is(monkeypatch):
+async def test_a_state_that_met_a_full_disk_is_saved_when_space_is_free(monkeypatch):
     """The last one of an epoch has no later one, so the replica waited for ever."""
     monkeypatch.setattr(snapshots, "_RETRY_S", 0.0)
     told = asyncio.Event()
@@ -97,7 +97,7 @@ async def test_a_state_for_which_there_was_no_room_is_saved_when_there_is(monkey
 
 
 async def test_what_is_saved_is_read_again_although_there_is_always_a_newer_state_to_save(monkeypatch):
-    """A busy replica never looked at its disk: a page that went bad there was found when a restart needed it."""
+    """A busy replica never scrubbed the disk: a bad page was found only at a restart."""
     monkeypatch.setattr(snapshots, "_SCRUB_EVERY_S", 0.05)
     read = asyncio.Event()
     loop = asyncio.get_running_loop()

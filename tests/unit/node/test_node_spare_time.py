@@ -1,4 +1,4 @@
-"""What a replica's thread has to spare follows from what it used of a core."""
+"""A thread's spare time follows from the thread's CPU time."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""What a replica tells of a state transfer: often enough to see it move, seldom enough to be read."""
+"""The log lines of a state transfer: frequent enough to show progress, rare enough to be read."""
 
 import structlog
 

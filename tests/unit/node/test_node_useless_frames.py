@@ -11,7 +11,7 @@ MS = 1_000_000
 
 
 @pytest.fixture
-def processor(monkeypatch) -> list[int]:
+def cpu(monkeypatch) -> list[int]:
     """The CPU time of this process."""
     used = [0]
     monkeypatch.setattr(time, "process_time_ns", lambda: used[0])
@@ -19,7 +19,7 @@ def processor(monkeypatch) -> list[int]:
 
 
 class Peer(Sender):
-    """Takes note of what it is charged."""
+    """Records the charges."""
 
     __slots__ = ("charges",)
 
@@ -31,48 +31,48 @@ class Peer(Sender):
         self.charges.append((took_ns, size))
 
 
-def test_each_is_charged_once_for_what_it_demanded_since_the_last_time(processor):
+def test_each_is_charged_once_for_what_it_demanded_since_the_last_time(cpu):
     peers = [Peer(1), Peer(2), Peer(3)]
     useless = UselessFrames(peers)
     peers[0].demanded_ns, peers[0].demanded_bytes = 4 * MS, 100
     for _ in range(2):
-        processor[0] += 10 * MS
+        cpu[0] += 10 * MS
         assert useless.worked(10 * MS)
         useless.charge(primary=3)
     peers[0].demanded_ns += MS
-    processor[0] += 10 * MS
+    cpu[0] += 10 * MS
     assert useless.worked(10 * MS)
     useless.charge(primary=3)
     assert [peer.charges for peer in peers] == [[(4 * MS, 100), (MS, 0)], [], []]
 
 
-def test_nobody_pays_for_the_time_in_which_other_processes_had_the_core(processor):
+def test_nobody_pays_for_the_time_in_which_other_processes_had_the_core(cpu):
     peer = Peer(1)
     useless = UselessFrames([peer])
     peer.demanded_ns = 80 * MS
-    processor[0] += 25 * MS
+    cpu[0] += 25 * MS
     assert useless.worked(100 * MS)
     useless.charge(primary=0)
     assert peer.charges == [(20 * MS, 0)]
 
 
-def test_the_primary_is_not_charged_then_or_later(processor):
+def test_the_primary_is_not_charged_then_or_later(cpu):
     peer = Peer(1)
     useless = UselessFrames([peer])
     peer.demanded_ns = 8 * MS
     for primary in (1, 2):
-        processor[0] += 10 * MS
+        cpu[0] += 10 * MS
         assert useless.worked(10 * MS)
         useless.charge(primary=primary)
     assert peer.charges == []
 
 
-def test_bytes_alone_are_charged_too(processor):
+def test_bytes_alone_are_charged_too(cpu):
     """Answers of a megabyte to no question take hardly any time but that of reading them."""
     peer = Peer(1)
     useless = UselessFrames([peer])
     peer.demanded_bytes = 10 * MS // READING_NS
-    processor[0] += 10 * MS
+    cpu[0] += 10 * MS
     assert useless.worked(10 * MS)
     useless.charge(primary=0)
     assert peer.charges == [(0, 10 * MS // READING_NS)]

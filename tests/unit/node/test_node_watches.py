@@ -27,7 +27,7 @@ class SimpleNamespaceHash(SimpleNamespace):
 
 
 class World:
-    """The service answers with what was asked, and has news once `news` holds it."""
+    """The service echoes the operation, and has news once the operation is in `news`."""
 
     def __init__(self) -> None:
         self.sent: list[tuple[Any, QueryAnswer]] = []
@@ -84,7 +84,7 @@ async def test_the_next_watch_of_a_number_takes_the_place_of_the_earlier_and_wit
     assert (world.nonces(), len(world.watches)) == ([3], 0)
 
 
-async def test_who_asks_before_the_state_may_be_read_is_told_as_soon_as_it_may_be(world):
+async def test_a_watch_on_an_unreadable_state_is_answered_once_the_state_is_readable(world):
     a, early = connection(), Watch(2, 2, 9000, b"early")
     world.take(a, 1, nonce=1, operation=b"waits")
     world.watches.hold(a, early)
@@ -95,7 +95,7 @@ async def test_who_asks_before_the_state_may_be_read_is_told_as_soon_as_it_may_b
     assert (world.nonces(), len(world.watches)) == ([2], 1)
 
 
-async def test_who_asks_before_the_state_may_be_read_takes_a_place_until_he_ends_it(world, monkeypatch):
+async def test_a_watch_on_an_unreadable_state_counts_towards_the_limit_until_ended(world, monkeypatch):
     monkeypatch.setattr(module, "WATCHES_PER_CONNECTION_MAX", 1)
     a = connection()
     world.watches.hold(a, Watch(1, 1, 9000, b"x"))
@@ -103,7 +103,7 @@ async def test_who_asks_before_the_state_may_be_read_takes_a_place_until_he_ends
     assert len(world.watches) == 1
     world.watches.hold(a, Watch(1, 0, 0, b"x"))
     assert len(world.watches) == 0
-    assert world.sent == []  # who may not read its state says nothing
+    assert world.sent == []  # a replica with an unreadable state sends nothing
 
 
 async def test_while_the_state_may_not_be_read_no_watch_gives_its_place_to_another(world, monkeypatch):
@@ -196,7 +196,7 @@ async def test_a_closed_connection_takes_no_place(world):
     assert (len(world.watches), world.sent) == (0, [])
 
 
-async def test_a_client_that_rests_is_asked_after_the_others_and_is_told_the_news_all_the_same(world):
+async def test_the_watch_of_a_throttled_client_is_polled_last_and_still_answered(world):
     greedy, modest = connection("greedy"), connection("modest")
     world.take(greedy, 1, nonce=1, operation=b"x")
     world.take(modest, 1, nonce=2, operation=b"x")

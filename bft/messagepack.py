@@ -1,11 +1,11 @@
-"""The only module that knows the two MessagePack libraries, and which of them does what.
+"""The only module that knows the two MessagePack libraries, and the task of each library.
 
-    msgspec   is fast: it writes messages (`pack`), and reads a value together with its types (`typed_reader`)
-    msgpack   is strict: it refuses to write unknown types (`pack_strict`), and bounds every length while it reads
+msgspec   is fast: writes messages (`pack`), and reads a value together with its types (`typed_reader`)
+    msgpack   is strict: refuses to write unknown types (`pack_strict`), and bounds every length while reading
 
 Both libraries write the shortest form, and so the same bytes.  Every reader raises ValueError for input that is
 malformed or beyond a limit.  No reader checks that the input is canonical; `bft.codec` does that.  All functions are
-pure, and several threads may call them at once.
+pure and thread-safe.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -149,7 +149,7 @@ def _unpacker(*, array_max: int, text_max: int, buffer_bytes_max: int) -> Any:
 
 
 def _counter(calls_max: int) -> Callable[..., object]:
-    """A hook for one call of `msgpack.unpackb` that raises ValueError when it is called once too often."""
+    """A hook for one call of `msgpack.unpackb`. The hook raises ValueError after `calls_max` calls."""
     left = calls_max
 
     def count(container: object, _extension_data: object = None) -> object:

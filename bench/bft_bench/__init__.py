@@ -1,1 +1,1 @@
-"""Measures clusters of real processes, also while replicas misbehave, and judges whether they kept their promises."""
+"""Measures clusters of real processes, also while replicas misbehave, and checks the safety of each run."""

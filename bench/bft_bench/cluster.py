@@ -1,4 +1,4 @@
-"""The cluster that is made for one run, as it is seen from outside: processes, status, log."""
+"""The cluster that is made for a run, seen from outside: processes, status, diagnostic logs."""
 
 import asyncio
 import contextlib
@@ -27,20 +27,20 @@ _GONE_S: Final = 0.01
 _VIEW_EVENTS: Final = {"view change started": False, "view entered": True}
 
 
-ViewEvent: TypeAlias = tuple[float, int, int, bool]  # at, replica, view, whether it was entered
+ViewEvent: TypeAlias = tuple[float, int, int, bool]  # time, replica, view, whether the view was entered
 
 
 @dataclass(frozen=True, slots=True)
 class ViewChange:
-    """It lasts from the first replica that left its view to the last correct one that entered the next."""
+    """A view change, from the first replica that left a view to the last correct replica that entered the next."""
 
-    view: int  # the new one
+    view: int  # the new view
     begin_s: float  # since 1970, as for the end
     end_s: float
 
 
 def view_changes(events: Iterable[ViewEvent], correct: Collection[int]) -> list[ViewChange]:
-    """Every view that all correct replicas entered after one of them had left the view before."""
+    """Every view that all correct replicas entered after a correct replica had left the previous view."""
     changes: list[ViewChange] = []
     left_s: float | None = None
     entered: dict[int, set[int]] = {}
@@ -66,7 +66,7 @@ class Cluster:
         self.replicas: Final = range(len(self._addresses))
 
     def pid(self, replica: int) -> int | None:
-        """The process of a replica; None when it does not run."""
+        """The process of a replica; None when the replica does not run."""
         process = launcher.find(self._home(replica))
         return None if process is None else process.pid
 
@@ -95,7 +95,7 @@ class Cluster:
             os.kill(pid, signal.SIGUSR1)
 
     def view_changes(self, correct: Collection[int]) -> list[ViewChange]:
-        """The view changes of these replicas, as their logs tell them."""
+        """The view changes of the given replicas, read from the diagnostic logs."""
         return view_changes((event for replica in correct for event in self._view_events(replica)), correct)
 
     def _view_events(self, replica: int) -> list[ViewEvent]:
@@ -126,7 +126,7 @@ class Cluster:
 
 @contextlib.asynccontextmanager
 async def made(options: Options, directory: Path) -> AsyncIterator[Cluster]:
-    """Make a cluster and start it. Its replicas end with `bft_bench.janitor.workplace`. Raises BftError or OSError."""
+    """Make and start a cluster. The replicas end with `bft_bench.janitor.workplace`. Raises BftError or OSError."""
     base_port = free_base_port(options.replicas)
     await _bft("cluster", "init", directory, "--replicas", options.replicas, "--base-port", base_port)
     async with contextlib.AsyncExitStack() as stack:
@@ -136,7 +136,7 @@ async def made(options: Options, directory: Path) -> AsyncIterator[Cluster]:
         behaviours: list[str] = []
         for fault in options.faults:
             if fault.behaviour != CRASH:
-                # The first signal begins a behaviour that is to begin later, the second one ends it.
+                # The first signal begins a delayed behaviour, and the second signal ends the behaviour.
                 timed = "" if fault.at_s is None else "@signal"
                 behaviours += ["--behaviour", f"{fault.replica}={fault.behaviour}{timed}"]
         await _bft("cluster", "up", directory, *behaviours, durability=options.durability)
@@ -144,14 +144,14 @@ async def made(options: Options, directory: Path) -> AsyncIterator[Cluster]:
 
 
 async def _bft(*arguments: object, durability: str = "fsync") -> None:
-    """Carry out a `bft` command in a process of its own.  Raises ProcessFailed."""
+    """Run a `bft` command in a separate process. Raises ProcessFailed."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-P", "-m", "bft.cli.main", *map(str, arguments)),
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.DEVNULL,
         stderr=asyncio.subprocess.PIPE,
         env=launcher.replica_environment() | {"BFT_DURABILITY": durability},
-        start_new_session=True,  # Ctrl-C reaches only the run, whose janitor then ends this
+        start_new_session=True,  # Ctrl-C reaches only the run; the janitor then ends the command
     )
     _, err = await process.communicate()
     if process.returncode:

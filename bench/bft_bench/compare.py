@@ -1,4 +1,4 @@
-"""`bft bench compare A B`: two builds take short turns under the same load, to find out whether they differ."""
+"""`bft bench compare A B`: two builds take short turns under the same load, to reveal any difference."""
 
 import statistics
 import sys
@@ -16,14 +16,14 @@ from bft_bench.janitor import workplace
 from bft_bench.ratios import CONFIDENCE, Ratio, ratio
 from bft_bench.subject import Step
 
-_TURN_S: Final = 0.4  # shorter than what disturbs a machine, longer than an operation
+_TURN_S: Final = 0.4  # shorter than a disturbance of the machine, longer than an operation
 _TURNS_MIN: Final = 4  # of each build in a round
 _WHOLE: Final = 0.75  # of a round's pairs must have figures, otherwise the round does not count
 
 Turn: TypeAlias = Mapping[str, float]  # the figures of one
 Pairs: TypeAlias = Sequence[tuple[Turn, Turn]]  # turns of A and B next to each other
 
-# These two decide, and share the confidence.  In a closed loop latency only follows from throughput.
+# The two deciding metrics share the confidence.  In a closed loop latency only follows from throughput.
 _DECIDING: Final = {
     "operations a second": "operations_per_s",
     "CPU an operation": "replicas_cpu_us_per_operation",
@@ -32,7 +32,7 @@ _BESIDE: Final = {"p50": "p50_ms", "p99": "p99_ms", "memory after start": "start
 
 
 def python_of(build: Path) -> Path:
-    """The interpreter of a checkout of this project.  Raises ConfigurationError when it is none."""
+    """The interpreter of a checkout of the project. Raises ConfigurationError when `build` is no checkout."""
     if not any((build / "bench").rglob("turns.py")):
         raise ConfigurationError(f"{build} is no checkout of this project that has `bft bench turns`")
     own = build / ".venv" / "bin" / "python"
@@ -42,7 +42,7 @@ def python_of(build: Path) -> Path:
 async def compare(
     builds: tuple[Path, Path], rounds: int, load: Sequence[str], step: Step, *, warmup_s: float
 ) -> dict[str, Any]:
-    """Compare the builds and give what compare.json holds; `load` are options of `bft bench run`.
+    """Compare the builds and return the content of compare.json; `load` are options of `bft bench run`.
 
     Raises BftError, also when a build is not safe.
     """
@@ -86,14 +86,14 @@ async def compare(
 
 
 def _after_start(scratch: Path) -> Turn:
-    """The mean memory of the replicas that run in this directory.  It is read here, because older builds tell none."""
+    """The mean memory of the replicas that run in `scratch`, read from outside because older builds report none."""
     processes = [launcher.find(file.parent) for file in scratch.rglob(launcher.PID_FILE)]
     sizes = [machine.proportional_mb(process.pid) for process in processes if process is not None]
     return {"start_mb": statistics.fmean(sizes)} if sizes else {}
 
 
 async def _round(sides: Sequence[Helper], duration_s: float) -> Pairs:
-    """One round as pairs of turns; none if too few of them are of use.  Raises BftError."""
+    """A round as pairs of turns; empty if too few pairs are usable. Raises BftError."""
     wanted = max(_TURNS_MIN, round(duration_s / _TURN_S))
     pairs = []
     for number in range(wanted):
@@ -109,7 +109,7 @@ async def _round(sides: Sequence[Helper], duration_s: float) -> Pairs:
 
 
 def usable(pairs: Pairs) -> Pairs:
-    """The pairs in which both builds have all their figures; none if they are too few to stand for the round."""
+    """The pairs with all figures of both builds; empty if such pairs are too few to stand for the round."""
     names = (_DECIDING | _BESIDE).values()
     found = [pair for pair in pairs if all(turn[name] > 0 for turn in pair for name in names if name in turn)]
     return found if len(found) >= _WHOLE * len(pairs) else []

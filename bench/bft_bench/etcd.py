@@ -28,7 +28,7 @@ from bft_crypto.keys import PrivateKey
 
 _MEMBERS: Final = 3
 _APART: Final = 100
-_TIMEOUT_S: Final = 30.0  # as the SDK has it
+_TIMEOUT_S: Final = 30.0  # the SDK's default
 _START_S: Final = 30.0
 _POLL_S: Final = 0.1
 
@@ -69,7 +69,7 @@ class _Server(System):
 
 
 class Etcd(_Server):
-    """Debian's package etcd-server, with its defaults."""
+    """Debian's package etcd-server, with the default settings."""
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[list[int]]:
@@ -83,7 +83,7 @@ class Etcd(_Server):
 
     @contextlib.asynccontextmanager
     async def session(self, client: int) -> AsyncIterator[Session]:
-        """Connect to one of the three members; clients are spread over all of them."""
+        """Connect to a member; clients are spread over all three members."""
         files = [self.directory / name for name in (CERTIFICATE_FILE, "client.key", "client.crt", "port")]
         ca, key, certificate, base = [await asyncio.to_thread(file.read_bytes) for file in files]
         credentials = grpc.ssl_channel_credentials(ca, key, certificate)
@@ -125,7 +125,7 @@ class Gateway(_Server):
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[list[int]]:
-        """Start the replicas and one gateway for all clients, because they are on one machine."""
+        """Start the replicas and a single gateway, because all clients are on the same machine."""
         async with made(Options(), self.directory / "cluster") as cluster:
             address = f"127.0.0.1:{free_base_port(1)}"
             (self.directory / "address").write_text(address)

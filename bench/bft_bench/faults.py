@@ -16,8 +16,8 @@ class Fault:
     """A replica that misbehaves or crashes; times are seconds of the measurement."""
 
     replica: int
-    behaviour: str  # CRASH, or as `bft.sim.byzantine` reads it
-    at_s: float | None = None  # None: it misbehaves from its start
+    behaviour: str  # CRASH, or a behaviour of `bft.sim.byzantine`
+    at_s: float | None = None  # None: the replica misbehaves from the start
     until_s: float | None = None  # None: to the end
 
     @classmethod

@@ -10,9 +10,9 @@ from bft_bench.load import Work
 
 INTERVAL_S: Final = 0.1
 BUSY_CORES: Final = 0.25  # that other processes used: with more, figures are too low to be quoted
-_LOADED: Final = 0.85  # of a core: a process of the load that uses more may be what limits the run
+_LOADED: Final = 0.85  # of a core: a load process that uses more may be the bottleneck
 _PERCENTILES: Final = (50.0, 90.0, 99.0, 99.9)
-# Counters of a replica that are reported for each operation, with their places in `/status`.
+# Counters of a replica that are reported per operation, each with a path in `/status`.
 _COUNTERS: Final = {
     "batches": ("executed_batches",),
     "log_syncs": ("wal", "syncs"),
@@ -28,15 +28,15 @@ class Moment:
     """The counters of all processes at one end of the measurement."""
 
     at_s: float
-    busy_s: float  # processor seconds of the whole machine
-    cpu_s: Sequence[float | None]  # by replica; None: it does not run
+    busy_s: float  # CPU time of the whole machine
+    cpu_s: Sequence[float | None]  # by replica; None: the replica does not run
     load_cpu_s: Sequence[float]
     resident_mb: Sequence[float | None]
-    statuses: Sequence[Mapping[str, Any] | None]  # None: it has none, or does not answer
+    statuses: Sequence[Mapping[str, Any] | None]  # None: the member has no status, or does not answer
 
 
 def percentile(ordered: Sequence[float], percent: float) -> float:
-    """The smallest value that so many percent do not exceed.  Every percentile of a report is this one."""
+    """The smallest value that so many percent do not exceed. Every percentile of a report is defined so."""
     return ordered[max(0, -int(-len(ordered) * percent // 100) - 1)]
 
 
@@ -50,7 +50,7 @@ def latency_ms(latencies: Sequence[float]) -> dict[str, float]:
 
 
 def timeline(ended_s: Sequence[float], latencies: Sequence[float], *, begin_s: float, end_s: float) -> list[Any]:
-    """For each 100 ms: how many operations were answered, their median latency and the slowest; None without any."""
+    """For each 100 ms: the number of answered operations, and the median and maximum latency (None without any)."""
     answered: list[list[float]] = [[] for _ in range(round((end_s - begin_s) / INTERVAL_S))]
     for at_s, ms in zip(ended_s, latencies, strict=True):
         if begin_s <= at_s < end_s:
@@ -69,8 +69,8 @@ def timeline(ended_s: Sequence[float], latencies: Sequence[float], *, begin_s: f
 def speed(work: Work, begin_s: float, end_s: float, *, is_last: bool = True) -> dict[str, Any]:
     """Throughput and latency in a part of the measurement.
 
-    Throughput counts what was answered in it.  The latencies of the last part are also those of operations that were
-    begun in it and answered later: without them a run that ends while nothing moves would look as quick as before.
+    Throughput counts the answers within the part.  The latencies of the last part include operations that were begun in
+    the part and answered later.  Otherwise a run that ends in a stall would look as quick as before.
     """
     answers = [(at_s, ms) for at_s, ms in zip(work.ended_s, work.latency_ms, strict=True) if at_s >= begin_s]
     inside = [ms for at_s, ms in answers if at_s < end_s]
@@ -100,13 +100,13 @@ def of(
     seconds, elapsed_s = end_s - begin_s, last.at_s - first.at_s
     lines = timeline(work.ended_s, work.latency_ms, begin_s=begin_s, end_s=end_s)
     operations = sum(line["operations"] for line in lines)
-    fault_s = begin_s + min((fault["begin_s"] for fault in faults), default=0.0)  # the first one
+    fault_s = begin_s + min((fault["begin_s"] for fault in faults), default=0.0)  # the first fault
     replicas = [_replica(first, last, number, operations) for number in range(len(first.cpu_s))]
     cores = [replica["cores"] for replica in replicas]
     known = bool(cores) and None not in cores and operations > 0
     load_cores = [(b - a) / elapsed_s for a, b in zip(first.load_cpu_s, last.load_cpu_s, strict=True)]
     others = (last.busy_s - first.busy_s) / elapsed_s - sum(load_cores) - sum(core or 0.0 for core in cores)
-    # Replicas can be in different views: the latest one counts.
+    # Replicas can be in different views: the latest view counts.
     primaries = sorted((s for s in last.statuses if s and s["id"] == s["primary"]), key=lambda status: status["view"])
     return {
         "seconds": seconds,
@@ -128,7 +128,7 @@ def of(
 
 
 def _replica(first: Moment, last: Moment, number: int, operations: int) -> dict[str, Any]:
-    """One replica or member; None for what is not known, as after a crash."""
+    """The figures of a replica or member; None for an unknown figure, as after a crash."""
     cores, per_operation = None, None
     used_s, used_then_s, resident_mb = first.cpu_s[number], last.cpu_s[number], last.resident_mb[number]
     if used_s is not None and used_then_s is not None and used_then_s >= used_s:  # a new process begins at 0

@@ -1,4 +1,4 @@
-"""Processes that help with a run: they answer each line of JSON with a line of JSON, and end when their input does."""
+"""Helper processes of a run: a helper answers each line of JSON with a line of JSON, and ends at end of input."""
 
 import asyncio
 import contextlib
@@ -18,7 +18,7 @@ _END_S: Final = 10.0
 
 
 class ProcessFailed(BftError):
-    """A process of the run ended too early; the text is the last line that it wrote to its error stream."""
+    """A process of the run ended too early; the text is the last line on the process's error stream."""
 
     def __init__(self, err: bytes, code: int) -> None:
         lines = err.decode(errors="replace").splitlines() or [f"a process of the run ended with exit code {code}"]
@@ -27,7 +27,7 @@ class ProcessFailed(BftError):
 
 
 class Helper:
-    """A running helper, for the process that started it."""
+    """The parent's handle of a running helper."""
 
     def __init__(self, process: asyncio.subprocess.Process, orders: asyncio.StreamWriter) -> None:
         self._process = process
@@ -40,12 +40,12 @@ class Helper:
         return await self.hear()
 
     async def finish(self) -> Any:
-        """End its input and return its last line.  Raises ProcessFailed."""
+        """Close the helper's input and return the helper's last line. Raises ProcessFailed."""
         self._orders.close()
         return await self.hear()
 
     async def hear(self) -> Any:
-        """Wait for its next line.  Raises ProcessFailed."""
+        """Wait for the helper's next line. Raises ProcessFailed."""
         if self._process.stdout is not None and (line := await self._process.stdout.readline()):
             return json.loads(line)
         _, err = await self._process.communicate()
@@ -56,7 +56,7 @@ class Helper:
 async def started(
     *arguments: str, python: str = sys.executable, build: Path | None = None, scratch: Path | None = None
 ) -> AsyncIterator[Helper]:
-    """Run `python -m ARGUMENTS` until the block ends; its temporary files go to `scratch`.
+    """Run `python -m ARGUMENTS` until the block ends; temporary files go to `scratch`.
 
     With `build`, the process and its children run the code of that checkout.
     """
@@ -76,7 +76,7 @@ async def started(
         stderr=asyncio.subprocess.PIPE,
         limit=_LINE_BYTES_MAX,
         env=environment,
-        start_new_session=True,  # Ctrl-C reaches only the run, which then ends the others
+        start_new_session=True,  # Ctrl-C reaches only the run, which then ends the helpers
     )
     if process.stdin is None:
         raise RuntimeError("the process was started without its streams")
@@ -84,7 +84,7 @@ async def started(
         yield Helper(process, process.stdin)
     except BaseException:
         with contextlib.suppress(ProcessLookupError):
-            process.kill()  # it may be in the middle of something long
+            process.kill()  # the helper may be in the middle of a long task
         raise
     finally:
         process.stdin.close()
@@ -96,7 +96,7 @@ async def started(
 
 
 async def together(*calls: Coroutine[Any, Any, Any]) -> list[Any]:
-    """Run all calls at the same time and return their results.  The first failure ends the others and is raised."""
+    """Run all calls concurrently and return the results. The first failure cancels the other calls and is raised."""
     try:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(call) for call in calls]
@@ -106,7 +106,7 @@ async def together(*calls: Coroutine[Any, Any, Any]) -> list[Any]:
 
 
 async def orders() -> asyncio.StreamReader:
-    """Called by the helper: its standard input, for lines of JSON.  Raises ConfigurationError if that is no pipe."""
+    """Called by the helper: standard input, for lines of JSON. Raises ConfigurationError if that is no pipe."""
     mode = os.fstat(sys.stdin.fileno()).st_mode
     if not (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)):  # asyncio would never see the end of /dev/null
         raise ConfigurationError("this command takes its orders from a pipe: `bft bench` starts it by itself")

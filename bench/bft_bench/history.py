@@ -1,7 +1,7 @@
-"""The history of a run, and whether one order of its operations explains every answer (linearizability).
+"""The history of a run, and whether a single order of the operations explains every answer (linearizability).
 
-All callers write and read the same keys, and every written value is unique.  So a lost write, a write that happened
-twice and a stale read are all seen, without trusting anything that the measured system says of itself.
+All tasks write and read the same keys, and every written value is unique.  So a lost write, a write that happened twice
+and a stale read are all seen, without trusting any report of the measured system.
 """
 
 from collections.abc import Iterable
@@ -10,9 +10,9 @@ from typing import Any, Final, TypeAlias
 from bft.sim.history import GetAction, Operation, PutAction
 from bft.sim.linearizability import CheckResult, check
 
-OPERATIONS_MAX: Final = 100_000  # that are judged: some seconds of one core
+OPERATIONS_MAX: Final = 100_000  # that are checked: some seconds of one core
 
-# key, caller, name of the write (None: a read), of the write that was read, invoked, returned (None: unknown outcome)
+# key, task, name of the write (None: a read), of the write that was read, invoked, returned (None: unknown outcome)
 Row: TypeAlias = tuple[int, int, str | None, str | None, int, int | None]
 
 
@@ -22,7 +22,7 @@ def value_of(name: str, size: int) -> bytes:
 
 
 def name_of(value: bytes | None, size: int) -> str | None:
-    """The name of the write that made a value.  A value of which any byte changed has none: all of it is returned."""
+    """The name of the write that made a value. A value with any changed byte has no name and is returned whole."""
     if value is None:
         return None
     stripped = value.rstrip(b".")
@@ -30,14 +30,14 @@ def name_of(value: bytes | None, size: int) -> str | None:
 
 
 class History:
-    """The operations of one process of the load.
+    """The operations of a load process.
 
-    When they become too many, the upper half of the keys is left out, again and again: a long run is judged by some of
-    its keys, each of them from its first operation to its last.
+    Whenever the operations become too many, the upper half of the keys is left out: a long run is checked on a subset
+    of the keys, with the complete history of each key in the subset.
     """
 
     def __init__(self, keys: int, operations_max: int) -> None:
-        self.keys = keys  # numbers below this one are judged
+        self.keys = keys  # keys with a lower number are checked
         self.rows: list[Row] = []
         self._operations_max = operations_max
 
@@ -50,12 +50,12 @@ class History:
 
 
 def judge(rows: Iterable[Row]) -> CheckResult:
-    """Whether the operations have an order that explains them and agrees with real time."""
+    """Whether an order of the operations explains every answer and agrees with real time."""
     return check(map(_operation, rows))
 
 
 def _operation(row: Any) -> Operation:
-    key, caller, written, found, invoked_ns, returned_ns = row
+    key, task, written, found, invoked_ns, returned_ns = row
     name = b"%d" % key
     action = GetAction(name) if written is None else PutAction(name, written.encode())
-    return Operation(f"caller {caller}", action, invoked_ns, returned_ns, None if found is None else found.encode())
+    return Operation(f"task {task}", action, invoked_ns, returned_ns, None if found is None else found.encode())

@@ -1,7 +1,7 @@
 """`python -m bft_bench.janitor DIR` ends a run's processes and removes DIR as soon as the run is over or was killed.
 
-It waits at the reading end of a pipe whose other end only the run holds.  A process belongs to the run if it leads a
-session of its own and an argument of it names DIR, which nobody else could know.
+The janitor reads from a pipe that only the run can write to.  A process belongs to the run if the process is a session
+leader and has an argument that names DIR, a name that no other program could know.
 """
 
 import contextlib
@@ -17,19 +17,19 @@ from pathlib import Path
 from typing import Final
 
 _POLL_S: Final = 0.02
-_QUIET: Final = 3  # looks in a row that find no process: the first one can miss a process that is just being started
+_QUIET: Final = 3  # scans in a row that find no process: the first scan can miss a process that is just starting
 
 
 @contextlib.contextmanager
 def workplace() -> Iterator[Path]:
-    """A temporary directory for one run.  Nothing that was started in it outlives the block."""
+    """A temporary directory for a run. Nothing that was started in the directory outlives the block."""
     directory = Path(tempfile.mkdtemp(prefix="bft-bench-"))
     janitor = subprocess.Popen(
         [sys.executable, "-P", "-m", "bft_bench.janitor", str(directory)],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
-        start_new_session=True,  # Ctrl-C and a closed terminal end the run, not its janitor
+        start_new_session=True,  # Ctrl-C and a closed terminal end the run, not the janitor
     )
     try:
         yield directory
@@ -38,7 +38,7 @@ def workplace() -> Iterator[Path]:
 
 
 def clean(directory: Path) -> None:
-    """Kill every process of the run, then remove its directory."""
+    """Kill every process of the run, then remove the run's directory."""
     quiet = 0
     while quiet < _QUIET:
         left = _processes(directory)

@@ -1,4 +1,4 @@
-"""The load of a run: one process a core at most, each with its share of the clients."""
+"""The load of a run: at most one process a core, each with a share of the clients."""
 
 import contextlib
 import os
@@ -18,12 +18,12 @@ from bft_bench.options import Options
 from bft_bench.systems import for_each
 from bft_bench.worker import Plan
 
-_START_S: Final = 0.02  # until every process knows that it is to begin
+_START_S: Final = 0.02  # until every process has received the start time
 
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """The answers that all callers got in a stretch of time."""
+    """The answers that all tasks got in a stretch of time."""
 
     ended_s: Sequence[float]  # when each operation was answered, CLOCK_MONOTONIC
     latency_ms: Sequence[float]
@@ -35,8 +35,8 @@ class Record:
     """All operations of the load, from the first to the last."""
 
     acknowledged: int
-    failed: int  # operations whose outcome is not known
-    keys: int  # numbers below this one have a whole history
+    failed: int  # operations with an unknown outcome
+    keys: int  # keys with a lower number have a complete history
     rows: list[Row]
 
 
@@ -57,7 +57,7 @@ class Load:
         return time.monotonic() + _START_S
 
     async def work(self, begin_s: float, end_s: float) -> Work:
-        """Let all callers work during that time; returns when the last operation is answered.  Raises BftError."""
+        """Let all tasks work during that time; returns when the last operation is answered. Raises BftError."""
         order = (int(begin_s * 1e9), int(end_s * 1e9))
         told = await helper.together(*(worker.ask(order) for worker in self._workers))
         return Work(
@@ -67,7 +67,7 @@ class Load:
         )
 
     async def finish(self) -> Record:
-        """End the load and return its record.  Raises BftError."""
+        """End the load and return the record. Raises BftError."""
         told = await helper.together(*(worker.finish() for worker in self._workers))
         keys = min(part["keys"] for part in told)
         return Record(
@@ -80,7 +80,7 @@ class Load:
 
 @contextlib.asynccontextmanager
 async def connected(options: Options, directory: Path, scratch: Path) -> AsyncIterator[Load]:
-    """Processes whose clients all have their sessions with the system in `directory`.  Raises BftError."""
+    """Start the load processes, and connect every client to the system in `directory`. Raises BftError."""
     count = min(options.clients, len(os.sched_getaffinity(0)))
     prefix = f"bench/{secrets.token_hex(4)}/"  # another benchmark of the same cluster has other keys
     async with contextlib.AsyncExitStack() as stack:
@@ -112,6 +112,6 @@ async def connected(options: Options, directory: Path, scratch: Path) -> AsyncIt
 
 
 async def _remove(cluster: Path, keys: Iterable[bytes]) -> None:
-    """Remove the keys of the run from a cluster that others use.  Raises BftError."""
+    """Remove the keys of the run from a cluster that has other users. Raises BftError."""
     async with connect(cluster) as client:
         await for_each(keys, client.delete)

@@ -1,4 +1,4 @@
-"""The machine of a run, and what its processes use."""
+"""The machine of a run, and the CPU time and memory of processes."""
 
 import os
 import platform
@@ -25,15 +25,15 @@ def describe() -> dict[str, Any]:
 
 
 def cpu_s(pid: int | None) -> float | None:
-    """Processor seconds that a process used so far, to the nanosecond; None when it does not run."""
+    """CPU time in seconds that a process used so far, to the nanosecond; None when the process does not run."""
     try:
-        return None if pid is None else time.clock_gettime((~pid << 3) | 2)  # as clock_getcpuclockid(3) has it
+        return None if pid is None else time.clock_gettime((~pid << 3) | 2)  # as in clock_getcpuclockid(3)
     except OSError:
         return None
 
 
 def resident_mb(pid: int | None) -> float | None:
-    """Memory of a process; None when it does not run."""
+    """Resident set size of a process; None when the process does not run."""
     try:
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE / 2**20
     except OSError:
@@ -41,19 +41,19 @@ def resident_mb(pid: int | None) -> float | None:
 
 
 def proportional_mb(pid: int) -> float:
-    """Memory of a process, in which a page that it shares with others counts in part.  Raises OSError."""
+    """Proportional set size of a process: a page that processes share counts in part. Raises OSError."""
     sizes = dict(line.split()[:2] for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines())
     return int(sizes["Pss:"]) / 1024
 
 
 def busy_s() -> float:
-    """Processor seconds that all processes of this machine used since it started; proc(5)."""
+    """CPU time in seconds that all processes of the machine used since boot; proc(5)."""
     user, nice, system, _idle, _iowait, irq, softirq, *_ = Path("/proc/stat").read_text().splitlines()[0].split()[1:]
     return sum(map(int, (user, nice, system, irq, softirq))) / _TICKS
 
 
 def _commit() -> str | None:
-    """The commit of the checkout that this runs from; None outside of one."""
+    """The commit of the checkout that the benchmark runs from; None outside of a checkout."""
     command = ["git", "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
     try:
         done = subprocess.run(

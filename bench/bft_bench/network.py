@@ -1,7 +1,7 @@
-"""Links between replicas that can be slow, narrow or cut, without root.
+"""Network links between replicas that can be slow, narrow or cut, without root.
 
-A replica dials each of the others and sends only on the connection that it dialled.  So each of its links can lead
-through a proxy of its own: only its own copy of cluster.toml has to name the proxies.  They see TLS and nothing inside.
+A replica dials each peer and sends only on the dialled connection.  So each link can lead through a separate proxy:
+only the sender's copy of cluster.toml has to name the proxies.  The proxies see TLS and nothing inside.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from bft.errors import ConfigurationError
 from bft_bench import helper
 from bft_bench.helper import Helper
 
-_NAMED: Final = {"lan": "ms=0,mbit=1000", "wan": "ms=20,mbit=100"}  # the hop through the proxy costs what a switch does
+_NAMED: Final = {"lan": "ms=0,mbit=1000", "wan": "ms=20,mbit=100"}  # the proxy adds as much delay as a switch
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class Links:
         self.pid: Final = proxies.pid
 
     async def cut(self, links: Iterable[tuple[int, int]]) -> None:
-        """Let nothing pass on these links.  What waits is kept, as TCP keeps it."""
+        """Let nothing pass on the links. Waiting data is kept, as in TCP."""
         await self._proxies.ask({"cut": sorted(links)})
 
     async def mend(self, links: Iterable[tuple[int, int]]) -> None:
@@ -60,7 +60,7 @@ class Links:
 
 @contextlib.asynccontextmanager
 async def proxied(directory: Path, profile: Profile) -> AsyncIterator[Links]:
-    """Put proxies between the replicas of a cluster that does not run yet; they end with the block."""
+    """Put proxies between the replicas of a cluster that does not run yet; the proxies end with the block."""
     config = load_cluster(directory)
     # The argument tells `bft_bench.janitor` to which run the process belongs.
     async with helper.started("bft_bench.proxy", str(directory)) as proxies:

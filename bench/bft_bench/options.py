@@ -10,20 +10,20 @@ from bft_bench.network import Profile
 from bft_bench.systems import PBFT, find
 
 _BUNDLES_MAX: Final = 128  # under way in one session
-_CALLERS_MAX: Final = 8192  # of one client, as the SDK has it
-_CALLERS_IN_ALL_MAX: Final = 32_768  # more would wait so long that replicas suspect their primary
+_CALLERS_MAX: Final = 8192  # of a client, as in the SDK
+_CALLERS_IN_ALL_MAX: Final = 32_768  # more would wait so long that replicas suspect the primary
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """The options of one run.  Raises ConfigurationError when they exclude each other."""
+    """The options of a run. Raises ConfigurationError for options that exclude each other."""
 
     system: str = PBFT
     replicas: int = 4
     cluster: Path | None = None  # a cluster that runs already; None: one is made for the run
     clients: int = 4
     inflight: int = 16  # bundles that each client has under way; operations if the SDK makes the bundles
-    bundle: int | None = None  # operations in a signed request; None: the SDK bundles what waits
+    bundle: int | None = None  # operations in a signed request; None: the SDK bundles the waiting operations
     value_size: int = 100
     reads: float = 0.0  # share of the operations
     keys: int = 2000
@@ -31,7 +31,7 @@ class Options:
     warmup_s: float = 2.0
     durability: str = "fsync"
     faults: tuple[Fault, ...] = ()
-    network: Profile | None = None  # what each link between replicas adds; None: nothing
+    network: Profile | None = None  # delay and bandwidth of each link between replicas; None: no proxies
 
     def __post_init__(self) -> None:
         if self.bundle is not None and self.inflight > _BUNDLES_MAX:

@@ -1,4 +1,4 @@
-"""The picture of a run.  matplotlib is loaded here and nowhere else."""
+"""The plot of a run. Only this module loads matplotlib."""
 
 import io
 from collections.abc import Mapping

@@ -17,7 +17,7 @@ _CHUNKS_MAX: Final = 256  # under way in one direction of a connection, 16 MiB a
 
 
 class Line:
-    """One directed link, for all connections over it."""
+    """A directed network link, shared by all connections from the sender to the receiver."""
 
     def __init__(self, host: str, port: int, *, delay_ms: float = 0.0, mbit: float = 0.0) -> None:
         self.whole: Final = asyncio.Event()  # not set: the link is cut
@@ -27,7 +27,7 @@ class Line:
         self._bytes_per_s = mbit * 125_000  # 0: no limit
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Carry one connection until one of its ends closes it."""
+        """Forward a connection until either end closes."""
         try:
             await self.whole.wait()
             onward = await asyncio.open_connection(self._host, self._port)
@@ -47,8 +47,8 @@ class Line:
                 each.close()
 
     async def _take(self, source: asyncio.StreamReader, under_way: "asyncio.Queue[tuple[float, bytes]]") -> None:
-        """Take what comes, and note when it is due at the other end."""
-        free_s = 0.0  # when the link has sent what it took
+        """Read arriving data, and note when each chunk is due at the other end."""
+        free_s = 0.0  # when the link has sent all data read so far
         while data := await source.read(_READ_BYTES):
             free_s = max(time.monotonic(), free_s) + (len(data) / self._bytes_per_s if self._bytes_per_s else 0.0)
             await under_way.put((free_s + self._delay_s, data))

@@ -1,9 +1,9 @@
 """Whether build B differs from build A, judged from rounds of alternating turns.
 
-The speed of a machine changes within seconds, and each start of a cluster differs a little.  So a turn of A is held
-against the turn of B next to it; a round, one start of both, counts as the mean of the middle half of its pairs; and
-the interval comes from the rounds.  It is a bootstrap of their mean log ratio.  Plain percentiles are too narrow for
-few rounds and are therefore expanded (Hesterberg 2015, "What Teachers Should Know About the Bootstrap").
+The speed of a machine changes within seconds, and each start of a cluster differs a little.  So a turn of A is paired
+with the adjacent turn of B; a round, a start of both clusters, counts as the mean of the middle half of the pairs; and
+the interval is a bootstrap of the rounds' mean log ratio.  Plain percentiles are too narrow for few rounds and are
+therefore expanded (Hesterberg 2015, "What Teachers Should Know About the Bootstrap").
 """
 
 import math
@@ -25,7 +25,7 @@ _NOISY: Final = 0.08  # standard deviation of the rounds: a difference of a tent
 
 @dataclass(frozen=True, slots=True)
 class Ratio:
-    """B in units of A, with its interval."""
+    """B in units of A, with a confidence interval."""
 
     estimate: float
     low: float
@@ -57,7 +57,7 @@ def ratio(rounds: Sequence[Round], *, confidence: float = CONFIDENCE) -> Ratio:
 
 
 def _middle(values: Sequence[float]) -> float:
-    """The mean of the middle half: nearly as steady as the mean, and hardly moved by what is far out."""
+    """The mean of the middle half: nearly as steady as the mean, and hardly moved by outliers."""
     ordered, left_out = sorted(values), len(values) // 4
     return statistics.fmean(ordered[left_out : len(ordered) - left_out])
 

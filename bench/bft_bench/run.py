@@ -1,4 +1,4 @@
-"""One run: it puts load on a system, lets faults happen, and gives figures and a verdict."""
+"""A run puts load on a system, injects faults, and gives figures and a verdict."""
 
 import asyncio
 import time
@@ -20,9 +20,9 @@ SCHEMA: Final = "bft-bench-run/3"
 
 
 async def run(options: Options, step: Step) -> dict[str, Any]:
-    """Carry out a run and give what result.json holds; `figures` is None if it was not safe.
+    """Perform a run and return the content of result.json; `figures` is None if the run was not safe.
 
-    Raises BftError or OSError when the run cannot be carried out.
+    Raises BftError or OSError when the run cannot be performed.
     """
     began = datetime.now(UTC)
     with workplace() as scratch:
@@ -83,7 +83,7 @@ async def _moment(subject: Subject, load: Load) -> Moment:
 
 
 async def _inject(fault: Fault, cluster: Cluster | None, begin_s: float, step: Step) -> dict[str, Any]:
-    """Let a fault begin and end; the result says when it really did, in seconds of the measurement."""
+    """Begin and end a fault; the result has the actual times, in seconds of the measurement."""
     name = f"replica {fault.replica}: {fault.behaviour}"
     mark: dict[str, Any] = {"name": name, "begin_s": 0.0, "end_s": None}
     if cluster is None or fault.at_s is None:

@@ -7,7 +7,7 @@ from bft_bench.figures import notes
 
 
 def rate(per_s: float) -> str:
-    """A rate, with a decimal if it is small."""
+    """A rate; a small rate has a decimal."""
     return f"{per_s:,.0f}" if per_s >= 100 else f"{per_s:.1f}"
 
 

@@ -11,15 +11,15 @@ from bft_bench import systems
 from bft_bench.cluster import Cluster, made
 from bft_bench.options import Options
 
-Step: TypeAlias = Callable[[str], None]  # tells a person what happens now
+Step: TypeAlias = Callable[[str], None]  # reports progress to the user
 
 
 @dataclass(frozen=True, slots=True)
 class Subject:
     """A running system."""
 
-    directory: Path  # of its files
-    cluster: Cluster | None = None  # if it was made for the run: only then can replicas be asked and faults begun
+    directory: Path  # of the system's files
+    cluster: Cluster | None = None  # if made for the run: only then can replicas be asked and faults begun
     members: Sequence[int] = ()  # otherwise the processes of the system that run on this machine
 
     def pids(self) -> Sequence[int | None]:
@@ -29,7 +29,7 @@ class Subject:
 
 @contextlib.asynccontextmanager
 async def started(options: Options, scratch: Path, step: Step) -> AsyncIterator[Subject]:
-    """Start the system that the options name, unless it runs already.  Raises BftError or OSError."""
+    """Start the system that the options name, unless already running. Raises BftError or OSError."""
     if options.cluster is not None:
         here = [launcher.find(home) for home in options.cluster.glob("replica-*")]
         yield Subject(options.cluster, members=[replica.pid for replica in here if replica is not None])

@@ -38,9 +38,9 @@ COLUMNS: Final = (
 
 
 def runs(systems: Sequence[str], repeats: int) -> Iterator[tuple[str, Options]]:
-    """(case, options) of every run, interleaved, so that what disturbs the machine disturbs all cases and systems.
+    """(case, options) of every run, interleaved, so that a disturbance of the machine hits all cases and systems.
 
-    Other systems have neither bundles nor faults, and are left out of the cases that need them.
+    Other systems have neither bundles nor faults, and are left out of the cases with bundles or faults.
     """
     for _ in range(repeats):
         for case, options in CASES.items():

@@ -1,4 +1,4 @@
-"""The systems that can be measured: this project's and, behind one small interface, others."""
+"""The systems that can be measured: PBFT and, behind a small interface, other stores."""
 
 import asyncio
 import contextlib
@@ -22,10 +22,10 @@ _AT_ONCE: Final = 64
 
 
 class Session(Protocol):
-    """One client's connection, which many callers use at the same time.
+    """A client's connection, which many tasks use concurrently.
 
-    Both operations are linearizable.  They raise BftError when there is no answer: a write may then have happened, or
-    may still happen.
+    Both operations are linearizable, and raise BftError when there is no answer: a write may then have happened, or may
+    still happen.
     """
 
     async def put(self, key: bytes, value: bytes) -> object: ...
@@ -34,11 +34,11 @@ class Session(Protocol):
 
 
 class System(ABC):
-    """A key-value store on this machine.
+    """A key-value store on the local machine.
 
     `--system your.module:Class` measures a subclass; `bft_bench.etcd` is an example.
 
-    Each process of a run makes an object of its own for the same directory.
+    Each process of a run makes a separate object for the same directory.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -46,7 +46,7 @@ class System(ABC):
 
     @abstractmethod
     def running(self) -> AbstractAsyncContextManager[list[int]]:
-        """Start the system and give the process ids of its members.  Nothing of it runs after the block.
+        """Start the system and give the process ids of the members. No member runs after the block.
 
         A member whose command line names the directory ends even if the run is killed.
         """
@@ -57,7 +57,7 @@ class System(ABC):
 
 
 def find(name: str) -> type[System]:
-    """The class for a system that is not ours.  Modules in the current directory count.  Raises ConfigurationError."""
+    """The class for a system other than PBFT. Modules in the current directory count. Raises ConfigurationError."""
     module, colon, attribute = _OTHERS.get(name, name).partition(":")
     if not colon:
         raise ConfigurationError(f'--system "{name}": write {PBFT}, {", ".join(_OTHERS)}, or module:Class of your own')
@@ -74,7 +74,7 @@ def find(name: str) -> type[System]:
 
 @contextlib.asynccontextmanager
 async def session(name: str, directory: Path, *, client: int, settings: ClientSettings) -> AsyncIterator[Session]:
-    """Connect a client to the system whose files are in this directory.  Raises BftError."""
+    """Connect a client to the system that keeps its files in `directory`. Raises BftError."""
     if name == PBFT:
         async with connect(directory, timeout=_OPEN_S, settings=settings) as own:
             yield _Own(own)
@@ -84,7 +84,7 @@ async def session(name: str, directory: Path, *, client: int, settings: ClientSe
 
 
 async def for_each(items: Iterable[T], call: Callable[[T], Awaitable[object]]) -> None:
-    """Call the function with every item, many at the same time.  Raises what a call raises."""
+    """Call the function with every item, many calls concurrently. An exception of a call is raised."""
     left = iter(items)
 
     async def work() -> None:

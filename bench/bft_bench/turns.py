@@ -27,7 +27,7 @@ def check(options: Options) -> None:
 
 
 async def serve(options: Options) -> bool:
-    """Be a side until the standard input ends; whether it was safe.  Raises BftError or OSError."""
+    """Serve as a side until the standard input ends; True if the run was safe. Raises BftError or OSError."""
     check(options)
     orders = await helper.orders()
     with workplace() as scratch:
@@ -49,9 +49,9 @@ async def serve(options: Options) -> bool:
 
 
 async def _turn(load: Load, pids: Sequence[int], seconds: float) -> dict[str, Any]:
-    """Let callers begin operations for that long.  A turn lasts until the last answer and counts all of them.
+    """Let tasks begin operations for that long. A turn lasts until the last answer and counts all answers.
 
-    A turn of fixed length would hold one wave of answers more or less where an operation takes a good part of it.
+    A turn of fixed length would hold a wave of answers more or less when latency is a large part of the turn.
     """
     begin_s, before = load.soon(), _used(load, pids)
     work = await load.work(begin_s, begin_s + seconds)
@@ -69,7 +69,7 @@ async def _turn(load: Load, pids: Sequence[int], seconds: float) -> dict[str, An
 
 
 def _used(load: Load, pids: Sequence[int]) -> tuple[float, float, float]:
-    """Processor seconds of the machine, of the replicas and of the load.  Raises EnvironmentFailure."""
+    """CPU time in seconds of the machine, of the replicas and of the load. Raises EnvironmentFailure."""
     replicas = [machine.cpu_s(pid) for pid in pids]
     if None in replicas:
         raise EnvironmentFailure("a replica ended during the comparison: `bft bench run` tells more")

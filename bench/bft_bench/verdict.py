@@ -24,7 +24,7 @@ Status: TypeAlias = dict[str, Any] | None  # None: the replica did not answer
 
 
 class Check(NamedTuple):
-    """A promise, whether it holds, and what was found."""
+    """A safety property, whether the property holds, and the finding."""
 
     claim: str
     holds: bool
@@ -32,10 +32,10 @@ class Check(NamedTuple):
 
 
 async def checks(options: Options, subject: Subject, prefix: str, record: Record) -> list[Check]:
-    """Everything that can be checked after the load; `prefix` is that of the run's keys.
+    """Everything that can be checked after the load; `prefix` is the prefix of the run's keys.
 
     Only the replicas of a cluster that was made for the run are asked.  A cluster that runs already may have other
-    users, and any of its replicas may lie about itself: there only the answers count.
+    users, and any replica may lie in its status: there only the answers count.
     """
     found = []
     if subject.cluster is not None:
@@ -64,7 +64,7 @@ async def _history(options: Options, directory: Path, prefix: str, record: Recor
 
 
 async def _settled(options: Options, cluster: Cluster) -> list[Status]:
-    """The replicas' statuses as soon as the correct ones have caught up, or after a while as they are."""
+    """The replicas' statuses as soon as the correct replicas have caught up, or after a timeout."""
     deadline = time.monotonic() + _SETTLE_S
     while True:
         statuses = await cluster.statuses()
@@ -74,7 +74,7 @@ async def _settled(options: Options, cluster: Cluster) -> list[Status]:
 
 
 def of_replicas(options: Options, statuses: Sequence[Status], record: Record) -> list[Check]:
-    """Judge what the replicas say of themselves."""
+    """Check the statuses that the replicas report."""
     correct = _correct(options, statuses)
     disturbed = {fault.replica for fault in options.faults}
     undisturbed = [status for replica, status in correct.items() if replica not in disturbed]
@@ -83,7 +83,7 @@ def of_replicas(options: Options, statuses: Sequence[Status], record: Record) ->
 
 
 def _correct(options: Options, statuses: Sequence[Status]) -> dict[int, Status]:
-    """The statuses of the replicas that must agree; one that crashed and was started again is among them."""
+    """The statuses of the replicas that must agree, including a replica that crashed and was restarted."""
     faulty = {fault.replica for fault in options.faults if fault.behaviour != CRASH or fault.until_s is None}
     return {replica: status for replica, status in enumerate(statuses) if replica not in faulty}
 

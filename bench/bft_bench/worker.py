@@ -57,7 +57,7 @@ class Plan:
 
 
 class Load:
-    """The callers of this process: each has one operation under way, and begins the next when that is answered."""
+    """The tasks of a load process: each task has one operation in flight, and begins the next after the answer."""
 
     def __init__(self, plan: Plan, sessions: list[Session]) -> None:
         self._plan = plan
@@ -85,7 +85,7 @@ class Load:
         await systems.for_each(range(self._plan.keys), write)
 
     async def work(self, begin_ns: int, end_ns: int) -> dict[str, Any]:
-        """Let all callers begin operations during that time, and wait for the last answer."""
+        """Let all tasks begin operations during that time, and wait for the last answer."""
         await asyncio.sleep(max(0, begin_ns - time.monotonic_ns()) / 1e9)
         self._errors, self._ended_ns, self._latency_ns = Counter(), array("q"), array("q")
         await asyncio.gather(*(self._call(caller, session, end_ns) for caller, session in self._callers))
@@ -96,7 +96,7 @@ class Load:
         }
 
     def record(self) -> dict[str, Any]:
-        """Everything that the callers asked and were told, for the verdict."""
+        """The history of all tasks, for the verdict."""
         history = self._history
         counts = {"acknowledged": self._acknowledged, "failed": self._failed}
         return counts | {"keys": history.keys, "rows": history.rows}
@@ -111,7 +111,7 @@ class Load:
             except BftError as error:
                 self._failed += 1
                 self._errors[f"{type(error).__name__}: {error}"] += 1
-                await asyncio.sleep(_BACK_OFF_S)  # a refusal comes at once: callers must not turn it into a busy loop
+                await asyncio.sleep(_BACK_OFF_S)  # a refusal comes at once, and must not cause a busy loop
                 continue
             self._acknowledged += 1
             self._ended_ns.append(ended_ns)
@@ -162,7 +162,7 @@ async def _main() -> None:
 
 
 if __name__ == "__main__":
-    gc.set_threshold(50_000, 20, 50)  # the history only grows: looking through it would take a quarter of the time
+    gc.set_threshold(50_000, 20, 50)  # the history only grows: scanning would take a quarter of the time
     try:
         uvloop.run(_main())
     except BftError as error:

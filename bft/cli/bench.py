@@ -101,7 +101,7 @@ _OPTIONS: Final = (
 
 
 def _load_options(command: F) -> F:
-    """Give a command the options of a run; `_options_of` reads them."""
+    """Give a command the options of a run, for `_options_of`."""
     for option in reversed(_OPTIONS):
         command = option(command)
     return command
@@ -156,10 +156,10 @@ def bench() -> None:
 @_OUT
 @_JSON
 def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
-    """Put load on a cluster, measure it, and check that it kept its promises.
+    """Put load on a cluster, measure throughput and latency, and check safety.
 
-    Each caller has one operation under way and begins the next when that is answered. A run that was not safe shows no
-    figures and exits with 8.
+    The load is a closed loop: each answer starts the next operation. A run that was not safe shows no figures and exits
+    with 8.
     """
     from bft_bench import show
 
@@ -192,8 +192,8 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
 def suite(repeats: int, systems: tuple[str, ...], out: Path | None) -> int:
     """Measure the standard cases, also of several systems side by side.
 
-    One caller, 200 callers, bundles of 64, and an equivocating primary. All runs are interleaved; the table has their
-    medians. Exits with 8 when any run was not safe.
+    Concurrency 1, concurrency 200, bundles of 64, and an equivocating primary. All runs are interleaved; the table has
+    the medians. Exits with 8 when any run was not safe.
     """
     from bft_bench import suite as cases
 
@@ -225,9 +225,9 @@ def suite(repeats: int, systems: tuple[str, ...], out: Path | None) -> int:
 def compare(a: Path, b: Path, rounds: int, out: Path | None, load: tuple[str, ...], *, as_json: bool) -> int:
     """Say whether build B differs from build A.
 
-    A and B are checkouts of this project, each run by its own .venv if it has one. The other options are those of `bft
-    bench run`. In each round both clusters are up and work in turns of 0.4 s, --duration seconds each. Of two equal
-    builds "no difference" is said in 19 of 20 comparisons.
+    A and B are checkouts of the project; a checkout with a .venv runs in that .venv. The other options are the options
+    of `bft bench run`. In each round both clusters are up and work in turns of 0.4 s, --duration seconds each. For two
+    equal builds the result is "no difference" in 19 of 20 comparisons.
     """
     from bft_bench import compare as comparing
     from bft_bench.turns import check
@@ -255,7 +255,7 @@ def compare(a: Path, b: Path, rounds: int, out: Path | None, load: tuple[str, ..
 @bench.command(hidden=True)
 @_load_options
 def turns(**load: Any) -> int:
-    """Be one side of `bft bench compare`, which starts this command."""
+    """Serve as a side of `bft bench compare`, which starts the command."""
     from bft_bench.turns import serve
 
     return ExitCode.OK if asyncio.run(serve(_options_of(**load))) else ExitCode.VERIFICATION
@@ -288,7 +288,7 @@ def _results(out: Path | None) -> Iterator[Path]:
     try:
         yield directory
     finally:
-        with suppress(OSError):  # it holds results
+        with suppress(OSError):  # the directory holds results
             directory.rmdir()
 
 

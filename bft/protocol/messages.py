@@ -1,10 +1,10 @@
-"""The protocol's messages, one frozen type each (Castro & Liskov, OSDI'99 §4, TOCS'02 §2-4).
+"""The protocol's messages, each a frozen type (Castro & Liskov, OSDI'99 §4, TOCS'02 §2-4).
 
-A statement that a replica or client signs travels as ``Authenticated[T]``.  Messages without a signature (``Proposal``,
-``Status``, ``Fetch*`` and their answers, ``Reply``) are trusted only as far as the connection they came on and the
-signed statements inside them.  Views, sequence numbers and times are unsigned 64-bit integers.
+A statement that a replica or client signs travels as ``Authenticated[T]``.  A message without a signature
+(``Proposal``, ``Status``, ``Fetch*`` and the answers, ``Reply``) is trusted only as far as the sender's connection and
+the signed statements inside the message.  Views, sequence numbers and times are unsigned 64-bit integers.
 
-Messages are trees, so the garbage collector need not look at them (``gc=False``).
+Messages are trees, so the garbage collector need not track messages (``gc=False``).
 """
 
 from __future__ import annotations
@@ -24,27 +24,27 @@ View: TypeAlias = int
 Seq: TypeAlias = int
 ReplicaId: TypeAlias = int
 Digest: TypeAlias = bytes  # SHA-256, 32 bytes
-ClientKey: TypeAlias = bytes  # raw Ed25519 public key, 32 bytes: this is who the client *is*
+ClientKey: TypeAlias = bytes  # raw Ed25519 public key, 32 bytes: the client's identity
 SessionId: TypeAlias = int
 
 M_co = TypeVar("M_co", covariant=True)
-# The beginning of what `tagged` hashes for an outcome: the tag and its end, then three parts, each after its length.
+# The start of the bytes that `tagged` hashes for an outcome: the terminated tag, then three length-prefixed parts.
 _OUTCOME_HEAD = struct.Struct(">14sx Q32s Q4Q Q32s")
 
 
 class Authenticated(Struct, Generic[M_co], frozen=True, dict=True, weakref=True):
-    """A statement whose signature, and every signature nested in it, was verified or made here.
+    """A statement whose signature and all nested signatures were verified or made here.
 
-    Only ``bft.codec.auth`` and a ``Signer`` construct it, so the core checks only what the statement means.
+    Only ``bft.codec.auth`` and a ``Signer`` construct the type, so the core checks only the meaning of the statement.
     """
 
     message: M_co
-    payload: bytes  # the exact signed bytes; encoding is canonical, so re-encoding gives them again
+    payload: bytes  # the exact signed bytes; encoding is canonical, so re-encoding gives the same bytes
     signature: bytes  # Ed25519, 64 bytes
 
     @cached_property
     def digest(self) -> Digest:
-        """Names these exact signed bytes; two signatures of one payload differ."""
+        """Identifies the exact signed bytes; two signatures of the same payload give different digests."""
         return sha256(self.payload + self.signature).digest()
 
 
@@ -52,33 +52,33 @@ class RequestKind(IntEnum):
     """The ways in which replicas treat a request's operations."""
 
     APPLICATION = 0  # each operation goes to the service's ``apply``
-    REGISTER = 1  # opens a session: operations = (X.509 certificate in DER,); session = 0, number = a fresh nonce,
-    # by convention the client's clock in ns: when the table is full only a recent one evicts
-    REVOKE = 2  # in a session: operations = (the CA's list of revoked certificates in DER,); only the first is executed
-    RIGHTS = (
-        4  # in a session: operations = (a change of who may do what,), likewise; see bft/governance/access_control.py
-    )
-    UPGRADE = 5  # in a session: operations = (the next versions of execution, as "1.2",), likewise
-    CHANGE_REPLICA = 6  # in a session: operations = (the CA's order,), likewise; see bft/governance/reconfiguration.py
-    ADMISSION = 7  # in a session: operations = (the CA's order that several administrators decide in its place,); later
-    # orders about who is admitted and who decides are in a PROPOSAL; see bft/governance/administrators.py
-    # In a session: operations = (what an administrator proposes, approves or asks,); bft/governance/admin_commands.py.
-    PROPOSAL = 8
-    AUDIT = 9  # in a session: operations = (number of a line of the audit trail, 8 bytes,): asks for those after it
+    # Opens a session: operations = (X.509 certificate in DER,); session = 0; number = a fresh nonce, by convention the
+    # client's clock in ns.  When the session table is full, only a recent registration evicts a session.
+    REGISTER = 1
+    # Admin commands (bft/governance) are sent in a session, and only the first operation is executed.
+    REVOKE = 2  # the CA's list of revoked certificates in DER
+    RIGHTS = 4  # a change of access control; see access_control.py
+    UPGRADE = 5  # the next versions of execution, as "1.2"
+    CHANGE_REPLICA = 6  # the CA's reconfiguration command; see reconfiguration.py
+    # The CA's command that several administrators decide in place of the CA.  Later commands about admission and about
+    # the administrators are in a PROPOSAL; see administrators.py.
+    ADMISSION = 7
+    PROPOSAL = 8  # an administrator's proposal, approval or query; see admin_commands.py
+    AUDIT = 9  # the number of a line of the audit trail, 8 bytes: asks for the following lines
 
 
 @final
 class Request(Struct, frozen=True, gc=False):
-    """REQUEST: a bundle of operations under one client signature, executed in order.  OSDI'99 §4.1
+    """REQUEST: a bundle of operations under one client signature, executed in order. OSDI'99 §4.1
 
-    Deviation (§4.1): the paper's timestamp is a (session, number) pair with a window, so that several requests of
-    one client can be in flight and none can be censored by executing a later one first.
+    Deviation (§4.1): the paper's timestamp is a (session, number) pair with a window, so that a client can have several
+    requests in flight and no request can be censored by executing a later request first.
     """
 
     client: ClientKey
     session: SessionId  # given by the replicas in answer to REGISTER
     number: int  # 1, 2, 3, ... within the session
-    acked: int  # the client holds the results of every number <= acked and sends none of them again
+    acked: int  # the client holds the results of every number <= acked and never resends such a request
     kind: RequestKind
     operations: tuple[bytes, ...]  # 1..operations_max
 
@@ -91,7 +91,7 @@ RequestId: TypeAlias = tuple[ClientKey, SessionId, int]
 
 
 class Batch(Struct, frozen=True, dict=True):
-    """The content of one sequence number: requests, the time at which the primary proposed them, proofs."""
+    """The content of a sequence number: requests, the time of the primary's proposal, and evidence."""
 
     time_ns: int  # the primary's wall clock, ns since 1970; 0 only in the null batch
     requests: tuple[Authenticated[Request], ...]
@@ -105,9 +105,9 @@ class Batch(Struct, frozen=True, dict=True):
 
     @cached_property
     def digest(self) -> Digest:
-        """Binds both times and the exact bytes of every signed request, in order, and of every proof.
+        """Binds both times and the exact bytes of every signed request, in order, and of all evidence.
 
-        A part of 32 bytes is a request's digest; the proofs' part is longer, the reading's shorter.
+        A part of 32 bytes is a request's digest; the part for the evidence is longer, the clock reading's shorter.
         """
         parts = [r.digest for r in self.requests]
         if self.evidence:
@@ -126,15 +126,15 @@ class Batch(Struct, frozen=True, dict=True):
 
 
 EVIDENCE_IN_BATCH_MAX = 1  # at most n proofs are ever recorded, so there is no hurry
-NULL_BATCH = Batch(0, ())  # the null request: consumes its sequence number, executes nothing.  OSDI'99 §4.4
+NULL_BATCH = Batch(0, ())  # the null request: consumes a sequence number, executes nothing. OSDI'99 §4.4
 NULL_DIGEST = NULL_BATCH.digest
 
 
 class PrePrepare(Struct, frozen=True, gc=False):
-    """PRE-PREPARE: the primary of ``view`` assigns ``seq`` to the batch with ``digest``.  OSDI'99 §4.2
+    """PRE-PREPARE: the primary of ``view`` assigns ``seq`` to the batch with ``digest``. OSDI'99 §4.2
 
-    The header only: the batch rides along in ``Proposal``, bound by the digest, so certificates stay small.
-    It counts as the primary's prepare vote.
+    The header only: the batch travels in ``Proposal``, bound by the digest, so certificates stay small. The PRE-PREPARE
+    counts as the primary's prepare vote.
     """
 
     view: View
@@ -144,16 +144,16 @@ class PrePrepare(Struct, frozen=True, gc=False):
 
 
 class Proposal(Struct, frozen=True, gc=False):
-    """A PRE-PREPARE with its batch; only the header is signed, ``batch.digest`` equals its digest."""
+    """A PRE-PREPARE with its batch; only the header is signed, and ``batch.digest`` equals the header's digest."""
 
     header: Authenticated[PrePrepare]
     batch: Batch
 
 
 class Prepare(Struct, frozen=True, gc=False):
-    """PREPARE: ``replica``, a backup, accepts the primary's proposal.  OSDI'99 §4.2
+    """PREPARE: ``replica``, a backup, accepts the primary's proposal. OSDI'99 §4.2
 
-    Carries the primary's signed header: two backups that were told different things prove it the moment they talk.
+    Carries the primary's signed header, so that two backups prove an equivocation by exchanging PREPAREs.
     """
 
     header: Authenticated[PrePrepare]
@@ -215,7 +215,7 @@ class CheckpointCertificate(Struct, frozen=True, gc=False):
     """
 
     checkpoints: tuple[Authenticated[Checkpoint], ...]
-    begins: Beginning = ORIGIN  # of the empty one; never sent
+    begins: Beginning = ORIGIN  # of the empty certificate; never sent
 
     @property
     def seq(self) -> Seq:
@@ -245,7 +245,7 @@ class CertifiedBatch(Struct, frozen=True, gc=False):
 
 
 class ViewChange(Struct, frozen=True, gc=False):
-    """VIEW-CHANGE: ``replica`` left every view below ``view`` and proves what it had prepared.  OSDI'99 §4.4"""
+    """VIEW-CHANGE: ``replica`` left every view below ``view`` and proves its prepared batches. OSDI'99 §4.4"""
 
     view: View
     stable: CheckpointCertificate
@@ -254,11 +254,11 @@ class ViewChange(Struct, frozen=True, gc=False):
 
 
 class NewView(Struct, frozen=True, gc=False):
-    """NEW-VIEW: the primary of ``view`` shows why it may begin and what it re-proposes.  OSDI'99 §4.4"""
+    """NEW-VIEW: the primary of ``view`` justifies the new view and lists the re-proposals. OSDI'99 §4.4"""
 
     view: View
     view_changes: tuple[Authenticated[ViewChange], ...]  # a quorum, distinct senders, ascending by sender
-    pre_prepares: tuple[Authenticated[PrePrepare], ...]  # equals what everybody recomputes: min_s + 1 .. max_s
+    pre_prepares: tuple[Authenticated[PrePrepare], ...]  # every backup recomputes the list: min_s + 1 .. max_s
     replica: ReplicaId  # view mod n
 
 
@@ -266,9 +266,9 @@ Statement: TypeAlias = PrePrepare | Prepare | Commit | Checkpoint | ViewChange
 
 
 class Evidence(Struct, frozen=True, gc=False):
-    """Two signatures of one replica over conflicting statements: proof of misbehaviour.
+    """Two signatures of the same replica over conflicting statements: proof of misbehaviour.
 
-    Anyone with the replicas' public keys can verify it.  No schedule makes a correct replica sign both;
+    The replicas' public keys suffice to verify the evidence.  No schedule makes a correct replica sign both statements;
     ``bft.core.evidence`` defines which statements conflict.
     """
 
@@ -281,15 +281,15 @@ class Evidence(Struct, frozen=True, gc=False):
 
     @property
     def digest(self) -> Digest:
-        """Names the exact bytes of both; the signatures cover their types."""
+        """Identifies the exact bytes of both statements; the signatures cover the statements' types."""
         return tagged(b"bft-evidence-v1", self.first.digest, self.second.digest)
 
 
 class Status(Struct, frozen=True, gc=False):
-    """STATUS: where the sender stands. TOCS'02 §4.6 (retransmission by status messages)
+    """STATUS: the sender's progress. TOCS'02 §4.6 (retransmission by status messages)
 
-    Deviation (TOCS'02 §4.6): not signed.  It only asks for retransmissions to its sender, whom the connection
-    authenticates.
+    Deviation (TOCS'02 §4.6): not signed.  A STATUS only asks for retransmissions to the sender, and the connection
+    authenticates the sender.
     """
 
     view: View
@@ -302,13 +302,13 @@ class Status(Struct, frozen=True, gc=False):
 
 
 class FetchBatches(Struct, frozen=True, gc=False):
-    """Asks one peer for the certified batches after ``after``, in order."""
+    """Asks a peer for the certified batches after ``after``, in order."""
 
     after: Seq
 
 
 class Batches(Struct, frozen=True, gc=False):
-    """Answers ``FetchBatches``: consecutive, each carrying its own proof."""
+    """Answers ``FetchBatches``: consecutive batches, each with a certificate."""
 
     batches: tuple[CertifiedBatch, ...]
 
@@ -320,13 +320,13 @@ class FetchBodies(Struct, frozen=True, gc=False):
 
 
 class Bodies(Struct, frozen=True, gc=False):
-    """Answers ``FetchBodies``; each is proven by its digest."""
+    """Answers ``FetchBodies``; the requested digest proves each batch."""
 
     batches: tuple[Batch, ...]
 
 
 class StableCheckpoint(Struct, frozen=True, gc=False):
-    """Shows a laggard the latest stable checkpoint, so that it can transfer the state."""
+    """Shows a lagging replica the latest stable checkpoint, so that state transfer can begin."""
 
     certificate: CheckpointCertificate
 
@@ -339,22 +339,22 @@ class FetchState(Struct, frozen=True, gc=False):
 
 
 class StateChunk(Struct, frozen=True, gc=False):
-    """Answers ``FetchState``; each node is proven by the hash its parent holds.  Empty: checkpoint no longer held."""
+    """Answers ``FetchState``; the hash in the parent proves each node. Empty: the checkpoint is no longer held."""
 
     seq: Seq
     nodes: tuple[tuple[bytes, bytes], ...]  # (path, node encoding)
 
 
 class QueryStable(Struct, frozen=True, gc=False):
-    """QUERY-STABLE: a replica that restarted asks what it said before, and says how long it stays silent.
+    """QUERY-STABLE: a restarted replica asks for its earlier statements, and says when it may sign again.
 
     TOCS'02 §4.3.2 (estimation of H_M).  Deviation: not signed; the connection vouches for the asker, the nonce for the
     answer.
     """
 
-    nonce: int  # of this start of the asker; the answer repeats it; 0: none is wanted, this only tells the rest
-    until: Seq  # it lost its disk and is silent until this checkpoint is stable; 0: it lost nothing, or cannot say yet
-    above: View  # and until it is in a view above this one
+    nonce: int  # new at each start of the asker, and repeated in the answer; 0: no answer is wanted
+    until: Seq  # the asker lost its disk and may not sign until this checkpoint is stable; 0: no loss, or not known yet
+    above: View  # nor until the asker is in a higher view than ``above``
 
 
 class ReplyStable(Struct, frozen=True, gc=False):
@@ -376,29 +376,29 @@ class ReplyStatus(IntEnum):
     EXECUTED = 0
     UNKNOWN_SESSION = 1  # never registered, or evicted: register again
     OUTSIDE_WINDOW = 2  # number too far ahead of the session's contiguous prefix
-    RESULT_DISCARDED = 3  # executed before, its cached result is gone
+    RESULT_DISCARDED = 3  # executed before, but the cached result is gone
     REFUSED = 4  # a registration that is not acceptable; results = (reason,)
 
 
 class BatchResult(Struct, frozen=True, gc=False):
     """Signed once a batch by each replica: the results of ``seq`` have Merkle root ``root``."""
 
-    view: View  # the view the replica is in: tells the client who is primary
+    view: View  # the replica's current view: tells the client the primary
     seq: Seq
     root: Digest
     replica: ReplicaId
 
 
 class Outcome(Struct, frozen=True, dict=True):
-    """The result of one request, the same everywhere; clients compare its ``leaf``, and receipts prove it."""
+    """The result of a request, equal at all replicas. Clients compare ``leaf``, and receipts prove ``leaf``."""
 
     client: ClientKey
     session: SessionId
     number: int
     request_digest: Digest
-    seq: Seq  # where it executed
+    seq: Seq  # of the batch that executed the request
     status: ReplyStatus
-    results: tuple[bytes, ...]  # one an operation; fewer: result_bytes_max was reached, the rest was not executed
+    results: tuple[bytes, ...]  # one per operation; fewer: execution stopped at result_bytes_max
 
     @cached_property
     def result_bytes(self) -> int:
@@ -406,9 +406,9 @@ class Outcome(Struct, frozen=True, dict=True):
 
     @cached_property
     def leaf(self) -> bytes:
-        """Merkle leaf that binds request, position and results; kept, because a client may ask again and again.
+        """Merkle leaf that binds request, position and results; cached, because a client may ask again and again.
 
-        It is ``tagged`` of the client, the four numbers, the request's digest and each result, in half the time.
+        Equals ``tagged`` of the client, the four numbers, the request's digest and each result, in half the time.
         """
         head = _OUTCOME_HEAD.pack(
             b"bft-outcome-v1",
@@ -423,7 +423,7 @@ class Outcome(Struct, frozen=True, dict=True):
 
 
 class Reply(Struct, frozen=True, gc=False):
-    """REPLY: an outcome with its path to the replica's signed root.  OSDI'99 §4.1"""
+    """REPLY: an outcome with a Merkle path to the replica's signed root. OSDI'99 §4.1"""
 
     outcome: Outcome
     result: Authenticated[BatchResult]
@@ -434,7 +434,7 @@ class Reply(Struct, frozen=True, gc=False):
 
 @final
 class Refusal(Struct, frozen=True, gc=False):
-    """Tells a client that this replica did not take its request (a hint from one replica, not an outcome)."""
+    """Tells a client that the sender did not accept a request (a hint from a single replica, not an outcome)."""
 
     session: SessionId
     number: int

@@ -11,12 +11,12 @@ CLOCK_ERROR_NS = 1_500 * MS  # between two readings of the agreed clock, this mu
 
 @dataclass(frozen=True, slots=True)
 class Beginning:
-    """Where an epoch begins.  Later epochs go on where the one before ended, with its sequence numbers and state."""
+    """The start of an epoch. A later epoch continues with the previous epoch's sequence numbers and state."""
 
     seq: int = 0  # the last checkpoint of the epoch before, a multiple of K
     root: bytes = b""  # of the state there
-    view: int = 0  # the first one, so that an epoch need not begin with a primary that is down
-    changed: int | None = None  # the replica that is another one now, or gone
+    view: int = 0  # the first view, so that an epoch need not begin with a primary that is down
+    changed: int | None = None  # the replica that was replaced or removed
 
 
 ORIGIN = Beginning()  # of a new cluster
@@ -24,7 +24,7 @@ ORIGIN = Beginning()  # of a new cluster
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Parameters:
-    """Sizes, limits and timeouts of the protocol; times in nanoseconds.  Raises ValueError when they cannot work."""
+    """Sizes, limits and timeouts of the protocol; times in nanoseconds. Raises ValueError for unworkable values."""
 
     n: int  # replicas
     begins: Beginning = ORIGIN
@@ -34,14 +34,14 @@ class Parameters:
     batch_requests_max: int = 256
     batch_bytes_max: int = 1 << 20
     operations_max: int = 1024  # operations in one request
-    request_bytes_max: int = 25 << 16  # encoded payload of one request: the largest value, and 64 KiB around it
+    request_bytes_max: int = 25 << 16  # encoded payload of a request: the largest value plus 64 KiB
 
-    pending_requests_max: int = 16_384  # heard of and not executed
+    pending_requests_max: int = 16_384  # received and not executed
     pending_bytes_max: int = 64 << 20
-    pending_per_origin_max: int = 4_096  # from one client's connection, or relayed by one replica
+    pending_per_origin_max: int = 4_096  # from a client's connection, or relayed by a replica
     pending_bytes_per_origin_max: int = 8 << 20
-    result_bytes_max: int = 1 << 20  # once a request's results exceed it, its further operations are not executed
-    batch_result_bytes_max: int = 4 << 20  # once those of a batch exceed it, its further requests wait for another
+    result_bytes_max: int = 1 << 20  # beyond so many bytes of results, a request's further operations are skipped
+    batch_result_bytes_max: int = 4 << 20  # beyond so many, a batch's further requests wait for a later batch
 
     session_window: int = 128  # numbers of one session in flight
     sessions_max: int = 4_096
@@ -49,27 +49,27 @@ class Parameters:
     session_reply_bytes_max: int = 4 << 20  # cached results of one session
     client_reply_bytes_max: int = 8 << 20  # cached results of all sessions of one client
     reply_bytes_max: int = 256 << 20  # cached results of all sessions
-    registration_age_max_ns: int = 600 * SECOND  # of a registration that evicts a session, by its client's clock
+    registration_age_max_ns: int = 600 * SECOND  # of a registration that evicts a session, by the client's clock
 
     # Clients read without ordering, and therefore accept every ordered result on a quorum of replies, not on f + 1.
     fast_reads: bool = False
 
-    request_timeout_ns: int = 2 * SECOND  # from hearing of a request to its execution
+    request_timeout_ns: int = 2 * SECOND  # from the arrival of a request to its execution
     view_change_timeout_ns: int = 2 * SECOND  # from a quorum of VIEW-CHANGEs to the NEW-VIEW
     timeout_doublings_max: int = 6  # both timeouts double for each failed attempt, up to this often
     status_interval_ns: int = 200 * MS  # while something is pending
     idle_status_interval_ns: int = 1 * SECOND
-    rejoin_interval_ns: int = 600 * SECOND  # between two favours to a peer that says it lost its disk
-    straggler_wait_ns: int = 30 * SECOND  # a peer alone in a view change waits so long for the others to follow
+    rejoin_interval_ns: int = 600 * SECOND  # between two view changes requested by a peer with amnesia
+    straggler_wait_ns: int = 30 * SECOND  # a peer alone in a view change waits so long for other replicas to follow
     straggler_doublings_max: int = 7  # that wait doubles each time, up to this often: an hour
     clock_bound_ns: int = 30 * SECOND  # a fresh proposal's time may differ this much from the local wall clock
     clock_slack_ns: int = CLOCK_ERROR_NS // 3  # a batch that takes longer makes the agreed clock run slow
 
     held_messages_max: int = 512  # per sender: votes and proposals that are early for this view or window
-    held_proposals_max: int = 32  # per sender, of these
-    archive_batches_max: int = 512  # executed batches kept to serve laggards, besides those above the stable checkpoint
+    held_proposals_max: int = 32  # per sender: proposals among the early messages
+    archive_batches_max: int = 512  # executed batches kept for lagging peers, besides all above the stable checkpoint
     archive_bytes_max: int = 64 << 20
-    archive_settled_bytes_max: int = 4 << 20  # of these, when every peer says that it executed them
+    archive_settled_bytes_max: int = 4 << 20  # of archived batches that every peer reports as executed
     transfer_nodes_max: int = 256  # nodes asked for in one FetchState
     transfer_bytes_max: int = 1 << 20  # answer to one Fetch*
     transfer_timeout_ns: int = 1 * SECOND  # until another peer is asked

@@ -1,18 +1,18 @@
-"""Which client must wait because others want the same resource.
+"""Throttling: decides when a client must wait because other clients want the same resource.
 
-One queue for each client, served in turn, is not fair.  An honest client that waits for each answer has an empty queue
-most of the time, and a hostile client fills that time with the dearest requests that the limits allow.  So a client
-that took more than its part rests after each request, and the others are served meanwhile.
+A queue for each client, served round-robin, is not fair.  An honest client that waits for each answer has an empty
+queue most of the time, and a hostile client fills that time with the most expensive requests that the limits allow.  So
+a client that exceeded its fair share is throttled after each request, and other clients are served meanwhile.
 
-Example: a request of client A takes 1 ms and one of client B 20 ms.  Served in turn, A gets 5 % of the time.  Here B
-rests after each request for up to three times as long as the request took, and A has three quarters of the time.
-A needs more than half, because each of its requests waits for what B interrupts at several replicas.
+Example: a request of client A takes 1 ms and a request of client B 20 ms.  Served in turn, A gets 5 % of the time.
+Here B is throttled after each request for up to three times as long as the request took, and A has three quarters of
+the time. A needs more than half, because each request of A waits for work that B interrupts at several replicas.
 
-A client that has its answer asks for the next thing a moment later, so nobody may be waiting although somebody is busy.
-Disk schedulers know this as deceptive idleness (Iyer and Druschel, SOSP 2001), and wait a little as well.  A rest is
-over when no other client has wanted anything for that moment.
+A client sends the next request a moment after an answer, so the queues may be empty although a client is busy. Disk
+schedulers know the problem as deceptive idleness (Iyer and Druschel, SOSP 2001), and wait a little as well.  Throttling
+ends when no other client has asked for anything during that moment.
 
-All keys of one certified name are one client here.  Otherwise an organisation with ten certificates had ten parts.
+All keys of a certified name are one client here.  Otherwise an organisation with ten certificates would get ten shares.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from typing import Final, TypeAlias
 
 from bft.protocol.messages import ClientKey
 
-Tenant: TypeAlias = str | ClientKey  # what has a part of its own, such as a client's certified name
-# All clients without a session together.  A faulty replica relays requests under as many keys as it likes, and if each
-# had a part, all others would rest nearly all the time.
+Tenant: TypeAlias = str | ClientKey  # the owner of a fair share, such as a client's certified name
+# All clients without a session together.  A faulty replica can relay requests under any number of keys, and if each key
+# had a share, all other clients would be throttled nearly all the time.
 ANONYMOUS: Final = ""
 
 WINDOW_NS: Final = 250_000_000
-# Shorter than any timeout: what a throttled client asked for is still executed before somebody suspects the primary.
+# Shorter than any timeout: a throttled client's request is still executed before a backup suspects the primary.
 THROTTLE_MAX_NS: Final = 200_000_000
-EXPENSIVE_THROTTLE_MAX_NS: Final = 400_000_000  # after a dear request
+EXPENSIVE_THROTTLE_MAX_NS: Final = 400_000_000  # after an expensive request
 QUIET_NS: Final = 30_000_000  # by then a busy client has asked for the next thing
 _LATELY_NS: Final = 500_000_000
 
@@ -39,23 +39,23 @@ class FairShare:
     """Of one replica's time.  All times are monotonic, in nanoseconds."""
 
     def __init__(self, waiting: Collection[Tenant] = ()) -> None:
-        """``waiting``: the clients whose requests are not executed yet, at any time."""
+        """``waiting``: a live view of the clients with requests that are not executed yet."""
         self._waiting = waiting
         self._latest: Tenant = ""  # the client that asked last
-        self._latest_ns = self._others_ns = 0  # when it did, and when any other client did
+        self._latest_ns = self._others_ns = 0  # when that client asked, and when any other client did
         self._began_ns = 0  # the current window
         self._took_ns: dict[Tenant, int] = {}  # each client, in the current window
         self._before_ns: dict[Tenant, int] = {}  # and in the window before
-        self._served: set[Tenant] = set()  # in one of these two
+        self._served: set[Tenant] = set()  # in either window
         self._total_ns = self._total_before_ns = 0  # of all clients
         self._throttled_until_ns: dict[Tenant, int] = {}
-        self._delays_since_ns: dict[Tenant, int] = {}  # a dear request that was executed and not charged yet
+        self._delays_since_ns: dict[Tenant, int] = {}  # an expensive request, executed and not charged yet
 
     def charge(self, client: Tenant, took_ns: int, *, now_ns: int, asked: bool = True) -> None:
-        """Serving the client took so long.  It rests if it has more than its part and others want theirs.
+        """Charge the client for ``took_ns``. Under contention, a client above its fair share is throttled.
 
-        ``asked``: it asked for this or got an answer just now, so that it may soon ask for more.  A watch that is told
-        of somebody else's write did not.
+        ``asked``: the client asked for the work or got an answer just now, and so may soon ask for more.  False for a
+        watch that is notified of another client's write.
         """
         if asked:
             if client != self._latest:
@@ -74,15 +74,15 @@ class FairShare:
         )
 
     def delayed_others(self, client: Tenant, *, since_ns: int) -> None:
-        """Everybody waited for a dear request of this client, from then until the next charge, which is for it.
+        """All clients waited for an expensive request of ``client``, from ``since_ns`` until the next charge.
 
-        If others want their part, the client now waits longer than they did.  The time that this replica measures for
-        itself would not do: it leaves out how long peers, connections and disks were busy.
+        That charge is for the request.  Under contention the client then waits longer than the other clients did.  The
+        replica's own measurement would not do, because the time that peers, connections and disks were busy is missing.
         """
         self._delays_since_ns[client] = since_ns
 
     def _takes_more_than_its_part(self, client: Tenant, took_ns: int, now_ns: int) -> bool:
-        """Count the time; True if others want theirs, and this client has a quarter more than its part."""
+        """Count the time; True under contention if the client exceeds its fair share by a quarter."""
         self._turn_over(now_ns)
         self._served.add(client)
         self._took_ns[client] = self._took_ns.get(client, 0) + took_ns
@@ -99,19 +99,19 @@ class FairShare:
 
     @property
     def _clients(self) -> int:
-        """How many were served lately, or wait: one that waits for a dear request has not been served for long."""
+        """How many clients were served lately or wait; behind an expensive request a client may wait for long."""
         most = max(len(self._took_ns), len(self._before_ns), len(self._waiting))
         return most if most > 1 else len(self._served.union(self._waiting))
 
     def throttled(self, now_ns: int) -> dict[Tenant, int]:
-        """The clients that rest, and until when."""
+        """The throttled clients, each with the end of its throttling."""
         if not self._throttled_until_ns:
             return {}
         throttled = {client: self.throttled_until_ns(client) for client in self._throttled_until_ns}
         return {client: until_ns for client, until_ns in throttled.items() if until_ns > now_ns}
 
     def throttled_until_ns(self, client: Tenant) -> int:
-        """When the client may be served again, unless others ask meanwhile; in the past if it may be now."""
+        """When the client may be served again, unless other clients ask meanwhile; in the past if not throttled."""
         until_ns = self._throttled_until_ns.get(client, 0)
         if len(self._waiting) > (client in self._waiting):
             return until_ns
@@ -119,7 +119,7 @@ class FairShare:
         return min(until_ns, others_ns + QUIET_NS)
 
     def may_be_throttled_elsewhere(self, client: Tenant, now_ns: int) -> bool:
-        """Whether another replica, which was busy at other times, may let the client rest now."""
+        """Whether another replica, which was busy at other times, may be throttling the client now."""
         return client in self._throttled_until_ns and now_ns < self._throttled_until_ns[client] + _LATELY_NS
 
     def _turn_over(self, now_ns: int) -> None:

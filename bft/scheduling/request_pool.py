@@ -17,13 +17,13 @@ from bft.scheduling.fair_share import ANONYMOUS, FairShare, Tenant
 Origin: TypeAlias = ClientKey | ReplicaId | None  # the connection on which a request came; None: an accepted proposal
 
 _JUDGED = 64  # how many of the oldest unproposed requests are judged; as many are relayed
-# A client with so many bytes in proposals waits for their execution while others want their share.  Otherwise a batch
-# full of the dearest requests would make everybody wait.
+# Under contention, a client with so many bytes in proposals waits for their execution.  Otherwise a batch full of the
+# most expensive requests would delay all clients.
 _IN_FLIGHT_MAX = 1 << 18
-_OWED_MAX = 32 << 20  # bytes of one client: what the primary works off before any backup loses patience
+_OWED_MAX = 32 << 20  # bytes of a client: as many as the primary executes before any backup's timeout
 _EXPENSIVE = 1 << 16  # bytes of results, or work that took as long
-_COST_MAX = 1 << 20  # the rest after a request has a bound, so what it costs beyond this makes no difference
-_EXPENSIVE_KEPT = 256  # clients with dear requests; those that have left go first
+_COST_MAX = 1 << 20  # throttling after a request is bounded, so a higher cost makes no difference
+_EXPENSIVE_KEPT = 256  # clients with expensive requests; the least recently active client is evicted first
 _MAY_UPGRADE = (RequestKind.UPGRADE, RequestKind.PROPOSAL)
 _OPERATION_BYTES = 1000  # to execute an operation takes as long as to store so many bytes
 
@@ -44,13 +44,13 @@ class PoolVerdict(Enum):
 
 
 class RoundRobin:
-    """Request ids in one queue for each origin, served in turn: a busy origin waits behind itself alone.
+    """Request ids in a queue for each origin, served in turn: a busy origin delays only its own requests.
 
-    Deviation (§4.2 does not say): requests of one connection keep their order, those of different connections do not.
+    Deviation (§4.2 does not say): requests keep their order within a connection, but not across connections.
     """
 
     def __init__(self) -> None:
-        self._queues: OrderedDict[Origin, OrderedDict[RequestId, None]] = OrderedDict()  # in order of their turns
+        self._queues: OrderedDict[Origin, OrderedDict[RequestId, None]] = OrderedDict()  # in round-robin order
 
     def length(self, origin: Origin) -> int:
         return len(self._queues.get(origin, ()))
@@ -61,7 +61,7 @@ class RoundRobin:
         self._queues[origin][request_id] = None
 
     def lead(self, origin: Origin, request_id: RequestId) -> None:
-        """Put this one before all others."""
+        """Put the request before all other requests."""
         self.add(origin, request_id)
         self._queues[origin].move_to_end(request_id, last=False)
         self._queues.move_to_end(origin, last=False)
@@ -74,7 +74,7 @@ class RoundRobin:
                 del self._queues[origin]
 
     def next(self, has_to_wait: Callable[[RequestId], bool] | None) -> tuple[Origin, RequestId] | None:
-        """The next id in turn, and whose turn it is; None if all that are looked at have to wait."""
+        """The next origin in turn and its request id; None if all requests that are examined have to wait."""
         for origin, queue in self._queues.items():
             if has_to_wait is None:
                 return origin, next(iter(queue))
@@ -84,7 +84,7 @@ class RoundRobin:
         return None
 
     def pass_on(self, origin: Origin) -> None:
-        """The origin that was served now waits until all others were."""
+        """The origin that was just served waits until all other origins were served."""
         if origin in self._queues:
             self._queues.move_to_end(origin)
 
@@ -101,55 +101,55 @@ class Account(Struct, gc=False):
 
     tenant: Tenant
     owed: int = 0  # size of all; the account is closed at 0
-    in_flight: int = 0  # size of those in proposals
+    in_flight: int = 0  # size of the requests in proposals
     unproposed: int = 0  # how many are in none
     expensive_since_ns: int | None = None  # since when ``in_flight`` is as much as a client may have
 
 
 class PendingRequest(Struct, gc=False):
-    """A request whose execution is owed; times monotonic."""
+    """A request that waits for execution; times are monotonic."""
 
     request: Authenticated[Request]
     id: RequestId
-    size: int  # the cost of executing it, in bytes that cost as much to store
+    size: int  # the cost of execution, in bytes that cost as much to store
     heard_ns: int
-    origin: Origin  # in whose share it counts
+    origin: Origin  # the request counts against the limits of this origin
     account: Account  # of the client that asks
     proposed: bool  # in an accepted proposal of the current view
-    shown_ns: int | None = None  # when this replica relayed it to the primary of this view
-    held_against: bool = False  # the primary already has been blamed for this one
-    queued: tuple[Origin, ...] = ()  # in whose turns it may be proposed, while it is not
-    in_flight: int = 0  # its size while it is in a proposal
-    brought_by: tuple[Origin, ...] = ()  # the connections on which it came
+    shown_ns: int | None = None  # when the replica relayed the request to the primary of the current view
+    held_against: bool = False  # the primary has already been blamed for the request
+    queued: tuple[Origin, ...] = ()  # the origins whose queues hold the request while unproposed
+    in_flight: int = 0  # the size of the request while in a proposal, otherwise 0
+    brought_by: tuple[Origin, ...] = ()  # the connections that delivered the request
 
 
 class RequestPool:
     """Bounded in count, in bytes and for each origin; one request for each id (client, session, number).
 
-    No client can crowd out another.  When all places are taken, the origin that holds most gives one up, and requests
-    are proposed one of each origin in turn.  A backup that relays requests is an origin too, so what its timer waits
-    for is soon proposed.
+    No client can crowd out another client.  When the pool is full, a request of the largest origin is evicted, and
+    requests are proposed round-robin by origin.  A backup that relays requests is an origin too, so the request that
+    the backup's timer waits for is soon proposed.
 
-    A second request with the same id is the client's fault: the first one stays, and ordering either settles both.
-    Requests of accepted proposals are always taken, because the window and the limits of a batch bound them.  When the
-    table is full and such a request was known from its proposal alone, it is dropped again once the proposal is over:
-    its client asks again.
+    A second request with the same id is the client's fault: the first request stays, and ordering either settles both.
+    Requests of accepted proposals are always admitted, because the window and the limits of a batch bound their number.
+    A full pool drops a request that was known from a proposal alone once the proposal is over: the client retransmits.
     """
 
     def __init__(self, parameters: Parameters, clock: MonotonicClock, tenant_of: Callable[[ClientKey], Tenant]) -> None:
         self._clock = clock
         self._tenant_of = tenant_of
         self._parameters = parameters
-        self._by_id: OrderedDict[RequestId, PendingRequest] = OrderedDict()  # in order of hearing
-        self._unproposed: OrderedDict[RequestId, None] = OrderedDict()  # in order of hearing
-        self._turns = RoundRobin()  # the unproposed ones, in the order of proposing
-        self._brought = RoundRobin()  # the unproposed ones, each under the origin that brought it
+        self._by_id: OrderedDict[RequestId, PendingRequest] = OrderedDict()  # in order of arrival
+        self._unproposed: OrderedDict[RequestId, None] = OrderedDict()  # in order of arrival
+        self._turns = RoundRobin()  # the unproposed requests, in the order of proposing
+        self._brought = RoundRobin()  # the unproposed requests, each under its first origin
         self._bytes = 0
         self._of_origin: dict[Origin, list[int]] = {}  # [requests, bytes] that each connection brought
         self._accounts: dict[Tenant, Account] = {}  # of the clients that have a pending request
-        # What a client's latest requests cost beyond their size; the client that had a dear one last comes last.
+        # The cost of a client's latest requests beyond their size; the client with the latest expensive request is
+        # last.
         self._costs: OrderedDict[Tenant, int] = OrderedDict()
-        self.shares = FairShare(self._accounts)  # the shell charges each client for the time that it takes
+        self.shares = FairShare(self._accounts)  # the shell charges each client for the time spent on the client
         self._view_since_ns = -1  # when the view began, monotonic
         self.oldest_since_ns = 0  # when the present oldest request became the oldest, monotonic
 
@@ -181,7 +181,7 @@ class RequestPool:
         return PoolVerdict.ACCEPTED
 
     def add_proposed(self, requests: Iterable[Authenticated[Request]]) -> None:
-        """These are in an accepted proposal of the current view."""
+        """Record that the requests are in an accepted proposal of the current view."""
         for request in requests:
             request_id = request.message.id
             entry = self._by_id.get(request_id)
@@ -192,9 +192,9 @@ class RequestPool:
             self._mark_in_flight(entry)
 
     def _owes_too_much(self, tenant: Tenant, size: int) -> bool:
-        """Whether the primary could not work off all that this client asks for before a backup loses patience.
+        """Whether the primary could not execute the client's whole backlog before a backup's timeout.
 
-        Beside others a client rests after each dear request, so it may not have many of them waiting.
+        Under contention a client is throttled after each expensive request, so only a few such requests may wait.
         """
         account = self._account_of(tenant)
         owed = account.owed + size
@@ -203,7 +203,7 @@ class RequestPool:
         return owed > _OWED_MAX
 
     def _make_room(self, size: int, origin: Origin) -> bool:
-        """Let the origins that hold most give way until ``size`` more bytes of this one fit."""
+        """Evict requests of the largest origins until ``size`` more bytes of ``origin`` fit."""
         limits = self._parameters
         requests, held = self._of_origin.get(origin, (0, 0))
         if requests >= limits.pending_per_origin_max or held + size > limits.pending_bytes_per_origin_max:
@@ -218,9 +218,9 @@ class RequestPool:
         return len(self._by_id) > limits.pending_requests_max or self._bytes > limits.pending_bytes_max
 
     def _drop_one_of_the_largest(self, *, than: tuple[int, int]) -> bool:
-        """Drop the newest unproposed request of the origin that holds most; False if none holds more than that.
+        """Evict the newest unproposed request of the largest origin; False if no origin holds more than ``than``.
 
-        A request that another origin brought stays, even if this one waits for it too.
+        A request that another origin brought stays, even if the largest origin waits for that request too.
         """
         short = 0 if len(self._by_id) >= self._parameters.pending_requests_max else 1  # of requests, or of bytes
         able = [origin for origin in self._of_origin if self._brought.length(origin)]
@@ -232,7 +232,7 @@ class RequestPool:
         return True
 
     def _also_wanted_by(self, origin: Origin, known: PendingRequest) -> None:
-        """A backup waits for this request too, so it may also be proposed in that backup's turn."""
+        """A backup waits for the request too, so the request may also be proposed in that backup's turn."""
         if (
             isinstance(origin, int)
             and not known.proposed
@@ -251,20 +251,20 @@ class RequestPool:
 
     @property
     def ready_ns(self) -> int | None:
-        """When the first client that rests may be served again; None if no request waits for that."""
+        """When the first throttled client may be served again; None if no throttled client has a request waiting."""
         throttled = self.shares.throttled(self._clock.now_ns)
         waiting = [until_ns for tenant, until_ns in throttled.items() if self._account_of(tenant).unproposed]
         return min(waiting, default=None)
 
     def _held_back(self) -> set[Tenant]:
-        """The clients whose requests wait though there is room, because others want their share."""
+        """The clients that must wait although a batch has capacity, because other clients want a share."""
         if not self.shares.is_contended:
             return set()
         full = [tenant for tenant, account in self._accounts.items() if account.in_flight >= _IN_FLIGHT_MAX]
         return {*self.shares.throttled(self._clock.now_ns), *full}
 
     def take(self) -> tuple[Authenticated[Request], ...]:
-        """Unproposed requests, one of each origin in turn, up to the limits of a batch; they now count as proposed."""
+        """Take unproposed requests round-robin by origin, up to the limits of a batch, and mark each as proposed."""
         taken: list[Authenticated[Request]] = []
         size = 0
         held_back = self._held_back()
@@ -289,7 +289,7 @@ class RequestPool:
     # --- letting go
 
     def remove(self, *request_ids: RequestId) -> None:
-        """Requests with these ids were executed, or never can be."""
+        """Remove requests that were executed, or never can be."""
         by_id = self._by_id
         oldest = next(iter(by_id), None)
         for request_id in request_ids:
@@ -313,9 +313,9 @@ class RequestPool:
             self.oldest_since_ns = self._clock.now_ns
 
     def on_executed(self, requests: Sequence[Authenticated[Request]], costs: Sequence[int]) -> None:
-        """The first of a batch's requests were executed, each with so many bytes of results, or work that took as long.
+        """A prefix of a batch was executed; ``costs`` has each request's bytes of results, or equivalent work.
 
-        The others lead the next batch.
+        The remaining requests lead the next batch.
         """
         self.remove(*[request.message.id for request in requests[: len(costs)]])
         if self._costs or max(costs, default=0) > _EXPENSIVE:
@@ -325,9 +325,9 @@ class RequestPool:
             self.put_back(requests[len(costs) :])
 
     def note_cost(self, client: ClientKey, cost: int) -> None:
-        """Expect the client's next requests to cost at least half as much each, because no request tells its cost.
+        """Expect the client's next requests to cost at least half as much each, because no request declares a cost.
 
-        A client that sends dear and cheap ones in turn gains nothing.
+        A client that alternates expensive and cheap requests gains nothing.
         """
         tenant = self._tenant_of(client)
         expected = max(cost, self._costs.pop(tenant, 0) // 2)
@@ -337,7 +337,7 @@ class RequestPool:
                 self._costs.popitem(last=False)
 
     def put_back(self, requests: Sequence[Authenticated[Request]]) -> None:
-        """These were ordered but not executed: those that are pending here lead the next batch."""
+        """The requests were ordered but not executed: each request that is pending here leads the next batch."""
         for request in reversed(requests):
             entry = self._by_id.get(request.message.id)
             if entry is not None and entry.origin is None and self._is_over():
@@ -350,17 +350,18 @@ class RequestPool:
                 self._turns.lead(entry.origin, request.message.id)
 
     def pass_over(self, requests: Iterable[Authenticated[Request]]) -> None:
-        """The watermarks moved beyond the proposal of these, and it was not executed here: others did that."""
+        """The watermarks moved beyond the requests' proposal, which only other replicas executed."""
         for request in requests:
             entry = self._by_id.get(request.message.id)
             if entry is not None and entry.origin is None:
                 self.remove(request.message.id)
 
     def enter_view(self) -> None:
-        """In the new view nothing is proposed yet, and every request gets the full time again.
+        """In the new view nothing is proposed yet, and every request gets the full timeout again.
 
-        An order to upgrade is not owed any more, unless its administrator repeats it: if too few replicas know the next
-        version, no primary can have it agreed on, and view would follow view for ever.  A proposal may be about one.
+        An upgrade command is dropped, and its administrator must repeat the command: if too few replicas know the next
+        version, no primary can commit the command, and view would follow view for ever.  A PROPOSAL may hold an
+        upgrade.
         """
         for request in [r for r in self.requests() if r.message.kind in _MAY_UPGRADE]:
             self.remove(request.message.id)
@@ -384,17 +385,17 @@ class RequestPool:
     # --- judging the primary
 
     def show(self, request: Authenticated[Request]) -> None:
-        """Note that we relay the request now to the primary, which may not have known it before."""
+        """Record that the replica relays the request now to the primary, which may not have known the request."""
         entry = self._by_id.get(request.message.id)
         if entry is not None and entry.shown_ns is None:
             entry.shown_ns = self._clock.now_ns
 
     def judge(self, batch: Sequence[Authenticated[Request]], *, in_turn: bool, shown_by_ns: int) -> bool | None:
-        """Whether an accepted proposal shows a late primary; None if it shows nothing either way.
+        """Whether an accepted proposal shows a late primary; None if the proposal shows nothing either way.
 
-        It does if we showed the primary a request by ``shown_by_ns`` that comes only now, or that even this proposal
-        leaves out.  Each request is held against the primary once.  Call this before ``add_proposed``.
-        ``in_turn``: no earlier proposal is missing here, so a request that this one leaves out is in none.
+        The primary is late if a request that was relayed by ``shown_by_ns`` is proposed only now, or is still left out.
+        The primary is blamed once for each request.  Call before ``add_proposed``. ``in_turn``: no earlier proposal is
+        missing here, so a request that ``batch`` leaves out is in no proposal.
         """
         limits = self._parameters
         size = sum(len(request.payload) for request in batch)
@@ -415,14 +416,14 @@ class RequestPool:
         return False if in_turn and not late and any(entry.request.message.id in here for entry in shown) else None
 
     def _may_be_held_back(self, account: Account) -> bool:
-        """The primary may let this client wait for others, so its requests say nothing about the primary."""
+        """The primary may be throttling the client, so the client's requests say nothing about the primary."""
         may_be_throttled = self.shares.may_be_throttled_elsewhere(account.tenant, self._clock.now_ns)
         is_expensive = account.tenant in self._costs or account.owed >= _IN_FLIGHT_MAX
         return may_be_throttled or (is_expensive and self.shares.is_contended)
 
     @property
     def oldest_may_wait(self) -> bool:
-        """The primary may have others served before the oldest request."""
+        """The primary may serve other clients before the oldest request."""
         if not self.shares.is_contended or self.oldest is None:
             return False
         return self._may_be_held_back(self._by_id[self.oldest].account)
@@ -433,7 +434,7 @@ class RequestPool:
         return bool(self._by_id) and self.oldest_heard_ns <= self._view_since_ns
 
     def longest_wait_ns(self, requests: Iterable[Authenticated[Request]]) -> int | None:
-        """How long the first of these has waited in this view; None: we knew them from their proposal alone."""
+        """The longest wait of the requests in the current view; None if all were known from a proposal alone."""
         known = [self._by_id.get(request.message.id) for request in requests]
         waits = [self._clock.now_ns - entry.heard_ns for entry in known if entry and entry.origin is not None]
         return max(waits, default=None)
@@ -447,7 +448,7 @@ class RequestPool:
 
     @property
     def oldest_heard_ns(self) -> int:
-        """When this replica heard of the oldest request, or the view began; there must be one."""
+        """When the oldest request arrived, or the view began. The pool must not be empty."""
         return next(iter(self._by_id.values())).heard_ns
 
     @property
@@ -459,12 +460,12 @@ class RequestPool:
         return bool(self._unproposed)
 
     def unproposed(self, limit: int, *, heard_before_ns: int) -> list[Authenticated[Request]]:
-        """The oldest that no accepted proposal contains, of those heard of until then."""
+        """The oldest requests that are in no accepted proposal and arrived by the given time."""
         oldest = [self._by_id[request_id] for request_id in islice(self._unproposed, limit)]
         return [entry.request for entry in oldest if entry.heard_ns <= heard_before_ns]
 
     def requests(self) -> list[Authenticated[Request]]:
-        """All of them, oldest first."""
+        """All pending requests, oldest first."""
         return [entry.request for entry in self._by_id.values()]
 
     # --- inner workings
@@ -474,16 +475,19 @@ class RequestPool:
         return self._accounts.get(tenant) or Account(tenant)
 
     def _mark_in_flight(self, entry: PendingRequest) -> None:
-        """It is in a proposal.  Backups note that too, so that they know which clients the primary lets rest."""
+        """Count the request as part of a proposal.
+
+        Backups count too, to know the clients that the primary throttles.
+        """
         account = entry.account
-        if not entry.in_flight and account.tenant != ANONYMOUS:  # without a session no request is dear, however long
+        if not entry.in_flight and account.tenant != ANONYMOUS:  # without a session no request is expensive
             entry.in_flight = entry.size + self._costs.get(account.tenant, 0)
             account.in_flight += entry.in_flight
             if account.in_flight >= _IN_FLIGHT_MAX and account.expensive_since_ns is None:
                 account.expensive_since_ns = self._clock.now_ns
 
     def _clear_in_flight(self, entry: PendingRequest) -> None:
-        """It is in no proposal any more."""
+        """The request is no longer part of a proposed batch."""
         account = entry.account
         account.in_flight -= entry.in_flight
         entry.in_flight = 0
@@ -503,7 +507,7 @@ class RequestPool:
         entry.queued = ()
 
     def _set_unproposed(self, entry: PendingRequest) -> None:
-        """It waits for the turn of the origin that brought it, and for no other."""
+        """The request waits for the turn of its first origin, and of no other origin."""
         self._clear_in_flight(entry)
         entry.proposed = False
         entry.queued = (entry.origin,)
@@ -533,5 +537,5 @@ class RequestPool:
 
 
 def _size(request: Authenticated[Request]) -> int:
-    """The cost of executing it, in bytes that cost as much to store."""
+    """The cost of executing the request, in bytes that cost as much to store."""
     return len(request.payload) + _OPERATION_BYTES * len(request.message.operations)

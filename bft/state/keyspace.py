@@ -11,7 +11,7 @@ from bft.state.quotas import Excess, Limits, Quotas, Usage
 
 KEY_BYTES_MAX: Final = 4096
 VALUE_BYTES_MAX: Final = 2 << 20
-_KEY_OVERHEAD: Final = 512  # bytes of memory that a key takes beside its own and its value's
+_KEY_OVERHEAD: Final = 512  # bytes of memory that a key takes in addition to the key and the value
 _HASHED_LIKE_A_KEY_BYTES: Final = 8192  # of a value: to hash so many takes as long as to hash a key's path
 # Keys that a range takes from the index at a time.  A caller that writes meanwhile can tell: the same on every replica.
 _RANGE_CHUNK_FIRST: Final = 8
@@ -26,18 +26,19 @@ _BYTES_OF_WORK_SHIFT: Final = 1  # two bytes of a value are one unit
 
 
 class KeySpace:
-    """The keys under one prefix, which a service neither sees nor can leave.
+    """The keys under a prefix that a service neither sees nor can leave.
 
-    Keys are held with the prefix, as the Merkle trie wants them.  `_stale` names the keys that the ordered index may
-    have wrong, and whether it has them: writes only note the key, and a range brings the index up to date.
+    Keys are held with the prefix, as in the Merkle trie.  `_stale` names each key that the ordered index may have
+    wrong, and whether the index has the key: writes only note the key, and a range brings the index up to date.
 
-    `work` is what the current operation or query has cost so far.  It depends on the calls and on the content alone, so
-    it is the same at every replica.  Every call that takes it past `work_max` raises OperationRefused.
+    `work` is the cost of the current operation or query so far.  The cost depends on the calls and on the content
+    alone, and so is the same at every replica.  Every call that takes `work` past `work_max` raises OperationRefused.
 
-    `size` is the content's, in bytes, without the keys that begin with one of `uncounted`.
+    `size` is the size of the content in bytes, without the keys that begin with a prefix in `uncounted`.
 
-    `_dirty` and `_cooling` are the keys whose changes are not hashed yet; `_cooling` those that `take_cold_changes` has
-    seen before.  `_new` are some of both that the trie certainly lacks: one that is deleted in time is never hashed.
+    `_dirty` and `_cooling` hold the changed keys that are not hashed yet; `take_cold_changes` has already seen the keys
+    in `_cooling`.  `_new` are keys of both sets that the trie certainly lacks: if deleted in time, such a key is never
+    hashed.
     """
 
     def __init__(self, prefix: bytes, *, work_max: int, uncounted: tuple[bytes, ...] = ()) -> None:
@@ -181,14 +182,14 @@ class KeySpace:
             self._settled_index()
 
     def rollback(self) -> None:
-        """Close the operation and leave every value as `begin` found it."""
+        """Close the operation and restore every value to the state at `begin`."""
         undo, self._undo = self._undo, None
         self.size = self._size_before
         if self._quotas is not None:
             self._quotas.rollback()
         data = self._data
         for key, old in reversed(undo or ()):
-            # A range within the operation may have put its writes into the index.
+            # A range within the operation may have put the operation's writes into the index.
             if old is None:
                 self._stale.setdefault(key, True)
                 del data[key]
@@ -202,18 +203,18 @@ class KeySpace:
 
     @property
     def excess(self) -> Excess | None:
-        """Return the quota that the current operation goes past; its prefix has this space's in front."""
+        """Return the quota that the current operation exceeds; the quota's prefix begins with the space's prefix."""
         return None if self._quotas is None else self._quotas.exceeded
 
     def set_quotas(self, limits: dict[bytes, Limits]) -> None:
-        """Limit what the keys under these prefixes hold; counts under those that had no quota before."""
+        """Set the quota of each prefix, and count the usage under each prefix that had no quota before."""
         known = {prefix: used for prefix, used, _ in self._quotas or ()}
         limits = {self._prefix + prefix: each for prefix, each in limits.items()}
         used = {prefix: known.get(prefix) or self._used_under(prefix) for prefix in limits}
         self._quotas = Quotas(limits, used) if limits else None
 
     def usage(self) -> dict[bytes, Usage]:
-        """Return what is stored under each prefix that has a quota."""
+        """Return the usage under each prefix that has a quota."""
         return {prefix[len(self._prefix) :]: used for prefix, used, _ in self._quotas or ()}
 
     def _used_under(self, prefix: bytes) -> Usage:
@@ -253,13 +254,13 @@ class KeySpace:
         self._quotas = None
 
     def settled(self, key: bytes, otherwise: bytes) -> bytes | None:
-        """Return the value of a prefixed key, or `otherwise` if it was written since the last `take_changes`."""
+        """Return the value of a prefixed key, or `otherwise` if the key was written since the last `take_changes`."""
         return otherwise if key in self._dirty or key in self._cooling else self._data.get(key)
 
     def take_cold_changes(self, at_least: int) -> dict[bytes, bytes | None]:
-        """As `take_changes`, without the keys that were written since the last call: they may soon change again.
+        """As `take_changes`, without the keys that were written since the last call and may soon change again.
 
-        Returns nothing if the others are fewer than `at_least`; a large value counts as several.
+        Returns nothing if the cold keys are fewer than `at_least`; a large value counts as several keys.
         """
         recent, self._dirty = self._dirty, {}
         if self._has_large or len(self._cooling) >= at_least:
@@ -297,7 +298,7 @@ def _size_of(key: bytes, value: bytes) -> int:
 
 
 class ReadView:
-    """The reads of a key space and nothing else: what a query gets for a store."""
+    """A read-only view of a key space: the store that a query gets."""
 
     __slots__ = ("charge", "get", "peek", "range")
 

@@ -9,7 +9,7 @@ Limits: TypeAlias = tuple[int | None, int | None]  # bytes and keys at most; Non
 
 
 class Usage(NamedTuple):
-    """What is stored under a prefix.  A key counts as much as it does for the whole store."""
+    """The keys and bytes stored under a prefix. A key counts as much as for the size of the whole store."""
 
     bytes: int
     keys: int
@@ -32,14 +32,14 @@ class Quotas:
         self._limits: Final = dict(limits)
         self._used: Final = {prefix: used[prefix] for prefix in limits}
         self._lengths: Final = sorted({len(prefix) for prefix in limits})
-        self._before: dict[bytes, Usage] = {}  # the current operation, where it changed something
+        self._before: dict[bytes, Usage] = {}  # the usage that the current operation changed
 
     def begin(self) -> None:
         """Open an operation."""
         self._before = {}
 
     def rollback(self) -> None:
-        """Take back what the current operation changed."""
+        """Undo the changes of the current operation."""
         self._used.update(self._before)
 
     def count(self, key: bytes, grown: int, keys: int) -> None:

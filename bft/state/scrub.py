@@ -1,4 +1,4 @@
-"""The scrub: hashes a whole state again, slice by slice, to find a value that changed by itself."""
+"""The scrub: hashes a whole state again, slice by slice, to find a silently corrupted value."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ _NODE_BYTES: Final = 512  # a visit to a node takes as long as hashing so many b
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """A node whose content does not have its hash, or a value in use that differs from the one in the tree."""
+    """A node that does not match its hash, or a value in use that differs from the value in the tree."""
 
     key: bytes | None  # None: an inner node
     expected: bytes  # hash of the node
@@ -20,7 +20,7 @@ class Damage:
 
 
 class Scrub:
-    """One pass over the tree as it was when the pass began; `in_use` returns the value in use for a leaf."""
+    """A pass over a snapshot of the tree; `in_use` returns the value in use for a leaf."""
 
     def __init__(self, trie: MerkleTrie, in_use: Callable[[Leaf], bytes | None]) -> None:
         self._in_use: Final = in_use

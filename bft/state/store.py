@@ -30,8 +30,8 @@ def system_key(key: bytes) -> bytes:
 class Store:
     """Two key spaces under one root.
 
-    A service gets `application` alone, which puts its prefix before every key.  So no key that a service or a client
-    chooses reaches a record of the framework in `system`.
+    A service gets `application` alone, and that key space puts a prefix before every key.  So no key that a service or
+    a client chooses reaches a record of the framework in `system`.
     """
 
     def __init__(self, uncounted: tuple[bytes, ...] = ()) -> None:
@@ -45,11 +45,11 @@ class Store:
         return self._trie
 
     def hash_cold(self, at_least: int) -> None:
-        """Fold the keys into the trie that have not changed since the last call, if they are so many."""
+        """Fold the keys into the trie that have not changed since the last call, if there are `at_least` such keys."""
         self._trie = self._trie.update(self.application.take_cold_changes(at_least))
 
     def checkpoint(self) -> bytes:
-        """Fold what changed since the last checkpoint into the trie and return its root; costs O(changed keys)."""
+        """Fold the changes since the last checkpoint into the trie and return the root; costs O(changed keys)."""
         self._trie = self._trie.update(self.application.take_changes() | self.system.take_changes())
         return self._trie.root
 
@@ -72,7 +72,7 @@ class Store:
         spaces = {_APPLICATION_PREFIX: self.application, _SYSTEM_PREFIX: self.system}
 
         def in_use(leaf: Leaf) -> bytes | None:
-            if self._trie.leaf(leaf.key) is not leaf:  # written since; the next pass checks it
+            if self._trie.leaf(leaf.key) is not leaf:  # written since; the next pass checks the key
                 return leaf.value
             return spaces[leaf.key[:1]].settled(leaf.key, leaf.value)
 

@@ -1,4 +1,4 @@
-"""Computes the root of a state without holding it, from its items in the order of their paths."""
+"""Computes the root of a state from a stream of items in path order, without holding the state in memory."""
 
 from collections.abc import Iterable
 from hashlib import sha256
@@ -8,9 +8,9 @@ from bft.state.trie import DEPTH_MAX, EMPTY_ROOT, Leaf, inner_encoding, path_of
 
 
 def root_of(items: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """Return `MerkleTrie().update(dict(items)).root`, with one path of the trie in memory.
+    """Return `MerkleTrie().update(dict(items)).root`, with a single path of the trie in memory.
 
-    Raises ValueError if the items are not in the order of their paths.
+    Raises ValueError if the items are not in path order.
     """
     stream = _Stream()
     for key, value in items:
@@ -19,13 +19,13 @@ def root_of(items: Iterable[tuple[bytes, bytes]]) -> bytes:
 
 
 class _Stream:
-    """The latest leaf, whose depth depends on the next one, and the inner nodes above it that may get more children."""
+    """The latest leaf, whose depth depends on the next leaf, and the ancestors that may get more children."""
 
     def __init__(self) -> None:
         self._open: Final[list[list[tuple[int, bytes]]]] = [[] for _ in range(DEPTH_MAX)]  # nibble and hash, by depth
         self._path: bytes | None = None
         self._hash = b""
-        self._shared = -1  # how many nibbles the latest path has in common with the one before it
+        self._shared = -1  # how many nibbles the latest path has in common with the previous path
 
     def add(self, path: bytes, leaf_hash: bytes) -> None:
         if self._path is not None:
@@ -39,7 +39,7 @@ class _Stream:
     def end(self) -> bytes:
         if self._path is None:
             return EMPTY_ROOT
-        if self._shared < 0:  # the only one
+        if self._shared < 0:  # the only leaf
             return self._hash
         self._settle(self._path, 0)
         return _closed(self._open[0])

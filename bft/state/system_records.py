@@ -1,6 +1,6 @@
 """The table of system records: everything that the framework keeps in the replicated state, beside the service's keys.
 
-A record can be written only under its row of the table, so no record exists without a decision about restores.
+A record can be written only under a row of the table, so no record exists without a decision about restores.
 """
 
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ _DROPPED: Final = False
 
 @unique
 class SystemRecord(Enum):
-    """A kind of system record.  A prefix that ends in "/" stands for many records, each with its own suffix."""
+    """A kind of system record. A prefix that ends in "/" stands for many records with different suffixes."""
 
     # --- execution
     POSITION = b"execution/position", _KEPT  # the number of executed operations, and the versions in force

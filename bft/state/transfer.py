@@ -19,7 +19,7 @@ from bft.state.trie import (
 
 Path: TypeAlias = bytes  # one nibble a byte, at most 64
 
-_UNFINISHED_KEPT: Final = 2  # unfinished syncs in which this one looks for subtrees
+_UNFINISHED_KEPT: Final = 2  # earlier, unfinished syncs that a sync searches for subtrees
 
 
 class _Partial:
@@ -40,7 +40,7 @@ _Known: TypeAlias = Leaf | Inner | _Partial
 
 
 class _Want:
-    """A node that is needed: its hash, where it goes, and what was at its path in older states."""
+    """A node that is needed: the hash, the place in the parent, and the nodes at the same path in older states."""
 
     __slots__ = ("hash", "nibble", "older", "parent")
 
@@ -54,13 +54,13 @@ class _Want:
 class StateSync:
     """Fetches the state behind `root`, reusing every subtree that an older trie has at the same path.
 
-    A quorum certified `root`, so the nodes that hash to it are those of correct replicas.  A hostile source can
-    withhold nodes or send wrong ones, which `accept` refuses, but it cannot change the result.  The checks of shape
+    A quorum certified `root`, so the nodes that hash to `root` are the nodes of correct replicas.  A hostile source can
+    withhold nodes or send wrong nodes, which `accept` refuses, but cannot change the result.  The checks of shape
     (depth, a leaf under its path, no lone leaf below an inner node) fail only if correct replicas certified a malformed
     trie.
 
     Memory is bounded by the certified state: only a verified node can name a path that is wanted.  The newest paths are
-    asked for first, which keeps the open ones within 16 a level for each request in flight.
+    asked for first, so that at most 16 paths a level are open for each request in flight.
     """
 
     def __init__(self, root: bytes, older: MerkleTrie) -> None:
@@ -71,7 +71,7 @@ class StateSync:
         self._wanted: dict[Path, _Want] = {}  # to be asked for; disjoint from `_outstanding`
         self._outstanding: dict[Path, _Want] = {}  # handed out by `missing`
         self._received = 0
-        self._partial: _Partial | None = None  # the top node while it is not complete
+        self._partial: _Partial | None = None  # the top node while incomplete
         self._result: MerkleTrie | None = None
         if root == EMPTY_ROOT:
             self._result = MerkleTrie()
@@ -81,9 +81,9 @@ class StateSync:
             self._wanted[b""] = _Want(root, older, None, 0)
 
     def towards(self, root: bytes) -> "StateSync":
-        """Return a sync to another, usually newer, root that reuses what this one reused or received so far.
+        """Return a sync to another, usually newer, root that reuses all nodes reused or received so far.
 
-        To the same root this one goes on, and asks again for what it was not given.
+        For the same root the present sync continues, and asks again for the nodes that did not arrive.
         """
         if self._partial is not None and self._partial.hash == root:
             self.requeue(tuple(self._outstanding))
@@ -107,7 +107,7 @@ class StateSync:
         return self._received, len(self._wanted) + len(self._outstanding)
 
     def result(self) -> MerkleTrie:
-        """Return the trie of the root; RuntimeError while it is not `complete`."""
+        """Return the trie of the root. Raises RuntimeError until the sync is `complete`."""
         if self._result is None:
             raise RuntimeError("the state is not complete yet")
         return self._result
@@ -129,7 +129,7 @@ class StateSync:
                 self._wanted[path] = want
 
     def accept(self, path: Path, encoding: bytes) -> bool:
-        """Take a node; False, and nothing changed, unless it is wanted, has the expected hash and is well-formed.
+        """Take a node; False, and nothing changed, unless the node is wanted, well-formed and has the expected hash.
 
         A late answer, to a path that was requeued, is taken too.
         """
@@ -174,7 +174,7 @@ class StateSync:
         self._received += 1
 
     def _attach(self, parent: _Partial | None, nibble: int, node: Node) -> None:
-        """Put a complete subtree into its place, and every ancestor that it completes into its own."""
+        """Attach a complete subtree to the parent, and likewise every ancestor that becomes complete."""
         while parent is not None:
             parent.slots[nibble] = node
             parent.absent -= 1
@@ -198,9 +198,10 @@ def _complete_with(node_hash: bytes, older: tuple[_Known, ...]) -> Node | None:
 
 
 def _child_of(node: _Known, nibble: int, depth: int) -> _Known | None:
-    """Return the child `nibble` of `node`, which is at `depth` of an older state.
+    """Return the child `nibble` of `node`, a node at `depth` of an older state.
 
-    A leaf is its own child, because it moves one level down, unchanged, when a key that shares its path is added.
+    A leaf is its own child, because a leaf moves a level down, unchanged, when a key with the same path so far is
+    added.
     """
     if isinstance(node, Leaf):
         return node if path_of(node.key)[depth] == nibble else None

@@ -1,8 +1,8 @@
 """An immutable radix-16 Merkle trie: the same content has the same root, whatever the order of updates.
 
-A key's path is SHA-256(key) as 64 nibbles, so an attacker who chooses keys cannot make the trie deep.  A leaf is at the
-shortest beginning of its path that no other key has; an inner node is where the paths of two or more keys part.  The
-shape is therefore a function of the content.  A node's hash is SHA-256 of its encoding:
+A key's path is SHA-256(key) as 64 nibbles, so an attacker cannot make the trie deep by choosing keys.  A leaf is at the
+shortest prefix of its path that no other key has; an inner node is where the paths of two or more keys diverge.  The
+shape is therefore a function of the content.  A node's hash is SHA-256 of the node's encoding:
 
     leaf    0x00, length of the key (4 bytes, big-endian), key, value
     inner   0x01, bitmap (2 bytes, big-endian; bit i set: child i present), hash of each present child in order of i
@@ -23,7 +23,7 @@ EMPTY_ENCODING: Final = b"\x02"
 EMPTY_ROOT: Final = sha256(EMPTY_ENCODING).digest()
 _LEAF: Final = b"\x00"
 _INNER: Final = b"\x01"
-_REMEMBERED_MAX: Final = 10_000  # changes of a version; with more of them it is as quick to compare the two versions
+_REMEMBERED_MAX: Final = 10_000  # changes of a version; with more changes, comparing the two versions is as quick
 _NIBBLE: Final = {digit: value for value, digit in enumerate("0123456789abcdef")}
 
 
@@ -42,7 +42,7 @@ class Leaf:
 
 
 class Inner:
-    """Two or more leaves that share the path so far; `children` are the present ones in order of their nibble."""
+    """Two or more leaves that share the path so far; `children` has the present children in nibble order."""
 
     __slots__ = ("bitmap", "children", "hash")
 
@@ -61,7 +61,7 @@ class Inner:
 
 
 def inner_encoding(bitmap: int, hashes: Sequence[bytes]) -> bytes:
-    """The encoding of an inner node of which only the hashes of its children are known."""
+    """The encoding of an inner node, from the hashes of the children alone."""
     return b"".join((_INNER, bitmap.to_bytes(2), *hashes))
 
 
@@ -70,14 +70,14 @@ Node: TypeAlias = Leaf | Inner
 
 @dataclass(frozen=True, slots=True)
 class InnerShape:
-    """The content of an inner node's encoding: which children there are and their hashes, in order of their nibble."""
+    """The content of an inner node's encoding: the present children and their hashes, in nibble order."""
 
     bitmap: int
     hashes: tuple[bytes, ...]
 
 
 def decode_node(encoding: bytes) -> Leaf | InnerShape | None:
-    """Return the node that `encoding` says, None if it is no node's encoding."""
+    """Return the node that `encoding` encodes; None if the encoding is malformed."""
     kind = encoding[:1]
     if kind == _LEAF and len(encoding) >= 5:
         end = 5 + int.from_bytes(encoding[1:5])
@@ -90,7 +90,7 @@ def decode_node(encoding: bytes) -> Leaf | InnerShape | None:
 
 
 def path_of(key: bytes) -> bytes:
-    """Return the 64 nibbles, one a byte, under which `key` is found."""
+    """Return the path of `key`: 64 nibbles, each in a byte."""
     return bytes([nibble for byte in sha256(key).digest() for nibble in (byte >> 4, byte & 15)])
 
 
@@ -102,7 +102,7 @@ def nibbles_of(bitmap: int) -> tuple[int, ...]:
 
 @dataclass(frozen=True, slots=True)
 class MerkleProof:
-    """The encodings of the nodes from the root to where a key is, or where it would be."""
+    """The encodings of the nodes from the root to where a key is, or would be."""
 
     nodes: tuple[bytes, ...]
 
@@ -131,7 +131,7 @@ def verify_proof(root: bytes, key: bytes, value: bytes | None, proof: MerkleProo
 
 
 class MerkleTrie:
-    """An immutable map of byte keys to byte values with a Merkle root; versions share what they have in common."""
+    """An immutable map of byte keys to byte values with a Merkle root; versions share unchanged subtrees."""
 
     __slots__ = ("_made_by", "_made_of", "_top")
 
@@ -139,9 +139,7 @@ class MerkleTrie:
         self, top: Node | None = None, made_of: bytes = b"", made_by: tuple[tuple[bytes, bytes | None], ...] = ()
     ) -> None:
         self._top: Final = top
-        self._made_of: Final = (
-            made_of  # root of the version before; with `made_by` it gives this one.  Empty: forgotten
-        )
+        self._made_of: Final = made_of  # root of the version to which `made_by` was applied. Empty: forgotten
         self._made_by: Final = made_by
 
     @property
@@ -176,7 +174,7 @@ class MerkleTrie:
         return node if node is not None and node.key == key else None
 
     def items(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield all (key, value), in the order of their paths; with `start`, those whose path is not before it."""
+        """Yield all (key, value) in path order, beginning at the path `start`."""
         node = self._top
         stack: list[Node] = []
         for nibble in start:
@@ -189,10 +187,10 @@ class MerkleTrie:
         yield from _items_below(*stack)
 
     def changes_since(self, older: "MerkleTrie") -> Iterator[tuple[bytes, bytes | None]]:
-        """Yield each key whose value is not what `older` has, with its value here (None: it is gone).
+        """Yield each key whose value differs in `older`, with the value here (None: the key is gone).
 
-        The cost depends on the differences, not on the size.  It is least if `older` is the version from which this one
-        was made; then keys that were written with the value they had are among them.
+        The cost depends on the differences, not on the size.  The cost is least if `older` is the direct predecessor;
+        then the result includes keys that were written with an unchanged value.
         """
         if self._made_of == older.root:
             yield from self._made_by
@@ -214,10 +212,10 @@ class MerkleTrie:
             if isinstance(before, Leaf) and isinstance(after, Leaf) and before.key == after.key:  # by far the most
                 yield after.key, after.value
                 continue
-            if before is None and isinstance(after, Leaf):  # nearly all others
+            if before is None and isinstance(after, Leaf):  # nearly all other cases
                 yield after.key, after.value
                 continue
-            # One side has one leaf or nothing here, so all keys of the other side differ, except perhaps one.
+            # Here a side has a single leaf or nothing, so all keys of the other side differ, except perhaps one.
             gone = dict(_items_below(before))
             for key, value in _items_below(after):
                 if gone.pop(key, None) != value:
@@ -251,7 +249,7 @@ class MerkleTrie:
 
 
 def _items_below(*nodes: Node | None) -> Iterator[tuple[bytes, bytes]]:
-    """Yield all (key, value) below these nodes, the last one's first, each in the order of their paths."""
+    """Yield all (key, value) below the nodes, beginning with the last node, and in path order below each node."""
     stack = [node for node in nodes if node is not None]
     while stack:
         node = stack.pop()
@@ -267,7 +265,7 @@ _Placed: TypeAlias = tuple[str, Leaf]
 
 
 def _update(node: Node | None, changes: Sequence[_Change], low: int, high: int, depth: int) -> Node | None:
-    """Return the subtree at `depth` with changes[low:high] made; the same object if they change nothing."""
+    """Return the subtree at `depth` with changes[low:high] made; the same object if nothing changes."""
     if not isinstance(node, Inner):
         return _update_leaf(node, changes, low, high, depth)
     bitmap = node.bitmap

@@ -1,18 +1,18 @@
 """A bank: accounts, and transfers that never change the total.
 
-Operations are lines of text, so that `bft call` can send them: `open NAME`, `deposit NAME AMOUNT`,
-`transfer FROM TO AMOUNT`, `balance NAME`, `total`.  Only the client named central-bank creates money.  An account
-belongs to the client that opened it.
+Operations are lines of text, as `bft call` sends: `open NAME`, `deposit NAME AMOUNT`, `transfer FROM TO AMOUNT`,
+`balance NAME`, `total`.  Only the client named central-bank creates money.  An account belongs to the client that
+opened the account.
 """
 
 from bft.service import Context, OperationRefused, ReadWriteStore, StateMachine
 
-CENTRAL_BANK = "central-bank"  # as the CA certified it
+CENTRAL_BANK = "central-bank"  # the name in the client's certificate
 _OWNER, _BALANCE = b"owner/", b"balance/"
 
 
 class Bank(StateMachine):
-    """Raises to refuse an operation; every replica then rolls back its writes."""
+    """Raises to refuse an operation; every replica then rolls back the operation's writes."""
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         match operation.split():

@@ -1,4 +1,4 @@
-"""A replicated counter: the whole service, and a client of it."""
+"""A replicated counter: the whole service, and a client."""
 
 import bft
 from bft.service import Context, StateMachine

@@ -1,14 +1,14 @@
 """The Byzantine generals (Lamport, Shostak, Pease 1982), step by step: three cannot agree with one traitor, four can.
 
-    python docs/examples/generals.py
+python docs/examples/generals.py
 
-The commander gives an order, the lieutenants tell each other which order they got, and each obeys the majority.  That
-is the algorithm OM(1).  It must satisfy two conditions:
+The commander gives an order, the lieutenants relay the order to each other, and each lieutenant obeys the majority.
+That is the algorithm OM(1).  The algorithm must satisfy two conditions:
 
     IC1  all loyal lieutenants obey the same order;
     IC2  if the commander is loyal, every loyal lieutenant obeys his order.
 
-The program tries every lie of one traitor, so "holds" means a proof and not a sample.
+The program tries every lie of a single traitor, so "holds" means a proof and not a sample.
 """
 
 import sys
@@ -26,7 +26,7 @@ Rule = Callable[[int, tuple[str, ...]], str]  # (lieutenant, orders that he hear
 
 @dataclass(frozen=True, slots=True)
 class Battle:
-    """One run of OM(1): everybody's words and deeds."""
+    """A run of OM(1): every message and every decision."""
 
     n: int
     traitor: int
@@ -44,7 +44,7 @@ class Battle:
         return self.traitor == COMMANDER or set(self.obeyed.values()) == {self.order}
 
     def seen_by(self, lieutenant: int) -> tuple[str, ...]:
-        """The orders that a lieutenant heard: the commander's, and the one that each other lieutenant reports."""
+        """The orders that a lieutenant heard: from the commander, and from each other lieutenant."""
         others = [other for other in range(1, self.n) if other != lieutenant]
         return (self.told[lieutenant], *[self.relayed[other, lieutenant] for other in others])
 
@@ -56,7 +56,7 @@ def majority(_: int, seen: tuple[str, ...]) -> str:
 
 
 def fight(n: int, traitor: int, order: str, lies: Lies, rule: Rule = majority) -> Battle:
-    """Run OM(1) with n generals, of whom `traitor` tells `lies`."""
+    """Run OM(1) with n generals; the general `traitor` tells `lies`."""
     lieutenants = range(1, n)
     told = {to: lies[COMMANDER, to] if traitor == COMMANDER else order for to in lieutenants}
     pairs = [(who, to) for who in lieutenants for to in lieutenants if who != to]
@@ -119,7 +119,7 @@ def tell(battle: Battle) -> None:
 
 
 def main() -> int:
-    """Tell the story; return 0 if it ends as the theorem says."""
+    """Tell the story; return 0 if the story ends as the theorem says."""
     print("Three generals, one traitor: n = 3f, one too few\n")
     first, second = dilemma()
     tell(first)

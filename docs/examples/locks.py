@@ -3,9 +3,9 @@
 Operations: `acquire NAME SECONDS` -> token; `renew NAME TOKEN SECONDS` -> token; `release NAME TOKEN`; `holder NAME` ->
 token or nothing.  Locks expire by the cluster's agreed time, so no single clock decides.
 
-A holder may sleep until its lock has expired and then go on as if it held the lock.  No lock service can prevent that.
-So each holder gets a higher token than all earlier ones, and the guarded resource refuses a token that is lower than
-the highest that it has seen (`Guarded`).
+A holder may sleep until the lock has expired and then go on as if it held the lock.  No lock service can prevent that.
+So each holder gets a higher token than all earlier holders, and the guarded resource refuses a token that is lower than
+the highest token seen so far (`Guarded`).
 """
 
 from dataclasses import dataclass
@@ -70,7 +70,7 @@ def _number(text: bytes) -> int:
 
 @dataclass(slots=True)
 class Guarded:
-    """A resource that a lock guards, such as a file.  It only remembers the highest token."""
+    """A resource that a lock guards, such as a file. The resource remembers only the highest token."""
 
     content: str = ""
     highest: int = 0

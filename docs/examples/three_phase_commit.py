@@ -1,23 +1,23 @@
-"""Three-phase commit (Skeen 1981): a dead coordinator blocks nobody, but a partition splits the participants.
+"""Three-phase commit (Skeen 1981): a dead coordinator blocks no participant, but a partition splits the participants.
 
-    python docs/examples/three_phase_commit.py HOME
+python docs/examples/three_phase_commit.py HOME
 
-tries every crash and every partition of three participants, and then lets a running cluster decide instead, which was
-made with `--service two_phase_commit:Ledger`.
+tries every crash and every partition of three participants, and then lets a running cluster decide instead.  The
+cluster must be made with `--service two_phase_commit:Ledger`.
 
 In two-phase commit a participant that has promised waits for the coordinator's word, for ever if the coordinator dies.
-Three-phase commit first tells everybody "all have promised", and says "commit" only when everybody knows that.  So when
-the coordinator dies, the others can finish by two rules:
+Three-phase commit first tells all participants "all have promised", and says "commit" only when all know that.  So when
+the coordinator dies, the survivors can finish by two rules:
 
-    one of us knows that all have promised    commit, because somebody may have committed already
-    none of us knows it                       abort, because nobody can have committed
+    a survivor knows that all have promised    commit, because a participant may have committed already
+    no survivor knows that                     abort, because no participant can have committed
 
-The rules hold if "us" is everybody who is alive.  In a partition each side takes the other one for dead: one side may
-commit while the other aborts.  No timeout can tell silence from death.
+The rules hold if the survivors are all live participants.  In a partition each side takes the other side for dead: one
+side may commit while the other aborts.  No timeout can tell silence from death.
 
-With a replicated decision nobody judges by silence.  Participants ask the cluster, which answers only with a quorum of
-its replicas, and two sides of a partition never both have one.  A participant that cannot reach the cluster waits until
-the network is whole, and is told what the others were told.
+With a replicated decision no participant judges by silence.  Participants ask the cluster, which answers only with a
+quorum of replicas, and two sides of a partition never both have a quorum.  A participant that cannot reach the cluster
+waits until the partition heals, and then learns the same decision as the other participants.
 """
 
 import asyncio
@@ -44,14 +44,14 @@ class State(Enum):
 PROMISED, PREPARED, COMMITTED, ABORTED = State
 States = tuple[State, ...]  # by participant
 Group = tuple[int, ...]  # participants that hear each other; the first leads
-Messages = list[tuple[int, State]]  # to whom, and the state that it brings
+Messages = list[tuple[int, State]]  # the receiver, and the state that the message brings
 
 EVERYBODY: Group = (0, 1, 2)
-BEGIN: States = (PREPARED, PROMISED, PROMISED)  # participant 0 coordinates, so it knows first
+BEGIN: States = (PREPARED, PROMISED, PROMISED)  # participant 0 coordinates, and so knows first
 
 
 def plan(states: States, group: Group) -> Messages:
-    """The messages of a group's leader, in order: of the coordinator, or of a participant that takes its place."""
+    """The messages of a group's leader, in order: of the coordinator, or of a participant that takes over."""
     known = {states[member] for member in group}
     if ABORTED in known or known == {PROMISED}:
         return [(member, ABORTED) for member in group]
@@ -60,13 +60,13 @@ def plan(states: States, group: Group) -> Messages:
 
 
 def after(states: States, messages: Messages) -> States:
-    """The states once these messages have arrived."""
+    """The states once the messages have arrived."""
     news = dict(messages)
     return tuple(news.get(member, state) for member, state in enumerate(states))
 
 
 def crashes(states: States = BEGIN, alive: Group = EVERYBODY) -> Iterator[tuple[States, Group]]:
-    """Every end, and who lives then: the leader sends its whole plan, or dies at any moment and the next one leads."""
+    """Every end, with the survivors: the leader sends the whole plan, or dies at any moment and a successor leads."""
     messages = plan(states, alive)
     yield after(states, messages), alive
     if len(alive) > 1:
@@ -75,7 +75,7 @@ def crashes(states: States = BEGIN, alive: Group = EVERYBODY) -> Iterator[tuple[
 
 
 def partitions() -> Iterator[tuple[States, Group, States]]:
-    """Every partition: the states when the network parts, one side of it, and the end when each side has finished."""
+    """Every partition: the states when the network splits, one side, and the end when each side has finished."""
     messages = plan(BEGIN, EVERYBODY)
     for sent, lonely in product(range(len(messages) + 1), EVERYBODY):
         parted = after(BEGIN, messages[:sent])
@@ -84,15 +84,15 @@ def partitions() -> Iterator[tuple[States, Group, States]]:
 
 
 def is_split(end: States) -> bool:
-    """Whether one participant commits what another one aborts."""
+    """Whether one participant commits while another participant aborts."""
     return {COMMITTED, ABORTED} <= set(end)
 
 
 async def replicated(home: bft.Client) -> list[States]:
     """The ends of every partition when the home cluster decides.
 
-    The coordinator is gone, before or after it asked for "commit".  One participant is alone, and either it or the
-    others reach the cluster first.
+    The coordinator is gone, before or after asking for "commit".  One participant is alone, and either side of the
+    partition reaches the cluster first.
     """
     ends = []
     run = time.time_ns()

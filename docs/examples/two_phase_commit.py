@@ -1,23 +1,24 @@
-"""Atomic commit across two clusters.  The coordinator may die at any moment and blocks nobody.
+"""Atomic commit across two clusters. The coordinator may die at any moment and blocks no participant.
 
-    python docs/examples/two_phase_commit.py HOME AWAY
+python docs/examples/two_phase_commit.py HOME AWAY
 
-shows it on two running clusters, both made with `--service two_phase_commit:Ledger`.
+shows the protocol on two running clusters, both made with `--service two_phase_commit:Ledger`.
 
 An amount moves from an account in one cluster to an account in the other, or not at all.  In classic two-phase commit
-the coordinator asks both to prepare (reserve the amount and promise), decides, and tells both.  If it dies before it
-tells them, the promises bind for ever, because only the coordinator knows the decision: `Blocking` shows that.
+the coordinator asks both clusters to prepare (reserve the amount and promise), decides, and tells both.  If the
+coordinator dies before telling, the promises bind for ever, because only the coordinator knows the decision: `Blocking`
+shows that.
 
-Here the decision is an operation of one cluster, the *home* of the transaction.  The first `decide` counts, no matter
-whose.  When a coordinator dies, anybody asks for "abort", learns what was decided, now or before, and finishes
-(`resolve`).  This is the idea of Gray and Lamport's "Consensus on Transaction Commit" (2006), with a PBFT cluster in
-place of their acceptors.
+Here the decision is an operation of one cluster, the *home* of the transaction.  The first `decide` of any client
+counts.  When a coordinator dies, any client asks for "abort", learns the decision, made now or before, and finishes
+(`resolve`).  The idea is from Gray and Lamport's "Consensus on Transaction Commit" (2006), with a PBFT cluster in place
+of the acceptors.
 
 A participant commits or aborts only with a *receipt*: f+1 replicas of the home cluster signed the decision.  So a lying
-coordinator cannot make anybody do anything else.
+coordinator cannot make a participant deviate from the decision.
 
-The example trusts the coordinator with the promises and the accounts.  A real service must also check who owns an
-account, as `bank.py` does, and the home cluster must see a receipt of the other side's promise before it commits.
+The example trusts the coordinator with the promises and the accounts.  A real service must also check the owner of an
+account, as `bank.py` does, and the home cluster must see a receipt of the other side's promise before committing.
 """
 
 import asyncio
@@ -98,7 +99,7 @@ def _finish(store: ReadWriteStore, tx: bytes, receipt: bytes) -> bytes:
 
 
 def _proven_decision(store: ReadWriteStore, tx: bytes, receipt: bytes) -> bytes:
-    """The home cluster's decision.  It depends only on the state and the receipt, so all replicas find the same."""
+    """The home cluster's decision, from the state and the receipt alone, so that all replicas find the same."""
     home = store.get(_HOME)
     if home is None:
         raise OperationRefused("not_founded", "no home cluster was set: `found` does it")
@@ -173,7 +174,7 @@ async def transfer(home: bft.Client, away: bft.Client, what: Transfer, *, crash_
 
 
 async def resolve(home: bft.Client, away: bft.Client, tx: bytes) -> bytes:
-    """Finish a transaction whose coordinator is dead or slow.  Anybody may do so, any number of times."""
+    """Finish a transaction whose coordinator is dead or slow. Any client may do so, any number of times."""
     return await _decide_and_finish(home, away, tx, ABORT, crash=False)
 
 
@@ -189,7 +190,7 @@ async def _decide_and_finish(home: bft.Client, away: bft.Client, tx: bytes, wish
 
 @dataclass(slots=True)
 class Blocking:
-    """The classic coordinator, for comparison.  Only it knows the decision; a copy on its own disk would not help."""
+    """The classic coordinator, for comparison: the only holder of the decision. A copy on its disk would not help."""
 
     decisions: dict[bytes, bytes] = field(default_factory=dict)
     alive: bool = True
@@ -229,7 +230,7 @@ class Story:
         await self.tell("Anna has an account in the home cluster, Bert one in the away cluster")
 
     async def tell(self, what: str) -> None:
-        """Say what happened, and what the accounts hold now."""
+        """Print the event and the present balances."""
         anna, bert = b"balance anna-" + self._run, b"balance bert-" + self._run
         held = [int((await client.call(ask)).value) for client, ask in ((self._home, anna), (self._away, bert))]
         print(f"  {what:<92} Anna {held[0]:>3}, Bert {held[1]:>3}")
@@ -240,7 +241,7 @@ class Story:
         await self.tell(f"prepare, prepare, decide, finish, finish: {decision.decode()}")
 
     async def dies(self, after: str, then: str) -> None:
-        """The coordinator dies; somebody else finishes."""
+        """The coordinator dies; another client finishes."""
         print(f"\nA coordinator that dies after its {after}")
         payment = self.payment()
         try:
@@ -264,7 +265,7 @@ class Story:
 
 
 async def main(home: str, away: str, *, identity: str = "default") -> None:
-    """Tell the story on these two clusters."""
+    """Tell the story on the two clusters."""
     async with bft.connect(home, identity=identity) as one, bft.connect(away, identity=identity) as other:
         story = Story(one, other)
         await story.open(load_cluster(Path(home)))

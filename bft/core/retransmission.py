@@ -255,7 +255,7 @@ class Retransmission:
             self._relay(request)
 
     def _relay(self, request: Authenticated[Request]) -> None:
-        self._pending.show(request)
+        self._pending.mark_relayed(request)
         self._context.send(self._context.quorums.primary(self._current.view), request)
 
     def relay_requests(self, *, heard_before_ns: int) -> None:

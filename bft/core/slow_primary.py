@@ -92,7 +92,7 @@ class SlowPrimaryDetector:
         in_turn = all(earlier in self._accepted_ns for earlier in range(self._executed + 1, seq))
         tolerated_ns = self.tolerated_ns if self._pending.has_unproposed else None  # otherwise we relayed nothing
         if tolerated_ns is not None and arrived_ns - patient_from_ns > tolerated_ns:
-            late = self._pending.judge(owed, in_turn=in_turn, shown_by_ns=arrived_ns - tolerated_ns)
+            late = self._pending.judge(owed, in_turn=in_turn, relayed_by_ns=arrived_ns - tolerated_ns)
             if late is not None:
                 self._count(late=late)
         # A batch that waits for an earlier one is not timed: how long it waits is up to the primary.

@@ -32,7 +32,7 @@ WINDOW_NS: Final = 250_000_000
 THROTTLE_MAX_NS: Final = 200_000_000
 EXPENSIVE_THROTTLE_MAX_NS: Final = 400_000_000  # after an expensive request
 QUIET_NS: Final = 30_000_000  # by then a busy client has asked for the next thing
-_LATELY_NS: Final = 500_000_000
+_RECENT_NS: Final = 500_000_000
 
 
 class FairShare:
@@ -62,7 +62,7 @@ class FairShare:
                 self._latest, self._others_ns = client, self._latest_ns
             self._latest_ns = now_ns
         delay_ns = now_ns - self._delays_since_ns.pop(client, now_ns)
-        if not self._takes_more_than_its_part(client, max(took_ns, delay_ns), now_ns):
+        if not self._exceeds_fair_share(client, max(took_ns, delay_ns), now_ns):
             return
         clients = self._clients
         was_throttled_until_ns = self._throttled_until_ns.get(client, 0)
@@ -81,9 +81,9 @@ class FairShare:
         """
         self._delays_since_ns[client] = since_ns
 
-    def _takes_more_than_its_part(self, client: Tenant, took_ns: int, now_ns: int) -> bool:
+    def _exceeds_fair_share(self, client: Tenant, took_ns: int, now_ns: int) -> bool:
         """Count the time; True under contention if the client exceeds its fair share by a quarter."""
-        self._turn_over(now_ns)
+        self._advance_window(now_ns)
         self._served.add(client)
         self._took_ns[client] = self._took_ns.get(client, 0) + took_ns
         self._total_ns += took_ns
@@ -120,9 +120,9 @@ class FairShare:
 
     def may_be_throttled_elsewhere(self, client: Tenant, now_ns: int) -> bool:
         """Whether another replica, which was busy at other times, may be throttling the client now."""
-        return client in self._throttled_until_ns and now_ns < self._throttled_until_ns[client] + _LATELY_NS
+        return client in self._throttled_until_ns and now_ns < self._throttled_until_ns[client] + _RECENT_NS
 
-    def _turn_over(self, now_ns: int) -> None:
+    def _advance_window(self, now_ns: int) -> None:
         if now_ns < self._began_ns + WINDOW_NS:
             return
         is_next = now_ns < self._began_ns + 2 * WINDOW_NS
@@ -131,7 +131,7 @@ class FairShare:
         self._took_ns, self._total_ns = {}, 0
         self._served = set(self._before_ns)
         self._began_ns = now_ns
-        lately_ns = now_ns - _LATELY_NS
+        recent_ns = now_ns - _RECENT_NS
         self._throttled_until_ns = {
-            client: until for client, until in self._throttled_until_ns.items() if until > lately_ns
+            client: until for client, until in self._throttled_until_ns.items() if until > recent_ns
         }

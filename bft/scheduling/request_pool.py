@@ -1,4 +1,4 @@
-"""Requests that this replica has heard of and that are not executed yet, oldest first."""
+"""Requests that this replica has received and that are not executed yet, oldest first."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _JUDGED = 64  # how many of the oldest unproposed requests are judged; as many a
 # Under contention, a client with so many bytes in proposals waits for their execution.  Otherwise a batch full of the
 # most expensive requests would delay all clients.
 _IN_FLIGHT_MAX = 1 << 18
-_OWED_MAX = 32 << 20  # bytes of a client: as many as the primary executes before any backup's timeout
+_BACKLOG_MAX = 32 << 20  # bytes of a client: as many as the primary executes before any backup's timeout
 _EXPENSIVE = 1 << 16  # bytes of results, or work that took as long
 _COST_MAX = 1 << 20  # throttling after a request is bounded, so a higher cost makes no difference
 _EXPENSIVE_KEPT = 256  # clients with expensive requests; the least recently active client is evicted first
@@ -83,7 +83,7 @@ class RoundRobin:
                     return origin, request_id
         return None
 
-    def pass_on(self, origin: Origin) -> None:
+    def rotate(self, origin: Origin) -> None:
         """The origin that was just served waits until all other origins were served."""
         if origin in self._queues:
             self._queues.move_to_end(origin)
@@ -100,7 +100,7 @@ class Account(Struct, gc=False):
     """The pending requests of one client, in sum; sizes as in ``PendingRequest``."""
 
     tenant: Tenant
-    owed: int = 0  # size of all; the account is closed at 0
+    backlog: int = 0  # size of all; the account is closed at 0
     in_flight: int = 0  # size of the requests in proposals
     unproposed: int = 0  # how many are in none
     expensive_since_ns: int | None = None  # since when ``in_flight`` is as much as a client may have
@@ -116,8 +116,8 @@ class PendingRequest(Struct, gc=False):
     origin: Origin  # the request counts against the limits of this origin
     account: Account  # of the client that asks
     proposed: bool  # in an accepted proposal of the current view
-    shown_ns: int | None = None  # when the replica relayed the request to the primary of the current view
-    held_against: bool = False  # the primary has already been blamed for the request
+    relayed_ns: int | None = None  # when the replica relayed the request to the primary of the current view
+    blamed: bool = False  # the primary has already been blamed for the request
     queued: tuple[Origin, ...] = ()  # the origins whose queues hold the request while unproposed
     in_flight: int = 0  # the size of the request while in a proposal, otherwise 0
     brought_by: tuple[Origin, ...] = ()  # the connections that delivered the request
@@ -159,10 +159,10 @@ class RequestPool:
     def __contains__(self, request_id: RequestId) -> bool:
         return request_id in self._by_id
 
-    # --- taking requests in
+    # --- admission
 
     def add(self, request: Authenticated[Request], *, origin: ClientKey | ReplicaId) -> PoolVerdict:
-        """Owe this request's execution, unless the request conflicts with another or exceeds a limit."""
+        """Add the request, unless the request conflicts with another request or exceeds a limit."""
         request_id = request.message.id
         known = self._by_id.get(request_id)
         if known is not None:
@@ -174,8 +174,8 @@ class RequestPool:
             known.brought_by += (origin,)
             return PoolVerdict.ACCEPTED
         tenant = self._tenant_of(request.message.client)
-        is_too_much = tenant != ANONYMOUS and self._owes_too_much(tenant, _size(request))
-        if is_too_much or not self._make_room(len(request.payload), origin):
+        is_too_much = tenant != ANONYMOUS and self._exceeds_backlog(tenant, _size(request))
+        if is_too_much or not self._evict_for(len(request.payload), origin):
             return PoolVerdict.OVERLOADED
         self._insert(request, request_id, origin=origin, proposed=False).brought_by = (origin,)
         return PoolVerdict.ACCEPTED
@@ -191,33 +191,33 @@ class RequestPool:
                 self._set_proposed(entry)
             self._mark_in_flight(entry)
 
-    def _owes_too_much(self, tenant: Tenant, size: int) -> bool:
+    def _exceeds_backlog(self, tenant: Tenant, size: int) -> bool:
         """Whether the primary could not execute the client's whole backlog before a backup's timeout.
 
         Under contention a client is throttled after each expensive request, so only a few such requests may wait.
         """
         account = self._account_of(tenant)
-        owed = account.owed + size
+        backlog = account.backlog + size
         if tenant in self._costs and self.shares.is_contended:
-            owed += account.unproposed * min(self._costs[tenant], _COST_MAX)
-        return owed > _OWED_MAX
+            backlog += account.unproposed * min(self._costs[tenant], _COST_MAX)
+        return backlog > _BACKLOG_MAX
 
-    def _make_room(self, size: int, origin: Origin) -> bool:
+    def _evict_for(self, size: int, origin: Origin) -> bool:
         """Evict requests of the largest origins until ``size`` more bytes of ``origin`` fit."""
         limits = self._parameters
         requests, held = self._of_origin.get(origin, (0, 0))
         if requests >= limits.pending_per_origin_max or held + size > limits.pending_bytes_per_origin_max:
             return False
         while len(self._by_id) >= limits.pending_requests_max or self._bytes + size > limits.pending_bytes_max:
-            if not self._drop_one_of_the_largest(than=(requests + 1, held + size)):
+            if not self._evict_from_largest(than=(requests + 1, held + size)):
                 return False
         return True
 
-    def _is_over(self) -> bool:
+    def _is_over_capacity(self) -> bool:
         limits = self._parameters
         return len(self._by_id) > limits.pending_requests_max or self._bytes > limits.pending_bytes_max
 
-    def _drop_one_of_the_largest(self, *, than: tuple[int, int]) -> bool:
+    def _evict_from_largest(self, *, than: tuple[int, int]) -> bool:
         """Evict the newest unproposed request of the largest origin; False if no origin holds more than ``than``.
 
         A request that another origin brought stays, even if the largest origin waits for that request too.
@@ -278,7 +278,7 @@ class RequestPool:
             size += len(entry.request.payload)
             if taken and (size > self._parameters.batch_bytes_max or len(taken) >= self._parameters.batch_requests_max):
                 break
-            self._turns.pass_on(origin)
+            self._turns.rotate(origin)
             self._set_proposed(entry)
             taken.append(entry.request)
             self._mark_in_flight(entry)
@@ -286,7 +286,7 @@ class RequestPool:
                 held_back.add(entry.account.tenant)
         return tuple(taken)
 
-    # --- letting go
+    # --- removal
 
     def remove(self, *request_ids: RequestId) -> None:
         """Remove requests that were executed, or never can be."""
@@ -300,8 +300,8 @@ class RequestPool:
                 self._set_proposed(gone)
             self._clear_in_flight(gone)
             account, length = gone.account, len(gone.request.payload)
-            account.owed -= gone.size
-            if not account.owed:
+            account.backlog -= gone.size
+            if not account.backlog:
                 del self._accounts[account.tenant]
             self._bytes -= length
             share = self._of_origin[gone.origin]
@@ -340,12 +340,12 @@ class RequestPool:
         """The requests were ordered but not executed: each request that is pending here leads the next batch."""
         for request in reversed(requests):
             entry = self._by_id.get(request.message.id)
-            if entry is not None and entry.origin is None and self._is_over():
+            if entry is not None and entry.origin is None and self._is_over_capacity():
                 self.remove(request.message.id)
             elif entry is not None:
                 self._set_proposed(entry)  # catch-up brings batches with requests that are unproposed here
                 self._set_unproposed(entry)
-                entry.shown_ns = None
+                entry.relayed_ns = None
                 self._unproposed.move_to_end(request.message.id, last=False)
                 self._turns.lead(entry.origin, request.message.id)
 
@@ -365,10 +365,10 @@ class RequestPool:
         """
         for request in [r for r in self.requests() if r.message.kind in _MAY_UPGRADE]:
             self.remove(request.message.id)
-        if self._is_over():
+        if self._is_over_capacity():
             for request_id in [i for i, entry in reversed(self._by_id.items()) if entry.origin is None]:
                 self.remove(request_id)
-                if not self._is_over():
+                if not self._is_over_capacity():
                     break
         self._turns.clear()
         self._brought.clear()
@@ -378,22 +378,22 @@ class RequestPool:
         now_ns = self._clock.now_ns
         for entry in self._by_id.values():
             entry.heard_ns = now_ns
-            entry.shown_ns, entry.held_against = None, False
+            entry.relayed_ns, entry.blamed = None, False
             self._set_unproposed(entry)
         self.oldest_since_ns = self._view_since_ns = now_ns
 
     # --- judging the primary
 
-    def show(self, request: Authenticated[Request]) -> None:
+    def mark_relayed(self, request: Authenticated[Request]) -> None:
         """Record that the replica relays the request now to the primary, which may not have known the request."""
         entry = self._by_id.get(request.message.id)
-        if entry is not None and entry.shown_ns is None:
-            entry.shown_ns = self._clock.now_ns
+        if entry is not None and entry.relayed_ns is None:
+            entry.relayed_ns = self._clock.now_ns
 
-    def judge(self, batch: Sequence[Authenticated[Request]], *, in_turn: bool, shown_by_ns: int) -> bool | None:
+    def judge(self, batch: Sequence[Authenticated[Request]], *, in_turn: bool, relayed_by_ns: int) -> bool | None:
         """Whether an accepted proposal shows a late primary; None if the proposal shows nothing either way.
 
-        The primary is late if a request that was relayed by ``shown_by_ns`` is proposed only now, or is still left out.
+        The primary is late if a request that was relayed by ``relayed_by_ns`` is proposed only now, or is still left out.
         The primary is blamed once for each request.  Call before ``add_proposed``. ``in_turn``: no earlier proposal is
         missing here, so a request that ``batch`` leaves out is in no proposal.
         """
@@ -406,19 +406,19 @@ class RequestPool:
         if in_turn:
             oldest = islice(self._unproposed, _JUDGED)
             candidates += [self._by_id[request_id] for request_id in oldest if request_id not in here]
-        shown = [entry for entry in candidates if not entry.proposed and entry.shown_ns is not None]
-        shown = [entry for entry in shown if not self._may_be_held_back(entry.account)]
-        late = [entry for entry in shown if entry.shown_ns is not None and entry.shown_ns <= shown_by_ns]
-        if any(not entry.held_against for entry in late):
+        relayed = [entry for entry in candidates if not entry.proposed and entry.relayed_ns is not None]
+        relayed = [entry for entry in relayed if not self._may_be_held_back(entry.account)]
+        late = [entry for entry in relayed if entry.relayed_ns is not None and entry.relayed_ns <= relayed_by_ns]
+        if any(not entry.blamed for entry in late):
             for entry in late:
-                entry.held_against = True
+                entry.blamed = True
             return True
-        return False if in_turn and not late and any(entry.request.message.id in here for entry in shown) else None
+        return False if in_turn and not late and any(entry.request.message.id in here for entry in relayed) else None
 
     def _may_be_held_back(self, account: Account) -> bool:
         """The primary may be throttling the client, so the client's requests say nothing about the primary."""
         may_be_throttled = self.shares.may_be_throttled_elsewhere(account.tenant, self._clock.now_ns)
-        is_expensive = account.tenant in self._costs or account.owed >= _IN_FLIGHT_MAX
+        is_expensive = account.tenant in self._costs or account.backlog >= _IN_FLIGHT_MAX
         return may_be_throttled or (is_expensive and self.shares.is_contended)
 
     @property
@@ -468,7 +468,7 @@ class RequestPool:
         """All pending requests, oldest first."""
         return [entry.request for entry in self._by_id.values()]
 
-    # --- inner workings
+    # --- accounting
 
     def _account_of(self, tenant: Tenant) -> Account:
         """An empty account if the client has no pending request."""
@@ -527,7 +527,7 @@ class RequestPool:
         self._by_id[request_id] = entry
         if not proposed:
             self._set_unproposed(entry)
-        account.owed += entry.size
+        account.backlog += entry.size
         length = len(request.payload)
         self._bytes += length
         share = self._of_origin.setdefault(origin, [0, 0])

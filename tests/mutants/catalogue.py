@@ -246,7 +246,7 @@ MUTANTS = (
         "if newest is None or self._of_origin[largest][short] <= than[short]:",
         "if True:",
     ),
-    Mutant("requests are proposed as they came", _REQUEST_POOL, "            self._turns.pass_on(origin)\n", ""),
+    Mutant("requests are proposed as they came", _REQUEST_POOL, "            self._turns.rotate(origin)\n", ""),
     Mutant(
         "a full table forgets the least recently used",
         _SESSIONS,
@@ -709,7 +709,7 @@ MUTANTS = (
     Mutant(
         "one late request counts again and again",
         _REQUEST_POOL,
-        "if any(not entry.held_against for entry in late):",
+        "if any(not entry.blamed for entry in late):",
         "if late:",
     ),
     Mutant(
@@ -721,12 +721,12 @@ MUTANTS = (
     Mutant(
         "requests that were not relayed count",
         _REQUEST_POOL,
-        "if not entry.proposed and entry.shown_ns is not None]\n"
-        "        shown = [entry for entry in shown if not self._may_be_held_back(entry.account)]\n"
-        "        late = [entry for entry in shown if entry.shown_ns is not None and entry.shown_ns <= shown_by_ns]",
+        "if not entry.proposed and entry.relayed_ns is not None]\n"
+        "        relayed = [entry for entry in relayed if not self._may_be_held_back(entry.account)]\n"
+        "        late = [entry for entry in relayed if entry.relayed_ns is not None and entry.relayed_ns <= relayed_by_ns]",
         "if not entry.proposed]\n"
-        "        shown = [entry for entry in shown if not self._may_be_held_back(entry.account)]\n"
-        "        late = [entry for entry in shown if (entry.shown_ns or 0) <= shown_by_ns]",
+        "        relayed = [entry for entry in relayed if not self._may_be_held_back(entry.account)]\n"
+        "        late = [entry for entry in relayed if (entry.relayed_ns or 0) <= relayed_by_ns]",
     ),
     Mutant(
         "requests that a batch had no room for are not proposed again",

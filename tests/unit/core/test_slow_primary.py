@@ -37,7 +37,7 @@ class Backup:
         signed = ClientSigner(REGISTRY, CLIENT).sign(request)
         self.pending.add(signed, origin=CLIENT)
         if shown:
-            self.pending.show(signed)
+            self.pending.mark_relayed(signed)
         return signed
 
     def propose(self, *requests: Authenticated[Request], seq: int | None = None) -> int:

@@ -1,4 +1,4 @@
-"""Which requests a replica keeps and proposes when there are more than it has room for."""
+"""Which requests a replica keeps and proposes when there are more than the pool's capacity."""
 
 from types import SimpleNamespace
 
@@ -69,7 +69,7 @@ def test_a_full_table_drops_the_newest_request_of_the_client_with_most_for_that_
     assert (ALICE, 1, 3) in table
 
 
-def test_a_client_with_as_many_requests_as_any_other_gets_no_more_room_in_a_full_table():
+def test_a_client_with_as_many_requests_as_any_other_gets_no_more_capacity_in_a_full_table():
     table = pending(pending_requests_max=4)
     offer(table, ALICE, (1, 2))
     offer(table, BOB, (1, 2))
@@ -112,7 +112,7 @@ def test_in_a_new_view_all_pending_requests_are_proposed_again():
     assert len(table.take()) == 3
 
 
-def test_a_request_that_a_batch_had_no_room_for_leads_the_next():
+def test_a_request_that_a_batch_had_no_capacity_for_leads_the_next():
     table = pending(batch_requests_max=2)
     offer(table, ALICE, (1, 2))
     first = table.take()
@@ -132,7 +132,7 @@ def test_executed_requests_leave_nothing_behind():
     assert table._turns.length(ALICE) == table._turns.length(2) == 0
 
 
-def test_a_client_with_ever_new_requests_gets_the_room_of_executed_ones_back():
+def test_a_client_with_ever_new_requests_gets_the_capacity_of_executed_ones_back():
     table = pending(pending_bytes_per_origin_max=2 * len(large_request(ALICE, 1, 1000).payload))
     for number in range(1, 20):
         assert table.add(large_request(ALICE, number, 1000), origin=ALICE) in TAKEN
@@ -151,7 +151,7 @@ def test_requests_known_only_from_proposals_of_earlier_views_stay_within_the_lim
     assert numbers(table.requests(), ALICE) == [1, 2]
 
 
-def test_requests_that_a_batch_had_no_room_for_are_dropped_if_they_came_with_it_and_the_table_is_full():
+def test_requests_that_a_batch_had_no_capacity_for_are_dropped_if_they_came_with_it_and_the_table_is_full():
     table = pending(pending_requests_max=2)
     proposed = [request(BOB, number) for number in range(1, 5)]
     table.add_proposed(proposed)
@@ -170,7 +170,7 @@ def test_a_request_that_is_put_back_waits_for_one_turn_only():
     assert numbers(table.take(), ALICE) == [2]
 
 
-def test_when_bytes_are_short_the_client_with_most_bytes_gives_way():
+def test_when_bytes_are_short_a_request_of_the_client_with_most_bytes_is_evicted():
     """Otherwise a few clients with large requests could push out those with many small ones."""
     size = len(request(ALICE, 1).payload)
     table = pending(pending_bytes_max=60 * size)
@@ -215,7 +215,7 @@ def test_a_client_that_used_up_its_share_of_the_time_waits_and_holds_up_nobody()
 
 
 def test_all_keys_of_a_name_wait_when_the_name_used_up_its_share():
-    """Otherwise an organisation with ten certificates would get ten parts of the time."""
+    """Otherwise an organisation with ten certificates would get ten shares of the time."""
     table = contended("north", BOB, names={ALICE: "north", CAROL: "north"})
     offer(table, ALICE, (1, 2))
     offer(table, CAROL, (1, 2))
@@ -225,7 +225,7 @@ def test_all_keys_of_a_name_wait_when_the_name_used_up_its_share():
     assert [r.message.client for r in table.take()] == [BOB]
 
 
-def test_all_keys_of_a_name_together_have_one_dear_request_in_flight_beside_others():
+def test_all_keys_of_a_name_together_have_one_expensive_request_in_flight_beside_others():
     table = contended(BOB, "north", names={ALICE: "north", CAROL: "north"})
     table._clock.now_ns = SECOND
     for client in (ALICE, CAROL):
@@ -235,7 +235,7 @@ def test_all_keys_of_a_name_together_have_one_dear_request_in_flight_beside_othe
     assert [r.message.client for r in table.take()] == [CAROL]
 
 
-def test_beside_others_a_client_has_one_dear_request_in_flight_at_a_time():
+def test_beside_others_a_client_has_one_expensive_request_in_flight_at_a_time():
     table = contended(BOB, ALICE)
     table._clock.now_ns = SECOND
     for number in (1, 2):
@@ -247,10 +247,10 @@ def test_beside_others_a_client_has_one_dear_request_in_flight_at_a_time():
     assert numbers(table.take(), ALICE) == [2]
 
 
-def test_after_a_dear_request_its_client_waits_for_twice_as_long_as_the_others_did():
+def test_after_an_expensive_request_its_client_waits_for_twice_as_long_as_the_others_did():
     """Its execution counts, and so does the time before: a value of 900 kB keeps network, disks and peers busy.
 
-    The time of the execution was left out, so that a client with dear transactions hardly ever rested.
+    The time of the execution was left out, so that a client with expensive transactions was hardly ever throttled.
     """
     table = contended(ALICE, BOB)
     table._clock.now_ns = 200 * MS
@@ -267,7 +267,7 @@ def test_after_a_dear_request_its_client_waits_for_twice_as_long_as_the_others_d
     assert numbers(table.take(), ALICE) == [2]
 
 
-def test_a_backup_knows_that_the_primary_lets_a_client_rest_after_a_dear_request():
+def test_a_backup_knows_that_the_primary_throttles_a_client_after_an_expensive_request():
     """Otherwise it would take the primary for a slow one, and eight such proposals would end the view."""
     table = contended(ALICE, BOB)
     table._clock.now_ns = 200 * MS
@@ -277,7 +277,7 @@ def test_a_backup_knows_that_the_primary_lets_a_client_rest_after_a_dear_request
     assert table.shares.throttled_until_ns(ALICE) == 380 * MS
 
 
-def test_a_backup_knows_that_a_client_may_rest_at_the_primary_though_nobody_else_asks_here():
+def test_a_backup_knows_that_a_client_may_be_throttled_at_the_primary_though_nobody_else_asks_here():
     table = contended(ALICE, BOB)
     offer(table, ALICE, (1,))
     table._clock.now_ns = 600 * MS
@@ -294,7 +294,7 @@ def test_a_client_alone_has_as_much_in_flight_as_it_likes():
     assert numbers(table.take(), ALICE) == [1, 2, 3]
 
 
-def test_a_client_whose_last_request_was_dear_is_expected_to_have_more_such():
+def test_a_client_whose_last_request_was_expensive_is_expected_to_have_more_such():
     table = contended(BOB, ALICE)
     table._clock.now_ns = SECOND
     table.note_cost(ALICE, 900_000)
@@ -303,7 +303,7 @@ def test_a_client_whose_last_request_was_dear_is_expected_to_have_more_such():
     assert numbers(table.take(), ALICE) == [1]
 
 
-def test_dear_requests_among_cheap_ones_are_expected_until_there_were_several_cheap_ones():
+def test_expensive_requests_among_cheap_ones_are_expected_until_there_were_several_cheap_ones():
     table = contended(BOB, ALICE)
     table._clock.now_ns = SECOND
     table.note_cost(ALICE, 900_000)
@@ -317,15 +317,15 @@ def test_dear_requests_among_cheap_ones_are_expected_until_there_were_several_ch
     assert numbers(table.take(), ALICE) == [2, 3]
 
 
-def test_beside_others_a_client_cannot_have_more_dear_requests_waiting_than_backups_have_patience_for():
-    """Each makes it rest, so two hundred small ones took longer than any request may wait, and the view changed."""
+def test_beside_others_a_client_cannot_queue_more_expensive_requests_than_the_timeout_allows():
+    """Each request throttles the client, so 200 small requests outlasted the timeout, and the view changed."""
     table = contended(BOB, ALICE)
     table.note_cost(ALICE, 8_000_000)
     assert sum(offer(table, ALICE, range(1, 100))) < 40
     assert all(offer(table, BOB, range(1, 100)))
 
 
-def test_clients_that_left_after_a_dear_request_are_forgotten_in_the_end():
+def test_clients_that_left_after_an_expensive_request_are_forgotten_in_the_end():
     table = pending()
     for number in range(10_000):
         table.note_cost(b"%d" % number, 900_000)
@@ -359,11 +359,11 @@ def test_a_request_is_news_once_on_each_connection():
     ],
     ids=["ordered", "proposed", "approved"],
 )
-def test_a_new_view_owes_no_order_to_upgrade(kind, operation):
+def test_a_new_view_drops_an_upgrade_command(kind, operation):
     """If too few replicas know the version, no primary can have it agreed on, and view would follow view."""
     table, client = pending(), b"a"
-    order = Request(client, 1, 1, 0, kind, (operation,))
-    table.add(ClientSigner(REGISTRY, client).sign(order), origin=client)
+    command = Request(client, 1, 1, 0, kind, (operation,))
+    table.add(ClientSigner(REGISTRY, client).sign(command), origin=client)
     table.enter_view()
     assert not table.has_unproposed
 
@@ -371,7 +371,7 @@ def test_a_new_view_owes_no_order_to_upgrade(kind, operation):
 def test_a_proposal_that_outlasted_views_is_taken_in_again():
     """A faulty replica may end view after view, and several who decide together must not wait for that."""
     table, client = pending(), b"a"
-    order = ClientSigner(REGISTRY, client).sign(Request(client, 1, 1, 0, RequestKind.PROPOSAL, (b"",)))
+    command = ClientSigner(REGISTRY, client).sign(Request(client, 1, 1, 0, RequestKind.PROPOSAL, (b"",)))
     for _ in range(5):
-        assert table.add(order, origin=client) in TAKEN
+        assert table.add(command, origin=client) in TAKEN
         table.enter_view()

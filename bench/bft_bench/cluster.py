@@ -20,7 +20,7 @@ from bft.ops.ports import free_base_port
 from bft_bench.faults import CRASH, Fault
 from bft_bench.helper import ProcessFailed
 from bft_bench.network import Links, proxied
-from bft_bench.options import Options
+from bft_bench.options import BenchOptions
 
 _STATUS_TIMEOUT_S: Final = 5.0
 _GONE_S: Final = 0.01
@@ -31,7 +31,7 @@ ViewEvent: TypeAlias = tuple[float, int, int, bool]  # time, replica, view, whet
 
 
 @dataclass(frozen=True, slots=True)
-class ViewChange:
+class ViewChangeSpan:
     """A view change, from the first replica that left a view to the last correct replica that entered the next."""
 
     view: int  # the new view
@@ -39,9 +39,9 @@ class ViewChange:
     end_s: float
 
 
-def view_changes(events: Iterable[ViewEvent], correct: Collection[int]) -> list[ViewChange]:
+def view_changes(events: Iterable[ViewEvent], correct: Collection[int]) -> list[ViewChangeSpan]:
     """Every view that all correct replicas entered after a correct replica had left the previous view."""
-    changes: list[ViewChange] = []
+    changes: list[ViewChangeSpan] = []
     left_s: float | None = None
     entered: dict[int, set[int]] = {}
     for at_s, replica, view, is_entered in sorted(events):
@@ -50,12 +50,12 @@ def view_changes(events: Iterable[ViewEvent], correct: Collection[int]) -> list[
         elif left_s is not None:
             entered.setdefault(view, set()).add(replica)
             if entered[view] >= set(correct):
-                changes.append(ViewChange(view, left_s, at_s))
+                changes.append(ViewChangeSpan(view, left_s, at_s))
                 left_s = None
     return changes
 
 
-class Cluster:
+class BenchCluster:
     """The running replicas."""
 
     def __init__(self, directory: Path, *, durability: str, links: Links | None = None) -> None:
@@ -67,7 +67,7 @@ class Cluster:
 
     def pid(self, replica: int) -> int | None:
         """The process of a replica; None when the replica does not run."""
-        process = launcher.find(self._home(replica))
+        process = launcher.find(self._replica_directory(replica))
         return None if process is None else process.pid
 
     def pids(self) -> list[int | None]:
@@ -94,13 +94,13 @@ class Cluster:
         elif (pid := self.pid(fault.replica)) is not None:
             os.kill(pid, signal.SIGUSR1)
 
-    def view_changes(self, correct: Collection[int]) -> list[ViewChange]:
+    def view_changes(self, correct: Collection[int]) -> list[ViewChangeSpan]:
         """The view changes of the given replicas, read from the diagnostic logs."""
         return view_changes((event for replica in correct for event in self._view_events(replica)), correct)
 
     def _view_events(self, replica: int) -> list[ViewEvent]:
         found = []
-        for line in (self._home(replica) / launcher.LOG_FILE).read_bytes().splitlines():
+        for line in (self._replica_directory(replica) / launcher.LOG_FILE).read_bytes().splitlines():
             if b"view" in line:
                 with contextlib.suppress(ValueError, KeyError, TypeError):
                     entry = json.loads(line)
@@ -120,12 +120,12 @@ class Cluster:
             connection.close()
         return document
 
-    def _home(self, replica: int) -> Path:
+    def _replica_directory(self, replica: int) -> Path:
         return self.directory / f"replica-{replica}"
 
 
 @contextlib.asynccontextmanager
-async def made(options: Options, directory: Path) -> AsyncIterator[Cluster]:
+async def made(options: BenchOptions, directory: Path) -> AsyncIterator[BenchCluster]:
     """Make and start a cluster. The replicas end with `bft_bench.janitor.workplace`. Raises BftError or OSError."""
     base_port = free_base_port(options.replicas)
     await _bft("cluster", "init", directory, "--replicas", options.replicas, "--base-port", base_port)
@@ -140,7 +140,7 @@ async def made(options: Options, directory: Path) -> AsyncIterator[Cluster]:
                 timed = "" if fault.at_s is None else "@signal"
                 behaviours += ["--behaviour", f"{fault.replica}={fault.behaviour}{timed}"]
         await _bft("cluster", "up", directory, *behaviours, durability=options.durability)
-        yield Cluster(directory, durability=options.durability, links=links)
+        yield BenchCluster(directory, durability=options.durability, links=links)
 
 
 async def _bft(*arguments: object, durability: str = "fsync") -> None:

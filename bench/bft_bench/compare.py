@@ -18,17 +18,22 @@ from bft_bench.subject import Step
 
 _TURN_S: Final = 0.4  # shorter than a disturbance of the machine, longer than an operation
 _TURNS_MIN: Final = 4  # of each build in a round
-_WHOLE: Final = 0.75  # of a round's pairs must have figures, otherwise the round does not count
+_USABLE_MIN: Final = 0.75  # of a round's pairs must have figures, otherwise the round does not count
 
-Turn: TypeAlias = Mapping[str, float]  # the figures of one
+Turn: TypeAlias = Mapping[str, float]  # the figures of a turn
 Pairs: TypeAlias = Sequence[tuple[Turn, Turn]]  # turns of A and B next to each other
 
 # The two deciding metrics share the confidence.  In a closed loop latency only follows from throughput.
 _DECIDING: Final = {
-    "operations a second": "operations_per_s",
-    "CPU an operation": "replicas_cpu_us_per_operation",
+    "throughput": "operations_per_s",
+    "CPU time per operation": "replicas_cpu_us_per_operation",
 }
-_BESIDE: Final = {"p50": "p50_ms", "p99": "p99_ms", "memory after start": "start_mb", "memory under load": "replica_mb"}
+_SECONDARY: Final = {
+    "p50": "p50_ms",
+    "p99": "p99_ms",
+    "memory after start": "start_mb",
+    "memory under load": "replica_mb",
+}
 
 
 def python_of(build: Path) -> Path:
@@ -42,7 +47,7 @@ def python_of(build: Path) -> Path:
 async def compare(
     builds: tuple[Path, Path], rounds: int, load: Sequence[str], step: Step, *, warmup_s: float
 ) -> dict[str, Any]:
-    """Compare the builds and return the content of compare.json; `load` are options of `bft bench run`.
+    """Compare the builds and return the content of compare.json; `load` are options of `bft bench turns`.
 
     Raises BftError, also when a build is not safe.
     """
@@ -60,20 +65,20 @@ async def compare(
                 )
                 for build, python, place in zip(builds, pythons, places, strict=True)
             ]
-            ready = await together(*(side.hear() for side in sides))
+            ready = await together(*(side.receive() for side in sides))
             start_a, start_b = map(_after_start, places)
             if warmup_s:
                 await together(*(side.ask(warmup_s) for side in sides))
             if pairs := await _round(sides, ready[0]["duration_s"]):
                 found.append([({**a, **start_a}, {**b, **start_b}) for a, b in pairs])
             else:
-                step("too few operations in its turns: this round does not count")
+                step("too few operations in the turns: this round does not count")
     ratios = ratios_of(found)
     alarms = alarms_of(found, ratios)
     if len({python.resolve() for python in pythons}) > 1:
         alarms.append("the builds run on different interpreters, which may be all that differs")
     return {
-        "schema": "bft-bench-compare/3",
+        "schema": "bft-bench-compare/4",
         "conclusion": conclusion(ratios),
         "ratios": {
             metric: {"b_to_a": result.estimate, "low": result.low, "high": result.high, "noise": result.noise}
@@ -98,8 +103,8 @@ async def _round(sides: Sequence[Helper], duration_s: float) -> Pairs:
     pairs = []
     for number in range(wanted):
         order = (0, 1) if number % 2 == 0 else (1, 0)
-        told = {side: await sides[side].ask(_TURN_S) for side in order}
-        pairs.append((told[0], told[1]))
+        answers = {side: await sides[side].ask(_TURN_S) for side in order}
+        pairs.append((answers[0], answers[1]))
     for name, side in zip("AB", sides, strict=True):
         verdict = (await side.finish())["verdict"]
         if not verdict["safe"]:
@@ -110,9 +115,9 @@ async def _round(sides: Sequence[Helper], duration_s: float) -> Pairs:
 
 def usable(pairs: Pairs) -> Pairs:
     """The pairs with all figures of both builds; empty if such pairs are too few to stand for the round."""
-    names = (_DECIDING | _BESIDE).values()
+    names = (_DECIDING | _SECONDARY).values()
     found = [pair for pair in pairs if all(turn[name] > 0 for turn in pair for name in names if name in turn)]
-    return found if len(found) >= _WHOLE * len(pairs) else []
+    return found if len(found) >= _USABLE_MIN * len(pairs) else []
 
 
 def ratios_of(rounds: Sequence[Pairs]) -> dict[str, Ratio]:
@@ -126,12 +131,12 @@ def ratios_of(rounds: Sequence[Pairs]) -> dict[str, Ratio]:
                 [[(a[name], b[name]) for a, b in pairs] for pairs in rounds],
                 confidence=1 - (1 - CONFIDENCE) / (len(_DECIDING) if metric in _DECIDING else 1),
             )
-            for metric, name in (_DECIDING | _BESIDE).items()
+            for metric, name in (_DECIDING | _SECONDARY).items()
             if all(name in turn for pairs in rounds for pair in pairs for turn in pair)  # a build may be older
         }
     except ValueError as error:
         raise ConfigurationError(
-            f"nothing can be compared: {error}; if answers take longer than a turn of {_TURN_S} s, have fewer callers"
+            f"nothing can be compared: {error}; if answers take longer than a turn of {_TURN_S} s, lower --concurrency"
         ) from error
 
 

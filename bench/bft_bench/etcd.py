@@ -21,8 +21,8 @@ from bft.etcd.messages import PutRequest, RangeRequest, RangeResponse
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
 from bft_bench.cluster import made
-from bft_bench.options import Options
-from bft_bench.systems import Session, System
+from bft_bench.options import BenchOptions
+from bft_bench.systems import StoreSession, System
 from bft_crypto.ca import CERTIFICATE_FILE, CertificateAuthority
 from bft_crypto.keys import PrivateKey
 
@@ -33,7 +33,7 @@ _START_S: Final = 30.0
 _POLL_S: Final = 0.1
 
 
-class _Server(System):
+class _EtcdApiSystem(System):
     """Processes that serve etcd's interface."""
 
     @contextlib.asynccontextmanager
@@ -64,11 +64,11 @@ class _Server(System):
                     return
                 if time.monotonic() > deadline or any(server.returncode is not None for server in servers):
                     log = await asyncio.to_thread((self.directory / "server.log").read_text, errors="replace")
-                    raise EnvironmentFailure(f"it does not start: {(log.splitlines() or ['it said nothing'])[-1]}")
+                    raise EnvironmentFailure(f"the system does not start: {(log.splitlines() or ['no output'])[-1]}")
                 await asyncio.sleep(_POLL_S)
 
 
-class Etcd(_Server):
+class EtcdSystem(_EtcdApiSystem):
     """Debian's package etcd-server, with the default settings."""
 
     @contextlib.asynccontextmanager
@@ -82,13 +82,13 @@ class Etcd(_Server):
             yield members
 
     @contextlib.asynccontextmanager
-    async def session(self, client: int) -> AsyncIterator[Session]:
+    async def session(self, client: int) -> AsyncIterator[StoreSession]:
         """Connect to a member; clients are spread over all three members."""
         files = [self.directory / name for name in (CERTIFICATE_FILE, "client.key", "client.crt", "port")]
         ca, key, certificate, base = [await asyncio.to_thread(file.read_bytes) for file in files]
         credentials = grpc.ssl_channel_credentials(ca, key, certificate)
         async with grpc.aio.secure_channel(f"127.0.0.1:{int(base) + client % _MEMBERS}", credentials) as channel:
-            yield _Session(channel)
+            yield _GrpcSession(channel)
 
     def _write_files(self, base: int) -> None:
         authority, key = CertificateAuthority.create(self.directory, "bench"), PrivateKey.generate()
@@ -120,13 +120,13 @@ class Etcd(_Server):
         return ["etcd", *(f"--{name}={value}" for name, value in options.items())]
 
 
-class Gateway(_Server):
-    """`bft etcd` before four replicas."""
+class GatewaySystem(_EtcdApiSystem):
+    """`bft etcd` in front of four replicas."""
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[list[int]]:
         """Start the replicas and a single gateway, because all clients are on the same machine."""
-        async with made(Options(), self.directory / "cluster") as cluster:
+        async with made(BenchOptions(), self.directory / "cluster") as cluster:
             address = f"127.0.0.1:{free_base_port(1)}"
             (self.directory / "address").write_text(address)
             command = [sys.executable, "-P", "-m", "bft.cli.main", "etcd", str(cluster.directory), "--listen", address]
@@ -134,14 +134,14 @@ class Gateway(_Server):
                 yield [*(pid for pid in cluster.pids() if pid is not None), *gateway]
 
     @contextlib.asynccontextmanager
-    async def session(self, client: int) -> AsyncIterator[Session]:
+    async def session(self, client: int) -> AsyncIterator[StoreSession]:
         """Connect to the gateway."""
         address = await asyncio.to_thread((self.directory / "address").read_text)
         async with grpc.aio.insecure_channel(address) as channel:
-            yield _Session(channel)
+            yield _GrpcSession(channel)
 
 
-class _Session:
+class _GrpcSession:
     """One client's connection."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:

@@ -58,7 +58,7 @@ def check(faults: Sequence[Fault], *, replicas: int, duration_s: float) -> None:
         if not 0 <= fault.replica < replicas:
             raise ConfigurationError(f"--behaviour {fault}: the replicas are 0 to {replicas - 1}")
         if not (fault.at_s or 0.0) < (fault.until_s or duration_s) <= duration_s:
-            raise ConfigurationError(f"--behaviour {fault}: it must begin, and then end, within --duration")
+            raise ConfigurationError(f"--behaviour {fault}: the fault must begin, and then end, within --duration")
 
 
 def _seconds(text: str) -> float:

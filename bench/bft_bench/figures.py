@@ -15,8 +15,8 @@ _PERCENTILES: Final = (50.0, 90.0, 99.0, 99.9)
 # Counters of a replica that are reported per operation, each with a path in `/status`.
 _COUNTERS: Final = {
     "batches": ("executed_batches",),
-    "log_syncs": ("wal", "syncs"),
-    "log_bytes": ("wal", "bytes"),
+    "wal_syncs": ("wal", "syncs"),
+    "wal_bytes": ("wal", "bytes"),
     "signatures_made": ("signatures", "made"),
     "signatures_verified": ("signatures", "verified"),
     "bytes_to_peers": ("traffic", "peer", "sent"),
@@ -24,7 +24,7 @@ _COUNTERS: Final = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Moment:
+class CounterSample:
     """The counters of all processes at one end of the measurement."""
 
     at_s: float
@@ -45,8 +45,8 @@ def latency_ms(latencies: Sequence[float]) -> dict[str, float]:
     if not latencies:
         return {}
     ordered = sorted(latencies)
-    told = {f"p{percent:g}": percentile(ordered, percent) for percent in _PERCENTILES}
-    return {name: round(ms, 3) for name, ms in (told | {"max": ordered[-1]}).items()}
+    values = {f"p{percent:g}": percentile(ordered, percent) for percent in _PERCENTILES}
+    return {name: round(ms, 3) for name, ms in (values | {"max": ordered[-1]}).items()}
 
 
 def timeline(ended_s: Sequence[float], latencies: Sequence[float], *, begin_s: float, end_s: float) -> list[Any]:
@@ -88,8 +88,8 @@ def longest_pause_s(ended_s: Sequence[float], *, begin_s: float, end_s: float) -
 
 def of(
     work: Work,
-    first: Moment,
-    last: Moment,
+    first: CounterSample,
+    last: CounterSample,
     *,
     begin_s: float,
     end_s: float,
@@ -127,7 +127,7 @@ def of(
     }
 
 
-def _replica(first: Moment, last: Moment, number: int, operations: int) -> dict[str, Any]:
+def _replica(first: CounterSample, last: CounterSample, number: int, operations: int) -> dict[str, Any]:
     """The figures of a replica or member; None for an unknown figure, as after a crash."""
     cores, per_operation = None, None
     used_s, used_then_s, resident_mb = first.cpu_s[number], last.cpu_s[number], last.resident_mb[number]
@@ -155,8 +155,8 @@ def notes(document: Mapping[str, Any]) -> list[str]:
     if (figures["others_cores"] or 0.0) > BUSY_CORES:
         found.append(f"other processes used {figures['others_cores']:g} cores: the figures are too low")
     if max(figures["load_cores"]) > _LOADED:
-        found.append("a process of the load used most of a core and may be what limits the run: have more --clients")
+        found.append("a load process used most of a core and may be the bottleneck: have more --clients")
     if figures["view_changes"] and not figures["faults"]:
-        found.append("the view changed without a fault: operations waited too long; lower --inflight or --clients")
+        found.append("the view changed without a fault: operations waited too long; lower --concurrency")
     found += [f"{count} operations failed: {text}" for text, count in figures["errors"].items()]
     return found

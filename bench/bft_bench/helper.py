@@ -29,22 +29,22 @@ class ProcessFailed(BftError):
 class Helper:
     """The parent's handle of a running helper."""
 
-    def __init__(self, process: asyncio.subprocess.Process, orders: asyncio.StreamWriter) -> None:
+    def __init__(self, process: asyncio.subprocess.Process, commands: asyncio.StreamWriter) -> None:
         self._process = process
-        self._orders = orders
+        self._commands = commands
         self.pid: Final = process.pid
 
-    async def ask(self, order: object) -> Any:
+    async def ask(self, command: object) -> Any:
         """Send one line and return the answer.  Raises ProcessFailed."""
-        self._orders.write(json.dumps(order).encode() + b"\n")
-        return await self.hear()
+        self._commands.write(json.dumps(command).encode() + b"\n")
+        return await self.receive()
 
     async def finish(self) -> Any:
         """Close the helper's input and return the helper's last line. Raises ProcessFailed."""
-        self._orders.close()
-        return await self.hear()
+        self._commands.close()
+        return await self.receive()
 
-    async def hear(self) -> Any:
+    async def receive(self) -> Any:
         """Wait for the helper's next line. Raises ProcessFailed."""
         if self._process.stdout is not None and (line := await self._process.stdout.readline()):
             return json.loads(line)
@@ -105,17 +105,17 @@ async def together(*calls: Coroutine[Any, Any, Any]) -> list[Any]:
     return [task.result() for task in tasks]
 
 
-async def orders() -> asyncio.StreamReader:
+async def commands() -> asyncio.StreamReader:
     """Called by the helper: standard input, for lines of JSON. Raises ConfigurationError if that is no pipe."""
     mode = os.fstat(sys.stdin.fileno()).st_mode
     if not (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)):  # asyncio would never see the end of /dev/null
-        raise ConfigurationError("this command takes its orders from a pipe: `bft bench` starts it by itself")
+        raise ConfigurationError("this command reads from a pipe: only `bft bench` should start the command")
     reader = asyncio.StreamReader(limit=_LINE_BYTES_MAX)
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     return reader
 
 
-def say(document: object) -> None:
+def send(document: object) -> None:
     """Called by the helper: answer with one line."""
     sys.stdout.write(json.dumps(document) + "\n")
     sys.stdout.flush()

@@ -14,9 +14,9 @@ from bft.client import connect
 from bft_bench import helper
 from bft_bench.helper import Helper
 from bft_bench.history import OPERATIONS_MAX, Row
-from bft_bench.options import Options
+from bft_bench.options import BenchOptions
 from bft_bench.systems import for_each
-from bft_bench.worker import Plan
+from bft_bench.worker import WorkerPlan
 
 _START_S: Final = 0.02  # until every process has received the start time
 
@@ -40,7 +40,7 @@ class Record:
     rows: list[Row]
 
 
-class Load:
+class LoadGenerator:
     """The running processes."""
 
     def __init__(self, prefix: str, workers: Sequence[Helper]) -> None:
@@ -58,28 +58,28 @@ class Load:
 
     async def work(self, begin_s: float, end_s: float) -> Work:
         """Let all tasks work during that time; returns when the last operation is answered. Raises BftError."""
-        order = (int(begin_s * 1e9), int(end_s * 1e9))
-        told = await helper.together(*(worker.ask(order) for worker in self._workers))
+        command = (int(begin_s * 1e9), int(end_s * 1e9))
+        answers = await helper.together(*(worker.ask(command) for worker in self._workers))
         return Work(
-            [ended_ns / 1e9 for part in told for ended_ns in part["ended_ns"]],
-            [latency_ns / 1e6 for part in told for latency_ns in part["latency_ns"]],
-            sum((Counter(part["errors"]) for part in told), Counter()),
+            [ended_ns / 1e9 for part in answers for ended_ns in part["ended_ns"]],
+            [latency_ns / 1e6 for part in answers for latency_ns in part["latency_ns"]],
+            sum((Counter(part["errors"]) for part in answers), Counter()),
         )
 
     async def finish(self) -> Record:
         """End the load and return the record. Raises BftError."""
-        told = await helper.together(*(worker.finish() for worker in self._workers))
-        keys = min(part["keys"] for part in told)
+        answers = await helper.together(*(worker.finish() for worker in self._workers))
+        keys = min(part["keys"] for part in answers)
         return Record(
-            acknowledged=sum(part["acknowledged"] for part in told),
-            failed=sum(part["failed"] for part in told),
+            acknowledged=sum(part["acknowledged"] for part in answers),
+            failed=sum(part["failed"] for part in answers),
             keys=keys,
-            rows=[tuple(row) for part in told for row in part["rows"] if row[0] < keys],
+            rows=[tuple(row) for part in answers for row in part["rows"] if row[0] < keys],
         )
 
 
 @contextlib.asynccontextmanager
-async def connected(options: Options, directory: Path, scratch: Path) -> AsyncIterator[Load]:
+async def connected(options: BenchOptions, directory: Path, scratch: Path) -> AsyncIterator[LoadGenerator]:
     """Start the load processes, and connect every client to the system in `directory`. Raises BftError."""
     count = min(options.clients, len(os.sched_getaffinity(0)))
     prefix = f"bench/{secrets.token_hex(4)}/"  # another benchmark of the same cluster has other keys
@@ -88,12 +88,12 @@ async def connected(options: Options, directory: Path, scratch: Path) -> AsyncIt
         processes = [helper.started("bft_bench.worker", str(scratch)) for _ in range(count)]
         workers = [await stack.enter_async_context(process) for process in processes]
         plans = [
-            Plan(
+            WorkerPlan(
                 system=options.system,
                 directory=str(directory),
                 prefix=prefix,
                 clients=list(range(number, options.clients, count)),
-                callers_per_client=options.callers_per_client,
+                concurrency_per_client=options.concurrency_per_client,
                 bundles_max=None if options.bundle is None else options.inflight,
                 bundle_operations_max=options.bundle,
                 keys=options.keys,
@@ -105,7 +105,7 @@ async def connected(options: Options, directory: Path, scratch: Path) -> AsyncIt
         ]
         await helper.together(*(worker.ask(asdict(plan)) for worker, plan in zip(workers, plans, strict=True)))
         try:
-            yield Load(prefix, workers)
+            yield LoadGenerator(prefix, workers)
         finally:
             if options.cluster is not None:
                 await _remove(options.cluster, [f"{prefix}{key}".encode() for key in range(options.keys)])

@@ -53,9 +53,9 @@ class Links:
         """Let nothing pass on the links. Waiting data is kept, as in TCP."""
         await self._proxies.ask({"cut": sorted(links)})
 
-    async def mend(self, links: Iterable[tuple[int, int]]) -> None:
+    async def heal(self, links: Iterable[tuple[int, int]]) -> None:
         """Let everything pass again."""
-        await self._proxies.ask({"mend": sorted(links)})
+        await self._proxies.ask({"heal": sorted(links)})
 
 
 @contextlib.asynccontextmanager
@@ -66,8 +66,8 @@ async def proxied(directory: Path, profile: Profile) -> AsyncIterator[Links]:
     async with helper.started("bft_bench.proxy", str(directory)) as proxies:
         peers = {replica.id: replica.peer for replica in config.replicas}
         wanted = [[a, b, peers[b].host, peers[b].port] for a in peers for b in peers if a != b]
-        told = await proxies.ask({"delay_ms": profile.delay_ms, "mbit": profile.mbit, "links": wanted})
-        ports = {(sender, receiver): port for sender, receiver, port in told}
+        answers = await proxies.ask({"delay_ms": profile.delay_ms, "mbit": profile.mbit, "links": wanted})
+        ports = {(sender, receiver): port for sender, receiver, port in answers}
         for own in peers:
             entries = tuple(
                 entry if entry.id == own else replace(entry, peer=Address("127.0.0.1", ports[own, entry.id]))

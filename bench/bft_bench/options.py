@@ -9,20 +9,32 @@ from bft_bench.faults import Fault, check
 from bft_bench.network import Profile
 from bft_bench.systems import PBFT, find
 
-_BUNDLES_MAX: Final = 128  # under way in one session
-_CALLERS_MAX: Final = 8192  # of a client, as in the SDK
-_CALLERS_IN_ALL_MAX: Final = 32_768  # more would wait so long that replicas suspect the primary
+_BUNDLES_MAX: Final = 128  # in flight in a session
+_INFLIGHT: Final = 16
+_CLIENT_CONCURRENCY_MAX: Final = 8192  # of a client, as in the SDK
+_CONCURRENCY_MAX: Final = 32_768  # more would wait so long that replicas suspect the primary
+
+
+def inflight_for(concurrency: int | None, *, clients: int, bundle: int | None) -> int:
+    """The `inflight` of each client that gives `concurrency` operations in all.  Raises ConfigurationError."""
+    if concurrency is None:
+        return _INFLIGHT
+    step = clients * (bundle or 1)
+    if concurrency % step:
+        factors = "--clients" if bundle is None else "--clients times --bundle"
+        raise ConfigurationError(f"--concurrency {concurrency} is no multiple of {factors} ({step}): change either")
+    return concurrency // step
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
+class BenchOptions:
     """The options of a run. Raises ConfigurationError for options that exclude each other."""
 
     system: str = PBFT
     replicas: int = 4
     cluster: Path | None = None  # a cluster that runs already; None: one is made for the run
     clients: int = 4
-    inflight: int = 16  # bundles that each client has under way; operations if the SDK makes the bundles
+    inflight: int = _INFLIGHT  # bundles that each client has in flight; operations if the SDK makes the bundles
     bundle: int | None = None  # operations in a signed request; None: the SDK bundles the waiting operations
     value_size: int = 100
     reads: float = 0.0  # share of the operations
@@ -35,11 +47,13 @@ class Options:
 
     def __post_init__(self) -> None:
         if self.bundle is not None and self.inflight > _BUNDLES_MAX:
-            raise ConfigurationError(f"--inflight is at most {_BUNDLES_MAX} with --bundle: use more --clients")
-        if self.callers_per_client > _CALLERS_MAX or self.callers > _CALLERS_IN_ALL_MAX:
             raise ConfigurationError(
-                f"{self.callers} operations under way are too many: at most {_CALLERS_MAX} of each client and "
-                f"{_CALLERS_IN_ALL_MAX} in all; lower --inflight or --bundle"
+                f"a client has at most {_BUNDLES_MAX} bundles in flight: lower --concurrency or use more --clients"
+            )
+        if self.concurrency_per_client > _CLIENT_CONCURRENCY_MAX or self.concurrency > _CONCURRENCY_MAX:
+            raise ConfigurationError(
+                f"{self.concurrency} operations in flight are too many: at most {_CLIENT_CONCURRENCY_MAX} of each "
+                f"client and {_CONCURRENCY_MAX} in all; lower --concurrency"
             )
         if self.cluster is not None and (self.faults or self.network or self.system != PBFT):
             raise ConfigurationError("--cluster runs already: leave out --system, --behaviour and --network")
@@ -52,13 +66,13 @@ class Options:
         check(self.faults, replicas=self.replicas, duration_s=self.duration_s)
 
     @property
-    def callers_per_client(self) -> int:
-        """Each caller has one operation under way."""
+    def concurrency_per_client(self) -> int:
+        """The operations that each client has in flight."""
         return self.inflight * (self.bundle or 1)
 
     @property
-    def callers(self) -> int:
-        return self.clients * self.callers_per_client
+    def concurrency(self) -> int:
+        return self.clients * self.concurrency_per_client
 
     def document(self) -> dict[str, Any]:
         """The options, for result.json."""
@@ -67,7 +81,7 @@ class Options:
             "replicas": self.replicas,
             "cluster": None if self.cluster is None else str(self.cluster),
             "clients": self.clients,
-            "inflight": self.inflight,
+            "concurrency": self.concurrency,
             "bundle": "auto" if self.bundle is None else self.bundle,
             "value_size": self.value_size,
             "reads": self.reads,

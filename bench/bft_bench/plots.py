@@ -31,7 +31,7 @@ def png(document: Mapping[str, Any], headline: str) -> bytes:
     top.axhline(mean, color=_INK, linewidth=1.0, linestyle=":", label=f"mean: {mean:,.0f}")
     top.legend(loc="lower right", bbox_to_anchor=(1, 1), frameon=False, borderaxespad=0.2, fontsize=9)
     top.set_ylim(0, 1.2 * max(rates))
-    top.set_ylabel("operations a second")
+    top.set_ylabel("throughput, ops/s")
     top.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.0f}"))
     for name, color, label in (("max_ms", _GREY, "slowest of each 100 ms"), ("p50_ms", _GREEN, "median")):
         values = [line[name] if line[name] is not None else float("nan") for line in lines]
@@ -71,7 +71,7 @@ def _mark(axes: Axes, figures: Mapping[str, Any], *, words: bool) -> None:
             if at_s and at_s < seconds:
                 axes.axvline(at_s, color=_RED, linewidth=1.2, linestyle="--")
                 if words:
-                    _say(axes, text, at_s, height=0.93, left=at_s > 0.3 * seconds)
+                    _annotate(axes, text, at_s, height=0.93, left=at_s > 0.3 * seconds)
     for change in figures["view_changes"]:
         begin_s, end_s = change["begin_s"], min(change["end_s"], seconds)
         # A view change of a few milliseconds is still to be seen.
@@ -79,10 +79,10 @@ def _mark(axes: Axes, figures: Mapping[str, Any], *, words: bool) -> None:
         if words:
             text = f"view {change['view']} after {(change['end_s'] - begin_s) * 1000:,.0f} ms"
             late = end_s > 0.8 * seconds
-            _say(axes, text, begin_s if late else end_s, height=0.08, left=late)
+            _annotate(axes, text, begin_s if late else end_s, height=0.08, left=late)
 
 
-def _say(axes: Axes, text: str, at_s: float, *, height: float, left: bool) -> None:
+def _annotate(axes: Axes, text: str, at_s: float, *, height: float, left: bool) -> None:
     """Words beside a line."""
     axes.annotate(
         text,

@@ -6,20 +6,20 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from bft_bench import figures, machine
-from bft_bench.cluster import Cluster
+from bft_bench.cluster import BenchCluster
 from bft_bench.faults import Fault
-from bft_bench.figures import Moment
+from bft_bench.figures import CounterSample
 from bft_bench.helper import together
 from bft_bench.janitor import workplace
-from bft_bench.load import Load, connected
-from bft_bench.options import Options
-from bft_bench.subject import Step, Subject, started
+from bft_bench.load import LoadGenerator, connected
+from bft_bench.options import BenchOptions
+from bft_bench.subject import Step, SystemUnderTest, started
 from bft_bench.verdict import checks
 
-SCHEMA: Final = "bft-bench-run/3"
+SCHEMA: Final = "bft-bench-run/4"
 
 
-async def run(options: Options, step: Step) -> dict[str, Any]:
+async def run(options: BenchOptions, step: Step) -> dict[str, Any]:
     """Perform a run and return the content of result.json; `figures` is None if the run was not safe.
 
     Raises BftError or OSError when the run cannot be performed.
@@ -27,8 +27,8 @@ async def run(options: Options, step: Step) -> dict[str, Any]:
     began = datetime.now(UTC)
     with workplace() as scratch:
         async with started(options, scratch, step) as subject, connected(options, subject.directory, scratch) as load:
-            callers = f"{options.callers} caller{'s' * (options.callers > 1)}"
-            step(f"{callers}: {options.warmup_s:g} s of warm-up, then {options.duration_s:g} s measured")
+            phases = f"{options.warmup_s:g} s of warm-up, then {options.duration_s:g} s measured"
+            step(f"concurrency {options.concurrency}: {phases}")
             found = await _measure(options, subject, load, step)
             record = await load.finish()
             step("reading every key back and comparing the replicas")
@@ -45,19 +45,19 @@ async def run(options: Options, step: Step) -> dict[str, Any]:
     }
 
 
-async def _measure(options: Options, subject: Subject, load: Load, step: Step) -> dict[str, Any]:
+async def _measure(options: BenchOptions, subject: SystemUnderTest, load: LoadGenerator, step: Step) -> dict[str, Any]:
     begin_s = load.soon() + options.warmup_s
     end_s = begin_s + options.duration_s
 
-    async def moment(at_s: float) -> Moment:
+    async def sample(at_s: float) -> CounterSample:
         await asyncio.sleep(max(0.0, at_s - time.monotonic()))
-        return await _moment(subject, load)
+        return await _sample(subject, load)
 
     async def fault(one: Fault) -> dict[str, Any]:
         return await _inject(one, subject.cluster, begin_s, step)
 
     work, first, last, *faults = await together(
-        load.work(begin_s - options.warmup_s, end_s), moment(begin_s), moment(end_s), *map(fault, options.faults)
+        load.work(begin_s - options.warmup_s, end_s), sample(begin_s), sample(end_s), *map(fault, options.faults)
     )
     changes = []
     if subject.cluster is not None:
@@ -70,9 +70,9 @@ async def _measure(options: Options, subject: Subject, load: Load, step: Step) -
     return figures.of(work, first, last, begin_s=begin_s, end_s=end_s, changes=changes, faults=faults)
 
 
-async def _moment(subject: Subject, load: Load) -> Moment:
+async def _sample(subject: SystemUnderTest, load: LoadGenerator) -> CounterSample:
     pids, links = subject.pids(), None if subject.cluster is None else subject.cluster.links
-    return Moment(
+    return CounterSample(
         at_s=time.monotonic(),
         busy_s=machine.busy_s() - (0.0 if links is None else machine.cpu_s(links.pid) or 0.0),
         cpu_s=[machine.cpu_s(pid) for pid in pids],
@@ -82,7 +82,7 @@ async def _moment(subject: Subject, load: Load) -> Moment:
     )
 
 
-async def _inject(fault: Fault, cluster: Cluster | None, begin_s: float, step: Step) -> dict[str, Any]:
+async def _inject(fault: Fault, cluster: BenchCluster | None, begin_s: float, step: Step) -> dict[str, Any]:
     """Begin and end a fault; the result has the actual times, in seconds of the measurement."""
     name = f"replica {fault.replica}: {fault.behaviour}"
     mark: dict[str, Any] = {"name": name, "begin_s": 0.0, "end_s": None}

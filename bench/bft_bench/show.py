@@ -12,11 +12,10 @@ def rate(per_s: float) -> str:
 
 
 def headline(document: Mapping[str, Any]) -> str:
-    """The title of the picture."""
+    """The title of the plot."""
     options, figures = document["options"], document["figures"]
-    callers = options["clients"] * options["inflight"] * (1 if options["bundle"] == "auto" else options["bundle"])
     return (
-        f"{options['system']}, {callers:,} callers: {rate(figures['operations_per_s'])} operations a second, "
+        f"{options['system']}, concurrency {options['concurrency']:,}: {rate(figures['operations_per_s'])} ops/s, "
         f"p50 {figures['latency_ms']['p50']:,.1f} ms, p99 {figures['latency_ms']['p99']:,.1f} ms"
     )
 
@@ -33,24 +32,24 @@ def summary(document: Mapping[str, Any]) -> str:
     latencies = "  ".join(f"{name} {ms:,.1f}" for name, ms in figures["latency_ms"].items())
     lines += [
         "",
-        f"{rate(figures['operations_per_s'])} operations a second ({count})",
-        f"latency  {latencies} ms",
-        f"pause    {figures['longest_pause_s'] * 1000:,.0f} ms without an answer at most",
+        f"throughput  {rate(figures['operations_per_s'])} ops/s ({count})",
+        f"latency     {latencies} ms",
+        f"pause       {figures['longest_pause_s'] * 1000:,.0f} ms without an answer at most",
     ]
     if figures["phase_us"]:
         phases = "  ".join(f"{name} {us / 1000:,.1f}" for name, us in figures["phase_us"].items())
-        lines.append(f"phases   {phases} ms, each after the one before, at the primary")
+        lines.append(f"phases      {phases} ms, each after the previous phase, at the primary")
     if figures["cpu_us_per_operation"] is not None:
         cores = ", ".join(f"{replica['cores']:.2f}" for replica in figures["replicas"])
-        lines.append(f"CPU      {figures['cpu_us_per_operation']:,.0f} us an operation; by replica {cores} cores")
+        lines.append(f"CPU time    {figures['cpu_us_per_operation']:,.0f} us/op; by replica {cores} cores")
     for fault in figures["faults"]:
         until = "the end" if fault["end_s"] is None else f"{fault['end_s']:.1f} s"
-        lines.append(f"fault    {fault['name']}, from {fault['begin_s']:.1f} s to {until}")
+        lines.append(f"fault       {fault['name']}, from {fault['begin_s']:.1f} s to {until}")
     for name, title in (("before_fault", "before"), ("since_fault", "since")):
         if (speed := figures[name]) and speed["latency_ms"]:
             latency = "  ".join(f"{percentile} {speed['latency_ms'][percentile]:,.1f}" for percentile in ("p50", "p99"))
-            lines.append(f"  {title:7}{rate(speed['operations_per_s'])} operations a second, {latency} ms")
+            lines.append(f"  {title:10}{rate(speed['operations_per_s'])} ops/s, {latency} ms")
     for change in figures["view_changes"]:
         took_ms = (change["end_s"] - change["begin_s"]) * 1000
-        lines.append(f"view     {change['view']} entered after {took_ms:,.0f} ms, at {change['end_s']:.1f} s")
-    return "\n".join([*lines, *(f"note     {note}" for note in notes(document))])
+        lines.append(f"view        {change['view']} entered after {took_ms:,.0f} ms, at {change['end_s']:.1f} s")
+    return "\n".join([*lines, *(f"note        {note}" for note in notes(document))])

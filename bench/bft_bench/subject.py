@@ -8,18 +8,18 @@ from typing import TypeAlias
 
 from bft.ops import launcher
 from bft_bench import systems
-from bft_bench.cluster import Cluster, made
-from bft_bench.options import Options
+from bft_bench.cluster import BenchCluster, made
+from bft_bench.options import BenchOptions
 
 Step: TypeAlias = Callable[[str], None]  # reports progress to the user
 
 
 @dataclass(frozen=True, slots=True)
-class Subject:
+class SystemUnderTest:
     """A running system."""
 
     directory: Path  # of the system's files
-    cluster: Cluster | None = None  # if made for the run: only then can replicas be asked and faults begun
+    cluster: BenchCluster | None = None  # if made for the run: only then can replicas be asked and faults begun
     members: Sequence[int] = ()  # otherwise the processes of the system that run on this machine
 
     def pids(self) -> Sequence[int | None]:
@@ -28,18 +28,18 @@ class Subject:
 
 
 @contextlib.asynccontextmanager
-async def started(options: Options, scratch: Path, step: Step) -> AsyncIterator[Subject]:
+async def started(options: BenchOptions, scratch: Path, step: Step) -> AsyncIterator[SystemUnderTest]:
     """Start the system that the options name, unless already running. Raises BftError or OSError."""
     if options.cluster is not None:
         here = [launcher.find(home) for home in options.cluster.glob("replica-*")]
-        yield Subject(options.cluster, members=[replica.pid for replica in here if replica is not None])
+        yield SystemUnderTest(options.cluster, members=[replica.pid for replica in here if replica is not None])
     elif options.system != systems.PBFT:
         step(f"starting {options.system}")
         directory = scratch / "system"
         directory.mkdir()
         async with systems.find(options.system)(directory).running() as members:
-            yield Subject(directory, members=members)
+            yield SystemUnderTest(directory, members=members)
     else:
         step(f"starting {options.replicas} replicas")
         async with made(options, scratch / "cluster") as cluster:
-            yield Subject(cluster.directory, cluster)
+            yield SystemUnderTest(cluster.directory, cluster)

@@ -6,15 +6,19 @@ from dataclasses import replace
 from typing import Any, Final
 
 from bft_bench.faults import Fault
-from bft_bench.options import Options
+from bft_bench.options import BenchOptions
 from bft_bench.systems import PBFT
 
 CASES: Final = {
-    "one caller": Options(clients=1, inflight=1, bundle=1, keys=200, duration_s=5.0, warmup_s=1.0),
-    "one caller, reads": Options(clients=1, inflight=1, bundle=1, keys=200, reads=1.0, duration_s=5.0, warmup_s=1.0),
-    "200 callers": Options(clients=2, inflight=100, bundle=1, duration_s=6.0, warmup_s=1.0),
-    "4,096 callers, bundles of 64": Options(clients=4, inflight=16, bundle=64, keys=4096, duration_s=6.0, warmup_s=1.0),
-    "64 callers, the primary equivocates": Options(
+    "concurrency 1": BenchOptions(clients=1, inflight=1, bundle=1, keys=200, duration_s=5.0, warmup_s=1.0),
+    "concurrency 1, reads": BenchOptions(
+        clients=1, inflight=1, bundle=1, keys=200, reads=1.0, duration_s=5.0, warmup_s=1.0
+    ),
+    "concurrency 200": BenchOptions(clients=2, inflight=100, bundle=1, duration_s=6.0, warmup_s=1.0),
+    "concurrency 4,096, bundles of 64": BenchOptions(
+        clients=4, inflight=16, bundle=64, keys=4096, duration_s=6.0, warmup_s=1.0
+    ),
+    "concurrency 64, the primary equivocates": BenchOptions(
         clients=2,
         inflight=32,
         bundle=1,
@@ -27,8 +31,8 @@ CASES: Final = {
 COLUMNS: Final = (
     "case",
     "system",
-    "op/s#",
-    "least - most#",
+    "ops/s#",
+    "min - max#",
     "p50 ms#",
     "p99 ms#",
     "CPU us/op#",
@@ -37,7 +41,7 @@ COLUMNS: Final = (
 )
 
 
-def runs(systems: Sequence[str], repeats: int) -> Iterator[tuple[str, Options]]:
+def runs(systems: Sequence[str], repeats: int) -> Iterator[tuple[str, BenchOptions]]:
     """(case, options) of every run, interleaved, so that a disturbance of the machine hits all cases and systems.
 
     Other systems have neither bundles nor faults, and are left out of the cases with bundles or faults.

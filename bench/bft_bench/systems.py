@@ -16,12 +16,12 @@ from bft.errors import ConfigurationError
 T = TypeVar("T")
 
 PBFT: Final = "pbft"  # this project's
-_OTHERS: Final = {"etcd": "bft_bench.etcd:Etcd", "gateway": "bft_bench.etcd:Gateway"}
+_OTHERS: Final = {"etcd": "bft_bench.etcd:EtcdSystem", "gateway": "bft_bench.etcd:GatewaySystem"}
 _OPEN_S: Final = 30.0
 _AT_ONCE: Final = 64
 
 
-class Session(Protocol):
+class StoreSession(Protocol):
     """A client's connection, which many tasks use concurrently.
 
     Both operations are linearizable, and raise BftError when there is no answer: a write may then have happened, or may
@@ -52,7 +52,7 @@ class System(ABC):
         """
 
     @abstractmethod
-    def session(self, client: int) -> AbstractAsyncContextManager[Session]:
+    def session(self, client: int) -> AbstractAsyncContextManager[StoreSession]:
         """Connect client number `client` to the running system."""
 
 
@@ -73,11 +73,11 @@ def find(name: str) -> type[System]:
 
 
 @contextlib.asynccontextmanager
-async def session(name: str, directory: Path, *, client: int, settings: ClientSettings) -> AsyncIterator[Session]:
+async def session(name: str, directory: Path, *, client: int, settings: ClientSettings) -> AsyncIterator[StoreSession]:
     """Connect a client to the system that keeps its files in `directory`. Raises BftError."""
     if name == PBFT:
         async with connect(directory, timeout=_OPEN_S, settings=settings) as own:
-            yield _Own(own)
+            yield _SdkSession(own)
     else:
         async with find(name)(directory).session(client) as other:
             yield other
@@ -94,8 +94,8 @@ async def for_each(items: Iterable[T], call: Callable[[T], Awaitable[object]]) -
     await asyncio.gather(*(work() for _ in range(_AT_ONCE)))
 
 
-class _Own:
-    """The SDK of this project as a `Session`."""
+class _SdkSession:
+    """The SDK of this project as a `StoreSession`."""
 
     def __init__(self, client: Client) -> None:
         self.put = client.put

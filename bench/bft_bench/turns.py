@@ -1,6 +1,7 @@
-"""`bft bench turns`: one side of a comparison, a cluster and its load that stay up and work only when they are told.
+"""`bft bench turns`: one side of a comparison, a cluster and a load that stay up and work only on command.
 
-`bft bench compare` starts one for each build, which may be of another version: this protocol changes only if it must.
+`bft bench compare` starts a side for each build.  A build may be older, so the options of the command and the keys
+below change only if necessary.
 
 in:   lines of a number S: work for S seconds; end of input: give the verdict and end
 out:  {"ready": true, "machine": ..., "duration_s": S} after the warm-up; the figures of each turn; {"verdict": ...}
@@ -14,22 +15,22 @@ from bft.errors import ConfigurationError, EnvironmentFailure
 from bft_bench import helper, machine
 from bft_bench.figures import percentile
 from bft_bench.janitor import workplace
-from bft_bench.load import Load, connected
-from bft_bench.options import Options
+from bft_bench.load import LoadGenerator, connected
+from bft_bench.options import BenchOptions
 from bft_bench.subject import started
 from bft_bench.verdict import checks
 
 
-def check(options: Options) -> None:
+def check(options: BenchOptions) -> None:
     """Raises ConfigurationError for a load that cannot work in turns."""
     if options.faults or options.cluster is not None:
         raise ConfigurationError("a comparison has its own clusters and no faults: leave out --cluster and --behaviour")
 
 
-async def serve(options: Options) -> bool:
+async def serve(options: BenchOptions) -> bool:
     """Serve as a side until the standard input ends; True if the run was safe. Raises BftError or OSError."""
     check(options)
-    orders = await helper.orders()
+    commands = await helper.commands()
     with workplace() as scratch:
         async with (
             started(options, scratch, lambda _: None) as subject,
@@ -38,17 +39,17 @@ async def serve(options: Options) -> bool:
             pids = [pid for pid in subject.pids() if pid is not None]
             if options.warmup_s:
                 await _turn(load, pids, options.warmup_s)
-            helper.say({"ready": True, "machine": machine.describe(), "duration_s": options.duration_s})
-            while order := await orders.readline():
-                helper.say(await _turn(load, pids, float(order)))
+            helper.send({"ready": True, "machine": machine.describe(), "duration_s": options.duration_s})
+            while command := await commands.readline():
+                helper.send(await _turn(load, pids, float(command)))
             record = await load.finish()
             found = await checks(options, subject, load.prefix, record)
     safe = all(one.holds for one in found)
-    helper.say({"verdict": {"safe": safe, "checks": [one._asdict() for one in found]}})
+    helper.send({"verdict": {"safe": safe, "checks": [one._asdict() for one in found]}})
     return safe
 
 
-async def _turn(load: Load, pids: Sequence[int], seconds: float) -> dict[str, Any]:
+async def _turn(load: LoadGenerator, pids: Sequence[int], seconds: float) -> dict[str, Any]:
     """Let tasks begin operations for that long. A turn lasts until the last answer and counts all answers.
 
     A turn of fixed length would hold a wave of answers more or less when latency is a large part of the turn.
@@ -68,7 +69,7 @@ async def _turn(load: Load, pids: Sequence[int], seconds: float) -> dict[str, An
     }
 
 
-def _used(load: Load, pids: Sequence[int]) -> tuple[float, float, float]:
+def _used(load: LoadGenerator, pids: Sequence[int]) -> tuple[float, float, float]:
     """CPU time in seconds of the machine, of the replicas and of the load. Raises EnvironmentFailure."""
     replicas = [machine.cpu_s(pid) for pid in pids]
     if None in replicas:

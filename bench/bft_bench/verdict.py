@@ -9,12 +9,12 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from bft.client import ClientSettings
 from bft.errors import BftError
 from bft_bench import systems
-from bft_bench.cluster import Cluster
+from bft_bench.cluster import BenchCluster
 from bft_bench.faults import CRASH
 from bft_bench.history import Row, judge, name_of
 from bft_bench.load import Record
-from bft_bench.options import Options
-from bft_bench.subject import Subject
+from bft_bench.options import BenchOptions
+from bft_bench.subject import SystemUnderTest
 
 _SETTLE_S: Final = 30.0
 _POLL_S: Final = 0.1
@@ -31,7 +31,7 @@ class Check(NamedTuple):
     found: str
 
 
-async def checks(options: Options, subject: Subject, prefix: str, record: Record) -> list[Check]:
+async def checks(options: BenchOptions, subject: SystemUnderTest, prefix: str, record: Record) -> list[Check]:
     """Everything that can be checked after the load; `prefix` is the prefix of the run's keys.
 
     Only the replicas of a cluster that was made for the run are asked.  A cluster that runs already may have other
@@ -43,7 +43,7 @@ async def checks(options: Options, subject: Subject, prefix: str, record: Record
     return [await _history(options, subject.directory, prefix, record), *found]
 
 
-async def _history(options: Options, directory: Path, prefix: str, record: Record) -> Check:
+async def _history(options: BenchOptions, directory: Path, prefix: str, record: Record) -> Check:
     claim = "no acknowledged write is lost, and one order explains every answer"
     rows: list[Row] = list(record.rows)
     try:
@@ -63,7 +63,7 @@ async def _history(options: Options, directory: Path, prefix: str, record: Recor
     return Check(claim, bool(verdict), f"{len(rows)} operations on {record.keys} keys" if verdict else str(verdict))
 
 
-async def _settled(options: Options, cluster: Cluster) -> list[Status]:
+async def _settled(options: BenchOptions, cluster: BenchCluster) -> list[Status]:
     """The replicas' statuses as soon as the correct replicas have caught up, or after a timeout."""
     deadline = time.monotonic() + _SETTLE_S
     while True:
@@ -73,7 +73,7 @@ async def _settled(options: Options, cluster: Cluster) -> list[Status]:
         await asyncio.sleep(_POLL_S)
 
 
-def of_replicas(options: Options, statuses: Sequence[Status], record: Record) -> list[Check]:
+def of_replicas(options: BenchOptions, statuses: Sequence[Status], record: Record) -> list[Check]:
     """Check the statuses that the replicas report."""
     correct = _correct(options, statuses)
     disturbed = {fault.replica for fault in options.faults}
@@ -82,7 +82,7 @@ def of_replicas(options: Options, statuses: Sequence[Status], record: Record) ->
     return [_roots(correct), _once(options, undisturbed, record), _accused(correct, lying)]
 
 
-def _correct(options: Options, statuses: Sequence[Status]) -> dict[int, Status]:
+def _correct(options: BenchOptions, statuses: Sequence[Status]) -> dict[int, Status]:
     """The statuses of the replicas that must agree, including a replica that crashed and was restarted."""
     faulty = {fault.replica for fault in options.faults if fault.behaviour != CRASH or fault.until_s is None}
     return {replica: status for replica, status in enumerate(statuses) if replica not in faulty}
@@ -95,14 +95,15 @@ def _agree(statuses: Collection[Status]) -> bool:
 
 def _roots(correct: Mapping[int, Status]) -> Check:
     found = "; ".join(
-        f"replica {replica}: " + (f"{status['state_root'][:12]} at {status['last_executed']}" if status else "silent")
+        f"replica {replica}: "
+        + (f"{status['state_root'][:12]} at {status['last_executed']}" if status else "no answer")
         for replica, status in correct.items()
     )
     return Check("all correct replicas have the same state", _agree(correct.values()), found)
 
 
-def _once(options: Options, undisturbed: Collection[Status], record: Record) -> Check:
-    # Each session's registration counts as an operation, also that of the one that wrote the keys before the load.
+def _once(options: BenchOptions, undisturbed: Collection[Status], record: Record) -> Check:
+    # Each session's registration counts as an operation, also for the session that wrote the keys before the load.
     sessions = options.clients + (options.reads > 0)
     executed = max((s["executed_operations"] for s in undisturbed if s), default=0) - sessions
     holds = record.acknowledged <= executed <= record.acknowledged + record.failed

@@ -1,4 +1,4 @@
-"""`python -m bft_bench.worker DIR`: one process of the load.  `bft_bench.load` starts it; both speak in lines of JSON.
+"""`python -m bft_bench.worker DIR`: a load process, driven by `bft_bench.load` in lines of JSON.
 
 in:   a plan; then [begin, end] of each stretch of work, in nanoseconds of CLOCK_MONOTONIC; end of input: finish
 out:  {} as soon as every client has its session; after each stretch {"ended_ns", "latency_ns", "errors"}; at last
@@ -24,20 +24,20 @@ from bft.client import ClientSettings
 from bft.errors import BftError
 from bft_bench import helper, systems
 from bft_bench.history import History, name_of, value_of
-from bft_bench.systems import Session
+from bft_bench.systems import StoreSession
 
 _BACK_OFF_S: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class WorkerPlan:
     """The share of one process in the load."""
 
     system: str
     directory: str  # of the system's files
     prefix: str  # of all keys of the run
     clients: list[int]
-    callers_per_client: int
+    concurrency_per_client: int
     bundles_max: int | None  # None: the SDK decides, as for the next
     bundle_operations_max: int | None
     keys: int
@@ -56,15 +56,15 @@ class Plan:
         )
 
 
-class Load:
+class Worker:
     """The tasks of a load process: each task has one operation in flight, and begins the next after the answer."""
 
-    def __init__(self, plan: Plan, sessions: list[Session]) -> None:
+    def __init__(self, plan: WorkerPlan, sessions: list[StoreSession]) -> None:
         self._plan = plan
-        self._callers = [
-            (client * plan.callers_per_client + number, session)
+        self._tasks = [
+            (client * plan.concurrency_per_client + number, session)
             for client, session in zip(plan.clients, sessions, strict=True)
-            for number in range(plan.callers_per_client)
+            for number in range(plan.concurrency_per_client)
         ]
         self._random = random.Random(plan.clients[0])
         self._writes = 0
@@ -74,12 +74,12 @@ class Load:
         self._ended_ns, self._latency_ns = array("q"), array("q")
         self._history = History(plan.keys, plan.history_max)
 
-    async def fill(self, session: Session) -> None:
+    async def fill(self, session: StoreSession) -> None:
         """Write every key, so that reads find something."""
-        caller, _ = self._callers[0]
+        task, _ = self._tasks[0]
 
         async def write(key: int) -> None:
-            await self._put(key, caller, session, time.monotonic_ns())
+            await self._put(key, task, session, time.monotonic_ns())
             self._acknowledged += 1
 
         await systems.for_each(range(self._plan.keys), write)
@@ -88,7 +88,7 @@ class Load:
         """Let all tasks begin operations during that time, and wait for the last answer."""
         await asyncio.sleep(max(0, begin_ns - time.monotonic_ns()) / 1e9)
         self._errors, self._ended_ns, self._latency_ns = Counter(), array("q"), array("q")
-        await asyncio.gather(*(self._call(caller, session, end_ns) for caller, session in self._callers))
+        await asyncio.gather(*(self._call(task, session, end_ns) for task, session in self._tasks))
         return {
             "ended_ns": self._ended_ns.tolist(),
             "latency_ns": self._latency_ns.tolist(),
@@ -101,13 +101,13 @@ class Load:
         counts = {"acknowledged": self._acknowledged, "failed": self._failed}
         return counts | {"keys": history.keys, "rows": history.rows}
 
-    async def _call(self, caller: int, session: Session, end_ns: int) -> None:
+    async def _call(self, task: int, session: StoreSession, end_ns: int) -> None:
         plan, chance = self._plan, self._random.random
         while (begin_ns := time.monotonic_ns()) < end_ns:
             key = int(chance() * plan.keys)
             operate = self._get if chance() < plan.reads else self._put
             try:
-                ended_ns = await operate(key, caller, session, begin_ns)
+                ended_ns = await operate(key, task, session, begin_ns)
             except BftError as error:
                 self._failed += 1
                 self._errors[f"{type(error).__name__}: {error}"] += 1
@@ -117,22 +117,22 @@ class Load:
             self._ended_ns.append(ended_ns)
             self._latency_ns.append(ended_ns - begin_ns)
 
-    async def _get(self, key: int, caller: int, session: Session, begin_ns: int) -> int:
+    async def _get(self, key: int, task: int, session: StoreSession, begin_ns: int) -> int:
         """Read a key and return the time of the answer."""
         found = await session.get(self._name(key))
         ended_ns = time.monotonic_ns()
-        self._history.add((key, caller, None, name_of(found, self._plan.value_size), begin_ns, ended_ns))
+        self._history.add((key, task, None, name_of(found, self._plan.value_size), begin_ns, ended_ns))
         return ended_ns
 
-    async def _put(self, key: int, caller: int, session: Session, begin_ns: int) -> int:
+    async def _put(self, key: int, task: int, session: StoreSession, begin_ns: int) -> int:
         """Write a new value and return the time of the answer."""
         self._writes += 1
-        name, ended_ns = f"{caller}.{self._writes}", None
+        name, ended_ns = f"{task}.{self._writes}", None
         try:
             await session.put(self._name(key), value_of(name, self._plan.value_size))
             ended_ns = time.monotonic_ns()
         finally:
-            self._history.add((key, caller, name, None, begin_ns, ended_ns))
+            self._history.add((key, task, name, None, begin_ns, ended_ns))
         return ended_ns
 
     def _name(self, key: int) -> bytes:
@@ -140,8 +140,8 @@ class Load:
 
 
 async def _main() -> None:
-    orders = await helper.orders()
-    plan = Plan(**loads(await orders.readline()))
+    commands = await helper.commands()
+    plan = WorkerPlan(**loads(await commands.readline()))
     async with AsyncExitStack() as stack:
         sessions = [
             await stack.enter_async_context(
@@ -149,16 +149,16 @@ async def _main() -> None:
             )
             for client in plan.clients
         ]
-        load = Load(plan, sessions)
+        load = Worker(plan, sessions)
         if plan.reads and 0 in plan.clients:
             async with systems.session(
                 plan.system, Path(plan.directory), client=0, settings=ClientSettings()
             ) as session:
                 await load.fill(session)
-        helper.say({})
-        while line := await orders.readline():
-            helper.say(await load.work(*loads(line)))
-        helper.say(load.record())
+        helper.send({})
+        while line := await commands.readline():
+            helper.send(await load.work(*loads(line)))
+        helper.send(load.record())
 
 
 if __name__ == "__main__":

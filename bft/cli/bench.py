@@ -16,13 +16,18 @@ from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import EnvironmentFailure, ExitCode
 
 if TYPE_CHECKING:
-    from bft_bench.options import Options
+    from bft_bench.options import BenchOptions
 
 F = TypeVar("F", bound=Callable[..., Any])
 _OUT: Final = click.option(
     "--out", metavar="DIR", type=PATH, help="A new directory for the results.  [default: bench-results/TIME]"
 )
 _JSON: Final = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+_CONCURRENCY: Final = click.option(
+    "--concurrency",
+    type=click.IntRange(1),
+    help="Operations in flight, divided equally among the clients.  [default: 16 a client, times N of --bundle]",
+)
 
 
 class _Bundle(click.IntRange):
@@ -51,19 +56,12 @@ _OPTIONS: Final = (
     click.option("--cluster", metavar="DIR", type=PATH, help="Measure a cluster that runs already, on any machines."),
     click.option("--clients", type=click.IntRange(1, 12), default=4, show_default=True, help="How many sessions."),
     click.option(
-        "--inflight",
-        type=click.IntRange(1),
-        default=16,
-        show_default=True,
-        help="Bundles that each client has under way; operations with --bundle auto.",
-    ),
-    click.option(
         "--bundle",
         type=_Bundle(1, 1024),
         metavar="auto|N",
         default="auto",
         show_default=True,
-        help="Operations under one signature.  auto: those that wait at the same time.",
+        help="Operations under one signature.  auto: all that wait at the same time.",
     ),
     click.option(
         "--value-size", type=click.IntRange(16, 1_000_000), default=100, show_default=True, help="Bytes of a value."
@@ -81,7 +79,7 @@ _OPTIONS: Final = (
         type=click.Choice(["fsync", "os", "memory"]),
         default="fsync",
         show_default=True,
-        help="How safely a replica stores a vote before it sends it.",
+        help="How safely a replica stores a vote before sending the vote.",
     ),
     click.option(
         "--behaviour",
@@ -114,14 +112,19 @@ def _options_of(
     warmup: float,
     behaviours: tuple[str, ...],
     network: str | None,
+    clients: int,
+    concurrency: int | None = None,
+    inflight: int | None = None,
     **same: Any,
-) -> "Options":
+) -> "BenchOptions":
     """The run that the options say.  Raises ConfigurationError."""
     from bft_bench.faults import Fault
     from bft_bench.network import Profile
-    from bft_bench.options import Options
+    from bft_bench.options import BenchOptions, inflight_for
 
-    return Options(
+    return BenchOptions(
+        clients=clients,
+        inflight=inflight or inflight_for(concurrency, clients=clients, bundle=bundle),
         bundle=bundle,
         duration_s=duration,
         warmup_s=warmup,
@@ -134,7 +137,7 @@ def _options_of(
 @click.group(
     cls=Group,
     epilog=examples(
-        "bft bench run --clients 4 --inflight 16",
+        "bft bench run --clients 4 --concurrency 64",
         "bft bench run --behaviour 0=equivocate_split@4s",
         "bft bench suite",
         "bft bench compare ../before .",
@@ -146,12 +149,13 @@ def bench() -> None:
 
 @bench.command(
     epilog=examples(
-        "bft bench run --clients 1 --inflight 1",
-        "bft bench run --clients 2 --inflight 100 --bundle 1 --reads 0.5 --duration 20",
+        "bft bench run --clients 1 --concurrency 1",
+        "bft bench run --clients 2 --concurrency 200 --bundle 1 --reads 0.5 --duration 20",
         "bft bench run --behaviour 0=equivocate_split@8s --duration 20 --out equivocation",
         "bft bench run --cluster mycluster",
     )
 )
+@_CONCURRENCY
 @_load_options
 @_OUT
 @_JSON
@@ -165,7 +169,7 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
 
     options = _options_of(**load)
     with _results(out) as directory:
-        document = _carry_out(options, directory, title="")
+        document = _run_and_save(options, directory, title="")
     if as_json:
         print_json(document)
     else:
@@ -203,7 +207,7 @@ def suite(repeats: int, systems: tuple[str, ...], out: Path | None) -> int:
         for number, (case, options) in enumerate(runs, 1):
             title = f"{number} of {len(runs)}, {options.system}, {case}: "
             with _results(directory / f"{number:02}") as place:
-                documents.setdefault((case, options.system), []).append(_carry_out(options, place, title=title))
+                documents.setdefault((case, options.system), []).append(_run_and_save(options, place, title=title))
     print_table(cases.COLUMNS, [cases.row(case, system, found) for (case, system), found in documents.items()])
     click.echo(f"results in {directory}")
     safe = all(document["safe"] for found in documents.values() for document in found)
@@ -212,17 +216,20 @@ def suite(repeats: int, systems: tuple[str, ...], out: Path | None) -> int:
 
 @bench.command(
     context_settings={"ignore_unknown_options": True},
-    epilog=examples("bft bench compare ../before . --clients 2 --inflight 50 --bundle 1 --duration 5"),
+    epilog=examples("bft bench compare ../before . --clients 2 --concurrency 100 --bundle 1 --duration 5"),
 )
 @click.argument("a", type=PATH)
 @click.argument("b", type=PATH)
 @click.option(
     "--rounds", type=click.IntRange(6, 100), default=8, show_default=True, help="How often both clusters are started."
 )
+@_CONCURRENCY
 @_OUT
 @_JSON
 @click.argument("load", nargs=-1, type=click.UNPROCESSED)
-def compare(a: Path, b: Path, rounds: int, out: Path | None, load: tuple[str, ...], *, as_json: bool) -> int:
+def compare(
+    a: Path, b: Path, rounds: int, load: tuple[str, ...], *, concurrency: int | None, out: Path | None, as_json: bool
+) -> int:
     """Say whether build B differs from build A.
 
     A and B are checkouts of the project; a checkout with a .venv runs in that .venv. The other options are the options
@@ -233,8 +240,11 @@ def compare(a: Path, b: Path, rounds: int, out: Path | None, load: tuple[str, ..
     from bft_bench.turns import check
 
     context = click.get_current_context()
-    options = _options_of(**turns.make_context("run", list(load), parent=context.parent).params)
+    given = run.make_context("run", list(load), parent=context.parent).params
+    del given["out"], given["as_json"]
+    options = _options_of(**given | {"concurrency": concurrency})
     check(options)
+    load += ("--inflight", str(options.inflight))
     with _results(out) as directory:
         document = asyncio.run(comparing.compare((a, b), rounds, load, _step, warmup_s=options.warmup_s))
         (directory / "compare.json").write_text(json.dumps(document, indent=2) + "\n")
@@ -253,6 +263,9 @@ def compare(a: Path, b: Path, rounds: int, out: Path | None, load: tuple[str, ..
 
 
 @bench.command(hidden=True)
+@click.option(
+    "--inflight", type=click.IntRange(1), help="Bundles in flight for each client: all builds read this form."
+)
 @_load_options
 def turns(**load: Any) -> int:
     """Serve as a side of `bft bench compare`, which starts the command."""
@@ -261,7 +274,7 @@ def turns(**load: Any) -> int:
     return ExitCode.OK if asyncio.run(serve(_options_of(**load))) else ExitCode.VERIFICATION
 
 
-def _carry_out(options: "Options", directory: Path, *, title: str) -> dict[str, Any]:
+def _run_and_save(options: "BenchOptions", directory: Path, *, title: str) -> dict[str, Any]:
     """Run, and write result.json and, of a safe run, run.png."""
     from bft_bench import plots, show
     from bft_bench.run import run as measure
@@ -280,7 +293,7 @@ def _results(out: Path | None) -> Iterator[Path]:
     Raises EnvironmentFailure or OSError before anything is measured.
     """
     if find_spec("matplotlib") is None:
-        raise EnvironmentFailure("the pictures need matplotlib: run `pip install '.[bench]'` in the clone")
+        raise EnvironmentFailure("the plots need matplotlib: run `pip install '.[bench]'` in the clone")
     directory = out or Path("bench-results") / datetime.now(UTC).strftime("%Y-%m-%d-%H%M%S")
     directory.mkdir(parents=True, exist_ok=True)
     if any(directory.iterdir()):

@@ -16,7 +16,7 @@ from bft.errors import ConfigurationError, ExitCode
 from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, redirected, wait_until
 
 pytestmark = pytest.mark.e2e
-LIGHT = ("--warmup", "0", "--clients", "1", "--inflight", "4", "--keys", "50")
+LIGHT = ("--warmup", "0", "--clients", "1", "--concurrency", "4", "--keys", "50")
 SHORT = (*LIGHT, "--duration", "1")
 
 
@@ -177,7 +177,7 @@ def test_a_comparison_of_a_build_with_itself_has_turns_of_both(tmp_path, scratch
 
 
 def test_a_side_of_a_comparison_without_a_pipe_says_so_instead_of_waiting():
-    command = [sys.executable, "-m", "bft.cli.main", "bench", "turns", *SHORT]
+    command = [sys.executable, "-m", "bft.cli.main", "bench", "turns"]
     done = subprocess.run(command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     assert done.returncode == ConfigurationError.exit_code
     assert b"from a pipe" in done.stderr

@@ -23,7 +23,7 @@ from bft.sim.history import Action, CasAction, DeleteAction, GetAction, Listing,
 from bft.sim.linearizability import check, check_by_witness
 from bft.sim.recorder import Recorder
 from bft_bench.network import Links, Profile, proxied
-from bft_bench.proxy import Line
+from bft_bench.proxy import LinkProxy
 from tests.e2e.harness import Cluster, kill, wait_until
 
 pytestmark = pytest.mark.e2e
@@ -232,12 +232,12 @@ class Calls:
 
 
 @asynccontextmanager
-async def client_lines(config: ClusterConfig, path: Path) -> AsyncIterator[list[Line]]:
+async def client_lines(config: ClusterConfig, path: Path) -> AsyncIterator[list[LinkProxy]]:
     """A line to the client port of each replica; `path` is the cluster.toml that leads over them."""
     async with AsyncExitStack() as stack:
         lines, entries = [], []
         for entry in config.replicas:
-            line = Line(entry.client.host, entry.client.port)
+            line = LinkProxy(entry.client.host, entry.client.port)
             server = await asyncio.start_server(line.serve, "127.0.0.1", 0)
             stack.callback(server.close)
             lines.append(line)
@@ -246,7 +246,9 @@ async def client_lines(config: ClusterConfig, path: Path) -> AsyncIterator[list[
         yield lines
 
 
-async def trouble(processes: Processes, links: Links, lines: list[Line], chance: random.Random, number: int) -> None:
+async def trouble(
+    processes: Processes, links: Links, lines: list[LinkProxy], chance: random.Random, number: int
+) -> None:
     """One kind of fault, and its end."""
     seconds = chance.uniform(0.2, 2.5)
     replicas = range(processes.cluster.n)
@@ -256,17 +258,17 @@ async def trouble(processes: Processes, links: Links, lines: list[Line], chance:
         case 1:
             cut = chance.sample(lines, chance.choice([2, 3, 4]))
             for line in cut:
-                line.whole.clear()
+                line.is_up.clear()
             await asyncio.sleep(seconds)
             for line in cut:
-                line.whole.set()
+                line.is_up.set()
         case 2:
             alone = chance.choice(replicas)
             pairs = [(a, b) for a in replicas for b in replicas if a != b and alone in {a, b}]
             one_way = [pair for pair in pairs if chance.random() < 0.8]
             await links.cut(one_way)
             await asyncio.sleep(seconds)
-            await links.mend(one_way)
+            await links.heal(one_way)
         case _:
             await processes.down_for(chance.sample(replicas, chance.choice([3, 4])), seconds)
 

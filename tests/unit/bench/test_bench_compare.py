@@ -78,7 +78,7 @@ def test_a_turn_without_latencies_costs_only_its_pair():
 
 def test_a_comparison_names_what_differs():
     ratios = compare.ratios_of([[(turn(100.0), turn(100.0, 330.0))] * 4] * 6)
-    assert compare.conclusion(ratios) == "B differs from A: CPU an operation x 1.100 [1.100, 1.100]"
+    assert compare.conclusion(ratios) == "B differs from A: CPU time per operation x 1.100 [1.100, 1.100]"
 
 
 def test_a_figure_that_an_older_build_does_not_have_is_left_out():
@@ -92,7 +92,7 @@ def test_a_busy_machine_and_rounds_that_differ_much_raise_alarms():
     rounds = [[(turn(100.0), turn(100.0 * (0.8 if number % 2 else 1.25)))] * 4 for number in range(5)] + [busy]
     first, second = compare.alarms_of(rounds, compare.ratios_of(rounds))
     assert first == "other processes used more than 0.25 cores during 1 of 6 rounds"
-    assert second.startswith("the rounds differ much in operations a second")
+    assert second.startswith("the rounds differ much in throughput")
 
 
 def test_what_is_no_checkout_cannot_be_compared(tmp_path):

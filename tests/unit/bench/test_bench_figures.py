@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from bft_bench.cluster import ViewChange, view_changes
+from bft_bench.cluster import ViewChangeSpan, view_changes
 from bft_bench.figures import latency_ms, longest_pause_s, notes, percentile, speed, timeline
 from bft_bench.load import Work
 
@@ -39,12 +39,12 @@ def test_a_pause_at_an_end_of_the_measurement_counts():
 
 def test_a_view_change_lasts_from_the_first_replica_that_left_to_the_last_that_entered():
     left, entered = [(1.1, 1, 1, False), (1.0, 2, 1, False)], [(1.3, 1, 1, True), (1.4, 2, 1, True)]
-    assert view_changes([*entered, *left], {1, 2}) == [ViewChange(1, 1.0, 1.4)]
+    assert view_changes([*entered, *left], {1, 2}) == [ViewChangeSpan(1, 1.0, 1.4)]
 
 
 def test_a_view_that_not_all_entered_is_part_of_the_change_to_the_next_one():
     failed, second = [(1.0, 1, 1, False), (1.2, 1, 1, True)], [(2.0, 2, 2, False), (2.1, 1, 2, True), (2.2, 2, 2, True)]
-    assert view_changes([*failed, *second], {1, 2}) == [ViewChange(2, 1.0, 2.2)]
+    assert view_changes([*failed, *second], {1, 2}) == [ViewChangeSpan(2, 1.0, 2.2)]
 
 
 def document(**changes: object) -> dict[str, object]:

@@ -9,7 +9,7 @@ from bft.errors import ConfigurationError
 from bft_bench import suite
 from bft_bench.faults import Fault
 from bft_bench.network import Profile
-from bft_bench.options import Options
+from bft_bench.options import BenchOptions, inflight_for
 from bft_bench.turns import check
 
 
@@ -47,7 +47,7 @@ def test_a_fault_that_makes_no_sense_is_refused(text, says):
 )
 def test_faults_that_the_cluster_does_not_tolerate_are_refused(faults, says):
     with pytest.raises(ConfigurationError, match=says):
-        Options(duration_s=10.0, faults=tuple(map(Fault.parse, faults)))
+        BenchOptions(duration_s=10.0, faults=tuple(map(Fault.parse, faults)))
 
 
 @pytest.mark.parametrize(
@@ -60,12 +60,24 @@ def test_faults_that_the_cluster_does_not_tolerate_are_refused(faults, says):
         ({"system": "etcd", "durability": "os"}, "runs as it is"),
         ({"system": "ectd"}, "write pbft, etcd, gateway, or module:Class"),
         ({"system": "no.such:Thing"}, "No module named"),
-        ({"system": "bft_bench.options:Options"}, "is no subclass"),
+        ({"system": "bft_bench.options:BenchOptions"}, "is no subclass"),
     ],
 )
 def test_options_that_exclude_each_other_are_refused(options: dict[str, Any], says: str):
     with pytest.raises(ConfigurationError, match=says):
-        Options(**options)
+        BenchOptions(**options)
+
+
+@pytest.mark.parametrize(("concurrency", "clients", "bundle"), [(1, 1, None), (200, 2, 1), (4096, 4, 64)])
+def test_a_run_has_the_concurrency_that_was_asked_for(concurrency, clients, bundle):
+    inflight = inflight_for(concurrency, clients=clients, bundle=bundle)
+    assert BenchOptions(clients=clients, bundle=bundle, inflight=inflight).concurrency == concurrency
+
+
+@pytest.mark.parametrize(("concurrency", "bundle"), [(1, None), (6, None), (64, 64)])
+def test_a_concurrency_that_the_clients_cannot_share_equally_is_refused(concurrency, bundle):
+    with pytest.raises(ConfigurationError, match="no multiple of --clients"):
+        inflight_for(concurrency, clients=4, bundle=bundle)
 
 
 def test_profiles_of_links_have_names():
@@ -77,14 +89,18 @@ def test_profiles_of_links_have_names():
 
 def test_faults_do_not_repeat_in_every_turn_of_a_comparison():
     with pytest.raises(ConfigurationError, match="leave out --cluster and --behaviour"):
-        check(Options(faults=(Fault.parse("0=silent"),)))
+        check(BenchOptions(faults=(Fault.parse("0=silent"),)))
 
 
 def test_the_suite_leaves_other_systems_out_of_cases_that_they_do_not_have():
     runs = [(case, options.system) for case, options in suite.runs(("pbft", "etcd"), repeats=2)]
     assert len(runs) == 2 * (5 + 3)
-    assert {case for case, system in runs if system == "etcd"} == {"one caller", "one caller, reads", "200 callers"}
+    assert {case for case, system in runs if system == "etcd"} == {
+        "concurrency 1",
+        "concurrency 1, reads",
+        "concurrency 200",
+    }
 
 
 def test_one_unsafe_run_takes_the_figures_of_its_case_away():
-    assert suite.row("one caller", "pbft", [{"safe": False, "figures": None}])[2:] == ["", "", "", "", "", "", "NO"]
+    assert suite.row("concurrency 1", "pbft", [{"safe": False, "figures": None}])[2:] == ["", "", "", "", "", "", "NO"]

@@ -7,7 +7,7 @@ import pytest
 from bft_bench.faults import Fault
 from bft_bench.history import History, Row, judge, name_of, value_of
 from bft_bench.load import Record
-from bft_bench.options import Options
+from bft_bench.options import BenchOptions
 from bft_bench.verdict import of_replicas
 
 SIZE = 32
@@ -67,7 +67,7 @@ def status(seq: int = 9, root: str = "aa", accused: tuple[int, ...] = (), execut
 
 
 def broken(statuses: list[dict[str, Any] | None], *faults: str) -> list[str]:
-    options = Options(clients=4, faults=tuple(map(Fault.parse, faults)))
+    options = BenchOptions(clients=4, faults=tuple(map(Fault.parse, faults)))
     record = Record(acknowledged=99, failed=1, keys=0, rows=[])
     return [check.claim for check in of_replicas(options, statuses, record) if not check.holds]
 

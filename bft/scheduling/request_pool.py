@@ -393,9 +393,9 @@ class RequestPool:
     def judge(self, batch: Sequence[Authenticated[Request]], *, in_turn: bool, relayed_by_ns: int) -> bool | None:
         """Whether an accepted proposal shows a late primary; None if the proposal shows nothing either way.
 
-        The primary is late if a request that was relayed by ``relayed_by_ns`` is proposed only now, or is still left out.
-        The primary is blamed once for each request.  Call before ``add_proposed``. ``in_turn``: no earlier proposal is
-        missing here, so a request that ``batch`` leaves out is in no proposal.
+        The primary is late if a request that was relayed by ``relayed_by_ns`` is proposed only now, or is still left
+        out. The primary is blamed once for each request.  Call before ``add_proposed``. ``in_turn``: no earlier
+        proposal is missing here, so a request that ``batch`` leaves out is in no proposal.
         """
         limits = self._parameters
         size = sum(len(request.payload) for request in batch)

@@ -723,7 +723,8 @@ MUTANTS = (
         _REQUEST_POOL,
         "if not entry.proposed and entry.relayed_ns is not None]\n"
         "        relayed = [entry for entry in relayed if not self._may_be_held_back(entry.account)]\n"
-        "        late = [entry for entry in relayed if entry.relayed_ns is not None and entry.relayed_ns <= relayed_by_ns]",
+        "        late = [entry for entry in relayed if entry.relayed_ns is not None"
+        " and entry.relayed_ns <= relayed_by_ns]",
         "if not entry.proposed]\n"
         "        relayed = [entry for entry in relayed if not self._may_be_held_back(entry.account)]\n"
         "        late = [entry for entry in relayed if (entry.relayed_ns or 0) <= relayed_by_ns]",

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from bft.client._errors import NoProof, by_reason
 from bft.client._ports import Connections
-from bft.codec import Proof, Prove, encode_frame
+from bft.codec import ProofAnswer, Prove, encode_frame
 from bft.config import ClusterConfig
 from bft.errors import VerificationFailed
 from bft.proofs.state_proof import ProvenState, StateProof
@@ -115,7 +115,7 @@ class StaleReader:
             raise VerificationFailed(f"its checkpoint {proven.seq} is {age_s:.1f} s old")
         return Stored(proven, proof, age_s)
 
-    def on_proof(self, replica: ReplicaId, answer: Proof) -> None:
+    def on_proof(self, replica: ReplicaId, answer: ProofAnswer) -> None:
         waiting = self._waiting.get((replica, answer.nonce))
         if waiting is not None and not waiting.done():
             waiting.set_result(answer.proof)

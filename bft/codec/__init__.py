@@ -3,9 +3,20 @@
 from bft.codec.bodies import decode_body
 from bft.codec.frames import PROTOCOL_VERSION, FrameMessage, encode_body, encode_frame
 from bft.codec.limits import Limits
-from bft.codec.outside import EpochProofs, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
 from bft.codec.splitter import FrameSplitter
 from bft.codec.statements import Claim, Decoded, decode_payload, encode_payload, message_type
+from bft.codec.transport_messages import (
+    EpochProofs,
+    Hello,
+    Inspect,
+    Inspection,
+    ProofAnswer,
+    Prove,
+    Query,
+    QueryAnswer,
+    Replies,
+    Watch,
+)
 from bft.codec.wire import MessageType
 
 __all__ = [
@@ -20,7 +31,7 @@ __all__ = [
     "Inspection",
     "Limits",
     "MessageType",
-    "Proof",
+    "ProofAnswer",
     "Prove",
     "Query",
     "QueryAnswer",

@@ -78,8 +78,8 @@ class VerifiedStatements:
 
     __slots__ = ("_generation", "_old", "_young")
 
-    def __init__(self, most: int = VERIFIED_MAX) -> None:
-        self._generation = most // 2
+    def __init__(self, capacity: int = VERIFIED_MAX) -> None:
+        self._generation = capacity // 2
         self._young: set[bytes] = set()
         self._old: set[bytes] = set()
 
@@ -245,7 +245,7 @@ class Authenticator:
 
     # --- shape
 
-    def _unfounded(self, sender: ReplicaId, message: PeerMessage) -> str | None:  # noqa: PLR0911 (one a reason)
+    def _structure_error(self, sender: ReplicaId, message: PeerMessage) -> str | None:  # noqa: PLR0911 (one a reason)
         """Why this message would be bad even if all signatures were good; None if it could be good.
 
         Asked before any signature is verified, because a liar makes signed statements faster than we verify them.
@@ -277,7 +277,7 @@ class Authenticator:
         if frame_type in _NOT_BETWEEN_REPLICAS:
             raise InvalidMessage(f"a frame of type {frame_type} has no place between replicas")
         decoded: Decoded[PeerMessage] = decode_body(frame_type, body, self.limits)
-        if reason := self._unfounded(sender, decoded.unverified):
+        if reason := self._structure_error(sender, decoded.unverified):
             raise InvalidMessage(reason)
         return decoded
 

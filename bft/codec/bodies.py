@@ -15,9 +15,20 @@ from bft.codec.limits import (
     WATCH_OPERATION,
     Limits,
 )
-from bft.codec.outside import EpochProofs, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
 from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
 from bft.codec.statements import SIGNED_FIELDS, Decoded, Decoder
+from bft.codec.transport_messages import (
+    EpochProofs,
+    Hello,
+    Inspect,
+    Inspection,
+    ProofAnswer,
+    Prove,
+    Query,
+    QueryAnswer,
+    Replies,
+    Watch,
+)
 from bft.codec.wire import (
     ARRAYS_MIN,
     MessageType,
@@ -298,9 +309,9 @@ def _prove(_: Decoder, body: bytes) -> Prove:
     return Prove(natural(nonce, "nonce"), blob(key, "key", PROVE_KEY))
 
 
-def _proof_of_state(_: Decoder, body: bytes) -> Proof:
+def _proof_of_state(_: Decoder, body: bytes) -> ProofAnswer:
     nonce, proof = unpack(body, fields=2, array_max=2)
-    return Proof(natural(nonce, "nonce"), blob(proof, "proof", REPLY))
+    return ProofAnswer(natural(nonce, "nonce"), blob(proof, "proof", REPLY))
 
 
 def _inspect(_: Decoder, body: bytes) -> Inspect:

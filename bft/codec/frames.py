@@ -4,8 +4,19 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Any, Final, TypeAlias
 
-from bft.codec.outside import EpochProofs, Hello, Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Replies, Watch
 from bft.codec.statements import message_type, signed_fields, stable_fields
+from bft.codec.transport_messages import (
+    EpochProofs,
+    Hello,
+    Inspect,
+    Inspection,
+    ProofAnswer,
+    Prove,
+    Query,
+    QueryAnswer,
+    Replies,
+    Watch,
+)
 from bft.codec.wire import MessageType
 from bft.messagepack import pack
 from bft.protocol.messages import (
@@ -40,7 +51,7 @@ FrameMessage: TypeAlias = (
     | QueryAnswer
     | Watch
     | Prove
-    | Proof
+    | ProofAnswer
     | Inspect
     | Inspection
     | EpochProofs
@@ -128,7 +139,7 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     QueryAnswer: (MessageType.QUERY_ANSWER, lambda m: (m.nonce, m.seq, m.result)),
     Watch: (MessageType.WATCH, lambda m: (m.watch, m.nonce, m.wait_ms, m.operation)),
     Prove: (MessageType.PROVE, lambda m: (m.nonce, m.key)),
-    Proof: (MessageType.PROOF, lambda m: (m.nonce, m.proof)),
+    ProofAnswer: (MessageType.PROOF, lambda m: (m.nonce, m.proof)),
     Inspect: (MessageType.INSPECT, lambda m: (m.nonce,)),
     Inspection: (MessageType.INSPECTION, lambda m: (m.nonce, m.status)),
     EpochProofs: (MessageType.EPOCH_PROOFS, lambda m: (m.proofs,)),

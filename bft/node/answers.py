@@ -5,7 +5,7 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from typing import Final
 
-from bft.codec import Inspect, Inspection, Proof, Prove, Query, QueryAnswer, Watch, encode_frame
+from bft.codec import Inspect, Inspection, ProofAnswer, Prove, Query, QueryAnswer, Watch, encode_frame
 from bft.config import ClusterConfig
 from bft.core.effects import Rejection
 from bft.core.events import Instant
@@ -78,7 +78,7 @@ class Answers:
             self._clients.flush()
         elif isinstance(query, Prove):
             round_.to_connections.append(
-                (connection, encode_frame(Proof(query.nonce, self._proof(connection, query.key))))
+                (connection, encode_frame(ProofAnswer(query.nonce, self._proof(connection, query.key))))
             )
         elif isinstance(query, Watch):
             if self._core.readable:

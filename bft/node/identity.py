@@ -9,10 +9,10 @@ from shlex import quote
 from bft.config import ClusterConfig, ReplicaConfig, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage
 from bft.governance.ports import CertifiedClient, RevokedCertificates
-from bft.proofs.epochs import ordered_change
+from bft.proofs.epochs import verify_change_command
 from bft.protocol.messages import ClientKey
 from bft_crypto import tls
-from bft_crypto.ca_commands import COMMAND_SIZE, CaCommand, is_given, named_in
+from bft_crypto.ca_commands import COMMAND_SIZE, CaCommand, digest_in, verify_command
 from bft_crypto.certificates import (
     Certificate,
     ExpiredCertificate,
@@ -115,7 +115,7 @@ class CertificateAdmission:
         if self._cluster is None:
             return False
         try:
-            ordered_change(command, self._cluster, read_authority(self._ca_der).public_raw, at_time_ns=time_ns)
+            verify_change_command(command, self._cluster, read_authority(self._ca_der).public_raw, at_time_ns=time_ns)
         except InvalidMessage:
             return False
         return True
@@ -123,12 +123,14 @@ class CertificateAdmission:
     def appointed(self, command: bytes, *, time_ns: int) -> bytes | None:
         """The administrators that the CA appoints by `command`; None if the command is not valid at `time_ns`."""
         signed, administrators = command[:COMMAND_SIZE], command[COMMAND_SIZE:]
-        if not self._is_given(signed, CaCommand.APPOINT, time_ns) or named_in(signed) != sha256(administrators):
+        if not self._is_given(signed, CaCommand.APPOINT, time_ns) or digest_in(signed) != sha256(administrators):
             return None
         return administrators
 
     def _is_given(self, encoded: bytes, command: CaCommand, time_ns: int) -> bool:
-        return is_given(encoded, self._domain, read_authority(self._ca_der).public_raw, command, at_time_ns=time_ns)
+        return verify_command(
+            encoded, self._domain, read_authority(self._ca_der).public_raw, command, at_time_ns=time_ns
+        )
 
 
 def _check_own(config: ReplicaConfig, certificate: Certificate, *, is_pinned: bool) -> None:

@@ -222,7 +222,7 @@ class Node:
         self._gate = Gate(authenticator, self._clients, core.is_redundant, core.expects)
         fast_reads = cluster.parameters.fast_reads
         self._outgoing = Outgoing(
-            self._data.log, self._peers, self._clients, self._schedule.wake, fast_reads=fast_reads
+            self._data.wal, self._peers, self._clients, self._schedule.wake, fast_reads=fast_reads
         )
         self._snapshots = SnapshotWriter(self._data.snapshots, self._on_snapshot_saved)
         self._scrubber = Scrubber(self._state.scrub, self._on_damage)

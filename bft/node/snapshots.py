@@ -140,4 +140,4 @@ class SnapshotWriter:
 
     def _save(self, certificate: CheckpointCertificate, state: MerkleTrie) -> None:
         if self._store is not None:
-            self._store.save(certificate, state, since=self._saved, hurries=self._hurried.is_set())
+            self._store.save(certificate, state, since=self._saved, defer_sweep=self._hurried.is_set())

@@ -46,7 +46,7 @@ class StatusReport:
     def document(self) -> dict[str, Any]:
         """The status as JSON: numbers, texts, lists and objects."""
         core, counters, config = self.core, self.observations.counters, self.config
-        state, log = self.executor.state, self.data.log
+        state, log = self.executor.state, self.data.wal
         revocations = self.executor.admin_commands.revocations.encoded
         return {
             "id": core.id,

@@ -50,7 +50,7 @@ def verify_certificate(
     return seq, root, tuple(signers)
 
 
-def held(root: Digest, key: bytes, nodes: tuple[bytes, ...]) -> bytes | None:
+def proven_value(root: Digest, key: bytes, nodes: tuple[bytes, ...]) -> bytes | None:
     """The value of the key in the state with this root.  Raises VerificationFailed if the nodes do not prove it."""
     last = decode_node(nodes[-1]) if nodes else None
     value = last.value if isinstance(last, Leaf) and last.key == key else None

@@ -26,7 +26,7 @@ from bft.proofs.certified_state import (
     decode_checkpoints,
     decode_nodes,
     encode_checkpoints,
-    held,
+    proven_value,
     signed_checkpoints,
     verify_certificate,
 )
@@ -35,7 +35,7 @@ from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertifica
 from bft.protocol.parameters import Beginning
 from bft.state.system_records import SystemRecord
 from bft.state.trie import MerkleTrie
-from bft_crypto.ca_commands import COMMAND_SIZE, CaCommand, is_given, named_in
+from bft_crypto.ca_commands import COMMAND_SIZE, CaCommand, digest_in, verify_command
 from bft_crypto.certificates import InvalidCertificate, authority_of_pem, read_authority
 from bft_crypto.digests import tagged
 from bft_crypto.keys import InvalidKey, PublicKey
@@ -116,14 +116,14 @@ class ReplicaChange:
         return following
 
 
-def ordered_change(command: bytes, config: ClusterConfig, ca_public: bytes, *, at_time_ns: int) -> ReplicaChange:
+def verify_change_command(command: bytes, config: ClusterConfig, ca_public: bytes, *, at_time_ns: int) -> ReplicaChange:
     """The change that the CA orders at this time to this epoch.  Raises InvalidMessage."""
     signed, encoded = command[:COMMAND_SIZE], command[COMMAND_SIZE:]
-    if not is_given(signed, config.domain, ca_public, CaCommand.CHANGE_REPLICA, at_time_ns=at_time_ns):
-        raise InvalidMessage("no order of the cluster's CA to this epoch, or its time is over")
+    if not verify_command(signed, config.domain, ca_public, CaCommand.CHANGE_REPLICA, at_time_ns=at_time_ns):
+        raise InvalidMessage("no command of the cluster's CA for this epoch, or the command has expired")
     change = ReplicaChange.decode(encoded)
-    if named_in(signed) != change.digest:
-        raise InvalidMessage("the CA ordered another change")
+    if digest_in(signed) != change.digest:
+        raise InvalidMessage("the CA signed another change")
     change.apply(config.replicas)
     return change
 
@@ -276,10 +276,10 @@ def _next(config: ClusterConfig, proof: bytes, ca_public: bytes) -> ClusterConfi
     try:
         checkpoints, nodes = flat_items(blob(proof, "proof", PROOF_BYTES_MAX), "proof", at_least=2, at_most=2)
         seq, root, _ = verify_certificate(decode_checkpoints(checkpoints), config)
-        record = held(root, _RECORD, decode_nodes(nodes))
+        record = proven_value(root, _RECORD, decode_nodes(nodes))
         if record is None or record[: SEQ.size] != SEQ.pack(seq):
             raise VerificationFailed(f"epoch {config.epoch} goes on after checkpoint {seq}")
-        change = ordered_change(record[SEQ.size :], config, ca_public, at_time_ns=0)
+        change = verify_change_command(record[SEQ.size :], config, ca_public, at_time_ns=0)
     except InvalidMessage as error:
         raise VerificationFailed(f"no proof from epoch {config.epoch} to the next: {error}") from error
     replicas = change.apply(config.replicas)

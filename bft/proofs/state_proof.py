@@ -17,7 +17,7 @@ from bft.proofs.certified_state import (
     decode_checkpoints,
     decode_nodes,
     encode_checkpoints,
-    held,
+    proven_value,
     signed_checkpoints,
     verify_certificate,
 )
@@ -118,8 +118,8 @@ class StateProof:
         """
         config = keys_of(_KIND, cluster, named=(self.cluster, self.epoch))
         seq, root, signers = verify_certificate(self.checkpoints, config)
-        value = held(root, application_key(self.key), self.nodes)
-        time = held(root, _CLOCK, self.clock)
+        value = proven_value(root, application_key(self.key), self.nodes)
+        time = proven_value(root, _CLOCK, self.clock)
         if time is None or len(time) != _TIME_BYTES:
             raise VerificationFailed("the certified state has no agreed time")
         return ProvenState(config.cluster, config.epoch, self.key, value, seq, int.from_bytes(time, "big"), signers)

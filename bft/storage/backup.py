@@ -68,14 +68,14 @@ def write(path: Path, certificate: bytes, items: Iterable[tuple[bytes, bytes]]) 
             size = _write(file, certificate, items)
             file.flush()
             os.fsync(file.fileno())
-        _give_name(temporary, path)
+        _rename_exclusively(temporary, path)
         sync_directory(path.absolute().parent)
     finally:
         temporary.unlink(missing_ok=True)
     return size
 
 
-def _give_name(temporary: Path, path: Path) -> None:
+def _rename_exclusively(temporary: Path, path: Path) -> None:
     """Rename the file, but never over another one.  Raises OSError."""
     try:
         os.link(temporary, path)
@@ -114,7 +114,7 @@ def read_genesis(path: Path) -> dict[bytes, bytes]:
             return dict(_Reader(file, path).items())
     except OSError as error:
         raise EnvironmentFailure(
-            f"{path}: {error.strerror}: the replica needs this file, for cluster.toml names a genesis_root"
+            f"{path}: {error.strerror}: the replica needs this file, because cluster.toml names a genesis_root"
         ) from error
     except VerificationFailed as error:
         raise DataDirectoryError(str(error)) from error

@@ -136,15 +136,15 @@ class DataDirectory:
         self,
         path: Path,
         lock: DirectoryLock,
-        log: Wal,
+        wal: Wal,
         snapshots: SnapshotStore | None,
         fetched: FetchedNodes | None = None,
         records: Sequence[Record] = (),
     ) -> None:
         self._encoder = RecordEncoder(records)
-        self._room = DiskSpace(path)
+        self._disk_space = DiskSpace(path)
         self._lock = lock
-        self.log = log
+        self.wal = wal
         self.snapshots = snapshots  # None with `durability = "memory"`
         self.fetched = fetched  # likewise
 
@@ -155,12 +155,12 @@ class DataDirectory:
     def truncate(self, seq: Seq) -> None:
         """Allow the log to drop the records that a saved state of checkpoint `seq` makes needless."""
         self._encoder.truncate(seq)
-        self.log.truncate(seq)
+        self.wal.truncate(seq)
 
     def enter_epoch(self, limits: Limits) -> None:
         """Take the records of the next epoch, which begins with the saved state."""
         self._encoder = RecordEncoder()
-        self.log.append((epoch_begins(limits.parameters.begins.seq),)).add_done_callback(_ignore)
+        self.wal.append((epoch_begins(limits.parameters.begins.seq),)).add_done_callback(_ignore)
         if self.snapshots is not None:
             self.snapshots.enter_epoch(limits)
 
@@ -170,12 +170,12 @@ class DataDirectory:
 
         The log can let go of nothing that is not saved, so a replica that used this room would be stuck.
         """
-        return self.snapshots is not None and self.free_bytes < self.log.held_bytes + _NEXT_SEGMENTS_BYTES
+        return self.snapshots is not None and self.free_bytes < self.wal.held_bytes + _NEXT_SEGMENTS_BYTES
 
     @property
     def free_bytes(self) -> int:
         """The room that is left on the disk for this replica."""
-        return self._room.free_bytes
+        return self._disk_space.free_bytes
 
     @classmethod
     def open(
@@ -216,48 +216,48 @@ class DataDirectory:
         if durability is Durability.MEMORY:
             if FileWal.exists(path):
                 raise DataDirectoryError(
-                    f'{path}: holds a log, which durability = "memory" would ignore, and with it the votes that were '
+                    f'{path}: holds a WAL, which durability = "memory" would ignore, and with it the votes that were '
                     'cast; set durability to "fsync" or "os"'
                 )
             _consume(marker)
             return cls(path, lock, MemoryWal(), None), Recovered((), GENESIS_CERTIFICATE, None, None, lost)
-        room = DiskSpace(path)
-        if room.free_bytes < _NEXT_SEGMENTS_BYTES and room.use_reserve():
+        disk_space = DiskSpace(path)
+        if disk_space.free_bytes < _NEXT_SEGMENTS_BYTES and disk_space.use_reserve():
             _log.warning(
                 "the disk is full: the replica uses its reserve; delete data from the store, or enlarge the disk"
             )
         sync = durability is Durability.FSYNC
-        log, found = FileWal.open(path, identity, retained, sync=sync)
+        wal, found = FileWal.open(path, identity, retained, sync=sync)
         begins_after = limits.parameters.begins.seq
         entries = of_epoch(found, begins_after)
         if entries is None:
-            log.append((epoch_begins(begins_after),)).add_done_callback(_ignore)  # what is said comes later in the log
+            wal.append((epoch_begins(begins_after),)).add_done_callback(_ignore)  # what is said comes later in the log
             entries = ()
         _consume(marker)
         snapshots = SnapshotStore(path, identity, limits, sync=sync)
-        room.keep_reserve()
+        disk_space.keep_reserve()
         if any(entry.type in (RecordType.AMNESIA, RecordType.SIGNING_RESUMED) for entry in entries):
             remove(path / LOST)
         amnesiac = (path / LOST).exists()
         saved = snapshots.load()
-        if saved is None or saved.certificate.seq < log.truncated:
-            if log.truncated:
+        if saved is None or saved.certificate.seq < wal.truncated:
+            if wal.truncated:
                 raise DataDirectoryError(
-                    f"{path}: the saved state of {log.truncated} or later is lost: run `bft replica repair` to rejoin "
+                    f"{path}: the saved state of {wal.truncated} or later is lost: run `bft replica repair` to rejoin "
                     "from the others"
                 )
             records = decode_records(entries, limits, truncated=0)
             genesis = Recovered(records, GENESIS_CERTIFICATE, None, None, amnesiac)
-            return cls(path, lock, log, snapshots, FetchedNodes(path), records), genesis
+            return cls(path, lock, wal, snapshots, FetchedNodes(path), records), genesis
         certificate = saved.certificate
         kept = retained([(entry.type, entry.seq) for entry in entries], certificate.seq)
         records = decode_records([entries[i] for i in kept], limits, truncated=certificate.seq)
         recovered = Recovered(records, certificate, saved.items, snapshots.path, amnesiac)
-        return cls(path, lock, log, snapshots, FetchedNodes(path), records), recovered
+        return cls(path, lock, wal, snapshots, FetchedNodes(path), records), recovered
 
     async def close(self) -> None:
         """Write the entries that wait, and unlock."""
-        await self.log.close()
+        await self.wal.close()
         if self.snapshots is not None:
             self.snapshots.close()
         if self.fetched is not None:

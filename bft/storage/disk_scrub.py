@@ -40,16 +40,16 @@ def begin(environment: Path, root: bytes, head: bytes) -> subprocess.Popen[str]:
 
 def outcome(process: subprocess.Popen[str]) -> str | None:
     """Wait for the process.  Returns the damage that it found; None if there is none or the file was not read whole."""
-    _, said = process.communicate()
-    words = said.strip().rpartition("\n")[2]
+    _, stderr = process.communicate()
+    last_line = stderr.strip().rpartition("\n")[2]
     if process.returncode == _DAMAGED:
-        return words
+        return last_line
     if process.returncode:  # it was killed, or had too little memory
-        _log.warning("the saved state could not be read again", code=process.returncode, error=words)
+        _log.warning("the saved state could not be read again", code=process.returncode, error=last_line)
     return None
 
 
-def _find_rot(environment: Path, root: str, head_digest: str) -> str | None:
+def _find_corruption(environment: Path, root: str, head_digest: str) -> str | None:
     """Look for damage in the saved state.  Raises whatever hinders the reading."""
     try:
         if (damage := find_damage(environment)) is not None:
@@ -78,7 +78,7 @@ def _find_rot(environment: Path, root: str, head_digest: str) -> str | None:
 if __name__ == "__main__":
     with contextlib.suppress(PermissionError):  # a service manager may refuse it; read all the same
         os.nice(_NICE)
-    damage = _find_rot(Path(sys.argv[1]), *sys.argv[2:])
+    damage = _find_corruption(Path(sys.argv[1]), *sys.argv[2:])
     if damage is not None:
         sys.stderr.write(f"{damage}\n")
         sys.exit(_DAMAGED)

@@ -32,7 +32,7 @@ class FetchedNodes:
         self.path: Final = directory / FETCHED
         self._file: BinaryIO | None = None
         self._size = 0  # up to the end of the last whole record
-        self._given_up = False
+        self._disabled = False
 
     def held(self) -> Iterator[tuple[bytes | None, bytes]]:
         """Yield the records of an earlier process, in order: (None, root) or (path, encoding)."""
@@ -45,7 +45,7 @@ class FetchedNodes:
         except FileNotFoundError:
             return
         except OSError as error:
-            _log.warning("what was fetched cannot be read: it is fetched again", error=error.strerror)
+            _log.warning("the fetched nodes cannot be read and are fetched again", error=error.strerror)
 
     def target(self, root: bytes) -> None:
         """Note that the nodes from here on belong to this root."""
@@ -59,11 +59,11 @@ class FetchedNodes:
         """Remove the file: the state is complete, or no longer wanted."""
         self.close()
         self._size = 0
-        self._given_up = False
+        self._disabled = False
         try:
             self.path.unlink(missing_ok=True)
         except OSError as error:
-            _log.warning("what was fetched cannot be removed", error=error.strerror)
+            _log.warning("the fetched nodes cannot be removed", error=error.strerror)
 
     def close(self) -> None:
         """Keep the file for the next process."""
@@ -72,10 +72,10 @@ class FetchedNodes:
             if file is not None:
                 file.close()
         except OSError as error:
-            _log.warning("what was fetched is not kept", error=error.strerror)
+            _log.warning("the fetched nodes are not kept", error=error.strerror)
 
     def _write(self, kind: int, content: bytes) -> None:
-        if self._given_up:
+        if self._disabled:
             return
         try:
             if self._file is None:
@@ -85,16 +85,16 @@ class FetchedNodes:
                 self._file.seek(self._size)
             self._file.write(_HEAD.pack(kind, len(content)) + content)
         except OSError as error:
-            _log.warning("what is fetched is not kept for a restart", error=error.strerror)
-            self._give_up()
+            _log.warning("the fetched nodes are not kept for a restart", error=error.strerror)
+            self._disable()
             return
         self._size += _HEAD.size + len(content)
         if self._size > _BYTES_MAX:
-            self._give_up()
+            self._disable()
 
-    def _give_up(self) -> None:
+    def _disable(self) -> None:
         self.forget()
-        self._given_up = True
+        self._disabled = True
 
 
 def _read(file: BinaryIO) -> tuple[bytes | None, bytes] | None:

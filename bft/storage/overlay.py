@@ -60,15 +60,15 @@ class Items:
         changes: Iterable[tuple[bytes, bytes | None]],
         sweep: int,
         *,
-        hurries: bool = False,
+        defer_sweep: bool = False,
     ) -> int:
-        """Append the `changes` that lead to `state`, and move the sweep on from `sweep`.  Returns the new sweep.
+        """Append the `changes` that lead to `state`, and move the sweep on from `sweep`. Returns the new sweep.
 
-        A change may repeat the value that a key had.  With `hurries` the sweep waits for the next save: it takes most
-        of the time.
+        A change may repeat the value that a key had.  With `defer_sweep` the sweep waits for the next save: it takes
+        most of the time.
         """
         size = self._append(transaction, changes, sweep)
-        if hurries:
+        if defer_sweep:
             return sweep
         swept = self._sweep(transaction, state, sweep, _SWEPT * size)
         old = transaction.cursor(db=self._changes)

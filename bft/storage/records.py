@@ -96,7 +96,7 @@ def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
         wanted: max((seq for type_, seq in heads[begun:] if type_ == wanted), default=0) for wanted in _VIEW_TYPES
     }
 
-    spoke = max(
+    resumed = max(
         (position for position, (type_, _) in enumerate(heads) if type_ == RecordType.SIGNING_RESUMED), default=0
     )
 
@@ -106,7 +106,7 @@ def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
         if type_ == RecordType.STABLE:
             return seq >= truncated
         if type_ in _RECOVERY_TYPES:
-            return position >= spoke
+            return position >= resumed
         return seq == latest.get(RecordType(type_), seq)
 
     return [
@@ -170,7 +170,7 @@ def decode_records(entries: Iterable[WalEntry], limits: Limits, *, truncated: Se
                 records.append(Accepted(Proposal(header, batch), prepare))
             elif entry.seq > truncated:  # to forget this vote could contradict it
                 raise DataDirectoryError(
-                    f"the log is damaged: batch {entry.seq} is missing, though a later record refers to it; "
+                    f"the WAL is damaged: batch {entry.seq} is missing, though a later record refers to it; "
                     "`bft replica repair` sets this replica's data aside and rejoins from its peers"
                 )
             continue
@@ -207,7 +207,7 @@ def decode_record(entry: WalEntry, limits: Limits) -> Record:
         return _READERS[entry.type](entry.payload, limits)
     except KeyError as error:
         raise ForeignDataError(
-            f"the log holds a record of unknown type {entry.type}: run the newer version that wrote it"
+            f"the WAL holds a record of unknown type {entry.type}: run the newer version that wrote it"
         ) from error
     except InvalidMessage as error:
         raise _unreadable(entry.type, error) from error
@@ -215,7 +215,7 @@ def decode_record(entry: WalEntry, limits: Limits) -> Record:
 
 def _unreadable(type_: int, error: InvalidMessage) -> ForeignDataError:
     return ForeignDataError(
-        f"the log holds a record of type {type_} that cannot be read: {error}: run the version that wrote it, with the "
+        f"the WAL holds a record of type {type_} that cannot be read: {error}: run the version that wrote it, with the "
         "[protocol] settings that cluster.toml had then"
     )
 

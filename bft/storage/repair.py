@@ -46,17 +46,17 @@ def examine(directory: Path, identity: Identity, limits: Limits) -> list[Finding
             truncated, entries = segments.read(directory, identity)
             present = of_epoch(entries, limits.parameters.begins.seq) or ()
             decode_records(present, limits, truncated=truncated)
-            log = Finding("log", True, f"{len(present)} records about batches after {truncated}")
+            wal = Finding("wal", True, f"{len(present)} records about batches after {truncated}")
         except ForeignDataError:
             raise
         except DataDirectoryError as error:
-            log = Finding("log", False, str(error))
+            wal = Finding("wal", False, str(error))
         try:
-            return [log, Finding("state", True, _read_state(directory, identity, limits, truncated))]
+            return [wal, Finding("state", True, _read_state(directory, identity, limits, truncated))]
         except ForeignDataError:
             raise
         except DataDirectoryError as error:
-            return [log, Finding("state", False, str(error))]
+            return [wal, Finding("state", False, str(error))]
     except OSError as error:
         raise StorageFailure(f"{error.filename or directory}: {error.strerror}") from error
 

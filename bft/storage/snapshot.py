@@ -73,7 +73,7 @@ class SnapshotStore:
         self._head = b""  # of the saved state
         self._sweep = 0  # see `Items`
         self._reader: subprocess.Popen[str] | None = None  # reads the file for `verify`
-        self.room: Final = DiskSpace(directory)
+        self.disk_space: Final = DiskSpace(directory)
         shutil.rmtree(directory / _REWRITTEN, ignore_errors=True)
         self._open(check=True)
 
@@ -86,8 +86,8 @@ class SnapshotStore:
             self.path.mkdir(mode=0o700, exist_ok=True)
             file = self.path / "data.mdb"
             size = file.stat().st_size if file.exists() else 0
-            if check and size and (what := find_damage(self.path)) is not None:
-                raise self._damaged(what)
+            if check and size and (damage := find_damage(self.path)) is not None:
+                raise self._damaged(damage)
             # Without a lock file: LOCK keeps other processes out of the directory.
             self._env: Any = lmdb.open(
                 str(self.path),
@@ -134,34 +134,34 @@ class SnapshotStore:
         state: MerkleTrie,
         *,
         since: MerkleTrie | None,
-        hurries: bool = False,
+        defer_sweep: bool = False,
     ) -> None:
         """Save the certified `state` durably, in place of the state `since` (None: in place of any).
 
-        With `hurries` it leaves to the next save what can wait.
+        With `defer_sweep` it leaves to the next save what can wait.
 
-        On a full disk the reserve is used, and a state that has become smaller is written anew.  Raises NoRoom if it
+        On a full disk the reserve is used, and a state that has become smaller is written anew.  Raises DiskFull if it
         still does not fit; then the old state stays.  Raises StorageFailure when the disk fails.
         """
         invariant(since is None or since.root == self._root, "a saved state is brought up to date from another one")
         try:
-            self._save_or_rewrite(certificate, state, since, hurries=hurries)
+            self._save_or_rewrite(certificate, state, since, defer_sweep=defer_sweep)
         finally:
             # LMDB keeps the memory of its largest transaction, as much as that wrote, until the file is closed.
             self._env.close()
             self._open(check=False)
-        if self._wastes_room(state):
-            with self.room.reserve_in_use(), suppress(DiskFull):
+        if self._needs_compaction(state):
+            with self.disk_space.reserve_in_use(), suppress(DiskFull):
                 self.rewrite(certificate, state)
-        self.room.keep_reserve()
+        self.disk_space.keep_reserve()
 
     def _save_or_rewrite(
-        self, certificate: CheckpointCertificate, state: MerkleTrie, since: MerkleTrie | None, *, hurries: bool
+        self, certificate: CheckpointCertificate, state: MerkleTrie, since: MerkleTrie | None, *, defer_sweep: bool
     ) -> None:
         try:
-            self._save(certificate, state, since, hurries=hurries)
+            self._save(certificate, state, since, defer_sweep=defer_sweep)
         except DiskFull:
-            with self.room.reserve_in_use():
+            with self.disk_space.reserve_in_use():
                 try:
                     self._save(certificate, state, since)
                 except DiskFull:
@@ -173,11 +173,11 @@ class SnapshotStore:
         state: MerkleTrie,
         since: MerkleTrie | None,
         *,
-        hurries: bool = False,
+        defer_sweep: bool = False,
     ) -> None:
         while True:
             try:
-                head, sweep = self._write(certificate, state, since, hurries=hurries)
+                head, sweep = self._write(certificate, state, since, defer_sweep=defer_sweep)
             except lmdb.MapFullError:
                 self._grow()
             except lmdb.Error as error:
@@ -199,14 +199,14 @@ class SnapshotStore:
         self._env.close()  # pages that a process maps stay in memory, and the disk would not be asked
         try:
             self._reader = disk_scrub.begin(self.path, self._root, self._head)
-            what = disk_scrub.outcome(self._reader)
+            damage = disk_scrub.outcome(self._reader)
         except OSError as error:
             raise StorageFailure.of_file(self.path, error) from error
         finally:
             self._reader = None
-        if what is None:
+        if damage is None:
             self._open(check=False)
-        return what
+        return damage
 
     def enter_epoch(self, limits: Limits) -> None:
         """The next certificates are of another epoch.  A `verify` that was interrupted left the file closed."""
@@ -256,7 +256,7 @@ class SnapshotStore:
         self._env.close()
 
     def _write(
-        self, certificate: CheckpointCertificate, state: MerkleTrie, since: MerkleTrie | None, *, hurries: bool
+        self, certificate: CheckpointCertificate, state: MerkleTrie, since: MerkleTrie | None, *, defer_sweep: bool
     ) -> tuple[bytes, int]:
         """Write head and items in one transaction.  Returns the head and the sweep."""
         with self._env.begin(write=True) as transaction:
@@ -264,15 +264,15 @@ class SnapshotStore:
                 sweep = self._items.replace(transaction, state)
             else:
                 changes = state.changes_since(since)
-                sweep = self._items.update(transaction, state, changes, self._sweep, hurries=hurries)
+                sweep = self._items.update(transaction, state, changes, self._sweep, defer_sweep=defer_sweep)
             head = self._encode_head(certificate, self._items.rows(transaction), sweep)
             transaction.put(_HEAD_KEY, head, db=self._heads)
         return head, sweep
 
-    def _wastes_room(self, state: MerkleTrie) -> bool:
+    def _needs_compaction(self, state: MerkleTrie) -> bool:
         """Whether a new file would give the disk room that it needs: LMDB's file never shrinks by itself."""
         size = (self.path / "data.mdb").stat().st_size
-        if size < _SLACK_BYTES or size + AMPLE_BYTES < self.room.free_bytes:
+        if size < _SLACK_BYTES or size + AMPLE_BYTES < self.disk_space.free_bytes:
             return False
         return size > _SLACK_BYTES + _SLACK * sum(len(key) + len(value) for key, value in state.items())
 
@@ -308,7 +308,7 @@ class SnapshotStore:
         if (cluster, replica) != (self._identity.cluster, self._identity.replica):
             raise ForeignDataError(  # the log was read before, and is ours
                 f"{self.path}: belongs to replica {replica} of cluster {cluster}, not to replica "
-                f"{self._identity.replica} of {self._identity.cluster}, whose log is beside it: put its own state "
+                f"{self._identity.replica} of {self._identity.cluster}, whose WAL is beside it: put its own state "
                 "back, or run `bft replica repair --force` to set both aside and rejoin from the others"
             )
         if 0 < seq <= self._limits.parameters.begins.seq:  # another set of replicas certified it
@@ -328,8 +328,8 @@ class SnapshotStore:
     def _reading(self) -> "_Reading":
         return _Reading(self._env, self._failure)
 
-    def _damaged(self, what: str) -> DataDirectoryError:
-        return DataDirectoryError(f"{self.path}: the saved state is damaged: {what}: {_REPAIR}")
+    def _damaged(self, damage: str) -> DataDirectoryError:
+        return DataDirectoryError(f"{self.path}: the saved state is damaged: {damage}: {_REPAIR}")
 
     def _failure(self, error: Exception) -> BftError:
         """LMDB's error as ours.  It is never called damage: the next start looks for that in the bytes."""
@@ -341,8 +341,8 @@ class SnapshotStore:
         if isinstance(error, lmdb.VersionMismatchError):
             return ForeignDataError(f"{self.path}: {error}: run the version of lmdb that wrote it")
         # Of a full disk LMDB says mostly "Input/output error": it takes a write that was cut short for that.
-        if not isinstance(error, OSError) and self.room.is_full:
-            return DiskFull(f"{self.path}: the disk is full: the replica stops; free room, then start it again")
+        if not isinstance(error, OSError) and self.disk_space.is_full:
+            return DiskFull(f"{self.path}: the disk is full: the replica stops; free disk space, then start it again")
         if isinstance(error, OSError):
             return StorageFailure.of_file(self.path, error)
         return StorageFailure(

@@ -129,11 +129,11 @@ class FileWal:
         self._written: asyncio.Future[None] = self._loop.create_future()  # for every append that is done on return
         self._written.set_result(None)
         self._sync_estimate_ns = SYNC_EXPECTED_NS
-        self._in_hand = 0  # jobs that the writer thread has not finished; without any, the loop's thread may write
+        self._pending_jobs = 0  # jobs that the writer thread has not finished; without any, the loop's thread may write
         self._written_ns = 0  # time of the latest append, monotonic
         self._seal_timer: asyncio.TimerHandle | None = None
         self._jobs: SimpleQueue[_Job] = SimpleQueue()
-        self._writer = threading.Thread(target=self._write_jobs, name="log", daemon=True)
+        self._writer = threading.Thread(target=self._write_jobs, name="wal", daemon=True)
         self._writer.start()
 
     @classmethod
@@ -174,30 +174,30 @@ class FileWal:
             done = self._write_inline(entries)
         else:
             done = self._loop.create_future()
-            self._hand_over(_Job(entries, done=done))
+            self._enqueue(_Job(entries, done=done))
         self._seal_later()
         return done
 
     def truncate(self, seq: int) -> None:
         if not self.failed.done():
-            self._hand_over(_Job(truncated=seq))
+            self._enqueue(_Job(truncated=seq))
 
     async def close(self) -> None:
         if self._seal_timer is not None:
             self._seal_timer.cancel()
         if self._writer.is_alive():
-            self._hand_over(_Job(stops=True))
+            self._enqueue(_Job(stops=True))
             await self._loop.run_in_executor(None, self._writer.join)
 
     # --- in the loop's thread
 
-    def _hand_over(self, job: _Job) -> None:
-        self._in_hand += 1
+    def _enqueue(self, job: _Job) -> None:
+        self._pending_jobs += 1
         self._jobs.put(job)
 
     def _may_write_inline(self, entries: Sequence[WalEntry]) -> bool:
         """Whether nothing is written before them and they fit into this segment: the next one may not be ready."""
-        return not self._in_hand and self._active.fitting(entries) == len(entries)
+        return not self._pending_jobs and self._active.fitting(entries) == len(entries)
 
     def _write_inline(self, entries: Sequence[WalEntry]) -> "asyncio.Future[None]":
         try:
@@ -206,7 +206,7 @@ class FileWal:
         except OSError as error:
             done = self._loop.create_future()
             self._resolve([done], self._failure(error), 0)
-            self._hand_over(_Job(stops=True))
+            self._enqueue(_Job(stops=True))
             return done
         return self._written
 
@@ -220,11 +220,11 @@ class FileWal:
         if self.failed.done():
             return
         quiet_s = (time.monotonic_ns() - self._written_ns) / 1e9
-        if quiet_s < SEAL_AFTER_S or self._in_hand:
-            wait_s = SEAL_AFTER_S if self._in_hand else SEAL_AFTER_S - quiet_s
+        if quiet_s < SEAL_AFTER_S or self._pending_jobs:
+            wait_s = SEAL_AFTER_S if self._pending_jobs else SEAL_AFTER_S - quiet_s
             self._seal_timer = self._loop.call_later(wait_s, self._seal_if_quiet)
         elif not self._sealed:
-            self._hand_over(_Job(seals=True))
+            self._enqueue(_Job(seals=True))
 
     # --- in the writer thread, or in the loop's while the writer thread has nothing in hand
 
@@ -276,7 +276,7 @@ class FileWal:
                 self._write(GroupKind.DATA, entries[:fitting])
                 entries = entries[fitting:]
             else:
-                self._go_on_in_next_segment()
+                self._rotate_segment()
 
     def _write(self, kind: GroupKind, entries: Sequence[WalEntry] = ()) -> None:
         began = time.monotonic_ns()
@@ -289,15 +289,15 @@ class FileWal:
         self._sealed = kind != GroupKind.DATA
         following = self._next
         if following is not self._checked and following.done():
-            if (error := following.exception()) is not None and not segments.is_no_room(error):
+            if (error := following.exception()) is not None and not segments.is_disk_full(error):
                 raise error  # the disk failed; a lack of room does no harm before the next segment is needed
             self._checked = following
 
-    def _go_on_in_next_segment(self) -> None:
+    def _rotate_segment(self) -> None:
         try:
             following = self._next.result()
         except OSError as error:
-            if not segments.is_no_room(error):
+            if not segments.is_disk_full(error):
                 raise
             following = self._pool.prepare(self._active.number + 1).result()  # there may be room by now
         self._write(GroupKind.END)
@@ -352,7 +352,7 @@ class FileWal:
     # --- in the loop's thread again
 
     def _resolve(self, done: "list[asyncio.Future[None]]", failure: StorageFailure | None, finished: int) -> None:
-        self._in_hand -= finished
+        self._pending_jobs -= finished
         if failure is not None:
             self.failed.set_result(failure)
             # The writer thread has ended, so the jobs behind the failed one fail here.

@@ -129,7 +129,7 @@ def size_of(entry: WalEntry) -> int:
     return _RECORD.size + len(entry.payload)
 
 
-def room_for_entries(size: int) -> int:
+def entry_capacity(size: int) -> int:
     """The bytes that entries may take in a group of at most `size` bytes."""
     return size // PAGE * PAGE - _GROUP.size
 
@@ -232,7 +232,7 @@ def _read_header(data: bytes, path: Path, identity: Identity) -> Header:
         raise damaged(path, len(data), "the file ends within its header")
     magic, seed, length, version, replica, kind, number, salt, extent = _HEADER.unpack_from(data)
     if magic != _MAGIC or not _HEADER.size <= length <= PAGE or crc32c.value(data[_CHECKED_FROM:length]) != seed:
-        raise damaged(path, 0, "not a log, or its header is not what was written")
+        raise damaged(path, 0, "not a WAL file, or its header is not what was written")
     identity.check(_IDENTITY.pack(version, replica) + data[_HEADER.size : length], path)
     if kind == FileKind.SEGMENT and len(data) < extent:
         raise damaged(path, len(data), f"the file ends here, not at {extent}")

@@ -36,8 +36,8 @@ from bft.storage.wal_format import (
     encode_group,
     encode_header,
     entries_of,
+    entry_capacity,
     read_content,
-    room_for_entries,
     size_of,
 )
 
@@ -51,7 +51,7 @@ _AMPLE: Final = 8  # spares are kept while the disk has room for this many times
 _log = structlog.get_logger()
 
 
-def is_no_room(error: BaseException) -> bool:
+def is_disk_full(error: BaseException) -> bool:
     """Whether the disk is full, rather than broken."""
     return isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT}
 
@@ -74,10 +74,10 @@ class Segment:
 
         An empty segment takes one entry at least, however large.
         """
-        room = room_for_entries(self.capacity - self.size - 2 * PAGE)
+        available = entry_capacity(self.capacity - self.size - 2 * PAGE)
         for count, entry in enumerate(entries):
-            room -= size_of(entry)
-            if room < 0:
+            available -= size_of(entry)
+            if available < 0:
                 return count or int(self.groups == 0)
         return len(entries)
 
@@ -190,7 +190,7 @@ class SegmentPool:
         self._directory = directory
         self._identity = identity
         self._capacity = capacity
-        self._worker = ThreadPoolExecutor(1, thread_name_prefix="log-reserve")
+        self._worker = ThreadPoolExecutor(1, thread_name_prefix="wal-preallocate")
         self._spares = [path for _, path in numbered(directory, _SPARE)]
 
     def prepare(self, number: int) -> "Future[Segment]":
@@ -221,8 +221,8 @@ class SegmentPool:
         try:
             return make_segment(self._directory, self._identity, number, self._capacity, None)
         except OSError as error:
-            if is_no_room(error):
-                _log.warning("no room for the next segment of the log: the replica stops when this one is full")
+            if is_disk_full(error):
+                _log.warning("no disk space for the next WAL segment: the replica stops when this one is full")
                 name(self._directory, SEGMENT, number).with_suffix(_TEMPORARY).unlink(missing_ok=True)
             raise
 
@@ -259,7 +259,7 @@ def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> W
     for each in found[: active + 1]:
         entries += entries_of(each.data, each.content.positions)
     if sync:
-        _make_certain(found[: active + 1])
+        _make_durable(found[: active + 1])
     superseded = (*bases[:-1], *(entry for entry in numbered(directory, SEGMENT) if entry[0] < base.number))
     unused = ((each.content.header.number, each.path) for each in found[active + 2 :])
     for _, path in (*superseded, *unused):
@@ -325,7 +325,7 @@ def _read_segments(directory: Path, identity: Identity, first: int) -> list[_Rea
         expected += 1
     if not found or (found[-1].content.ended):
         raise DataDirectoryError(
-            f"{name(directory, SEGMENT, expected)}: missing, though the log goes on in it; {REPAIR}"
+            f"{name(directory, SEGMENT, expected)}: missing, though the WAL continues in it; {REPAIR}"
         )
     return found
 
@@ -339,12 +339,12 @@ def _active(found: Sequence[_Read]) -> int:
     for each in found[:last]:
         if not each.content.ended:
             raise damaged(
-                each.path, each.content.size, "its end is not what was written, and the log goes on in the next"
+                each.path, each.content.size, "its end is not what was written, and the WAL continues in the next"
             )
     return last + int(found[last].content.ended)
 
 
-def _make_certain(found: Sequence[_Read]) -> None:
+def _make_durable(found: Sequence[_Read]) -> None:
     """Make sure that what was read is on disk, before the replica acts on it.
 
     After `kill -9` it may be in the system's memory only.  For the last group a sync is not enough: if an earlier sync

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from bft_crypto.ca_commands import CaCommand, give
+from bft_crypto.ca_commands import CaCommand, sign_command
 from bft_crypto.certificates import Certificate, InvalidCertificate, Role, Subject, authority_of_pem, is_name
 from bft_crypto.digests import sha256
 from bft_crypto.files import locked, replace, write_new
@@ -184,11 +184,11 @@ class CertificateAuthority:
 
     def change_replica(self, epoch: int, change: bytes, *, until_ns: int) -> bytes:
         """The order to this epoch to go on in the next one after `change`, a digest of 32 bytes."""
-        return give(self._key, Domain(self.cluster, epoch), CaCommand.CHANGE_REPLICA, change, until_ns=until_ns)
+        return sign_command(self._key, Domain(self.cluster, epoch), CaCommand.CHANGE_REPLICA, change, until_ns=until_ns)
 
     def appoint(self, epoch: int, administrators: bytes, *, until_ns: int) -> bytes:
         """The order that these administrators decide from now on in the CA's place, in the words of `bft.core`."""
-        signed = give(
+        signed = sign_command(
             self._key, Domain(self.cluster, epoch), CaCommand.APPOINT, sha256(administrators), until_ns=until_ns
         )
         return signed + administrators

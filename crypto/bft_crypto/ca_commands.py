@@ -23,13 +23,13 @@ class CaCommand(IntEnum):
     APPOINT = 253  # several administrators decide from now on
 
 
-def give(key: PrivateKey, domain: Domain, command: CaCommand, named: bytes, *, until_ns: int) -> bytes:
+def sign_command(key: PrivateKey, domain: Domain, command: CaCommand, digest: bytes, *, until_ns: int) -> bytes:
     """The order that the CA with this key gives to the epoch `domain`."""
-    signed = named + until_ns.to_bytes(8, "big")
+    signed = digest + until_ns.to_bytes(8, "big")
     return signed + sign(key, domain, command, signed)
 
 
-def is_given(encoded: bytes, domain: Domain, ca_public: bytes, command: CaCommand, *, at_time_ns: int) -> bool:
+def verify_command(encoded: bytes, domain: Domain, ca_public: bytes, command: CaCommand, *, at_time_ns: int) -> bool:
     """Whether the CA with this raw key gives the epoch `domain` this order at this time."""
     signed, signature = encoded[:_SIGNED_SIZE], encoded[_SIGNED_SIZE:]
     return (
@@ -39,6 +39,6 @@ def is_given(encoded: bytes, domain: Domain, ca_public: bytes, command: CaComman
     )
 
 
-def named_in(encoded: bytes) -> bytes:
+def digest_in(encoded: bytes) -> bytes:
     """The digest of what a valid order is about."""
     return encoded[:DIGEST_SIZE]

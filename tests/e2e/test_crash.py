@@ -268,7 +268,7 @@ async def test_a_replica_with_a_damaged_log_refuses_to_start_is_repaired_and_tak
         assert (code, len(lines)) == (ExitCode.DATA_DIRECTORY, 1)
         assert f"{segment}: damaged at byte {PAGE}" in lines[0]
         said_by_repair = await asyncio.to_thread(recorded.bft, "replica", "repair", home)
-        assert f"log: damaged: {segment}" in said_by_repair
+        assert f"wal: damaged: {segment}" in said_by_repair
         await asyncio.to_thread(start, recorded, [victim])
         await work.grows(by=200)
     await asyncio.to_thread(wait_until, lambda: caught_up(recorded, victim))

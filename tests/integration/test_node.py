@@ -330,7 +330,7 @@ async def test_a_replica_whose_disk_fails_stops_and_says_no_more(tmp_path, monke
             raise OSError(errno.EIO, "Input/output error")
 
         with monkeypatch.context() as patch:
-            patch.setattr(failing.data.log, "_commit", lambda _: fail(0))
+            patch.setattr(failing.data.wal, "_commit", lambda _: fail(0))
             with pytest.raises(ExceptionGroup) as caught:
                 await asyncio.wait_for(asyncio.gather(failing.run(), client.call(encode_put(b"a", b"1"))), TIMEOUT_S)
         await failing.close()

@@ -218,7 +218,7 @@ def damage_data(home: Path) -> None:
         (break_cluster, ExitCode.CONFIGURATION, "is the certificate of replica 0, not of replica 1"),
         (break_certificate, ExitCode.ENVIRONMENT, "replica.crt: No such file or directory"),
         (upgrade_cluster, ExitCode.OUTDATED, "executes by version 2.1, this replica knows 1.1: install a newer bft"),
-        (damage_data, ExitCode.DATA_DIRECTORY, "damaged at byte 0: not a log, or its header"),
+        (damage_data, ExitCode.DATA_DIRECTORY, "damaged at byte 0: not a WAL file, or its header"),
     ],
     ids=lambda value: value.__name__ if callable(value) else None,
 )

@@ -122,13 +122,13 @@ def a_segment_that_is_gone(home: Path) -> None:
 @pytest.mark.parametrize(
     ("damage", "part", "says"),
     [
-        (in_the_oldest_segment, "log", f"damaged at byte {3 * PAGE}"),
-        (in_a_record_header, "log", f"damaged at byte {2 * PAGE}"),
-        (in_a_group_header, "log", f"damaged at byte {2 * PAGE}"),
-        (in_a_segment_header, "log", "damaged at byte 0"),
+        (in_the_oldest_segment, "wal", f"damaged at byte {3 * PAGE}"),
+        (in_a_record_header, "wal", f"damaged at byte {2 * PAGE}"),
+        (in_a_group_header, "wal", f"damaged at byte {2 * PAGE}"),
+        (in_a_segment_header, "wal", "damaged at byte 0"),
         (in_the_saved_state, "state", "its root is"),
         (in_the_head_of_the_saved_state, "state", "the checksum of its head does not match"),
-        (a_segment_that_is_gone, "log", "missing"),
+        (a_segment_that_is_gone, "wal", "missing"),
     ],
 )
 def test_damage_is_named_never_cut_away_and_repaired_on_demand(

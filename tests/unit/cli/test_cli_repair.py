@@ -79,7 +79,7 @@ def test_a_damaged_log_is_named_and_set_aside(bft, home, name):
         open_data(home)
     result = bft("replica", "repair", home)
     assert result.code == ExitCode.OK
-    assert f"log: damaged: {home / 'data' / name}: damaged at byte 0" in result.out
+    assert f"wal: damaged: {home / 'data' / name}: damaged at byte 0" in result.out
     assert "state: sound: none was saved yet" in result.out
     assert f"is in {home / 'data' / 'discarded-1'}" in result.out
     assert (home / "data" / "discarded-1" / name).exists()
@@ -99,7 +99,7 @@ def test_a_saved_state_that_cannot_be_read_is_damage(bft, home):
     damage(home / "data" / "base-0000000001")
     (home / "data" / "state" / "data.mdb").write_bytes(b"\xff" * 8192)
     found = json.loads(bft("replica", "repair", home, "--json", "--delete").out)
-    assert [(part["part"], part["sound"]) for part in found["parts"]] == [("log", False), ("state", False)]
+    assert [(part["part"], part["sound"]) for part in found["parts"]] == [("wal", False), ("state", False)]
     assert found["aside"] is None
     assert [path.name for path in (home / "data").iterdir()] == ["LOCK"]
 

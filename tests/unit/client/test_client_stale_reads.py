@@ -8,7 +8,7 @@ import pytest
 
 from bft.client._errors import NoProof
 from bft.client._stale_reads import StaleReader
-from bft.codec import Limits, MessageType, Proof, decode_body
+from bft.codec import Limits, MessageType, ProofAnswer, decode_body
 from tests.unit.client.world import FRAME_HEAD_BYTES
 from tests.unit.proofs.test_state_proof import CLUSTER, PROOF, TIME_NS, proof_of
 
@@ -38,7 +38,7 @@ class Replicas:
         self.asked.append(replica)
         answer = self.answers[len(self.asked) - 1]
         if answer is not None:
-            asyncio.get_running_loop().call_soon(self.proofs.on_proof, replica, Proof(question.nonce, answer))
+            asyncio.get_running_loop().call_soon(self.proofs.on_proof, replica, ProofAnswer(question.nonce, answer))
 
     def is_up(self, replica: int) -> bool:
         return replica not in self.down
@@ -122,7 +122,7 @@ async def test_an_answer_on_another_replicas_connection_is_none():
     replicas = Replicas(GOOD)
     asking = asyncio.ensure_future(replicas.prove())
     await asyncio.sleep(0)
-    replicas.proofs.on_proof(2, Proof(2, b""))
+    replicas.proofs.on_proof(2, ProofAnswer(2, b""))
     assert (await asking).proven.value == b"value 7"
 
 

@@ -310,7 +310,7 @@ class TestWhatIsKnown:
         assert len({VerifiedStatements.key(kind, COMMITS[0]) for kind in range(1, 9)}) == 8
 
     def test_the_oldest_are_forgotten_and_use_keeps_young(self):
-        verified = VerifiedStatements(most=4)
+        verified = VerifiedStatements(capacity=4)
         a, b, c, d, e = (bytes([i]) for i in range(5))
         for key in (a, b, c):
             verified.add(key)
@@ -329,7 +329,7 @@ class TestWhatIsKnown:
         assert all(map(verified.knows, keys[earlier:]))
 
     def test_memory_is_bounded(self):
-        verified = VerifiedStatements(most=10)
+        verified = VerifiedStatements(capacity=10)
         authenticator = gate(verified=verified)
         for number in range(1, 30):
             open_at(authenticator, request(number))

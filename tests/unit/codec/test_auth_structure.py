@@ -273,7 +273,7 @@ class TestUnfounded:
     @pytest.mark.parametrize("name", UNFOUNDED)
     def test_every_signature_of_it_is_genuine(self, name, verified, monkeypatch):
         """So that nothing but its structure was refused above."""
-        monkeypatch.setattr(bft.codec.auth.Authenticator, "_unfounded", lambda *_: None)
+        monkeypatch.setattr(bft.codec.auth.Authenticator, "_structure_error", lambda *_: None)
         message, _ = UNFOUNDED[name]
         assert open_at(gate(), message) == message
         assert verified

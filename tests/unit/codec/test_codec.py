@@ -264,7 +264,7 @@ class TestWhoSigns:
         assert "evidence" in body_refusal(MessageType.EVIDENCE, msgpack.packb((4, statement, kind, statement)))
 
     @pytest.mark.parametrize("accused", [(N,), (1, 0), (1, 1), tuple(range(N + 1)), ("1",), (2**64 - 1,)])
-    def test_who_is_accused_is_named_once_and_in_order(self, accused):
+    def test_each_accused_replica_is_named_once_and_in_order(self, accused):
         assert body_refusal(MessageType.STATUS, msgpack.packb((1, True, 2, 3, 4, accused)))
 
 

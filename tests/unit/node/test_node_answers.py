@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from bft.codec import Inspect, Inspection, Proof, Prove, Query, Watch, encode_frame
+from bft.codec import Inspect, Inspection, ProofAnswer, Prove, Query, Watch, encode_frame
 from bft.core.effects import Rejection
 from bft.core.events import Instant
 from bft.execution.replicated_state import ReplicatedState
@@ -84,7 +84,7 @@ async def test_a_watch_that_comes_while_a_replica_may_not_be_read_from_is_answer
 
 
 def test_what_the_service_keeps_back_is_not_told_by_a_proof():
-    nothing = [encode_frame(Proof(7, b""))]
+    nothing = [encode_frame(ProofAnswer(7, b""))]
     assert answers_to(Prove(7, stored_key(b"k"))) != nothing
     assert answers_to(Prove(7, b"t")) == nothing
 

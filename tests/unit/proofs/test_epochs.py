@@ -15,7 +15,7 @@ from bft.protocol.messages import Checkpoint, CheckpointCertificate
 from bft.state.system_records import SystemRecord
 from bft.state.trie import MerkleTrie
 from bft_crypto.ca import CertificateAuthority
-from bft_crypto.ca_commands import CaCommand, give
+from bft_crypto.ca_commands import CaCommand, sign_command
 from bft_crypto.keys import PrivateKey
 from tests.integration.harness import make_cluster
 
@@ -98,16 +98,18 @@ def test_a_quorum_of_stolen_keys_is_not_enough_without_the_ca(world, tmp_path):
     forger = CertificateAuthority.create(tmp_path / "other", world.config.cluster)
     change = ReplicaChange(4, world.newcomer(4), 0)
     forged = forger.change_replica(0, change.digest, until_ns=LATER) + change.encode()
-    with pytest.raises(VerificationFailed, match="no order of the cluster's CA"):
+    with pytest.raises(VerificationFailed, match="no command of the cluster's CA"):
         Epochs((world.config,)).extended((world.proof(world.config, forged),))
 
 
-def test_an_order_counts_for_one_epoch_one_change_and_one_purpose(world):
+def test_a_ca_command_counts_for_one_epoch_one_change_and_one_purpose(world):
     change, other = ReplicaChange(4, world.newcomer(4), 0), ReplicaChange(4, world.newcomer(4), 0)
     first = Epochs((world.config,))
     order = world.order(world.config, change)
     second = first.extended((world.proof(world.config, order),))
-    appointment = give(world.authority._key, world.config.domain, CaCommand.APPOINT, change.digest, until_ns=LATER)
+    appointment = sign_command(
+        world.authority._key, world.config.domain, CaCommand.APPOINT, change.digest, until_ns=LATER
+    )
     for epochs, forged in (
         (second, order),
         (first, order[: -len(change.encode())] + other.encode()),

@@ -58,7 +58,7 @@ def path(tmp_path):
 
 async def write(path, *records, saved: m.CheckpointCertificate | None = None):
     data, _ = open_directory(path)
-    await data.log.append([encode_record(record) for record in records])
+    await data.wal.append([encode_record(record) for record in records])
     if saved is not None:
         data.snapshots.save(saved, STATE, since=None)
     await data.close()
@@ -104,7 +104,7 @@ async def test_a_marker_that_is_copied_again_does_not_make_a_lost_disk_a_first_s
     assert (await recovered(path)).amnesiac
 
 
-async def test_a_replica_that_lost_its_log_starts_as_an_amnesiac(path):
+async def test_a_replica_that_lost_its_wal_starts_as_an_amnesiac(path):
     await write(path, commit(1))
     for file in (*path.glob("log-*"), *path.glob("base-*")):
         file.unlink()
@@ -129,7 +129,7 @@ async def test_amnesia_is_remembered_before_the_first_record_and_by_the_record_a
     assert not (path / LOST).exists()
 
 
-async def test_a_log_that_is_put_back_does_not_end_the_amnesia(path):
+async def test_a_wal_that_is_put_back_does_not_end_the_amnesia(path):
     """It may be a copy that lacks the latest votes."""
     await write(path, commit(1))
     copies = {file: file.read_bytes() for file in (*path.glob("log-*"), *path.glob("base-*"))}
@@ -143,7 +143,7 @@ async def test_a_log_that_is_put_back_does_not_end_the_amnesia(path):
 
 
 @pytest.mark.parametrize("moved", [0, 1, 2])
-async def test_a_repair_interrupted_anywhere_leaves_no_log_that_merely_lacks_votes(path, monkeypatch, moved):
+async def test_a_repair_interrupted_anywhere_leaves_no_wal_that_merely_lacks_votes(path, monkeypatch, moved):
     """The base holds them all here: without it, the segment beside it would pass for a new log."""
     (path.parent / FIRST_START).unlink()
     segments.make_base(path, OURS, 1, 0, [encode_record(commit(1))])
@@ -166,15 +166,15 @@ async def test_a_repair_interrupted_anywhere_leaves_no_log_that_merely_lacks_vot
 async def test_a_memory_replica_is_an_amnesiac_from_its_second_start_on(path):
     for amnesiac in (False, True, True):
         data, found = open_directory(path, Durability.MEMORY)
-        await data.log.append([encode_record(commit(1))])
+        await data.wal.append([encode_record(commit(1))])
         await data.close()
         assert found.amnesiac is amnesiac
 
 
-async def test_memory_does_not_ignore_a_log_that_is_there(path):
+async def test_memory_does_not_ignore_a_wal_that_is_there(path):
     """It would forget the votes in it, and could contradict them."""
     data, _ = open_directory(path)
-    await data.log.append([encode_record(commit(1))])
+    await data.wal.append([encode_record(commit(1))])
     await data.close()
     with pytest.raises(DataDirectoryError, match="would ignore"):
         open_directory(path, Durability.MEMORY)
@@ -211,7 +211,7 @@ def test_a_directory_whose_disk_is_full_is_a_failure_of_the_storage(path, monkey
         open_directory(path)
 
 
-def test_a_log_that_may_not_be_looked_for_is_not_taken_for_a_lost_one(path, monkeypatch):
+def test_a_wal_that_may_not_be_looked_for_is_not_taken_for_a_lost_one(path, monkeypatch):
     (path.parent / FIRST_START).unlink()
 
     def refuse(directory: Path) -> None:
@@ -243,7 +243,7 @@ async def test_batches_that_were_accepted_again_survive_truncations_and_restarts
         assert [record for record in found.records if isinstance(record, fx.Accepted)] == latest
         for seq in range(restart * 16 + 1, restart * 16 + 17):
             for again in range(max(1, seq - 4), seq + 1):
-                await data.log.append([data.encode(record) for record in accepted_in(seq % 3, seq=again)])
+                await data.wal.append([data.encode(record) for record in accepted_in(seq % 3, seq=again)])
             if seq % 4 == 0:
                 data.snapshots.save(stable(seq - 4), STATE, since=None)
                 data.truncate(seq - 4)
@@ -267,12 +267,12 @@ async def test_recovery_starts_from_the_saved_state_with_the_certificate_that_wa
 
 
 @pytest.mark.parametrize(("durability", "syncs"), [(Durability.FSYNC, True), (Durability.OS, False)])
-async def test_the_saved_state_is_synced_if_the_log_is(path, durability, syncs):
+async def test_the_saved_state_is_synced_if_the_wal_is(path, durability, syncs):
     """The log lets go of what the state holds.  Nobody but LMDB sees its syncs."""
     data, _ = open_directory(path, durability)
     flags = data.snapshots._env.flags()
     await data.close()
-    assert (data.log._sync, flags["sync"], flags["metasync"]) == (syncs, syncs, syncs)
+    assert (data.wal._sync, flags["sync"], flags["metasync"]) == (syncs, syncs, syncs)
 
 
 async def test_a_restored_state_with_another_root_is_refused(path):
@@ -284,17 +284,17 @@ async def test_a_restored_state_with_another_root_is_refused(path):
 
 
 @pytest.mark.parametrize("saved", [None, stable(4)])
-async def test_a_truncated_log_without_its_snapshot_is_refused(path, saved):
+async def test_a_truncated_wal_without_its_snapshot_is_refused(path, saved):
     """Also with an older one: what happened in between is nowhere."""
     if saved is not None:
         snapshots = SnapshotStore(path, OURS, LIMITS)
         snapshots.save(saved, STATE, since=None)
         snapshots.close()
-    log, _ = FileWal.open(path, OURS, retained, segment_bytes=8 * PAGE)
-    await log.append([encode_record(fx.Stable(stable(8)))])
+    wal, _ = FileWal.open(path, OURS, retained, segment_bytes=8 * PAGE)
+    await wal.append([encode_record(fx.Stable(stable(8)))])
     for _ in range(40):
-        await log.append([encode_record(commit(8))])
-    log.truncate(8)
-    await log.close()
+        await wal.append([encode_record(commit(8))])
+    wal.truncate(8)
+    await wal.close()
     with pytest.raises(DataDirectoryError, match="the saved state of 8 or later is lost"):
         open_directory(path)

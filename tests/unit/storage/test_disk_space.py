@@ -45,23 +45,23 @@ async def test_a_replica_starts_on_a_full_disk_and_writes_a_thousand_batches(dis
     fill(disk, but=0)
     data, _ = open_directory(disk / "data")
     for _ in range(1_000):
-        await data.log.append([encode_record(commit(1)), encode_record(commit(2))])
+        await data.wal.append([encode_record(commit(1)), encode_record(commit(2))])
     await data.close()
 
 
-async def test_a_disk_without_room_to_save_the_entries_of_the_log_is_short_of_room(disk):
+async def test_a_disk_without_space_to_save_the_entries_of_the_wal_is_short_of_space(disk):
     """Otherwise the log could never let go of it."""
     begin(disk)
     data, _ = open_directory(disk / "data")
     assert not data.is_short_of_space
     for _ in range(18):
-        await data.log.append([WalEntry(1, 1, bytes(MEGABYTE))])
+        await data.wal.append([WalEntry(1, 1, bytes(MEGABYTE))])
     assert data.free_bytes > 10 * MEGABYTE
     assert data.is_short_of_space
     await data.close()
 
 
-def test_a_state_that_does_not_fit_leaves_the_one_before_it_and_takes_no_room(disk):
+def test_a_state_that_does_not_fit_leaves_the_one_before_it_and_takes_no_space(disk):
     with closing(opened(disk)) as store:
         save(store, 4, values(4))
         filler = fill(disk, but=3 * MEGABYTE)
@@ -74,7 +74,7 @@ def test_a_state_that_does_not_fit_leaves_the_one_before_it_and_takes_no_room(di
         assert content(store)[1] == dict(values(12).items())
 
 
-def test_deletes_are_saved_on_a_full_disk_and_give_it_room(disk):
+def test_deletes_are_saved_on_a_full_disk_and_give_it_space(disk):
     with closing(opened(disk)) as store:
         save(store, 4, values(15))
         fill(disk, but=0)
@@ -97,17 +97,17 @@ def test_a_damaged_state_is_replaced_on_a_full_disk(disk):
         assert content(store)[1] == dict(state.items())
 
 
-def test_the_reserve_takes_room_and_gives_it_back(disk):
-    room = DiskSpace(disk)
-    before = room.free_bytes
-    room.keep_reserve()
-    assert room.free_bytes <= before - RESERVE_BYTES
-    assert room.use_reserve()
-    assert room.free_bytes == before
-    assert not room.use_reserve()
+def test_the_reserve_takes_space_and_gives_it_back(disk):
+    disk_space = DiskSpace(disk)
+    before = disk_space.free_bytes
+    disk_space.keep_reserve()
+    assert disk_space.free_bytes <= before - RESERVE_BYTES
+    assert disk_space.use_reserve()
+    assert disk_space.free_bytes == before
+    assert not disk_space.use_reserve()
 
 
-def test_a_disk_with_little_room_is_not_asked_for_a_reserve(disk):
+def test_a_disk_with_little_space_is_not_asked_for_a_reserve(disk):
     fill(disk, but=RESERVE_BYTES + MEGABYTE)
     DiskSpace(disk).keep_reserve()
     assert not (disk / RESERVE).exists()

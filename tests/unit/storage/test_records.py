@@ -77,12 +77,12 @@ def test_a_batch_that_new_views_propose_again_is_written_once():
     assert decode_records(entries, LIMITS, truncated=0) == records
 
 
-def test_after_a_restart_a_batch_in_the_log_is_not_written_again():
+def test_after_a_restart_a_batch_in_the_wal_is_not_written_again():
     first, second = accepted_in(0, 1)
     assert len(RecordEncoder([first]).encode(second).payload) < 1_000
 
 
-def test_a_batch_that_the_log_may_have_dropped_is_written_again():
+def test_a_batch_that_the_wal_may_have_dropped_is_written_again():
     first, second = accepted_in(0, 1)
     encoder = RecordEncoder([first, *accepted_in(0, seq=10)])
     encoder.truncate(9)

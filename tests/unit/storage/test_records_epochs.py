@@ -6,10 +6,10 @@ OLD, NEW = WalEntry(RecordType.LEFT_VIEW, 50, b"old"), WalEntry(RecordType.LEFT_
 
 
 def test_only_the_entries_of_the_present_epoch_count():
-    log = [OLD, epoch_begins(128), NEW, epoch_begins(256)]
+    wal = [OLD, epoch_begins(128), NEW, epoch_begins(256)]
     assert of_epoch([OLD], 0) == [OLD]
-    assert of_epoch(log[:3], 128) == [NEW]
-    assert of_epoch(log, 256) == []
+    assert of_epoch(wal[:3], 128) == [NEW]
+    assert of_epoch(wal, 256) == []
 
 
 def test_a_replica_that_was_killed_before_its_first_word_in_an_epoch_has_said_nothing_there():
@@ -19,6 +19,6 @@ def test_a_replica_that_was_killed_before_its_first_word_in_an_epoch_has_said_no
 
 def test_a_high_view_of_an_earlier_epoch_does_not_hide_that_a_later_one_was_left():
     """Otherwise the log would forget the VIEW-CHANGE, and the replica could vote again in a view that it left."""
-    log = [OLD, epoch_begins(128), NEW]
-    kept = retained([(entry.type, entry.seq) for entry in log], 128)
-    assert [log[position] for position in kept] == [epoch_begins(128), NEW]
+    wal = [OLD, epoch_begins(128), NEW]
+    kept = retained([(entry.type, entry.seq) for entry in wal], 128)
+    assert [wal[position] for position in kept] == [epoch_begins(128), NEW]

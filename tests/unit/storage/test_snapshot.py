@@ -85,10 +85,10 @@ def test_a_save_writes_what_changed_and_leaves_the_rest(store, tmp_path):
     again.close()
 
 
-def test_a_save_in_a_hurry_holds_the_same_as_any_other(store):
+def test_a_save_that_defers_the_sweep_holds_the_same_as_any_other(store):
     """It leaves the table behind, and a later save brings the table up to date."""
     save(store, 4, FIRST)
-    store.save(certificate(8, SECOND), SECOND, since=FIRST, hurries=True)
+    store.save(certificate(8, SECOND), SECOND, since=FIRST, defer_sweep=True)
     assert content(store) == (certificate(8, SECOND), dict(SECOND.items()))
     save(store, 12, FIRST, since=SECOND)
     assert content(store) == (certificate(12, FIRST), dict(FIRST.items()))

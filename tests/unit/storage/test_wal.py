@@ -32,10 +32,10 @@ def open_log(directory, identity=OURS, **options):
 
 async def written(directory, *groups, sealed: bool = True):
     """The segment that holds these groups."""
-    log, _ = open_log(directory)
+    wal, _ = open_log(directory)
     for group in groups:
-        await log.append(group)
-    await log.close()
+        await wal.append(group)
+    await wal.close()
     file = directory / "log-0000000001"
     if not sealed:  # as a crash leaves it that comes soon enough
         content = read_content(file.read_bytes(), file, OURS)
@@ -46,14 +46,14 @@ async def written(directory, *groups, sealed: bool = True):
 
 
 async def read_back(directory):
-    log, found = open_log(directory)
-    await log.close()
+    wal, found = open_log(directory)
+    await wal.close()
     return found
 
 
-async def until_idle(log) -> None:
+async def until_idle(wal) -> None:
     """Wait for the writer thread, which seals what is quiet: only without work of its own may the caller's write."""
-    await until(lambda: not log._in_hand)
+    await until(lambda: not wal._pending_jobs)
 
 
 async def test_entries_are_read_back_in_the_order_of_writing(tmp_path):
@@ -61,7 +61,7 @@ async def test_entries_are_read_back_in_the_order_of_writing(tmp_path):
     assert await read_back(tmp_path) == entries(1, 2, 3)
 
 
-async def test_a_log_is_appended_to_after_it_was_reopened(tmp_path):
+async def test_a_wal_is_appended_to_after_it_was_reopened(tmp_path):
     await written(tmp_path, entries(1))
     await written(tmp_path, entries(2))
     assert await read_back(tmp_path) == entries(1, 2)
@@ -75,52 +75,52 @@ async def test_a_write_that_the_system_splits_is_completed(tmp_path, monkeypatch
 
 
 async def test_appends_that_wait_share_one_sync(tmp_path, monkeypatch):
-    log, _ = open_log(tmp_path)
+    wal, _ = open_log(tmp_path)
     begun, disk_is_free = threading.Event(), threading.Event()
     syncs = []
 
     def sync(descriptor):
-        if threading.current_thread().name == "log":
+        if threading.current_thread().name == "wal":
             syncs.append(descriptor)
             begun.set()
             disk_is_free.wait(10)
 
     monkeypatch.setattr(files, "sync", sync)
-    first = log.append(entries(1))
+    first = wal.append(entries(1))
     await asyncio.to_thread(begun.wait, 10)
-    others = [log.append(entries(seq)) for seq in range(2, 7)]
+    others = [wal.append(entries(seq)) for seq in range(2, 7)]
     disk_is_free.set()
     await asyncio.gather(first, *others)
     shared = len(syncs)
-    await log.close()
+    await wal.close()
     assert shared == 2
 
 
 async def test_nothing_is_acknowledged_before_it_is_synced(tmp_path, monkeypatch):
-    log, _ = open_log(tmp_path)
+    wal, _ = open_log(tmp_path)
     order = []
     real = files.sync
 
     def sync(descriptor):
         real(descriptor)
-        if threading.current_thread().name == "log":
+        if threading.current_thread().name == "wal":
             order.append("synced")
 
     monkeypatch.setattr(files, "sync", sync)
-    done = log.append(entries(1))
+    done = wal.append(entries(1))
     done.add_done_callback(lambda _: order.append("acknowledged"))
     await done
     await asyncio.sleep(0)
-    await log.close()
+    await wal.close()
     assert order[:2] == ["synced", "acknowledged"]
 
 
 def threads_of_syncs(monkeypatch, *, then=lambda: None) -> list[str]:
-    """In which threads records are synced from now on, "log" is the writer's; `then` stands in for the disk."""
+    """In which threads records are synced from now on, "wal" is the writer's; `then` stands in for the disk."""
     threads = []
 
     def sync(_):
-        threads.append("log" if threading.current_thread().name == "log" else "own")
+        threads.append("wal" if threading.current_thread().name == "wal" else "own")
         then()
 
     monkeypatch.setattr(files, "sync", sync)
@@ -128,60 +128,60 @@ def threads_of_syncs(monkeypatch, *, then=lambda: None) -> list[str]:
 
 
 async def test_a_caller_with_time_to_spare_writes_in_its_own_thread(tmp_path, monkeypatch):
-    log, _ = open_log(tmp_path)
-    await asyncio.to_thread(log._next.result)
+    wal, _ = open_log(tmp_path)
+    await asyncio.to_thread(wal._next.result)
     threads = threads_of_syncs(monkeypatch)
     for seq, spare_ns in ((1, 0), (2, AGES_NS), (3, AGES_NS)):
-        done = log.append(entries(seq), spare_ns=spare_ns)
+        done = wal.append(entries(seq), spare_ns=spare_ns)
         assert done.done() == bool(spare_ns)
         await done
-        await until_idle(log)
-    assert threads[:3] == ["log", "own", "own"]
-    await log.close()
+        await until_idle(wal)
+    assert threads[:3] == ["wal", "own", "own"]
+    await wal.close()
     assert await read_back(tmp_path) == entries(1, 2, 3)
 
 
 async def test_a_disk_that_takes_longer_than_there_is_time_is_left_to_the_writer_thread(tmp_path, monkeypatch):
-    log, _ = open_log(tmp_path)
-    await asyncio.to_thread(log._next.result)
+    wal, _ = open_log(tmp_path)
+    await asyncio.to_thread(wal._next.result)
     threads = threads_of_syncs(monkeypatch, then=lambda: time.sleep(2 * log_module.SYNC_EXPECTED_NS / 1e9))
     for seq in range(1, 9):
-        await log.append(entries(seq), spare_ns=log_module.SYNC_EXPECTED_NS)
-    assert set(threads) == {"log"}
-    await log.close()
+        await wal.append(entries(seq), spare_ns=log_module.SYNC_EXPECTED_NS)
+    assert set(threads) == {"wal"}
+    await wal.close()
 
 
 async def test_a_caller_with_time_to_spare_does_not_overtake_the_writer_thread(tmp_path, monkeypatch):
-    log, _ = open_log(tmp_path)
-    waiting = [log.append(entries(seq), spare_ns=AGES_NS if seq % 2 == 0 else 0) for seq in range(1, 7)]
-    log.truncate(0)
-    waiting.append(log.append(entries(7), spare_ns=AGES_NS))
+    wal, _ = open_log(tmp_path)
+    waiting = [wal.append(entries(seq), spare_ns=AGES_NS if seq % 2 == 0 else 0) for seq in range(1, 7)]
+    wal.truncate(0)
+    waiting.append(wal.append(entries(7), spare_ns=AGES_NS))
     await asyncio.gather(*waiting)
-    await log.close()
+    await wal.close()
     assert await read_back(tmp_path) == entries(*range(1, 8))
 
 
-async def test_a_failed_sync_in_the_callers_own_thread_stops_the_log_and_nothing_is_written_after_it(
+async def test_a_failed_sync_in_the_callers_own_thread_stops_the_wal_and_nothing_is_written_after_it(
     tmp_path, monkeypatch
 ):
-    log, _ = open_log(tmp_path)
-    await log.append(entries(1))
-    await until_idle(log)
+    wal, _ = open_log(tmp_path)
+    await wal.append(entries(1))
+    await until_idle(wal)
 
     def fail(_):
         raise OSError(errno.EIO, "Input/output error")
 
     monkeypatch.setattr(files, "sync", fail)
-    failed = log.append(entries(2), spare_ns=AGES_NS)
+    failed = wal.append(entries(2), spare_ns=AGES_NS)
     assert isinstance(failed.exception(), StorageFailure)
-    assert (await log.failed).exit_code == ExitCode.STORAGE
+    assert (await wal.failed).exit_code == ExitCode.STORAGE
     monkeypatch.undo()
-    written = log.bytes_written
-    log.truncate(1)
+    written = wal.bytes_written
+    wal.truncate(1)
     with pytest.raises(StorageFailure):
-        await log.append(entries(3), spare_ns=AGES_NS)
-    await log.close()
-    assert log.bytes_written == written
+        await wal.append(entries(3), spare_ns=AGES_NS)
+    await wal.close()
+    assert wal.bytes_written == written
 
 
 def end_of_records(file) -> int:
@@ -238,28 +238,28 @@ async def test_a_segment_that_lost_its_end_is_refused(tmp_path):
         open_log(tmp_path)
 
 
-async def test_damage_to_the_last_group_is_found_once_the_log_was_idle(tmp_path):
+async def test_damage_to_the_last_group_is_found_once_the_wal_was_idle(tmp_path):
     """A seal follows it, so it cannot be a write that the crash interrupted."""
-    log, _ = open_log(tmp_path)
-    await log.append(entries(1))
+    wal, _ = open_log(tmp_path)
+    await wal.append(entries(1))
     file = tmp_path / "log-0000000001"
     async with asyncio.timeout(30):
         while content_of(file).groups == 1:  # noqa: ASYNC110 - what is waited for happens on the disk
             await asyncio.sleep(0.01)
     damaged = bytearray(file.read_bytes())
     damaged[end_of_records(file) - 1] ^= 1
-    await log.close()
+    await wal.close()
     file.write_bytes(damaged)
     with pytest.raises(DataDirectoryError, match=f"{file.name}: damaged at byte {PAGE}.*bft replica repair"):
         open_log(tmp_path)
 
 
 async def test_an_old_use_of_a_segment_leaves_no_records_in_the_new_one(tmp_path):
-    log, _ = open_log(tmp_path, segment_bytes=4 * PAGE)
+    wal, _ = open_log(tmp_path, segment_bytes=4 * PAGE)
     for seq in range(1, 60):
-        await log.append(entries(seq))
-        log.truncate(seq - 1)
-    await log.close()
+        await wal.append(entries(seq))
+        wal.truncate(seq - 1)
+    await wal.close()
     files = sorted(tmp_path.glob("log-*"))
     assert len(files) < 10
     stale = [file for file in files if file.read_bytes().count(b"payload") > len(content_of(file).positions)]
@@ -273,89 +273,89 @@ def content_of(file):
 
 
 @pytest.mark.parametrize("other", [Identity("c", 2), Identity("d", 1)])
-async def test_the_log_of_another_replica_or_cluster_is_refused(tmp_path, other):
+async def test_the_wal_of_another_replica_or_cluster_is_refused(tmp_path, other):
     await written(tmp_path, entries(1))
     with pytest.raises(DataDirectoryError, match="belongs to replica 1 of cluster c"):
         open_log(tmp_path, other)
 
 
-async def test_a_failed_sync_stops_the_log_for_good(tmp_path, monkeypatch):
-    log, _ = open_log(tmp_path)
+async def test_a_failed_sync_stops_the_wal_for_good(tmp_path, monkeypatch):
+    wal, _ = open_log(tmp_path)
 
     def fail(_):
         raise OSError(errno.EIO, "Input/output error")
 
     monkeypatch.setattr(os, "fdatasync", fail)
     with pytest.raises(StorageFailure, match="Input/output error"):
-        await log.append(entries(1))
+        await wal.append(entries(1))
     monkeypatch.undo()
     with pytest.raises(StorageFailure):
-        await log.append(entries(2))
-    await log.close()
+        await wal.append(entries(2))
+    await wal.close()
 
 
 async def test_truncation_carries_over_what_is_still_needed_and_uses_the_segments_again(tmp_path):
-    log, _ = open_log(tmp_path, segment_bytes=SMALL)
+    wal, _ = open_log(tmp_path, segment_bytes=SMALL)
     needed = [WalEntry(RecordType.STABLE, 3, b"stable"), WalEntry(RecordType.LEFT_VIEW, 2, b"left")]
-    await log.append(needed)
+    await wal.append(needed)
     for seq in range(1, 80):
-        await log.append(entries(seq))
+        await wal.append(entries(seq))
         if seq in (38, 77):  # the second time out of the base that the first one made
-            log.truncate(seq)
-    await log.close()
-    log, found = open_log(tmp_path, segment_bytes=SMALL)
-    await log.close()
+            wal.truncate(seq)
+    await wal.close()
+    wal, found = open_log(tmp_path, segment_bytes=SMALL)
+    await wal.close()
     assert [entry for entry in found if entry not in entries(*range(1, 78))] == [needed[1], *entries(78, 79)]
-    assert log.truncated == 77
+    assert wal.truncated == 77
     assert len(list(tmp_path.glob("base-*"))) == 1
     assert len(list(tmp_path.glob("log-*"))) <= 3
     assert list(tmp_path.glob("spare-*"))
 
 
 async def test_segments_that_are_needed_stay(tmp_path):
-    log, _ = open_log(tmp_path, segment_bytes=SMALL)
+    wal, _ = open_log(tmp_path, segment_bytes=SMALL)
     for seq in range(1, 40):
-        await log.append(entries(seq, payload=bytes(4000)))
-    log.truncate(1)
-    await log.close()
+        await wal.append(entries(seq, payload=bytes(4000)))
+    wal.truncate(1)
+    await wal.close()
     assert await read_back(tmp_path) == entries(*range(1, 40), payload=bytes(4000))
     assert [path.name for path in tmp_path.glob("base-*")] == ["base-0000000001"]
 
 
-async def test_when_only_the_oldest_segments_go_the_log_begins_with_the_next_one(tmp_path):
-    log, _ = open_log(tmp_path, segment_bytes=16 * PAGE)
+async def test_when_only_the_oldest_segments_go_the_wal_begins_with_the_next_one(tmp_path):
+    wal, _ = open_log(tmp_path, segment_bytes=16 * PAGE)
     for seq in range(1, 9):  # each fills a segment
-        await log.append(entries(seq, payload=bytes(12 * PAGE)))
-    log.truncate(1)
-    await log.close()
-    assert 1 < log._base.number < log._active.number
+        await wal.append(entries(seq, payload=bytes(12 * PAGE)))
+    wal.truncate(1)
+    await wal.close()
+    assert 1 < wal._base.number < wal._active.number
     assert await read_back(tmp_path) == entries(*range(2, 9), payload=bytes(12 * PAGE))
 
 
 async def test_a_group_larger_than_a_segment_is_written_and_read_back(tmp_path):
-    log, _ = open_log(tmp_path, segment_bytes=SMALL)
+    wal, _ = open_log(tmp_path, segment_bytes=SMALL)
     groups = [entries(1), entries(2, payload=bytes(5 * SMALL)), entries(3), entries(4, 5, payload=bytes(SMALL))]
     for group in groups:
-        await log.append(group)
-    await log.close()
+        await wal.append(group)
+    await wal.close()
     assert await read_back(tmp_path) == [entry for group in groups for entry in group]
 
 
 async def test_appends_that_wait_are_more_than_a_segment_holds(tmp_path):
-    log, _ = open_log(tmp_path, segment_bytes=SMALL)
-    await asyncio.gather(*[log.append(entries(seq, payload=bytes(3000))) for seq in range(1, 50)])
-    await log.close()
+    wal, _ = open_log(tmp_path, segment_bytes=SMALL)
+    await asyncio.gather(*[wal.append(entries(seq, payload=bytes(3000))) for seq in range(1, 50)])
+    await wal.close()
     assert await read_back(tmp_path) == entries(*range(1, 50), payload=bytes(3000))
 
 
 async def test_a_crash_before_the_old_files_are_gone_loses_nothing(tmp_path):
     """The base is complete before what it replaces goes."""
-    log, _ = open_log(tmp_path, segment_bytes=SMALL)
+    wal, _ = open_log(tmp_path, segment_bytes=SMALL)
     for seq in range(1, 40):
-        await log.append(entries(seq))
+        await wal.append(entries(seq))
     kept = {path: path.read_bytes() for path in tmp_path.iterdir()}
-    log.truncate(38)
-    await log.close()
+    wal.truncate(38)
+    await wal.close()
     expected = await read_back(tmp_path)
     (base,) = tmp_path.glob("base-*")
     for path, content in kept.items():
@@ -368,30 +368,30 @@ async def test_a_crash_before_the_old_files_are_gone_loses_nothing(tmp_path):
 
 async def test_a_sync_that_works_does_not_acknowledge_entries_of_one_that_failed(tmp_path, monkeypatch):
     """The system forgets the failure once it has told of it."""
-    log, _ = open_log(tmp_path)
+    wal, _ = open_log(tmp_path)
     begun, asked_for_more = threading.Event(), threading.Event()
 
     def sync(_):
-        if threading.current_thread().name == "log" and not begun.is_set():
+        if threading.current_thread().name == "wal" and not begun.is_set():
             begun.set()
             asked_for_more.wait(10)
             raise OSError(errno.EIO, "Input/output error")
 
     monkeypatch.setattr(files, "sync", sync)
-    first = log.append(entries(1))
+    first = wal.append(entries(1))
     await asyncio.to_thread(begun.wait, 10)
-    second = log.append(entries(2))
+    second = wal.append(entries(2))
     asked_for_more.set()
-    log._writer.join(1)  # before this thread hears of the failure
+    wal._writer.join(1)  # before this thread hears of the failure
     outcomes = await asyncio.gather(first, second, return_exceptions=True)
     assert [type(outcome) for outcome in outcomes] == [StorageFailure] * 2
-    await log.close()
+    await wal.close()
 
 
-async def append_until_it_fails(log, says: str) -> int:
+async def append_until_it_fails(wal, says: str) -> int:
     """The number of the group that failed, counted from 1."""
     for seq in range(1, 250):
-        failure = (await asyncio.gather(log.append(entries(seq)), return_exceptions=True))[0]
+        failure = (await asyncio.gather(wal.append(entries(seq)), return_exceptions=True))[0]
         if failure is not None:
             assert isinstance(failure, StorageFailure)
             assert re.search(says, str(failure))
@@ -399,49 +399,49 @@ async def append_until_it_fails(log, says: str) -> int:
     raise AssertionError("it did not fail")
 
 
-async def test_a_full_disk_stops_the_log_only_when_the_segment_is_full(tmp_path, monkeypatch):
-    log, _ = open_log(tmp_path, segment_bytes=SMALL)
-    await log.append(entries(1))
+async def test_a_full_disk_stops_the_wal_only_when_the_segment_is_full(tmp_path, monkeypatch):
+    wal, _ = open_log(tmp_path, segment_bytes=SMALL)
+    await wal.append(entries(1))
     real = files.create
 
     def fail(path):
         raise OSError(errno.ENOSPC, "No space left on device", str(path))
 
     monkeypatch.setattr(files, "create", fail)
-    written = await append_until_it_fails(log, r"No space left on device: .*, then start it again")
+    written = await append_until_it_fails(wal, r"No space left on device: .*, then start it again")
     assert written > 2
     monkeypatch.setattr(files, "create", real)
-    assert (await log.failed).exit_code == ExitCode.STORAGE
-    await log.close()
-    log, found = open_log(tmp_path, segment_bytes=SMALL)
+    assert (await wal.failed).exit_code == ExitCode.STORAGE
+    await wal.close()
+    wal, found = open_log(tmp_path, segment_bytes=SMALL)
     assert found == entries(1, *range(1, written))
-    await log.append(entries(written))
-    await log.close()
+    await wal.append(entries(written))
+    await wal.close()
 
 
-async def test_a_failed_sync_of_the_segment_made_ahead_stops_the_log(tmp_path, monkeypatch):
+async def test_a_failed_sync_of_the_segment_made_ahead_stops_the_wal(tmp_path, monkeypatch):
     def fail(descriptor):
-        if threading.current_thread().name.startswith("log-reserve"):
+        if threading.current_thread().name.startswith("wal-preallocate"):
             raise OSError(errno.EIO, "Input/output error")
 
     monkeypatch.setattr(files, "sync", fail)
-    log, _ = open_log(tmp_path)
-    await asyncio.to_thread(log._next.exception)
-    await append_until_it_fails(log, "Input/output error")
-    await log.close()
+    wal, _ = open_log(tmp_path)
+    await asyncio.to_thread(wal._next.exception)
+    await append_until_it_fails(wal, "Input/output error")
+    await wal.close()
 
 
-async def test_a_failed_seal_stops_the_log_though_nobody_waits_for_it(tmp_path, monkeypatch):
-    log, _ = open_log(tmp_path)
-    monkeypatch.setattr(log, "_sealed", False)
+async def test_a_failed_seal_stops_the_wal_though_nobody_waits_for_it(tmp_path, monkeypatch):
+    wal, _ = open_log(tmp_path)
+    monkeypatch.setattr(wal, "_sealed", False)
 
     def fail(descriptor):
         raise OSError(errno.EIO, "Input/output error")
 
-    await log.append(entries(1))
+    await wal.append(entries(1))
     monkeypatch.setattr(files, "sync", fail)
-    assert "Input/output error" in str(await log.failed)
-    await log.close()
+    assert "Input/output error" in str(await wal.failed)
+    await wal.close()
 
 
 async def test_entries_that_a_crash_left_in_memory_alone_are_written_before_the_replica_acts_on_them(
@@ -488,9 +488,9 @@ def test_retention_keeps_the_highest_view_the_certificates_from_the_truncation_o
     ]
 
 
-def test_retention_keeps_the_silence_that_was_not_ended():
-    asked, silenced, spoke = (
+def test_retention_keeps_the_recovery_that_has_not_ended():
+    asked, silenced, resumed = (
         (type_, 0) for type_ in (RecordType.ASKED, RecordType.AMNESIA, RecordType.SIGNING_RESUMED)
     )
-    assert retained([asked, silenced, spoke, asked, silenced], 10) == [2, 3, 4]
+    assert retained([asked, silenced, resumed, asked, silenced], 10) == [2, 3, 4]
     assert retained([asked, silenced, silenced], 10) == [0, 1, 2]

@@ -25,7 +25,7 @@ TYPES = (RecordType.ACCEPTED, RecordType.PREPARED, RecordType.STABLE, RecordType
 CRASHES_A_TRACE = 40
 
 
-async def work(log: FileWal, disk: Disk, chance: random.Random, first: int, rounds: int) -> None:
+async def work(wal: FileWal, disk: Disk, chance: random.Random, first: int, rounds: int) -> None:
     """Append and truncate at random, several appends at a time; note what was asked for and what was acknowledged.
 
     Some of it is written in this thread and some in the log's.
@@ -40,13 +40,13 @@ async def work(log: FileWal, disk: Disk, chance: random.Random, first: int, roun
                 for index in range(chance.randint(1, 3))
             ]
             disk.note("append", entries)
-            waiting.append((log.append(entries, spare_ns=chance.choice((0, 10**12))), entries))
+            waiting.append((wal.append(entries, spare_ns=chance.choice((0, 10**12))), entries))
         for done, entries in waiting:
             await done
             disk.note("acknowledge", entries)
         if chance.random() < 0.3:
             disk.note("truncate", number - 3)
-            log.truncate(max(number - 3, 0))
+            wal.truncate(max(number - 3, 0))
         if chance.random() < 0.1:
             await asyncio.sleep(2 * log_module.SEAL_AFTER_S)  # long enough for a seal
 
@@ -95,9 +95,9 @@ async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_on
     directory.mkdir()
     with pytest.MonkeyPatch.context() as patch:
         disk = Disk(directory, patch)
-        log, _ = FileWal.open(directory, OURS, retained, segment_bytes=SEGMENT_BYTES)
-        await work(log, disk, chance, 1, 40)
-        await log.close()
+        wal, _ = FileWal.open(directory, OURS, retained, segment_bytes=SEGMENT_BYTES)
+        await work(wal, disk, chance, 1, 40)
+        await wal.close()
     for crash in range(CRASHES_A_TRACE):
         after = a_moment(disk, chance)
         image = tmp_path / f"{crash + 1}"
@@ -105,12 +105,12 @@ async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_on
         disk.crash(after, image, chance)
         with pytest.MonkeyPatch.context() as patch:
             again = Disk(image, patch)
-            log, found = FileWal.open(image, OURS, retained, segment_bytes=SEGMENT_BYTES)
+            wal, found = FileWal.open(image, OURS, retained, segment_bytes=SEGMENT_BYTES)
             again.note("opened")
             check(found, disk.operations[:after], ())
             if crash % 4 == 0:
-                await work(log, again, chance, 100, 4)
-            await log.close()
+                await work(wal, again, chance, 100, 4)
+            await wal.close()
         opened = again.operations.index(("opened",))
         for second in range(3):
             later = a_moment(again, chance)
@@ -119,8 +119,8 @@ async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_on
             again.crash(later, last, chance)
             with pytest.MonkeyPatch.context() as patch:
                 Disk(last, patch)
-                log, read = FileWal.open(last, OURS, retained, segment_bytes=SEGMENT_BYTES)
-                await log.close()
+                wal, read = FileWal.open(last, OURS, retained, segment_bytes=SEGMENT_BYTES)
+                await wal.close()
             if later > opened:  # what was read once was acted on, whether or not it had been acknowledged
                 check(read, again.operations[:later], found)
             else:
@@ -133,14 +133,14 @@ async def full_log(directory: Path, patch: pytest.MonkeyPatch) -> list[WalEntry]
     """A base, closed segments, one in use with several groups, one made ahead; what they hold."""
     patch.setattr(files, "sync", lambda descriptor: None)
     patch.setattr("bft.storage.wal.SEAL_AFTER_S", 1_000)  # a slow machine would write more seals
-    log, _ = FileWal.open(directory, OURS, retained, segment_bytes=SEGMENT_BYTES)
+    wal, _ = FileWal.open(directory, OURS, retained, segment_bytes=SEGMENT_BYTES)
     for seq in range(1, 30):
-        await log.append(
+        await wal.append(
             [WalEntry(RecordType.LEFT_VIEW, seq, b"left"), WalEntry(RecordType.ACCEPTED, seq, b"p%d" % seq)]
         )
         if seq == 20:
-            log.truncate(14)
-    await log.close()
+            wal.truncate(14)
+    await wal.close()
     assert [len(segments.numbered(directory, prefix)) for prefix in (segments.BASE, segments.SEGMENT)] == [1, 5]
     return read(directory)
 
@@ -197,7 +197,7 @@ async def test_a_lost_page_before_the_last_seal_is_refused(tmp_path, monkeypatch
         path.write_bytes(whole)
 
 
-async def test_a_segment_whose_last_groups_are_lost_is_refused_if_the_log_goes_on_in_the_next(tmp_path, monkeypatch):
+async def test_a_segment_whose_last_groups_are_lost_is_refused_if_the_wal_goes_on_in_the_next(tmp_path, monkeypatch):
     await full_log(tmp_path, monkeypatch)
     (_, path), *_ = segments.numbered(tmp_path, segments.SEGMENT)
     whole = path.read_bytes()

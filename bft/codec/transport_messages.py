@@ -68,7 +68,7 @@ class Prove(Struct, frozen=True):
     key: bytes
 
 
-class Proof(Struct, frozen=True):
+class ProofAnswer(Struct, frozen=True):
     """PROOF: answers PROVE by the bytes of a `StateProof`; empty if the sender has none to give."""
 
     nonce: int

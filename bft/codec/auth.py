@@ -1,8 +1,8 @@
-"""The one gate for signed messages: nobody sees a message before all of its signatures are verified.
+"""The only gate for signed messages: no caller sees a message before all of the message's signatures are verified.
 
-`bft.codec` first reads the message and checks its shape, which is cheap.  The signatures in it, nested ones included,
-then form one list, which is verified here.  Verified statements are remembered, and so are our own: the
-header in every PREPARE costs one verification, and so does a request that came from its client and from a backup.
+`bft.codec` first reads the message and checks the shape, which is cheap.  The message's signatures, nested signatures
+included, then form a list that is verified here.  Verified statements are cached, and so are the replica's own: the
+header in every PREPARE is verified once, and so is a request that came from the client and from a backup.
 """
 
 from collections.abc import Callable, Sequence
@@ -49,12 +49,12 @@ from bft_crypto.signatures import Domain
 from bft_crypto.verifier import verify
 
 S = TypeVar("S", bound=SignedMessage)
-_Unknown: TypeAlias = dict[bytes, tuple[int, Authenticated[Any]]]  # claims that are not verified yet, by their keys
+_Unknown: TypeAlias = dict[bytes, tuple[int, Authenticated[Any]]]  # claims that are not verified yet, by cache key
 
 VERIFIED_MAX: Final = 65_536  # statements; half as many are enough for a full table of pending requests, and votes
 _KINDS: Final = tuple(bytes((kind,)) for kind in range(max(MessageType) + 1))
 _SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
-_NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is no message of it
+_NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is not valid later
     {
         MessageType.HELLO,
         MessageType.EPOCH_PROOFS,
@@ -70,10 +70,10 @@ _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is n
 
 
 class VerifiedStatements:
-    """Remembers at most `most` verified statements, and always the `most // 2` that were used last.
+    """Remembers at most `capacity` verified statements, and always the `capacity // 2` that were used last.
 
-    Two sets, a young and an old one, are quicker than a list by latest use.  A statement inside another one has its
-    own entry.  An entry holds in one (cluster, epoch) only.
+    Two sets, young and old, are quicker than an LRU list.  A nested statement has a separate
+    entry.  An entry holds in one (cluster, epoch) only.
     """
 
     __slots__ = ("_generation", "_old", "_young")
@@ -90,7 +90,7 @@ class VerifiedStatements:
     def key(kind: int, statement: Authenticated[Any]) -> bytes:
         """Covers kind, payload (which names the signer) and signature.  Only the key of a request has 32 bytes."""
         if kind == MessageType.REQUEST:
-            return statement.digest  # the request holds these bytes anyway
+            return statement.digest  # the request holds the digest anyway
         return _KINDS[kind] + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
 
     def add(self, key: bytes) -> None:
@@ -100,7 +100,7 @@ class VerifiedStatements:
         self._young.add(key)
 
     def knows(self, key: bytes) -> bool:
-        """Whether exactly this signature over these bytes was verified; marks the entry as used."""
+        """Whether exactly this signature over this payload was verified; marks the entry as used."""
         if key in self._young:
             return True
         if key not in self._old:
@@ -119,12 +119,12 @@ class KeySigner:
         self.made = 0  # signatures
 
     def sign(self, message: S) -> Authenticated[S]:
-        """Encode and sign a message; the replica's own gate need not verify it later."""
+        """Encode and sign a message; the replica's own gate need not verify the signature later."""
         kind = message_type(message)
         payload = encode_payload(message)
         self.made += 1
         statement = Authenticated(message, payload, self._key.sign(self._prefixes[kind] + payload))
-        if self._verified is not None and not isinstance(message, BatchResult):  # nobody sends us that
+        if self._verified is not None and not isinstance(message, BatchResult):  # replicas receive none
             self._verified.add(VerifiedStatements.key(kind, statement))
         return statement
 
@@ -151,7 +151,7 @@ class Authenticator:
         self.limits = limits
         self._quorums = Quorums.of(limits.n)
         self._verified = VerifiedStatements() if verified is None else verified
-        self.verifications = 0  # of signatures; known ones are not counted
+        self.verifications = 0  # of signatures; cache hits are not counted
 
     # --- between replicas
 
@@ -169,7 +169,7 @@ class Authenticator:
     ) -> PeerMessage | None:
         """As `open_peer`, for a PREPARE or COMMIT.  Returns None, and verifies nothing, if the vote is redundant.
 
-        `is_redundant` sees the vote before its signatures are verified, and must not act on it.
+        `is_redundant` sees the vote before the signatures are verified, and must not act on the vote.
         """
         decoded = self._decode_peer(sender, frame_type, body)
         message = decoded.unverified
@@ -193,7 +193,7 @@ class Authenticator:
     # --- the SDK
 
     def open_replies(self, sender: ReplicaId, body: bytes) -> tuple[Reply, ...]:
-        """The replies in a REPLIES frame from replica `sender`; its own, but `result`'s signature is not verified.
+        """The replies of replica `sender` in a REPLIES frame from `sender`; `result`'s signature is not verified.
 
         The connection proves the sender, and f + 1 equal outcomes from distinct connections prove the outcome.  For a
         receipt, call `verify_reply` too.
@@ -220,12 +220,12 @@ class Authenticator:
     # --- signatures
 
     def is_genuine(self, statement: Authenticated[Any]) -> bool:
-        """Whether the replica that the statement names signed it.  Nested statements are not checked."""
+        """Whether the statement has the signature of the replica named.  Nested statements are not checked."""
         message = statement.message
         return 0 <= message.replica < self.limits.n and self._is_signed(message_type(message), statement)
 
     def _unknown(self, claims: Sequence[Claim]) -> _Unknown:
-        """The claims that are not verified yet, each once and in their order."""
+        """The claims that are not verified yet, each once and in the given order."""
         by_key = {VerifiedStatements.key(*claim): claim for claim in claims}
         return {key: claim for key, claim in by_key.items() if not self._verified.knows(key)}
 
@@ -238,7 +238,7 @@ class Authenticator:
             self._verified.add(key)
 
     def _is_signed(self, kind: int, statement: Authenticated[Any]) -> bool:
-        """Whether the signer that the statement names signed it.  The codec checked that a named replica exists."""
+        """Whether the statement has the signature of the signer named.  The codec checked that the replica exists."""
         message = statement.message
         signer = message.client if isinstance(message, Request) else self._keys[message.replica]
         return verify(signer, self._prefixes[kind] + statement.payload, statement.signature)
@@ -246,9 +246,9 @@ class Authenticator:
     # --- shape
 
     def _structure_error(self, sender: ReplicaId, message: PeerMessage) -> str | None:  # noqa: PLR0911 (one a reason)
-        """Why this message would be bad even if all signatures were good; None if it could be good.
+        """Why the message would be invalid even if all signatures were good; None if the message could be valid.
 
-        Asked before any signature is verified, because a liar makes signed statements faster than we verify them.
+        Checked before any signature, because a faulty replica signs statements faster than the receiver verifies.
         """
         quorums, parameters = self._quorums, self.limits.parameters
         match message:
@@ -283,7 +283,7 @@ class Authenticator:
 
 
 def _prefixes(domain: Domain) -> list[bytes]:
-    """For each kind of message, the signed bytes before its payload."""
+    """For each kind of message, the signed bytes before the payload."""
     return [domain.signing_input(kind, b"") for kind in range(len(_KINDS))]
 
 

@@ -82,7 +82,7 @@ _VOTES: Final = frozenset(  # the kinds that REPLY-STABLE returns
 
 
 def decode_body(frame_type: int, body: bytes, limits: Limits) -> Decoded[Any]:
-    """Read the body of a frame of this type, whose length `FrameSplitter` has checked.  Raises InvalidMessage."""
+    """Read the body of a frame; `FrameSplitter` has checked the length.  Raises InvalidMessage."""
     decoder = Decoder(limits)
     read = _BODIES.get(frame_type)
     if read is not None:
@@ -96,7 +96,7 @@ def decode_body(frame_type: int, body: bytes, limits: Limits) -> Decoded[Any]:
 
 
 def _batch(d: Decoder, raw: Any, *, proven: bool = False) -> Batch:
-    """A batch.  `proven`: a quorum signed its digest, so the signatures of its requests need no verification.
+    """A batch.  `proven`: a quorum signed the batch's digest, so the requests' signatures need no verification.
 
     Signatures in evidence always do: an accusation must hold even if more than f replicas lie.
     """

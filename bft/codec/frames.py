@@ -1,4 +1,4 @@
-"""Writes the frames between replicas and between a replica and a client; `bodies` reads them."""
+"""Writes the frames between replicas and between a replica and a client; `bodies` is the reader."""
 
 from collections.abc import Callable
 from struct import Struct
@@ -40,7 +40,7 @@ from bft.protocol.messages import (
 
 PROTOCOL_VERSION: Final = 2
 _HEAD_BYTES: Final = 2  # version and type, which the length counts
-FRAME_HEAD: Final = Struct(">IBB")  # length of what follows it, version, type
+FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
 
 FrameMessage: TypeAlias = (
     PeerMessage
@@ -59,13 +59,13 @@ FrameMessage: TypeAlias = (
 
 
 def encode_frame(message: FrameMessage) -> bytes:
-    """The frame of `message`: u32 length of what follows, u8 version, u8 type, body."""
+    """The frame of `message`: u32 length of the rest, u8 version, u8 type, body."""
     kind, body = encode_body(message)
     return FRAME_HEAD.pack(len(body) + _HEAD_BYTES, PROTOCOL_VERSION, kind) + body
 
 
 def encode_body(message: FrameMessage) -> tuple[MessageType, bytes]:
-    """The type of the frame of `message` and its body."""
+    """The type and the body of the frame of `message`."""
     if isinstance(message, Authenticated):
         return message_type(message.message), pack((message.payload, message.signature))
     kind, fields = _FIELDS[type(message)]

@@ -1,7 +1,7 @@
 """The bounds on everything that a peer may send, computed from the protocol's parameters.
 
-Each is the size of the largest canonical encoding of its type.  So no message of a correct replica is refused, and
-everything larger is refused before it is read.
+Each bound is the size of a type's largest canonical encoding.  So no message of a correct replica is refused, and
+everything larger is refused unread.
 """
 
 from collections.abc import Mapping
@@ -27,15 +27,15 @@ CHECKPOINT: Final = 1 + INTEGER + DIGEST + INTEGER
 BATCH_RESULT: Final = PRE_PREPARE
 HELLO: Final = 1 + INTEGER + 3 * (HEAD + 64)
 REFUSAL_REASON: Final = 256
-REPLY: Final = 16 << 20  # a service's results have no limit of their own
+REPLY: Final = 16 << 20  # a service's results have no separate limit
 PATH_BYTES_MAX: Final = 64 * 32  # of an inclusion proof
 PROVE_KEY: Final = 4096  # the longest key of a store
 EPOCH_PROOFS: Final = 1 << 20
-WATCH_OPERATION: Final = 8192  # a replica keeps it while the watch waits
+WATCH_OPERATION: Final = 8192  # a replica keeps the operation while the watch waits
 
 
 def signed(payload: int) -> int:
-    """The size of a signed statement whose payload has this size."""
+    """The size of a signed statement with a payload of `payload` bytes."""
     return 1 + HEAD + payload + SIGNATURE
 
 
@@ -56,23 +56,23 @@ class Limits:
     request_bytes: int  # payload of one request
     batch_requests_max: int
     batch_bytes: int  # payloads of one batch's requests
-    nodes_max: int  # nodes in one FETCH-STATE or its answer
+    nodes_max: int  # nodes in one FETCH-STATE or STATE-CHUNK
     view_change: int  # payload of one VIEW-CHANGE
     new_view: int  # payload of one NEW-VIEW
     array_max: int  # items of any array
     certified_arrays_max: int  # arrays in an answer of bodies or certified batches
     prepared_arrays_max: int  # arrays in a VIEW-CHANGE
-    parameters: Parameters  # what all of these follow from
+    parameters: Parameters  # the source of all bounds
     peer: Mapping[int, int]  # between replicas
     client: Mapping[int, int]  # from a client to a replica
     sdk: Mapping[int, int]  # from a replica to a client
 
     @classmethod
     def of(cls, parameters: Parameters) -> Self:
-        """The bounds that these parameters imply."""
+        """The bounds that the parameters imply."""
         p = parameters
         request = signed(p.request_bytes_max)
-        batch_bytes = max(p.batch_bytes_max, p.request_bytes_max)  # a request on its own always fits
+        batch_bytes = max(p.batch_bytes_max, p.request_bytes_max)  # a single request always fits
         stable = HEAD + p.n * signed(CHECKPOINT)
         prepared = 1 + signed(PRE_PREPARE) + HEAD + p.n * signed(PREPARE)
         view_change = 1 + INTEGER + stable + HEAD + p.window * prepared + INTEGER
@@ -80,11 +80,11 @@ class Limits:
         recorded = HEAD + EVIDENCE_IN_BATCH_MAX * evidence
         batch = 1 + INTEGER + HEAD + batch_bytes + p.batch_requests_max * signed(0) + recorded
         new_view = 1 + INTEGER + HEAD + p.n * signed(view_change) + HEAD + p.window * signed(PRE_PREPARE) + INTEGER
-        # A sender fills an answer up to `transfer_bytes_max` of requests' payloads, and the last batch may go past it.
-        # The least payload has 42 bytes, the wrapping of a request 77, so the wrapping at most trebles the bytes.
+        # A sender fills an answer up to `transfer_bytes_max` of requests' payloads; the last batch may overshoot.  The
+        # least payload has 42 bytes, the wrapping of a request 77, so the wrapping at most trebles the bytes.
         bodies = 3 * (p.transfer_bytes_max + batch_bytes) + HEAD + recorded
         commits = 3 * HEAD + 1 + p.n * signed(COMMIT) + INTEGER
-        # Likewise a node may go past it: one value of the service, the records of one session, or recorded evidence.
+        # Likewise a node may overshoot: a value of the service, the records of a session, or recorded evidence.
         session = 2 * p.session_reply_bytes_max + p.session_window * 256
         node = VALUE_BYTES_MAX + max(session, evidence)
         bounds: dict[int, int] = {

@@ -1,4 +1,4 @@
-"""Reads arrays whose fields have fixed types, by the rules of `wire`.  All the types are checked in one call."""
+"""Reads arrays with fields of fixed types, by the rules of `wire`.  A single call checks all the types."""
 
 import re
 from types import GenericAlias

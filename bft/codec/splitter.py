@@ -11,7 +11,7 @@ _HEAD_BYTES: Final = FRAME_HEAD.size
 
 
 class FrameSplitter:
-    """Splits the bytes of one connection; refuses a bad length or type before it stores the rest of the frame.
+    """Splits the bytes of a connection; refuses a bad length or type before storing the rest of the frame.
 
     `bounds` has the types that the connection takes, and the most bytes after the length field (`Limits.peer` and so
     on). After InvalidMessage close the connection.  Holds at most one incomplete frame.
@@ -45,7 +45,7 @@ class FrameSplitter:
         return frames
 
     def _split(self, stream: bytes | memoryview) -> tuple[list[tuple[int, bytes]], int]:
-        """The complete frames at the start of `stream` and how many bytes they take; sets `_wanted` for the rest."""
+        """The complete frames at the start of `stream` and the bytes consumed; sets `_wanted` for the remainder."""
         frames: list[tuple[int, bytes]] = []
         position, size = 0, len(stream)
         while size >= position + _HEAD_BYTES:

@@ -1,8 +1,8 @@
-"""Signed statements: the payload of each, and how nested ones are read.
+"""Signed statements: the payload of each, and how nested statements are read.
 
 `Decoder` checks everything that needs no protocol state: types, sizes, counts, that signers exist, and that a header
-names the primary of its view.  It verifies no signature.  Each signed statement becomes a `Claim`, which
-`bft.codec.auth` verifies before anybody else sees the message.
+names the primary of the header's view.  `Decoder` verifies no signature.  Each signed statement becomes a `Claim`,
+which `bft.codec.auth` verifies before any other code sees the message.
 """
 
 from collections.abc import Callable
@@ -56,19 +56,19 @@ def _request_shape(operations_max: int) -> Shape:
     )
 
 
-# A signed statement found in a message, and its kind; true only if its signature verifies.
+# A signed statement found in a message, with the statement's kind; true only if the signature verifies.
 Claim: TypeAlias = tuple[MessageType, Authenticated[SignedMessage]]
 
 
 class Decoded(Struct, Generic[T], frozen=True):
-    """A well-formed message of which nothing is proven: believe it only after every claim was verified.
+    """A well-formed but unverified message: trust the message only after every claim was verified.
 
-    The statements inside are typed `Authenticated` already, so that they need not be built twice.  Only
-    `bft.codec.auth`, and recovery from a log that is our own, take `unverified` out.
+    The statements inside are typed `Authenticated` already, to avoid building each statement twice.  Only
+    `bft.codec.auth`, and recovery from the replica's own WAL, take `unverified` out.
     """
 
     unverified: T
-    claims: tuple[Claim, ...]  # an outer statement comes before its inner ones; only a request may come twice
+    claims: tuple[Claim, ...]  # outer statements come before inner statements; only a request may come twice
 
 
 def encode_payload(message: SignedMessage) -> bytes:
@@ -150,17 +150,17 @@ _Key: TypeAlias = tuple[MessageType, bytes, bytes]  # kind, payload, signature
 
 
 class Decoder:
-    """Reads one message and collects its claims; a replica's statement that occurs often is read, and claimed, once."""
+    """Reads a message and collects the claims; a replica's statement that occurs often is read, and claimed, once."""
 
     __slots__ = ("_claims", "_seen", "limits")
 
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
-        self._claims: list[Claim | None] = []  # a statement comes before those inside it; None: it is being read
+        self._claims: list[Claim | None] = []  # outer statements come first; None: still being read
         self._seen: dict[_Key, Authenticated[SignedMessage]] = {}
 
     def claims(self) -> tuple[Claim, ...]:
-        """The statements read so far, an outer one before its inner ones: a forged envelope costs one verification."""
+        """The statements read so far, outer before inner statements: a forged envelope costs one verification."""
         return tuple(filter(None, self._claims))
 
     def reader(self, kind: int) -> Callable[[bytes], SignedMessage]:

@@ -9,27 +9,27 @@ from bft_crypto.certificates import Role
 class Hello(Struct, frozen=True):
     """HELLO: the first frame of each direction of every connection; not signed, TLS vouches for the sender.
 
-    Each side closes the connection if the other one names another cluster or epoch, or an identity that its certificate
+    Each side closes the connection if the peer names another cluster or epoch, or an identity that the certificate
     does not have.
     """
 
     cluster: str
     epoch: int
     role: Role
-    name: str  # a replica's is its number in decimal
+    name: str  # of a replica: the number in decimal
 
 
 class EpochProofs(Struct, frozen=True):
-    """EPOCH_PROOFS: what leads to a later epoch; see `bft.proofs.epochs`.
+    """EPOCH_PROOFS: the epoch-change proofs that lead to a later epoch; see `bft.proofs.epochs`.
 
-    It answers a HELLO that names an earlier epoch, and a replica sends it to its clients before it goes on.
+    Answers a HELLO that names an earlier epoch, and goes to a replica's clients before the epoch advances.
     """
 
     proofs: bytes
 
 
 class Replies(Struct, frozen=True):
-    """REPLIES: what a replica answers to one client after a batch, under one signature."""
+    """REPLIES: a replica's replies to one client after a batch, under a single signature."""
 
     replies: tuple[Reply, ...]  # at least one, all with the same client, `result` and `count`
 
@@ -37,12 +37,12 @@ class Replies(Struct, frozen=True):
 class Query(Struct, frozen=True):
     """QUERY: a client asks one replica to evaluate a read-only operation; not signed, not ordered."""
 
-    nonce: int  # the answer repeats it
+    nonce: int  # repeated in the answer
     operation: bytes
 
 
 class QueryAnswer(Struct, frozen=True):
-    """QUERY-ANSWER: what `operation` evaluates to in the sender's state after executing `seq`; not signed."""
+    """QUERY-ANSWER: the result of `operation` in the sender's state after executing `seq`; not signed."""
 
     nonce: int
     seq: int
@@ -52,17 +52,17 @@ class QueryAnswer(Struct, frozen=True):
 class Watch(Struct, frozen=True):
     """WATCH: a QUERY whose answer may wait for up to `wait_ms` until there is news; not signed, not ordered.
 
-    The next WATCH on the connection with the same `watch` replaces it: the earlier one gets no answer any more.
+    The next WATCH on the connection with the same `watch` replaces the earlier WATCH, which gets no answer any more.
     """
 
     watch: int  # of the client's choice
-    nonce: int  # the QUERY-ANSWER repeats it
+    nonce: int  # repeated in the QUERY-ANSWER
     wait_ms: int
     operation: bytes
 
 
 class Prove(Struct, frozen=True):
-    """PROVE: a client asks one replica what is stored under a key of the service's, with a proof; not signed."""
+    """PROVE: a client asks a replica for the value under a key of the service, with a proof; not signed."""
 
     nonce: int
     key: bytes
@@ -76,7 +76,7 @@ class ProofAnswer(Struct, frozen=True):
 
 
 class Inspect(Struct, frozen=True):
-    """INSPECT: an administrator asks one replica for its status; not signed."""
+    """INSPECT: an administrator asks for a replica's status; not signed."""
 
     nonce: int
 

@@ -1,11 +1,11 @@
-"""Canonical MessagePack: every value has one encoding, and only that one is read.
+"""Canonical MessagePack: every value has a single encoding, and no other encoding is read.
 
-The subset: arrays, unsigned integers below 2**64, bytes (bin), text (str, UTF-8) and booleans, each in its shortest
+The subset: arrays, unsigned integers below 2**64, bytes (bin), text (str, UTF-8) and booleans, each in the shortest
 form; no maps, floats, nil, negative numbers or extensions.  The writer only ever produces the shortest form; the reader
-encodes again what it read and requires equality, which proves canonical form whatever the library accepts.
+encodes the decoded value again and requires equality, which proves canonical form whatever the library accepts.
 
 A hostile writer cannot make the reader allocate by claiming a length: the bytes must be there, and the length of an
-array is checked before its slots are made.  The number of arrays is bounded too.
+array is checked before the slots are made.  The number of arrays is bounded too.
 """
 
 from enum import IntEnum, unique
@@ -15,7 +15,7 @@ from bft.errors import InvalidMessage
 from bft.messagepack import pack, unpack_bounded
 
 TEXT_BYTES_MAX: Final = 1024
-ARRAYS_MIN: Final = 16  # arrays that any message may have, whatever it holds
+ARRAYS_MIN: Final = 16  # arrays that any message may have, whatever the content
 _ARRAYS_COUNTED_FROM: Final = 1024  # bytes: an array has one at least, so that a shorter message has few anyway
 
 
@@ -24,13 +24,13 @@ class MessageType(IntEnum):
     """The number of each message: a frame's type and, up to 8, the kind bound into the signature."""
 
     REQUEST = 1
-    PRE_PREPARE = 2  # never a frame of its own: it travels in PROPOSAL
+    PRE_PREPARE = 2  # never a separate frame: travels in PROPOSAL
     PREPARE = 3
     COMMIT = 4
     CHECKPOINT = 5
     VIEW_CHANGE = 6
     NEW_VIEW = 7
-    BATCH_RESULT = 8  # never a frame of its own: it travels in REPLIES
+    BATCH_RESULT = 8  # never a separate frame: travels in REPLIES
     PROPOSAL = 16
     EVIDENCE = 17
     STATUS = 18
@@ -57,11 +57,10 @@ class MessageType(IntEnum):
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:
-    """The array of exactly `fields` fields that `data` encodes, no array in it longer than `array_max`.
+    """The array of exactly `fields` fields that `data` encodes, with no inner array longer than `array_max`.
 
-    There are at most `arrays_max` arrays; unless said otherwise as many as one array of arrays needs and some more, and
-    in a short message as many as there may be.
-    The types of the fields are for the functions below to check.
+    There are at most `arrays_max` arrays; by default as many as an array of arrays needs and some more, and in a short
+    message as many as there may be.  The functions below check the types of the fields.
     """
     if len(data) <= _ARRAYS_COUNTED_FROM:
         arrays_max = None

@@ -1,8 +1,8 @@
-"""The audit trail as those who keep it see it: its lines, and the proof that they are right and complete.
+"""The audit trail as an auditor sees it: the lines, and the proof that the lines are right and complete.
 
-The replicas answer a question for the trail as any other request, so the answer has a receipt.  Each line has the hash
-of the one before: so the receipt of the latest answer vouches for the lines of all earlier ones, too, also if those
-are of an earlier epoch.
+The replicas answer a query for the trail like any other request, so the answer has a receipt.  Each line has the hash
+of the preceding line: so the receipt of the latest answer also vouches for the lines of all earlier answers, even of an
+earlier epoch.
 """
 
 from collections.abc import Sequence
@@ -23,16 +23,16 @@ _RECORDS_MAX: Final = 1 << 16
 
 
 class AuditLine(NamedTuple):
-    """One order that changed something."""
+    """An admin command that changed something."""
 
     number: int  # from 1, without a gap
     before: bytes  # SHA-256 of the record before
     time_ns: int  # since 1970, by the wall clock of the primary
-    by: str  # certified name of the client that gave the order
-    approved_by: tuple[str, ...]  # other administrators, if it took several
+    by: str  # certified name of the client that issued the command
+    approved_by: tuple[str, ...]  # other administrators, if the command needed several
     kind: RequestKind
-    change: bytes  # the order, or as much of it as tells what changed
-    record: bytes  # all this as the replicas keep it
+    change: bytes  # the command, or the part that describes the change
+    record: bytes  # all fields, as the replicas store the line
 
     @classmethod
     def decode(cls, record: bytes) -> Self:
@@ -56,15 +56,15 @@ class AuditLine(NamedTuple):
 
 
 class AuditAnswer(NamedTuple):
-    """What the replicas said when they were asked for the lines after a certain one."""
+    """The replicas' answer to a query for the lines after a certain line."""
 
     time_ns: int
     last: int  # number of the newest line there was
-    lines: tuple[AuditLine, ...]  # in order; fewer than there are if they are many
+    lines: tuple[AuditLine, ...]  # ascending; only the first lines if there are many
 
     @classmethod
     def decode(cls, value: bytes) -> Self:
-        """Read the answer.  Raises InvalidMessage, also if its lines do not follow one another."""
+        """Read the answer.  Raises InvalidMessage, also if the lines do not form a chain."""
         time_ns, last, *records = flat_items(value, "answer", at_least=2, at_most=_RECORDS_MAX)
         lines = tuple([AuditLine.decode(blob(record, "record", FILE_BYTES_MAX)) for record in records])
         for earlier, later in pairwise(lines):
@@ -74,22 +74,21 @@ class AuditAnswer(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """Lines that the cluster had given up before somebody saved them."""
+    """Lines that the cluster had dropped before an auditor saved them."""
 
     first: int
     last: int
 
 
 def verified(receipts: Sequence[Receipt], cluster: ClusterConfig | Epochs) -> tuple[list[AuditLine | Gap], int]:
-    """Return all lines of these receipts, which are in order; each is proven right, and none is left out.
+    """Return all lines of `receipts`, which are in order; each line is proven right, and none is left out.
 
-    Likewise the time in ns since 1970 until when these are all, which the last receipt proves.
-
-    The last receipt has to be of the epoch in `cluster`; of an earlier epoch may be those whose lines it vouches for.
-    Raises VerificationFailed.
+    Also returns the time in ns since 1970 until when the lines are complete, as the last receipt proves.  The last
+    receipt has to be of the epoch in `cluster`; a receipt of an earlier epoch is accepted if the last receipt vouches
+    for its lines.  Raises VerificationFailed.
     """
     found: list[AuditLine | Gap] = []
-    later: tuple[Receipt, AuditLine] | None = None  # and its first line
+    later: tuple[Receipt, AuditLine] | None = None  # the next receipt and that receipt's first line
     until_ns = _claimed(receipts[-1]).time_ns
     for receipt in reversed(receipts):
         answer = _claimed(receipt)
@@ -104,19 +103,19 @@ def verified(receipts: Sequence[Receipt], cluster: ClusterConfig | Epochs) -> tu
 
 
 def last_line(receipt: Receipt) -> AuditLine:
-    """Return the last line that the receipt claims.  Raises VerificationFailed if it has none."""
+    """Return the last line that the receipt claims.  Raises VerificationFailed if there is no line."""
     if lines := _claimed(receipt).lines:
         return lines[-1]
     raise VerificationFailed("a receipt without a line of the audit trail")
 
 
 def follows(later: AuditLine, earlier: AuditLine) -> bool:
-    """Whether one line is the next after another, and vouches for it."""
+    """Whether `later` is the next line after `earlier`, and vouches for `earlier`."""
     return later.number == earlier.number + 1 and later.before == sha256(earlier.record)
 
 
 def _gap(earlier: AuditLine, receipt: Receipt, first: AuditLine, cluster: ClusterConfig | Epochs) -> Gap:
-    """The lines between two receipts.  Raises VerificationFailed if the cluster had them when it was asked."""
+    """The lines between two receipts.  Raises VerificationFailed if the cluster still had the lines when asked."""
     after = _asked(receipt, cluster)
     if earlier.number != after or first.number <= after + 1:
         raise VerificationFailed(
@@ -126,7 +125,7 @@ def _gap(earlier: AuditLine, receipt: Receipt, first: AuditLine, cluster: Cluste
 
 
 def _claimed(receipt: Receipt) -> AuditAnswer:
-    """What the receipt says that the replicas answered."""
+    """The replicas' answer as the receipt claims, unverified."""
     try:
         result = decode_result(receipt.results[0])
         if isinstance(result, Ok):
@@ -137,6 +136,6 @@ def _claimed(receipt: Receipt) -> AuditAnswer:
 
 
 def _asked(receipt: Receipt, cluster: ClusterConfig | Epochs) -> int:
-    """Verify the receipt; return after which line it was asked."""
+    """Verify the receipt; return the number of the line after which the query began."""
     operation = receipt.verify(cluster, kind=RequestKind.AUDIT).operation
     return int.from_bytes(operation)

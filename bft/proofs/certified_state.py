@@ -1,4 +1,4 @@
-"""The parts of a proof about a certified state: who signed its root, and the nodes that lead from there to a record."""
+"""The parts of a proof about a certified state: the root's signatures, and the nodes from the root to a record."""
 
 from typing import Final, TypeAlias
 
@@ -20,7 +20,7 @@ _NODES_MAX: Final = DEPTH_MAX + 1
 
 
 def signed_checkpoints(certificate: CheckpointCertificate) -> SignedCheckpoints:
-    """A certificate as proofs have it."""
+    """A certificate in the form that proofs use."""
     signed = sorted(certificate.checkpoints, key=lambda each: each.message.replica)
     return tuple([(each.payload, each.signature) for each in signed])
 
@@ -28,7 +28,7 @@ def signed_checkpoints(certificate: CheckpointCertificate) -> SignedCheckpoints:
 def verify_certificate(
     checkpoints: SignedCheckpoints, config: ClusterConfig
 ) -> tuple[Seq, Digest, tuple[ReplicaId, ...]]:
-    """The checkpoint and its signers, if a quorum of distinct replicas signed it.  Raises VerificationFailed."""
+    """The checkpoint and the signers, if a quorum of distinct replicas signed.  Raises VerificationFailed."""
     limits = Limits.of(config.parameters)
     quorum = Quorums.of(limits.n).quorum
     if not quorum <= len(checkpoints) <= limits.n:
@@ -51,7 +51,7 @@ def verify_certificate(
 
 
 def proven_value(root: Digest, key: bytes, nodes: tuple[bytes, ...]) -> bytes | None:
-    """The value of the key in the state with this root.  Raises VerificationFailed if the nodes do not prove it."""
+    """The value of the key in the state with `root`.  Raises VerificationFailed if the nodes are no proof."""
     last = decode_node(nodes[-1]) if nodes else None
     value = last.value if isinstance(last, Leaf) and last.key == key else None
     if not verify_proof(root, key, value, MerkleProof(nodes)):
@@ -60,7 +60,7 @@ def proven_value(root: Digest, key: bytes, nodes: tuple[bytes, ...]) -> bytes | 
 
 
 def encode_checkpoints(checkpoints: SignedCheckpoints) -> bytes:
-    """As a proof has them in its bytes."""
+    """The checkpoints as encoded in a proof."""
     return pack(tuple([pack(each) for each in checkpoints]))
 
 

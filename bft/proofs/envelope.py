@@ -1,4 +1,4 @@
-"""The common envelope of files that prove something offline: receipts, and proofs of what is stored.
+"""The common envelope of files that prove something offline: receipts and state proofs.
 
 A file is the canonical MessagePack array [magic, format version, content, checksum].  docs/receipts.md has the format
 byte by byte.
@@ -64,9 +64,9 @@ def blobs(data: object, name: str, *, at_least: int, at_most: int) -> tuple[byte
 
 
 def flat_items(data: bytes, name: str, *, at_least: int, at_most: int) -> tuple[Any, ...]:
-    """The items of the array that ``data`` encodes.  Raises InvalidMessage if it is not canonical or has arrays in it.
+    """The items of the array that ``data`` encodes.  Raises InvalidMessage if the array is not canonical or is nested.
 
-    So it takes little more memory than ``data`` itself.
+    So the items take little more memory than ``data``.
     """
     try:
         count = array_length(data)
@@ -93,7 +93,7 @@ def statement_in(kind: MessageType, payload: bytes, limits: Limits, expected: ty
 
 
 def save_whole(path: str | Path, data: bytes) -> None:
-    """Write a file durably, whole or not at all; replaces an existing one.  Raises OSError."""
+    """Write a file durably, whole or not at all; replaces an existing file.  Raises OSError."""
     target = Path(path)
     partial = target.with_name(f".{target.name}.{secrets.token_hex(4)}")
     try:

@@ -1,11 +1,12 @@
-"""The epochs of a cluster: how its replicas change while it works.
+"""The epochs of a cluster: how the set of replicas changes while the cluster runs.
 
-The replicas of one epoch agree on one change and on the checkpoint after which it counts (docs/consensus.md).  A
-*proof* proves that to anybody who knows these replicas: a quorum of them signed the checkpoint, the state there names
-the change, and the cluster's CA ordered it.  So cluster.toml and the proofs since then lead to the present replicas.
+The replicas of an epoch agree on one change and on the checkpoint after which the change counts (docs/consensus.md).
+An *epoch-change proof* convinces any verifier that knows the epoch's replicas: a quorum signed the checkpoint, the
+state there names the change, and the cluster's CA signed the change.  So cluster.toml and the proofs since then lead to
+the present replicas.
 
-    proof      [checkpoints, nodes]: as in a proof of what is stored (docs/receipts.md), from the root to the record
-    record    u64 sequence number of the checkpoint, order of the CA (`bft_crypto.ca_commands`), change
+    proof     [checkpoints, nodes]: as in a state proof (docs/receipts.md), from the root to the record
+    record    u64 sequence number of the checkpoint, command of the CA (`bft_crypto.ca_commands`), change
     change    [replica, key, peer, client, admin, view]; without key and addresses the replica leaves
 """
 
@@ -58,11 +59,11 @@ class ReplicaChange:
     """One replica joins, leaves, or gets another key or address."""
 
     replica: ReplicaId
-    entry: ReplicaEntry | None  # None: it leaves
-    view: View  # the first one of the next epoch, whose primary should be up
+    entry: ReplicaEntry | None  # None: the replica leaves
+    view: View  # the first view of the next epoch, whose primary should be up
 
     def encode(self) -> bytes:
-        """The bytes that the CA's order names."""
+        """The bytes that the CA's command names."""
         entry = self.entry
         if entry is None:
             return pack((self.replica, b"", "", "", "", self.view))
@@ -85,14 +86,14 @@ class ReplicaChange:
 
     @property
     def digest(self) -> bytes:
-        """What the CA signs."""
+        """The digest that the CA signs."""
         return tagged(_TAG, self.encode())
 
     def apply(self, replicas: Sequence[ReplicaEntry]) -> tuple[ReplicaEntry, ...]:
-        """The next epoch's replicas.  Raises InvalidMessage unless those that stay are a quorum of them.
+        """The next epoch's replicas.  Raises InvalidMessage unless the replicas that stay form a quorum there.
 
-        So the next epoch works while its new replica does not.  Only the keys in ``replicas`` matter for that, which
-        all have in common.
+        So the next epoch works while the new replica is down.  The check depends only on the keys in ``replicas``,
+        which are the same at every replica.
         """
         n = len(replicas)
         if self.entry is None:
@@ -117,7 +118,7 @@ class ReplicaChange:
 
 
 def verify_change_command(command: bytes, config: ClusterConfig, ca_public: bytes, *, at_time_ns: int) -> ReplicaChange:
-    """The change that the CA orders at this time to this epoch.  Raises InvalidMessage."""
+    """The change in a CA command that is valid for the epoch in `config` at `at_time_ns`.  Raises InvalidMessage."""
     signed, encoded = command[:COMMAND_SIZE], command[COMMAND_SIZE:]
     if not verify_command(signed, config.domain, ca_public, CaCommand.CHANGE_REPLICA, at_time_ns=at_time_ns):
         raise InvalidMessage("no command of the cluster's CA for this epoch, or the command has expired")
@@ -129,7 +130,7 @@ def verify_change_command(command: bytes, config: ClusterConfig, ca_public: byte
 
 
 def make_epoch_proof(certificate: CheckpointCertificate, state: MerkleTrie) -> bytes:
-    """The proof to the next epoch, from the last checkpoint of this one."""
+    """The epoch-change proof, from the last checkpoint of the epoch that ends."""
     return pack((encode_checkpoints(signed_checkpoints(certificate)), pack(state.prove(_RECORD).nodes)))
 
 
@@ -149,17 +150,17 @@ def certificate_in(proof: bytes, config: ClusterConfig) -> CheckpointCertificate
 
 @dataclass(frozen=True, slots=True)
 class Epochs:
-    """All epochs since the one in cluster.toml; the last is the present one, as far as is known here."""
+    """All epochs from cluster.toml on; the last is the present epoch, as far as is known here."""
 
     configs: tuple[ClusterConfig, ...]
-    proofs: tuple[bytes, ...] = ()  # each leads from one to the next
+    proofs: tuple[bytes, ...] = ()  # each leads from an epoch to the next
 
     @property
     def current(self) -> ClusterConfig:
         return self.configs[-1]
 
     def since(self, epoch: int) -> bytes:
-        """Links for somebody who knows this epoch; empty if there are none."""
+        """The epoch-change proofs for a peer that knows `epoch`; empty if there are none."""
         first = epoch - self.configs[0].epoch
         proofs = self.proofs[first : first + PROOFS_SENT_MAX] if first >= 0 else ()
         return pack(proofs) if proofs else b""
@@ -173,7 +174,7 @@ class Epochs:
         return self.extended(proofs)
 
     def extended(self, proofs: Sequence[bytes]) -> Self:
-        """Go on along these proofs.  Raises VerificationFailed."""
+        """Advance along `proofs`.  Raises VerificationFailed."""
         configs = list(self.configs)
         ca_public = _ca_public(configs[0])
         for proof in proofs:
@@ -181,7 +182,7 @@ class Epochs:
         return type(self)(tuple(configs), (*self.proofs, *proofs))
 
     def find(self, check: Callable[[ClusterConfig], T]) -> T:
-        """What `check` returns for the latest epoch in which it holds.  Raises VerificationFailed if there is none."""
+        """The result of `check` for the latest epoch that passes.  Raises VerificationFailed if no epoch passes."""
         failure = VerificationFailed("no epoch is known")
         for config in reversed(self.configs):
             try:
@@ -194,9 +195,9 @@ class Epochs:
 
     @classmethod
     def load(cls, config: ClusterConfig, store: Path) -> Self:
-        """Go on from `config` along the proofs in the file `store`, if it is there.
+        """Advance from `config` along the proofs in the file `store`, if the file exists.
 
-        Raises VerificationFailed, or OSError if it cannot be read.
+        Raises VerificationFailed, or OSError if the file cannot be read.
         """
         first = cls((config,))
         try:
@@ -221,7 +222,7 @@ def load_epochs(path: Path) -> Epochs:
 
 
 def known_epochs(config: ReplicaConfig) -> Epochs:
-    """The epochs that a replica knows, from the one in its cluster.toml on.
+    """The epochs that a replica knows, from the epoch in the replica's cluster.toml on.
 
     Raises ConfigurationError or EnvironmentFailure.
     """
@@ -229,7 +230,7 @@ def known_epochs(config: ReplicaConfig) -> Epochs:
 
 
 def in_present_epoch(config: ReplicaConfig) -> ReplicaConfig:
-    """The replica as it was when it stopped.  Raises as `known_epochs`."""
+    """The replica's configuration in the latest known epoch.  Raises as `known_epochs`."""
     return replace(config, cluster=known_epochs(config).current)
 
 
@@ -243,13 +244,13 @@ def _known(config: ClusterConfig, store: Path) -> Epochs:
 
 
 def public_epochs(path: Path) -> Epochs:
-    """As `load_epochs`; without later epochs it does not take the CA's certificate, which a verifier does not need."""
+    """As `load_epochs`, but reads the CA's certificate only if there are later epochs to verify."""
     file = path / FILE_NAME if path.is_dir() else path
     return _known(ClusterConfig.load(file), store_beside(path))
 
 
 def keys_of(kind: Kind, cluster: ClusterConfig | Epochs | str | Path, *, named: tuple[str, int]) -> ClusterConfig:
-    """Return the configuration whose public keys verify a file; `cluster` may be a cluster.toml or its directory.
+    """Return the configuration whose public keys verify a file; `cluster` may be a cluster.toml or a directory.
 
     Raises VerificationFailed if the file names (`named`) another cluster, or an epoch that is not known there,
     ConfigurationError or EnvironmentFailure about `cluster`.
@@ -267,12 +268,12 @@ def keys_of(kind: Kind, cluster: ClusterConfig | Epochs | str | Path, *, named: 
 
 
 def store_beside(path: Path) -> Path:
-    """Where the proofs are that belong to this cluster.toml, or to the one in this directory."""
+    """Where the proofs are that belong to the cluster.toml at `path`, or in the directory `path`."""
     return (path / FILE_NAME if path.is_dir() else path).with_suffix(SUFFIX)
 
 
 def _next(config: ClusterConfig, proof: bytes, ca_public: bytes) -> ClusterConfig:
-    """The epoch to which the proof leads from this one.  Raises VerificationFailed."""
+    """The epoch to which the proof leads from `config`.  Raises VerificationFailed."""
     try:
         checkpoints, nodes = flat_items(blob(proof, "proof", PROOF_BYTES_MAX), "proof", at_least=2, at_most=2)
         seq, root, _ = verify_certificate(decode_checkpoints(checkpoints), config)

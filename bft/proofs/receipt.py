@@ -40,13 +40,13 @@ _RESULTS_MAX: Final = 1 << 16
 _VOUCHERS_MAX: Final = 1 << 12
 _KIND: Final = Kind("receipt", "bft-receipt", b"bft-receipt-v1")
 
-# The part of a reply beside its outcome: the signed root, and the outcome's index, count and path under it.
+# The part of a reply beside the outcome: the signed root, and the outcome's index, count and path under the root.
 SignedPath: TypeAlias = tuple[Authenticated[BatchResult], int, int, bytes]
 
 
 @dataclass(frozen=True, slots=True)
 class Voucher:
-    """One replica's word: it signed a root, and the path leads from the outcome to it."""
+    """A replica's attestation: a signed root, and the path from the outcome to the root."""
 
     payload: bytes  # of a BATCH_RESULT
     signature: bytes
@@ -55,7 +55,7 @@ class Voucher:
 
     @classmethod
     def of(cls, signed: SignedPath) -> Self:
-        """Make it from a reply."""
+        """Make the voucher from a reply."""
         result, index, count, path = signed
         return cls(result.payload, result.signature, _sides(index, count), path)
 
@@ -68,11 +68,11 @@ class Verified:
     epoch: int
     client: ClientKey
     session: SessionId
-    number: int  # of the request in its session
+    number: int  # of the request in the session
     position: int  # of the operation in the request
     operation: bytes
     result: Ok | Error
-    seq: Seq  # where it executed
+    seq: Seq  # of the batch that executed the request
     signers: tuple[ReplicaId, ...]  # ascending, at least f+1
 
     def __str__(self) -> str:
@@ -85,15 +85,15 @@ class Verified:
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """A claim that anybody can check.  Trust nothing in it before `verify` returns."""
+    """A claim that can be verified offline.  Trust no field before `verify` returns."""
 
     cluster: str
     epoch: int
-    request: bytes  # payload of the REQUEST, exactly as the client signed it
+    request: bytes  # payload of the REQUEST, exactly as signed by the client
     signature: bytes  # the client's
     position: int  # of the operation in the request
     seq: Seq
-    results: tuple[bytes, ...]  # of the request's operations, as the replicas report them
+    results: tuple[bytes, ...]  # of the request's operations, as reported by the replicas
     vouchers: tuple[Voucher, ...]  # ascending by replica
 
     # --- from and to bytes
@@ -105,7 +105,7 @@ class Receipt:
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Read what `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
+        """Read the bytes that `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
         try:
             return cls._decode_content(_KIND.unwrap(data))
         except InvalidMessage as error:
@@ -146,7 +146,7 @@ class Receipt:
         return _KIND.wrap(content)
 
     def save(self, path: str | Path) -> None:
-        """Write the receipt to a file, whole and durable or not at all; replaces one that is there.  Raises OSError."""
+        """Write the receipt to a file, whole and durable or not at all; replaces an existing file.  Raises OSError."""
         save_whole(path, self.encode())
 
     # --- proof
@@ -154,11 +154,10 @@ class Receipt:
     def verify(
         self, cluster: ClusterConfig | Epochs | str | Path, *, kind: RequestKind = RequestKind.APPLICATION
     ) -> Verified:
-        """Verify the receipt with the public keys in ``cluster`` (its cluster.toml, or the directory).
+        """Verify the receipt with the public keys in ``cluster`` (a cluster.toml, or the directory).
 
-        ``kind``: of the request; by default it has operations of the service.
-
-        Raises VerificationFailed with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
+        ``kind``: of the request; by default the request has operations of the service.  Raises VerificationFailed with
+        the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
         """
         config = keys_of(_KIND, cluster, named=(self.cluster, self.epoch))
         limits = Limits.of(config.parameters)
@@ -183,7 +182,7 @@ class Receipt:
         )
 
     def _verify_request(self, config: ClusterConfig, limits: Limits, kind: RequestKind) -> Request:
-        """The request, signed by its client and with the receipt's operation."""
+        """The request, signed by the client and with the receipt's operation."""
         request = statement_in(MessageType.REQUEST, self.request, limits, Request)
         try:
             PublicKey(request.client)
@@ -282,7 +281,7 @@ def _verify_voucher(voucher: Voucher, leaf: bytes, config: ClusterConfig, limits
 
 
 def _sides(index: int, count: int) -> int:
-    """One bit for each sibling on the way up from leaf ``index`` of ``count``: whether it stands on the left."""
+    """A bit for each sibling on the way up from leaf ``index`` of ``count``: set if the sibling is on the left."""
     sides = height = 0
     last = count - 1
     while last > 0:

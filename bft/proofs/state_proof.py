@@ -40,10 +40,10 @@ class ProvenState:
 
     cluster: str
     epoch: int
-    key: bytes  # as the service names it
+    key: bytes  # the service's own key
     value: bytes | None  # None: nothing was stored
     seq: Seq  # the stable checkpoint
-    time_ns: int  # of its last batch, by its primary's wall clock, ns since 1970
+    time_ns: int  # of the checkpoint's last batch, by the primary's wall clock, ns since 1970
     signers: tuple[ReplicaId, ...]  # ascending, a quorum
 
     def __str__(self) -> str:
@@ -54,7 +54,7 @@ class ProvenState:
 
 @dataclass(frozen=True, slots=True)
 class StateProof:
-    """A claim that anybody can check.  Trust nothing in it before `verify` returns."""
+    """A claim that can be verified offline.  Trust no field before `verify` returns."""
 
     cluster: str
     epoch: int
@@ -84,7 +84,7 @@ class StateProof:
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Read what `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
+        """Read the bytes that `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
         try:
             content = _KIND.unwrap(data)
             cluster, epoch, key, checkpoints, nodes, clock = flat_items(content, "content", at_least=6, at_most=6)
@@ -106,13 +106,13 @@ class StateProof:
         return _KIND.wrap(content)
 
     def save(self, path: str | Path) -> None:
-        """Write the proof to a file, whole and durable or not at all; replaces one that is there.  Raises OSError."""
+        """Write the proof to a file, whole and durable or not at all; replaces an existing file.  Raises OSError."""
         save_whole(path, self.encode())
 
     # --- proof
 
     def verify(self, cluster: ClusterConfig | Epochs | str | Path) -> ProvenState:
-        """Verify the proof with the public keys in ``cluster`` (its cluster.toml, or the directory).
+        """Verify the proof with the public keys in ``cluster`` (a cluster.toml, or the directory).
 
         Raises VerificationFailed with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
         """

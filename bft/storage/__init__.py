@@ -1,1 +1,1 @@
-"""A replica's memory on disk: the log of its statements, the saved state, and their recovery."""
+"""A replica's persistent data: the WAL of signed statements, the saved state, and recovery from both."""

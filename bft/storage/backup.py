@@ -1,9 +1,9 @@
-"""Backups: the state of one stable checkpoint in a file, with the certificate that proves it, verifiable offline.
+"""Backups: the state of one stable checkpoint and the checkpoint's certificate in a file, verifiable offline.
 
     header   "bft-back", u32 format version, u32 length of the certificate, the certificate: the body of the frame
-             STABLE-CHECKPOINT; empty in the file that a restored cluster begins with, whose root cluster.toml names
-    item     u32 length of the key, u32 length of the value, key, value; in the order of their paths in the tree
-    end      u32 0xFFFFFFFF, u32 CRC of everything before it
+             STABLE-CHECKPOINT; empty in the genesis file of a restored cluster, whose root cluster.toml names
+    item     u32 length of the key, u32 length of the value, key, value; sorted by path in the tree
+    end      u32 0xFFFFFFFF, u32 CRC of all preceding bytes
 
 Integers are big endian.  The checksum finds accidental damage.  The Merkle root proves the content.
 """
@@ -33,7 +33,7 @@ _HEADER: Final = struct.Struct(">8sII")
 _ITEM: Final = struct.Struct(">II")
 _END: Final = 0xFFFFFFFF
 _CHUNK: Final = 256 << 10
-_NO_LINKS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP})  # what FAT, exFAT and some network shares say to a link
+_NO_LINKS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP})  # FAT, exFAT and some network shares: no hard links
 _ITEM_BYTES_MAX: Final = 1 << 30  # of a key or a value: no state has such
 
 
@@ -46,7 +46,7 @@ class Backup:
 
 
 def open_certificate(body: bytes, config: ClusterConfig) -> CheckpointCertificate:
-    """Decode a certificate and verify that a quorum of the cluster signed it.  Raises VerificationFailed."""
+    """Decode a certificate and verify that a quorum of the cluster signed.  Raises VerificationFailed."""
     authenticator = Authenticator(config.domain, config.replica_keys, Limits.of(config.parameters))
     try:
         message = authenticator.open_peer(0, MessageType.STABLE_CHECKPOINT, body)
@@ -60,7 +60,7 @@ def open_certificate(body: bytes, config: ClusterConfig) -> CheckpointCertificat
 
 
 def write(path: Path, certificate: bytes, items: Iterable[tuple[bytes, bytes]]) -> int:
-    """Write a backup, durable and complete or not at all; its size.  Raises OSError, also if `path` exists."""
+    """Write a backup atomically and durably; returns the size.  Raises OSError, also if `path` exists."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
     try:
         with temporary.open("xb") as file:
@@ -76,13 +76,13 @@ def write(path: Path, certificate: bytes, items: Iterable[tuple[bytes, bytes]]) 
 
 
 def _rename_exclusively(temporary: Path, path: Path) -> None:
-    """Rename the file, but never over another one.  Raises OSError."""
+    """Rename the file, but never over an existing file.  Raises OSError."""
     try:
         os.link(temporary, path)
     except OSError as error:
         if error.errno not in _NO_LINKS:
             raise
-        path.touch(exist_ok=False)  # a rename would replace it
+        path.touch(exist_ok=False)  # a rename would replace an existing file
         temporary.replace(path)
 
 
@@ -105,7 +105,7 @@ def write_genesis(path: Path, items: Iterable[tuple[bytes, bytes]]) -> None:
 
 
 def read_genesis(path: Path) -> dict[bytes, bytes]:
-    """Read the first state of a restored cluster.  The caller compares its root with the one in cluster.toml.
+    """Read the first state of a restored cluster.  The caller compares the state's root with cluster.toml.
 
     Raises DataDirectoryError, or EnvironmentFailure if the file cannot be read.
     """
@@ -136,7 +136,7 @@ def _write(file: BinaryIO, certificate: bytes, items: Iterable[tuple[bytes, byte
 
 
 class _Reader:
-    """Reads the file from its beginning.  A length in it is not believed before so many bytes were read."""
+    """Reads the file sequentially.  A length field is not trusted before so many bytes were read."""
 
     def __init__(self, file: BinaryIO, path: Path) -> None:
         self._file = file

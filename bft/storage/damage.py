@@ -1,7 +1,7 @@
-"""Damage to an LMDB file, proven by its bytes.
+"""Damage to an LMDB file, proven by the file's bytes.
 
-LMDB trusts its pages: a damaged one may end the process that meets it.  So every file is checked before LMDB opens it,
-by reading alone.  A check that cannot be carried out raises what hindered it and says nothing about the file.
+LMDB trusts every page, so a damaged page may crash the process.  Therefore every file is checked, read-only, before
+LMDB opens the file.  A check that cannot run raises the cause and says nothing about the file.
 """
 
 import sys
@@ -11,11 +11,11 @@ from typing import Final
 from lmdb import verify
 
 _PIECE_BYTES: Final = 1 << 20
-_LEAK: Final = "-- a leak"  # pages that nothing refers to: they cost room, not data
+_LEAK: Final = "-- a leak"  # unreferenced pages cost disk space, not data
 
 
 def find_damage(environment: Path) -> str | None:
-    """Check the file of an environment that no process writes to; the damage, or None if LMDB can read all of it.
+    """Check the file of an environment that no process writes to; the damage, or None if LMDB can read the file.
 
     Raises OSError and MemoryError.
     """

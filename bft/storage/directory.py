@@ -1,12 +1,12 @@
 """A replica's data directory: locked by one process, recovered at each start.
 
-A replica without a log either never ran or has lost what it said.  Only the first may vote at once.  The marker
-`first-start` tells them apart.  It stands beside `replica.toml`, so that a disk may be mounted over the data directory:
-`bft cluster init` makes it, and the first start renames it before the replica says anything.  The new name stays, so
-that a second copy of init's files is no first start.
+A replica without a WAL either never ran or has lost its signed statements.  Only a replica that never ran may vote at
+once.  The marker `first-start` tells the cases apart.  The marker stands beside `replica.toml`, so that a disk may be
+mounted over the data directory: `bft cluster init` makes the marker, and the first start renames the marker before the
+replica signs anything.  The new name stays, so that a second copy of init's files is no first start.
 
-A replica that has neither marker nor log starts as an amnesiac (docs/consensus.md, Restart).  The file LOST in the data
-directory says so, durably and before anything else is written, until a record in the log does.
+A replica that has neither marker nor WAL starts as an amnesiac (docs/consensus.md, Restart).  The file LOST in the data
+directory says so, durably and before any other write, until a record in the WAL does.
 """
 
 import asyncio
@@ -68,9 +68,9 @@ def _consumed(marker: Path) -> Path:
 
 
 def note_lost(path: Path, *, lost: bool) -> None:
-    """Durably note whether the replica of this data directory may have forgotten what it said.
+    """Durably note whether the replica of this data directory may have forgotten statements that it signed.
 
-    To be called between two epochs: what the log tells of one does not count in the next.
+    To be called between two epochs: the WAL's records of an epoch do not count in the next epoch.
     """
     (touch if lost else remove)(path / LOST)
 
@@ -83,11 +83,11 @@ class DirectoryLock:
 
     @classmethod
     def acquire(cls, directory: Path) -> Self:
-        """Lock the directory.  Raises EnvironmentFailure, also when another process has it."""
+        """Lock the directory.  Raises EnvironmentFailure, also when another process holds the lock."""
         path = directory / LOCK
         try:
             if directory.parent.is_dir():
-                directory.mkdir(mode=0o700, exist_ok=True)  # it was deleted: the replica starts as an amnesiac
+                directory.mkdir(mode=0o700, exist_ok=True)  # if deleted: the replica starts as an amnesiac
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except FileNotFoundError as error:
             raise EnvironmentFailure(f"{directory.parent}: no such directory; `bft cluster init` makes it") from error
@@ -112,13 +112,13 @@ class DirectoryLock:
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """The replica's condition when it stopped."""
+    """The replica's condition at the last stop."""
 
     records: Sequence[Record]  # in the order of writing
     certificate: CheckpointCertificate  # of the state in `items`
     items: Iterable[tuple[bytes, bytes]] | None  # to be read once; None: nothing was saved yet
     path: Path | None  # of the saved state
-    amnesiac: bool = False  # the replica lost what it said
+    amnesiac: bool = False  # the replica lost its signed statements
 
     def check_root(self, root: bytes) -> None:
         """Raises DataDirectoryError unless the restored state has the certified root."""
@@ -130,7 +130,7 @@ class Recovered:
 
 
 class DataDirectory:
-    """The locked log and saved state of one replica.  `open` also returns their content and needs an event loop."""
+    """The locked WAL and saved state of a replica.  `open` also returns the content and needs an event loop."""
 
     def __init__(
         self,
@@ -149,11 +149,11 @@ class DataDirectory:
         self.fetched = fetched  # likewise
 
     def encode(self, record: Record) -> WalEntry:
-        """The entry that `log` takes next."""
+        """The entry to append to `wal` next."""
         return self._encoder.encode(record)
 
     def truncate(self, seq: Seq) -> None:
-        """Allow the log to drop the records that a saved state of checkpoint `seq` makes needless."""
+        """Allow the WAL to drop the records that a saved state of checkpoint `seq` makes needless."""
         self._encoder.truncate(seq)
         self.wal.truncate(seq)
 
@@ -166,15 +166,15 @@ class DataDirectory:
 
     @property
     def is_short_of_space(self) -> bool:
-        """Whether the disk has less room than it takes to save what the log holds while the log goes on.
+        """Whether the disk has too little space to save the WAL's content as state while the WAL grows.
 
-        The log can let go of nothing that is not saved, so a replica that used this room would be stuck.
+        The WAL can drop nothing that is not saved, so a replica that used this space would be stuck.
         """
         return self.snapshots is not None and self.free_bytes < self.wal.held_bytes + _NEXT_SEGMENTS_BYTES
 
     @property
     def free_bytes(self) -> int:
-        """The room that is left on the disk for this replica."""
+        """The disk space that is left for the replica."""
         return self._disk_space.free_bytes
 
     @classmethod
@@ -231,7 +231,7 @@ class DataDirectory:
         begins_after = limits.parameters.begins.seq
         entries = of_epoch(found, begins_after)
         if entries is None:
-            wal.append((epoch_begins(begins_after),)).add_done_callback(_ignore)  # what is said comes later in the log
+            wal.append((epoch_begins(begins_after),)).add_done_callback(_ignore)  # precedes all statements
             entries = ()
         _consume(marker)
         snapshots = SnapshotStore(path, identity, limits, sync=sync)

@@ -1,6 +1,6 @@
-"""Reads a saved state from its disk again and computes its root, in a process of its own: hashing takes long.
+"""Reads a saved state from disk again and computes the root, in a separate process because hashing takes long.
 
-Run as a module with the environment's directory, the root that it must have, and SHA-256 of its head; nothing may write
+Run as a module with the environment's directory, the expected root, and SHA-256 of the expected head; nothing may write
 to the file meanwhile.
 """
 
@@ -20,31 +20,31 @@ from bft.state.streaming_root import root_of
 from bft.storage.damage import find_damage
 from bft.storage.overlay import Items
 
-_DAMAGED: Final = 3  # every other exit code says that the file was not read to its end
+_DAMAGED: Final = 3  # every other exit code says that the file was not read to the end
 _NICE: Final = 15
 _log = structlog.get_logger()
 
 
 def begin(environment: Path, root: bytes, head: bytes) -> subprocess.Popen[str]:
-    """Begin to read.  The system first drops what it has of the file in memory, so that the disk itself is asked."""
+    """Begin to read.  The file is first dropped from the page cache, so that the data comes from the disk."""
     descriptor = os.open(environment / "data.mdb", os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
     finally:
         os.close(descriptor)
     command = [sys.executable, "-P", "-m", __name__, str(environment), root.hex(), sha256(head).hexdigest()]
-    # The modules of this process, wherever they were found: not every installation is where Python looks by default.
+    # The child gets the parent's module path: not every installation is where Python looks by default.
     modules = {"PYTHONPATH": os.pathsep.join(sys.path)}
     return subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=os.environ | modules)  # noqa: S603
 
 
 def outcome(process: subprocess.Popen[str]) -> str | None:
-    """Wait for the process.  Returns the damage that it found; None if there is none or the file was not read whole."""
+    """Wait for the process.  Returns the damage found; None if there is none or the file was not read whole."""
     _, stderr = process.communicate()
     last_line = stderr.strip().rpartition("\n")[2]
     if process.returncode == _DAMAGED:
         return last_line
-    if process.returncode:  # it was killed, or had too little memory
+    if process.returncode:  # the process was killed, or had too little memory
         _log.warning("the saved state could not be read again", code=process.returncode, error=last_line)
     return None
 
@@ -57,7 +57,7 @@ def _find_corruption(environment: Path, root: str, head_digest: str) -> str | No
     except OSError as error:
         if error.errno != errno.EIO:
             raise
-        return str(error)  # the disk lost it: written anew, it gets another place
+        return str(error)  # a bad sector: a rewritten file gets other sectors
     size = (environment / "data.mdb").stat().st_size
     env = lmdb.open(str(environment), map_size=max(size, 1 << 20), max_dbs=3, readonly=True, lock=False, readahead=True)
     try:
@@ -76,7 +76,7 @@ def _find_corruption(environment: Path, root: str, head_digest: str) -> str | No
 
 
 if __name__ == "__main__":
-    with contextlib.suppress(PermissionError):  # a service manager may refuse it; read all the same
+    with contextlib.suppress(PermissionError):  # a service manager may forbid `nice`; read anyway
         os.nice(_NICE)
     damage = _find_corruption(Path(sys.argv[1]), *sys.argv[2:])
     if damage is not None:

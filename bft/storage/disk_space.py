@@ -1,8 +1,8 @@
-"""Room on a replica's disk: how much is left, and a reserve with which the replica starts when there is none.
+"""Space on a replica's disk: how much is left, and a reserve that lets the replica start on a full disk.
 
-A full disk must not end a replica for good.  To give room back it has to start, execute deletes and save the smaller
-state, and each of these writes before it frees.  So a file keeps room for them.  It is removed when they find none, and
-made again when the disk has room.
+A full disk must not stop a replica for good.  To free space the replica has to start, execute deletes and save the
+smaller state, and each step writes before freeing anything.  So a reserve file holds space for the steps.  The file is
+removed when a step finds the disk full, and made again when the disk has space.
 """
 
 import os
@@ -14,17 +14,17 @@ from typing import Final
 from bft.errors import StorageFailure
 
 RESERVE: Final = "reserve"
-RESERVE_BYTES: Final = 16 << 20  # four segments of the log: some hundred batches of small operations
+RESERVE_BYTES: Final = 16 << 20  # four WAL segments: some hundred batches of small operations
 AMPLE_BYTES: Final = 2 * RESERVE_BYTES  # with less left, the disk is not asked for a reserve
-_FULL_BYTES: Final = 1 << 20  # with less left, a write that failed did so for lack of room
+_FULL_BYTES: Final = 1 << 20  # with less left, a failed write is blamed on a full disk
 
 
 class DiskFull(StorageFailure):
-    """The disk is full.  What was to be written is not there; everything else is as it was."""
+    """The disk is full.  The new data was not written; all earlier data is unchanged."""
 
 
 class DiskSpace:
-    """The room that one data directory has."""
+    """The disk space of one data directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -32,7 +32,7 @@ class DiskSpace:
 
     @property
     def free_bytes(self) -> int:
-        """The room that is left for this replica, besides the reserve."""
+        """The space that is left for the replica, besides the reserve."""
         found = os.statvfs(self._directory)
         return found.f_bavail * found.f_frsize
 
@@ -41,12 +41,12 @@ class DiskSpace:
         return self.free_bytes < _FULL_BYTES
 
     def keep_reserve(self) -> None:
-        """Make the reserve if it is missing and the disk has ample room."""
+        """Make the reserve if the file is missing and the disk has ample space."""
         if not self._reserve.exists() and self.free_bytes >= AMPLE_BYTES:
             self._make_reserve()
 
     def use_reserve(self) -> bool:
-        """Give its room back to the disk; False if there is no reserve."""
+        """Free the reserve's space; False if there is no reserve."""
         try:
             self._reserve.unlink()
         except FileNotFoundError:
@@ -55,7 +55,7 @@ class DiskSpace:
 
     @contextmanager
     def reserve_in_use(self) -> Iterator[None]:
-        """Use the reserve for the block, and make it again if it still fits."""
+        """Free the reserve for the block, and make the reserve again afterwards if the disk has the space."""
         had_reserve = self.use_reserve()
         try:
             yield
@@ -66,7 +66,7 @@ class DiskSpace:
     def _make_reserve(self) -> None:
         try:
             with self._reserve.open("xb") as file:
-                file.write(os.urandom(RESERVE_BYTES))  # some file systems give zeros no room
+                file.write(os.urandom(RESERVE_BYTES))  # some file systems allocate no space for zeros
                 os.fsync(file.fileno())
-        except OSError:  # the log meets the same trouble, and tells of it
+        except OSError:  # the WAL meets the same error and reports it
             self._reserve.unlink(missing_ok=True)

@@ -1,10 +1,10 @@
-"""Keeps the nodes that a state transfer has received, so that it goes on after a restart.
+"""Keeps the nodes that a state transfer has received, so that the transfer resumes after a restart.
 
     fetched    records, each: u8 kind, u32 length of the rest.  Kind 1: the root of the nodes that follow, 32 bytes.
                Kind 2: u8 length of a path, the path, the node's encoding
 
-Integers are big endian.  The file is never synced, and nothing depends on it: it is read up to the first record that is
-cut off, and each node is verified as if it came from a peer.
+Integers are big endian.  The file is never synced, and nothing depends on the file: reading stops at the first record
+that is cut off, and each node is verified like a node from a peer.
 """
 
 import struct
@@ -98,7 +98,7 @@ class FetchedNodes:
 
 
 def _read(file: BinaryIO) -> tuple[bytes | None, bytes] | None:
-    """The next record; None at the end of the file or of its readable part."""
+    """The next record; None at the end of the file or of the readable part."""
     head = file.read(_HEAD.size)
     if len(head) < _HEAD.size:
         return None

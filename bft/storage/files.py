@@ -1,6 +1,6 @@
-"""The log's requests to the file system, each with what it promises on return.
+"""The WAL's file system calls, each with the guarantee that holds on return.
 
-Tests replace these functions by a disk that loses everything that was not synced.
+Tests replace the functions by a disk that loses everything that was not synced.
 """
 
 import os
@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def create(path: Path) -> int:
-    """Make an empty file and open it for writing.  Its name is durable after `sync_directory`."""
+    """Make an empty file, open for writing.  The name is durable after `sync_directory`."""
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
 
 
@@ -18,19 +18,19 @@ def open_to_write(path: Path) -> int:
 
 
 def write_at(descriptor: int, data: bytes, offset: int) -> None:
-    """Write all of `data`, in as many calls as it takes.  It is durable after `sync`."""
+    """Write all of `data`, in as many calls as needed.  The data is durable after `sync`."""
     written = os.pwrite(descriptor, data, offset)
     while written < len(data):
         written += os.pwrite(descriptor, memoryview(data)[written:], offset + written)
 
 
 def set_size(descriptor: int, size: int) -> None:
-    """Cut the file, or extend it by zeros that take no room on the disk yet."""
+    """Cut the file, or extend the file by zeros that take no disk space yet."""
     os.ftruncate(descriptor, size)
 
 
 def sync(descriptor: int) -> None:
-    """Make the file's content durable, and as much of its metadata as it takes to read it."""
+    """Make the file's content durable, with the metadata that is needed to read the content."""
     os.fdatasync(descriptor)
 
 
@@ -40,7 +40,7 @@ def rename(old: Path, new: Path) -> None:
 
 
 def unlink(path: Path) -> None:
-    """Remove a file.  Until `sync_directory`, a power loss may bring it back."""
+    """Remove a file.  Until `sync_directory`, a power loss may bring the file back."""
     path.unlink()
 
 
@@ -54,7 +54,7 @@ def sync_directory(directory: Path) -> None:
 
 
 def sync_tree(directory: Path) -> None:
-    """Make `directory` and everything in it durable, except for its own name."""
+    """Make the whole tree below `directory` durable, except for the directory's own name."""
     for parent, _, names in os.walk(directory):
         for name in names:
             descriptor = os.open(Path(parent, name), os.O_RDONLY | os.O_CLOEXEC)
@@ -66,12 +66,12 @@ def sync_tree(directory: Path) -> None:
 
 
 def touch(path: Path) -> None:
-    """Make an empty file durably, unless it is there."""
+    """Make an empty file durably, unless the file exists."""
     path.touch(mode=0o600)
     sync_directory(path.parent)
 
 
 def remove(path: Path) -> None:
-    """Remove a file durably, if it is there."""
+    """Remove a file durably, if the file exists."""
     path.unlink(missing_ok=True)
     sync_directory(path.parent)

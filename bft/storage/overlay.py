@@ -4,17 +4,17 @@
     changes    u64 sweep, u64 number: a page of changes.  All pages in order are one stream of MessagePack, an array of
                key and value for each change (nil: the key is gone)
 
-The table is in the order of hashes, so keys that change together have no common pages, and each would cost a page of
-4 KiB.  Instead, a save appends its changes to the list.  Then it moves the *sweep* on: it brings the next rows of the
+The table is sorted by hash, so keys that change together have no common pages, and each key would cost a page of 4 KiB.
+Instead, a save appends the changes to the list.  Then the save advances the *sweep*, which brings the next rows of the
 table up to date, `_SWEPT` bytes of rows for each byte of changes.  A page that is written then takes all changes since
-the last sweep.  So a save writes a small multiple of what changed, whatever the size of the state.
+the last sweep.  So a save writes a small multiple of the changed bytes, whatever the state's size.
 
-The sweep is a number: the first four bytes of the path that it has reached, plus 2^32 for each turn.  When it has moved
-on by 2^32, the table has all changes that were appended before, and they are removed from the list.
+The sweep is a number: the first four bytes of the path reached, plus 2^32 for each turn.  When the sweep has advanced
+by 2^32, the table has all changes that were appended before, and the list drops the changes.
 
 A reader applies all changes in the list to the table, the oldest first.  Some rows are newer than some changes.  That
-is safe: the oldest changes are removed first, so while the list has any change of a key, it has the latest one, which
-decides.  If the list has none, the sweep has passed the key since its latest change, and the row is right.
+is safe: the oldest changes are removed first, so a list with any change of a key has the latest change, which decides.
+If the list has none, the sweep has passed the key since the latest change, and the row is right.
 """
 
 import struct
@@ -29,8 +29,8 @@ from bft.state.trie import MerkleTrie
 _TURN: Final = 1 << 32
 _SWEPT: Final = 2  # the list of changes is then half as large as the table
 _PIECE_BYTES: Final = 1 << 20  # of rows that are compared at a time
-_HELD_BYTES: Final = 128 << 20  # of changes in a reader's memory; if there are more, it reads the paths in parts
-_PAGE_HEADER_BYTES: Final = 16  # of LMDB: a value that fills one page with it needs no neighbouring free pages
+_HELD_BYTES: Final = 128 << 20  # of changes in a reader's memory; with more, the paths are read in parts
+_PAGE_HEADER_BYTES: Final = 16  # of LMDB: a value that fits a page with the header needs no adjacent free pages
 _KEY_LENGTH: Final = struct.Struct(">I")
 _END: Final = b"\xff" * 33  # behind every path
 _NUMBER: Final = struct.Struct(">QQ")
@@ -51,7 +51,7 @@ class Items:
         """Replace everything by `state`.  Returns the sweep."""
         transaction.drop(self._table, delete=False)
         transaction.drop(self._changes, delete=False)
-        return self._sweep(transaction, state, 0, 1)  # there is no row at which it could stop
+        return self._sweep(transaction, state, 0, 1)  # the table has no row to stop the sweep
 
     def update(
         self,
@@ -62,10 +62,10 @@ class Items:
         *,
         defer_sweep: bool = False,
     ) -> int:
-        """Append the `changes` that lead to `state`, and move the sweep on from `sweep`. Returns the new sweep.
+        """Append the `changes` that lead to `state`, and move the sweep on from `sweep`.  Returns the new sweep.
 
-        A change may repeat the value that a key had.  With `defer_sweep` the sweep waits for the next save: it takes
-        most of the time.
+        A change may repeat the value that a key had.  With `defer_sweep` the sweep waits for the next save: sweeping
+        takes most of the time.
         """
         size = self._append(transaction, changes, sweep)
         if defer_sweep:
@@ -77,7 +77,7 @@ class Items:
         return swept
 
     def read(self, transaction: Any) -> Iterator[tuple[bytes, bytes]]:
-        """Yield all (key, value) in the order of their paths.  Raises ValueError if something is malformed."""
+        """Yield all (key, value), sorted by path.  Raises ValueError if something is malformed."""
         stat = transaction.stat(self._changes)
         parts = 1 + stat["psize"] * (stat["leaf_pages"] + stat["overflow_pages"]) // _HELD_BYTES
         bounds = [_prefix(part * _TURN // parts) for part in range(parts)]
@@ -93,7 +93,7 @@ class Items:
                     yield _item(path, row)
 
     def _append(self, transaction: Any, changes: Iterable[tuple[bytes, bytes | None]], sweep: int) -> int:
-        """Append the changes.  Returns their size."""
+        """Append the changes.  Returns the bytes appended."""
         page_bytes = transaction.stat(self._changes)["psize"] - _PAGE_HEADER_BYTES
         latest = transaction.cursor(db=self._changes)
         number = _NUMBER.unpack(latest.key())[1] if latest.last() else 0
@@ -123,7 +123,7 @@ class Items:
         while size > 0 and sweep < end:
             start = sweep % _TURN
             before, read, until = self._next(transaction, start, min(size, _PIECE_BYTES))
-            behind = not before  # the table ends here, so new rows go to its end
+            behind = not before  # the table ends here, so new rows are appended
             for key, value in state.items(_nibbles(start)):
                 path = sha256(key).digest()
                 if _arc(path) >= until:
@@ -138,7 +138,7 @@ class Items:
         return sweep
 
     def _next(self, transaction: Any, start: int, size: int) -> tuple[dict[bytes, bytes], int, int]:
-        """The rows from `start` on, `size` bytes or a little more; their bytes; and where the next rows begin."""
+        """The rows from `start` on, `size` bytes or a little more; the bytes read; and where the next rows begin."""
         rows: dict[bytes, bytes] = {}
         read, latest = 0, start
         for path, row in self._rows(transaction, _prefix(start), _END):

@@ -1,6 +1,6 @@
-"""Turns the core's records into log entries and back.  A record is encoded like the message that it holds.
+"""Turns the core's records into WAL entries and back.  A record is encoded like the message inside.
 
-Signatures are not verified again: the entries come from our own log, and their checksums hold.
+Signatures are not verified again: the entries come from the replica's own WAL, and the checksums hold.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -43,7 +43,7 @@ from bft.protocol.messages import (
 
 
 class RecordType(IntEnum):
-    """The number of each record type in the log."""
+    """The number of each record type in the WAL."""
 
     ACCEPTED = 1
     PREPARED = 2
@@ -58,11 +58,11 @@ class RecordType(IntEnum):
     ASKED = 11
     SIGNING_RESUMED = 12
     ACCEPTED_AGAIN = 13  # in a later view; an earlier entry about this sequence number has the batch
-    EPOCH = 14  # the entries before it are of earlier epochs, and bind nobody any more
+    EPOCH = 14  # the preceding entries are of earlier epochs, and bind the replica no more
 
 
 class WalEntry(Struct, frozen=True, gc=False):
-    """A record as the log holds it."""
+    """A record as stored in the WAL."""
 
     type: int
     seq: int  # the sequence number of a slot or a checkpoint; the view for LEFT_VIEW and ENTERED_VIEW; otherwise 0
@@ -86,10 +86,11 @@ _RECOVERY_TYPES: Final = frozenset({RecordType.ASKED, RecordType.AMNESIA, Record
 def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
     """The positions of the entries that are still needed once the state of checkpoint ``truncated`` is saved.
 
-    These are all entries about later sequence numbers, the stable certificates from ``truncated`` on, the highest view
-    left and the highest entered, all evidence, and the last silence.  The others bind us no more: we never vote again
-    on a slot at or below a stable checkpoint, nor in a view below one that we left, and an old silence has ended.
-    Entries of earlier epochs go first: their views, which may be higher, say nothing about those that we left since.
+    Needed are all entries about later sequence numbers, the stable certificates from ``truncated`` on, the highest view
+    left and the highest entered, all evidence, and the last recovery.  Other entries bind the replica no more: a
+    replica never votes again on a slot at or below a stable checkpoint, nor in a view below a view that it left, and an
+    earlier recovery has ended.  Entries of earlier epochs go first: an earlier epoch's views, which may be higher, say
+    nothing about the views that the replica left since.
     """
     begun = max((position for position, (type_, _) in enumerate(heads) if type_ == RecordType.EPOCH), default=0)
     latest = {
@@ -115,12 +116,12 @@ def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
 
 
 def epoch_begins(after: Seq) -> WalEntry:
-    """The first entry of an epoch that goes on after this checkpoint, in the log of the epoch before."""
+    """The first entry of an epoch that begins after this checkpoint, in the WAL of the epoch before."""
     return WalEntry(RecordType.EPOCH, after, b"")
 
 
 def of_epoch(entries: Sequence[WalEntry], after: Seq) -> Sequence[WalEntry] | None:
-    """The entries of the epoch that began after this checkpoint; None if the log has nothing of it yet."""
+    """The entries of the epoch that began after this checkpoint; None if the WAL has nothing of that epoch yet."""
     begun = max((place for place, entry in enumerate(entries) if entry.type == RecordType.EPOCH), default=None)
     if begun is None:
         return None if after else entries
@@ -128,19 +129,19 @@ def of_epoch(entries: Sequence[WalEntry], after: Seq) -> Sequence[WalEntry] | No
 
 
 class RecordEncoder:
-    """Encodes the records of one log, and writes each batch once.
+    """Encodes the records of one WAL, and writes each batch once.
 
-    A new view proposes all batches since the stable checkpoint again.  With their content, a log would grow by up to
-    256 MiB in each view change, and the votes would wait for that.
+    A new view proposes all batches since the stable checkpoint again.  With the batches' content, the WAL would grow by
+    up to 256 MiB in each view change, and the votes would wait for that write.
     """
 
     def __init__(self, held: Iterable[Record] = ()) -> None:
-        self._batches: dict[Seq, set[Digest]] = {}  # in the log
+        self._batches: dict[Seq, set[Digest]] = {}  # in the WAL
         for record in held:
             self.encode(record)
 
     def encode(self, record: Record) -> WalEntry:
-        """The record's next entry in the log."""
+        """The record's next entry in the WAL."""
         if isinstance(record, Accepted):
             header = record.proposal.header.message
             batches = self._batches.setdefault(header.seq, set())
@@ -151,12 +152,12 @@ class RecordEncoder:
         return encode_record(record)
 
     def truncate(self, seq: Seq) -> None:
-        """The log may drop the batches up to here."""
+        """The WAL may drop the batches up to `seq`."""
         self._batches = {later: batches for later, batches in self._batches.items() if later > seq}
 
 
 def decode_records(entries: Iterable[WalEntry], limits: Limits, *, truncated: Seq) -> list[Record]:
-    """The records in the entries of a log, without those up to `truncated` whose batch is gone.
+    """The records in the entries of a WAL, without the records up to `truncated` whose batch is gone.
 
     Raises DataDirectoryError if a later batch is missing, and ForeignDataError as `decode_record`.
     """
@@ -168,7 +169,7 @@ def decode_records(entries: Iterable[WalEntry], limits: Limits, *, truncated: Se
             batch = batches.get((entry.seq, header.message.digest))
             if batch is not None:
                 records.append(Accepted(Proposal(header, batch), prepare))
-            elif entry.seq > truncated:  # to forget this vote could contradict it
+            elif entry.seq > truncated:  # a replica that forgot the vote could contradict it
                 raise DataDirectoryError(
                     f"the WAL is damaged: batch {entry.seq} is missing, though a later record refers to it; "
                     "`bft replica repair` sets this replica's data aside and rejoins from its peers"
@@ -199,9 +200,9 @@ def encode_record(record: Record) -> WalEntry:
 
 
 def decode_record(entry: WalEntry, limits: Limits) -> Record:
-    """The record in an entry, whose checksum holds.
+    """The record in an entry with a valid checksum.
 
-    Raises ForeignDataError if we cannot read it: it is what was written, so nothing is damaged.
+    Raises ForeignDataError if the entry is unreadable: the bytes are as written, so nothing is damaged.
     """
     try:
         return _READERS[entry.type](entry.payload, limits)

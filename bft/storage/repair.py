@@ -1,7 +1,7 @@
-"""Examines the data directory of a stopped replica, and sets it aside if it is damaged.
+"""Examines the data directory of a stopped replica, and sets damaged data aside.
 
-Damage cannot be mended: a log with a hole has forgotten something that the replica said, and nobody knows what.  So the
-replica joins again like one that lost its disk.
+Damage cannot be mended: a WAL with a hole has lost an unknown statement that the replica signed.  So the replica joins
+again as after the loss of the disk.
 """
 
 import shutil
@@ -31,7 +31,7 @@ class Finding(NamedTuple):
 
 
 def is_lost(directory: Path) -> bool:
-    """Whether there is no log.  Then there is nothing to repair.  Raises EnvironmentFailure."""
+    """Whether there is no WAL.  Then there is nothing to repair.  Raises EnvironmentFailure."""
     try:
         return not FileWal.exists(directory)
     except OSError as error:
@@ -41,7 +41,7 @@ def is_lost(directory: Path) -> bool:
 def examine(directory: Path, identity: Identity, limits: Limits) -> list[Finding]:
     """Read everything.  The caller holds the lock.  Raises ForeignDataError, or StorageFailure if reading fails."""
     try:
-        truncated = 0  # if the log cannot be read, any saved state is good
+        truncated = 0  # if the WAL cannot be read, any saved state is good
         try:
             truncated, entries = segments.read(directory, identity)
             present = of_epoch(entries, limits.parameters.begins.seq) or ()
@@ -62,10 +62,10 @@ def examine(directory: Path, identity: Identity, limits: Limits) -> list[Finding
 
 
 def set_aside(directory: Path) -> Path:
-    """Move everything in the directory to a new directory inside it, durably, and return that.  Raises StorageFailure.
+    """Move the directory's content to a new subdirectory, durably; returns the subdirectory.  Raises StorageFailure.
 
-    The log's base goes last.  So an interruption leaves a log without some of its segments, which no replica starts
-    from, or none.
+    The WAL's base goes last.  So an interruption leaves either no WAL, or a WAL with missing segments, which no replica
+    starts from.
     """
     number = 1
     while (aside := directory / f"{ASIDE}{number}").exists():

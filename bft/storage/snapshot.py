@@ -1,13 +1,13 @@
-"""The saved state: the items of one stable checkpoint in LMDB, with the certificate that proves them.
+"""The saved state: the items of one stable checkpoint in LMDB, with the checkpoint's certificate.
 
     head              "head": u32 CRC of the rest; u32 format version, u64 seq, 32 bytes Merkle root, u64 rows of items,
                       u64 rows of changes, u64 sweep, u32 replica, u32 length of the cluster's name, the name, the
-                      certificate as in the log
+                      certificate as in the WAL
     items, changes    as in `bft.storage.overlay`
 
-A save writes what changed since the last one, in one synced transaction.  After a crash the file has the state before
-or the state after the save, each with its certificate.  LMDB's pages have no checksums, so the caller of `load`
-compares the root of the items with the certified one.  Integers are big endian.
+A save writes the changes since the last save, in one synced transaction.  After a crash the file has the state before
+or the state after the save, with the matching certificate.  LMDB's pages have no checksums, so the caller of `load`
+compares the root of the items with the certified root.  Integers are big endian.
 """
 
 import shutil
@@ -39,27 +39,27 @@ from bft.storage.wal_format import Identity, other_format
 
 FORMAT_VERSION: Final = 3
 STATE: Final = "state"
-_REWRITTEN: Final = "state.tmp"  # a new file, until it takes the place of the old one
+_REWRITTEN: Final = "state.tmp"  # a new file, until it replaces the old file
 _HEAD_KEY: Final = b"head"
 _CHECKSUM: Final = struct.Struct(">I")
 _HEAD: Final = struct.Struct(">IQ32sQQQII")
-# Of address space, or twice the file; doubled as needed.  The file is only as large as its content.
+# Of address space, or twice the file; doubled as needed.  The file is only as large as the content.
 _MAP_BYTES: Final = 64 << 20
-_SLACK: Final = 4  # times as large as its items is a file when all of them change with each save
+_SLACK: Final = 4  # file size over item size when all items change with each save
 _SLACK_BYTES: Final = 8 << 20  # less is not worth writing the file anew
 _REPAIR: Final = "run `bft replica repair` to discard it and rejoin from the others"
 
 
 @dataclass(frozen=True, slots=True)
 class Saved:
-    """The saved state.  Its items are read while the caller iterates, once and before the next save."""
+    """The saved state.  The items are read while the caller iterates, once and before the next save."""
 
     certificate: CheckpointCertificate
-    items: Iterable[tuple[bytes, bytes]]  # in the order of their paths; the caller compares their root
+    items: Iterable[tuple[bytes, bytes]]  # sorted by path; the caller compares the root
 
 
 class SnapshotStore:
-    """The saved state in a data directory.  Methods block, and one thread at a time may call them."""
+    """The saved state in a data directory.  Methods block; only one thread at a time may use the store."""
 
     def __init__(
         self, directory: Path, identity: Identity, limits: Limits, *, sync: bool = True, name: str = STATE
@@ -69,7 +69,7 @@ class SnapshotStore:
         self._identity = identity
         self._limits = limits
         self._sync = sync
-        self._root: bytes | None = None  # of the saved state; None if there is none or it was not loaded
+        self._root: bytes | None = None  # of the saved state; None if no state was saved or loaded
         self._head = b""  # of the saved state
         self._sweep = 0  # see `Items`
         self._reader: subprocess.Popen[str] | None = None  # reads the file for `verify`
@@ -78,7 +78,7 @@ class SnapshotStore:
         self._open(check=True)
 
     def _open(self, *, check: bool) -> None:
-        """Open the file; with `check`, look for damage first, and make sure that its name is on disk.
+        """Open the file; with `check`, look for damage first, and make the file's name durable.
 
         Raises DataDirectoryError, StorageFailure or EnvironmentFailure.
         """
@@ -138,16 +138,16 @@ class SnapshotStore:
     ) -> None:
         """Save the certified `state` durably, in place of the state `since` (None: in place of any).
 
-        With `defer_sweep` it leaves to the next save what can wait.
+        With `defer_sweep` the sweep is left to the next save.
 
-        On a full disk the reserve is used, and a state that has become smaller is written anew.  Raises DiskFull if it
-        still does not fit; then the old state stays.  Raises StorageFailure when the disk fails.
+        On a full disk the reserve is used, and a state that has become smaller is written anew.  Raises DiskFull if
+        the state still does not fit; then the old state stays.  Raises StorageFailure when the disk fails.
         """
         invariant(since is None or since.root == self._root, "a saved state is brought up to date from another one")
         try:
             self._save_or_rewrite(certificate, state, since, defer_sweep=defer_sweep)
         finally:
-            # LMDB keeps the memory of its largest transaction, as much as that wrote, until the file is closed.
+            # LMDB keeps as much memory as the largest transaction wrote, until the file is closed.
             self._env.close()
             self._open(check=False)
         if self._needs_compaction(state):
@@ -190,7 +190,7 @@ class SnapshotStore:
                 return
 
     def verify(self) -> str | None:
-        """Let another process read the whole file from the disk; what is wrong with it, None if nothing was found.
+        """Let another process read the whole file from the disk; returns the damage, None if none was found.
 
         Blocks until then or until `interrupt`.  A damaged file stays closed, for `rewrite`.  Raises StorageFailure.
         """
@@ -215,13 +215,13 @@ class SnapshotStore:
         self._open(check=False)
 
     def interrupt(self) -> None:
-        """End a `verify` in another thread.  Its result then means nothing."""
+        """End a `verify` in another thread.  The result of that `verify` then means nothing."""
         reader = self._reader
         if reader is not None:
             reader.kill()
 
     def rewrite(self, certificate: CheckpointCertificate, state: MerkleTrie) -> None:
-        """Save all of `state` in a new file, which takes the place of the old one once it is durable.
+        """Save all of `state` in a new file, which replaces the old file once durable.
 
         Raises StorageFailure, as `save`.
         """
@@ -245,7 +245,7 @@ class SnapshotStore:
         self._root, self._head, self._sweep = fresh._root, fresh._head, fresh._sweep
 
     def replace_damaged(self, certificate: CheckpointCertificate, state: MerkleTrie) -> None:
-        """As `rewrite`, after `verify` found damage.  On a full disk the damaged file goes first: it is of no use."""
+        """As `rewrite`, after `verify` found damage.  On a full disk the useless damaged file is removed first."""
         try:
             self.rewrite(certificate, state)
         except DiskFull:
@@ -270,14 +270,14 @@ class SnapshotStore:
         return head, sweep
 
     def _needs_compaction(self, state: MerkleTrie) -> bool:
-        """Whether a new file would give the disk room that it needs: LMDB's file never shrinks by itself."""
+        """Whether a new file would free space that the disk needs: LMDB never shrinks a file."""
         size = (self.path / "data.mdb").stat().st_size
         if size < _SLACK_BYTES or size + AMPLE_BYTES < self.disk_space.free_bytes:
             return False
         return size > _SLACK_BYTES + _SLACK * sum(len(key) + len(value) for key, value in state.items())
 
     def _cut_off(self) -> None:
-        """Give back the room of a failed save: its pages stand behind the last page in use."""
+        """Free the disk space of a failed save, whose pages stand behind the last page in use."""
         with (self.path / "data.mdb").open("r+b") as file, self._reading() as transaction:
             page_bytes = transaction.stat(self._heads)["psize"]
             file.truncate((self._env.info()["last_pgno"] + 1) * page_bytes)
@@ -306,12 +306,12 @@ class SnapshotStore:
             raise ForeignDataError(other_format(self.path, version, FORMAT_VERSION))
         cluster = rest[_HEAD.size : _HEAD.size + length].decode("utf-8", "replace")
         if (cluster, replica) != (self._identity.cluster, self._identity.replica):
-            raise ForeignDataError(  # the log was read before, and is ours
+            raise ForeignDataError(  # the WAL was read before, and is this replica's
                 f"{self.path}: belongs to replica {replica} of cluster {cluster}, not to replica "
                 f"{self._identity.replica} of {self._identity.cluster}, whose WAL is beside it: put its own state "
                 "back, or run `bft replica repair --force` to set both aside and rejoin from the others"
             )
-        if 0 < seq <= self._limits.parameters.begins.seq:  # another set of replicas certified it
+        if 0 < seq <= self._limits.parameters.begins.seq:  # certified by an earlier epoch's replicas
             return CheckpointCertificate((), Beginning(seq, root)), (items, changes), sweep
         record = decode_record(WalEntry(RecordType.STABLE, seq, rest[_HEAD.size + length :]), self._limits)
         if not isinstance(record, Stable) or (record.certificate.seq, record.certificate.root) != (seq, root):
@@ -332,7 +332,7 @@ class SnapshotStore:
         return DataDirectoryError(f"{self.path}: the saved state is damaged: {damage}: {_REPAIR}")
 
     def _failure(self, error: Exception) -> BftError:
-        """LMDB's error as ours.  It is never called damage: the next start looks for that in the bytes."""
+        """LMDB's error as a BftError.  Never reports damage: the next start looks for damage in the bytes."""
         if isinstance(error, MemoryError | lmdb.MemoryError):
             return EnvironmentFailure(
                 f"{self.path}: could not be read: too little memory or address space (`ulimit -v`, LimitAS): give the "
@@ -340,7 +340,7 @@ class SnapshotStore:
             )
         if isinstance(error, lmdb.VersionMismatchError):
             return ForeignDataError(f"{self.path}: {error}: run the version of lmdb that wrote it")
-        # Of a full disk LMDB says mostly "Input/output error": it takes a write that was cut short for that.
+        # On a full disk LMDB mostly reports "Input/output error", because LMDB takes a short write for an I/O error.
         if not isinstance(error, OSError) and self.disk_space.is_full:
             return DiskFull(f"{self.path}: the disk is full: the replica stops; free disk space, then start it again")
         if isinstance(error, OSError):
@@ -351,7 +351,7 @@ class SnapshotStore:
 
 
 class _Reading:
-    """A read transaction that raises our errors in place of LMDB's."""
+    """A read transaction that raises a BftError in place of LMDB's errors."""
 
     def __init__(self, env: Any, failure: Callable[[lmdb.Error], BftError]) -> None:
         self._env = env

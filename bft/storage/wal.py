@@ -1,12 +1,11 @@
-"""The append-only log: all entries that wait are written together and synced once (group commit).
+"""The write-ahead log (WAL): all waiting entries are written together and synced once (group commit).
 
-A writer thread does this.  But two changes of thread cost more than a sync on a fast disk, so a caller that has time to
-spare may write in its own thread, while the writer thread has nothing to do.  Only one thread at a time uses the files.
+A writer thread commits.  But two thread switches cost more than a sync on a fast disk, so a caller that has time to
+spare may write inline, while the writer thread is idle.  Only one thread at a time uses the files.
 
-The log is a sequence of segments of one size.  Each is full of zeros on disk before its first use, so that a commit
+The WAL is a sequence of segments of equal size.  Each segment is filled with zeros on disk before use, so that a commit
 only overwrites: no file grows, and a sync has no metadata to write.  Once a saved state covers most of the oldest
-segments, the entries that are still needed go into a base, and the segments are used again
-(`bft.storage.wal_segments`).
+segments, the entries that are still needed go into a base, and the segments are recycled (`bft.storage.wal_segments`).
 """
 
 import asyncio
@@ -27,13 +26,13 @@ from bft.storage.wal_format import GroupKind, Identity, WalPosition
 from bft.storage.wal_segments import SegmentPool, WalContent
 
 SEGMENT_BYTES: Final = 4 << 20
-# A seal is an empty group.  It shows that the group before it was on disk; without it, damage to that group would look
-# like a torn write.  The log writes one after so long without another group.  One operation takes less time, so the
-# seal costs nothing under load, even that of a single caller.
+# A seal is an empty group, and shows that the preceding group was on disk; without a seal, damage to that group would
+# look like a torn write.  The WAL writes a seal after so long without another group.  An operation takes less time, so
+# the seal costs nothing under load, even with a single caller.
 SEAL_AFTER_S: Final = 0.05
-CLOSED_MIN: Final = 3  # full segments; with fewer, truncation is not worth its work
+CLOSED_MIN: Final = 3  # full segments; with fewer, truncation is not worth the work
 SYNC_EXPECTED_NS: Final = 1_000_000  # the estimate before the first sync
-# The estimate rises by this part of what a sync took longer: in the writer thread, much of the time was spent waiting
+# The estimate rises by this fraction of a sync's excess time: in the writer thread, much of the time was spent waiting
 # for the interpreter.
 _RISE: Final = 16
 
@@ -44,9 +43,9 @@ class Wal(Protocol):
     """Takes the records of a round before any message of the round is sent."""
 
     syncs: int  # group commits so far
-    sync_ns: int  # their time in all
+    sync_ns: int  # total time of the group commits
     bytes_written: int
-    failed: "asyncio.Future[StorageFailure]"  # done once the log cannot be written any more
+    failed: "asyncio.Future[StorageFailure]"  # done once the WAL cannot be written any more
 
     @property
     def held_bytes(self) -> int:
@@ -54,15 +53,15 @@ class Wal(Protocol):
         ...
 
     def append(self, entries: Sequence[WalEntry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
-        """Write the entries.  The future is done when they are as durable as promised, in the order of the calls.
+        """Write the entries.  The future is done when the entries are as durable as promised, in call order.
 
         If a sync is likely to take less than `spare_ns`, the caller's thread writes, and the future is done on return.
-        After a StorageFailure every later call fails too, because nobody knows what is on disk.
+        After a StorageFailure every later call fails too, because the content of the disk is unknown.
         """
         ...
 
     def truncate(self, seq: int) -> None:
-        """Allow the log to drop the entries that `retained` gives up at `seq`."""
+        """Allow the WAL to drop the entries that `retained` gives up at `seq`."""
         ...
 
     async def close(self) -> None:
@@ -71,7 +70,7 @@ class Wal(Protocol):
 
 
 class MemoryWal:
-    """The log of `durability = "memory"`, which keeps nothing."""
+    """The WAL of `durability = "memory"`, which keeps nothing."""
 
     syncs = 0
     sync_ns = 0
@@ -95,7 +94,7 @@ class MemoryWal:
 
 @dataclass(slots=True)
 class _Job:
-    """Work for the writer thread: entries to append, a truncation, a seal, or the order to stop."""
+    """Work for the writer thread: entries to append, a truncation, a seal, or the request to stop."""
 
     entries: Sequence[WalEntry] = ()
     truncated: int | None = None
@@ -105,7 +104,7 @@ class _Job:
 
 
 class FileWal:
-    """A log in a directory.  `open` also returns its entries."""
+    """A WAL in a directory.  `open` also returns the entries."""
 
     def __init__(
         self, found: WalContent, pool: SegmentPool, identity: Identity, retention: Retention, *, sync: bool
@@ -120,7 +119,7 @@ class FileWal:
         self._identity = identity
         self._retention = retention
         self._sync = sync
-        self.truncated = found.base.truncated  # when it was opened: entries about numbers up to here may be missing
+        self.truncated = found.base.truncated  # as of `open`: entries about numbers up to here may be missing
         self.syncs = 0
         self.sync_ns = 0
         self.bytes_written = 0
@@ -146,7 +145,7 @@ class FileWal:
         sync: bool = True,
         segment_bytes: int = SEGMENT_BYTES,
     ) -> "tuple[FileWal, list[WalEntry]]":
-        """Open the log in `directory`, or begin one, and return its entries.  A torn tail is cut off.
+        """Open the WAL in `directory`, or begin a new WAL, and return the entries.  A torn tail is cut off.
 
         Raises DataDirectoryError for a damaged or foreign file, StorageFailure when the disk fails.
         """
@@ -163,7 +162,7 @@ class FileWal:
 
     @staticmethod
     def exists(directory: Path) -> bool:
-        """Whether `directory` holds a log, or parts of one."""
+        """Whether `directory` holds a WAL, or parts of a WAL."""
         return any(segments.numbered(directory, prefix) for prefix in (segments.BASE, segments.SEGMENT))
 
     def append(self, entries: Sequence[WalEntry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
@@ -196,7 +195,7 @@ class FileWal:
         self._jobs.put(job)
 
     def _may_write_inline(self, entries: Sequence[WalEntry]) -> bool:
-        """Whether nothing is written before them and they fit into this segment: the next one may not be ready."""
+        """Whether no job is pending and the entries fit the active segment: the next segment may not be ready."""
         return not self._pending_jobs and self._active.fitting(entries) == len(entries)
 
     def _write_inline(self, entries: Sequence[WalEntry]) -> "asyncio.Future[None]":
@@ -226,7 +225,7 @@ class FileWal:
         elif not self._sealed:
             self._enqueue(_Job(seals=True))
 
-    # --- in the writer thread, or in the loop's while the writer thread has nothing in hand
+    # --- in the writer thread, or in the loop's while the writer thread has no pending job
 
     def _write_jobs(self) -> None:
         stopping = False
@@ -266,7 +265,7 @@ class FileWal:
             return jobs
 
     def _failure(self, error: OSError) -> StorageFailure:
-        """The end of this log.  It is not tried again: after a failed sync nobody knows what is on disk."""
+        """The failure that ends the WAL.  There is no retry: after a failed sync the disk's content is unknown."""
         return StorageFailure.of_file(self._active.path, error)
 
     def _commit(self, entries: Sequence[WalEntry]) -> None:
@@ -290,7 +289,7 @@ class FileWal:
         following = self._next
         if following is not self._checked and following.done():
             if (error := following.exception()) is not None and not segments.is_disk_full(error):
-                raise error  # the disk failed; a lack of room does no harm before the next segment is needed
+                raise error  # the disk failed; a full disk does no harm before the next segment is needed
             self._checked = following
 
     def _rotate_segment(self) -> None:
@@ -299,7 +298,7 @@ class FileWal:
         except OSError as error:
             if not segments.is_disk_full(error):
                 raise
-            following = self._pool.prepare(self._active.number + 1).result()  # there may be room by now
+            following = self._pool.prepare(self._active.number + 1).result()  # there may be space by now
         self._write(GroupKind.END)
         os.close(self._active.descriptor)
         self._closed.append(self._active)
@@ -307,10 +306,10 @@ class FileWal:
         self._next = self._pool.prepare(following.number + 1)
 
     def _truncate(self, seq: int | None) -> None:
-        """Drop the oldest segments if at most half of their bytes is still needed; a new base takes that half.
+        """Drop the oldest segments if at most half of the bytes is still needed; a new base takes that half.
 
-        The rule decides on each segment by itself.  So an entry may be carried over although a later one replaces it.
-        That is safe, and a checkpoint looks at the oldest segments only, not at the whole log.
+        The rule decides on each segment separately.  So an entry may be carried over although a later entry supersedes
+        it.  That is safe, and a checkpoint looks at the oldest segments only, not at the whole WAL.
         """
         if seq is None or len(self._closed) < CLOSED_MIN:
             return
@@ -337,7 +336,7 @@ class FileWal:
         files.unlink(old.path)
         self._pool.recycle(paths[1:])
         if self._next.done() and self._next.exception() is not None:
-            self._next = self._pool.prepare(self._active.number + 1)  # there was no room before
+            self._next = self._pool.prepare(self._active.number + 1)  # the disk was full before
 
     def _kept(self, positions: Sequence[WalPosition], seq: int) -> list[WalPosition]:
         return [positions[index] for index in self._retention([(p.type, p.seq) for p in positions], seq)]
@@ -355,7 +354,7 @@ class FileWal:
         self._pending_jobs -= finished
         if failure is not None:
             self.failed.set_result(failure)
-            # The writer thread has ended, so the jobs behind the failed one fail here.
+            # The writer thread has ended, so the jobs behind the failed job fail here.
             try:
                 while True:
                     job = self._jobs.get_nowait()

@@ -1,17 +1,17 @@
-r"""The format of the log's files: a page of header, then groups, each on its own pages (docs/durability.md, Files).
+r"""The format of the WAL's files: a header page, then groups, each on separate pages (docs/durability.md, Files).
 
-    header   "bft-log\0", u32 CRC of what follows, u32 length of the header, u32 format version, u32 replica, u32 kind
+    header   "bft-log\0", u32 CRC of the rest, u32 length of the header, u32 format version, u32 replica, u32 kind
              (1 segment, 2 base), u64 number, u64 salt, u64 extent, cluster
     group    u32 CRC of the rest of this head, u32 CRC of the records, u32 kind (1 data, 2 seal, 3 end), u32 length of
              the records, u64 number (0, 1, 2, ... in this file), u64 salt, records
     record   u32 length of the payload, u8 type, u64 seq, payload
 
-Integers are big endian; CRC is CRC-32C.  One commit writes one group.  Its checksums begin with the checksum of the
-file's header, and its head repeats the header's salt, which is drawn at random for each use of a segment.  So no bytes
-that a client chose, and none from an earlier use, look like a group.
+Integers are big endian; CRC is CRC-32C.  Each commit writes a group.  The group's checksums begin with the checksum of
+the file's header, and the group's head repeats the header's salt, which is drawn at random for each use of a segment.
+So no bytes that a client chose, and none from an earlier use, look like a group.
 
-A group is written only after the one before it is on disk, and shares no page with it.  So a power loss can tear only
-the last one.  A bad group without a later one is a torn write; otherwise the file is damaged.
+A group is written only after the preceding group is on disk, and the two share no page.  So a power loss can tear only
+the last group.  A bad group without a later group is a torn write; otherwise the file is damaged.
 """
 
 import struct
@@ -28,12 +28,12 @@ from bft.errors import DataDirectoryError, ForeignDataError
 from bft.storage.records import WalEntry
 
 FORMAT_VERSION: Final = 4
-PAGE: Final = 4096  # no write to a page can harm what another page holds
+PAGE: Final = 4096  # no write to a page can harm another page
 _PADDING: Final = memoryview(bytes(PAGE))
 _MAGIC: Final = b"bft-log\0"
 _IDENTITY: Final = struct.Struct(">II")
 _HEADER: Final = struct.Struct(">8sIIIIIQQQ")
-_CHECKED_FROM: Final = 12  # the header's checksum covers it from here
+_CHECKED_FROM: Final = 12  # the header's checksum covers the bytes from here on
 _GROUP: Final = struct.Struct(">IIIIQQ")
 _RECORD: Final = struct.Struct(">IBQ")
 REPAIR: Final = "`bft replica repair` sets this replica's data aside and rejoins from its peers"
@@ -45,7 +45,7 @@ def damaged(path: Path, offset: int, what: str) -> DataDirectoryError:
 
 
 def other_format(path: Path, found: int, readable: int) -> str:
-    """The line for a sound file whose format this code does not read."""
+    """The error line for a sound file in a format that this version does not read."""
     age = "an older" if found < readable else "a newer"
     return (
         f"{path}: the data has {age} format ({found}; this bft reads {readable}) and stays as it is: "
@@ -64,7 +64,7 @@ class Identity:
         return _IDENTITY.pack(FORMAT_VERSION, self.replica) + self.cluster.encode()
 
     def check(self, encoded: bytes, path: Path) -> None:
-        """Raises ForeignDataError if `encoded` is another replica, or in a format that we cannot read."""
+        """Raises ForeignDataError if `encoded` is another replica, or in another format version."""
         if len(encoded) < _IDENTITY.size:
             raise DataDirectoryError(f"{path}: the header is too short to be one")
         version, replica = _IDENTITY.unpack_from(encoded)
@@ -82,7 +82,7 @@ class Identity:
 class FileKind(IntEnum):
     """The kind of a file."""
 
-    SEGMENT = 1  # groups in the order in which they were committed
+    SEGMENT = 1  # groups in commit order
     BASE = 2  # the entries of earlier segments that are still needed
 
 
@@ -90,8 +90,8 @@ class GroupKind(IntEnum):
     """The kind of a group."""
 
     DATA = 1
-    SEAL = 2  # the groups before it are on disk
-    END = 3  # as SEAL, and the log goes on in the next segment
+    SEAL = 2  # the preceding groups are on disk
+    END = 3  # as SEAL, and the WAL continues in the next segment
 
 
 class Key(NamedTuple):
@@ -102,16 +102,16 @@ class Key(NamedTuple):
 
 
 class Header(NamedTuple):
-    """The header of a file, and the key of its groups."""
+    """The header of a file, and the key of the file's groups."""
 
     kind: FileKind
-    number: int  # of the segment; for a base, of the first segment after it
-    extent: int  # of a segment its size; of a base the sequence number up to which entries may be missing
+    number: int  # of the segment; for a base, of the first segment that follows
+    extent: int  # of a segment the size; of a base the sequence number up to which entries may be missing
     key: Key
 
 
 class WalPosition(Struct, frozen=True, gc=False):
-    """The place of an entry's payload in its file."""
+    """The place of an entry's payload in a file."""
 
     type: int
     seq: int
@@ -140,7 +140,7 @@ def group_size(records: int) -> int:
 
 
 def encode_header(identity: Identity, kind: FileKind, number: int, salt: int, extent: int) -> tuple[bytes, Key]:
-    """The first page of a file, and the key of its groups."""
+    """The first page of a file, and the key of the file's groups."""
     cluster = identity.cluster.encode()
     length = _HEADER.size + len(cluster)
     fields = (length, FORMAT_VERSION, identity.replica, kind, number, salt, extent)
@@ -152,7 +152,7 @@ def encode_header(identity: Identity, kind: FileKind, number: int, salt: int, ex
 def encode_group(
     key: Key, kind: GroupKind, number: int, entries: Iterable[WalEntry], offset: int
 ) -> tuple[bytes, list[WalPosition]]:
-    """The pages of a group that will stand at `offset`, and the places of its entries."""
+    """The pages of a group that will stand at `offset`, and the positions of the entries."""
     parts: list[bytes] = []
     positions = []
     at = offset + _GROUP.size
@@ -179,7 +179,7 @@ class Content(NamedTuple):
 
 
 def read_content(data: bytes, path: Path, identity: Identity) -> Content:
-    """Read a whole file.  Raises DataDirectoryError if it is damaged or belongs to another replica."""
+    """Read a whole file.  Raises DataDirectoryError if the file is damaged or belongs to another replica."""
     header = _read_header(data, path, identity)
     positions: list[WalPosition] = []
     number = 0
@@ -221,7 +221,7 @@ def _read_head(data: bytes, offset: int, key: Key) -> _Head | None:
 
 
 def _refuse_later_groups(data: bytes, offset: int, path: Path, key: Key) -> None:
-    """Raise if a later group exists: then the bad one at `offset` was on disk once, and is no torn write."""
+    """Raise if a later group exists: then the bad group at `offset` was on disk once, and is no torn write."""
     for later in range(offset + PAGE, len(data), PAGE):
         if _read_head(data, later, key) is not None:
             raise damaged(path, offset, f"a group of records is not what was written, and good ones follow at {later}")

@@ -1,11 +1,11 @@
-"""The files of a log: how they are made, read, and used again.
+"""The files of a WAL: creation, reading and recycling.
 
-    log-N    segment N.  It has its full size, zeros, on disk before it gets its name
-    base-N   the entries of earlier segments that are still needed.  It is complete and synced before it gets its name
+    log-N    segment N; named only after the file is on disk in full size, as zeros
+    base-N   the entries of earlier segments that are still needed; named only when complete and synced
     spare-N  a segment to be used again
-    *.tmp    unfinished; the next start removes it
+    *.tmp    unfinished; removed at the next start
 
-At every instant the log is the base with the highest number N and the segments from N on.  A new base holds copies of
+At every instant the WAL is the base with the highest number N and the segments from N on.  A new base holds copies of
 all entries that are needed, and the old files go only after the new base is durable.
 """
 
@@ -47,7 +47,7 @@ _SPARE: Final = "spare-"
 _TEMPORARY: Final = ".tmp"
 _ZEROS: Final = bytes(1 << 16)  # at once: 4 MB would stay in the memory of the process
 SPARES_MAX: Final = 16
-_AMPLE: Final = 8  # spares are kept while the disk has room for this many times as many
+_AMPLE: Final = 8  # spares are kept while the disk has space for this many times as many
 _log = structlog.get_logger()
 
 
@@ -58,7 +58,7 @@ def is_disk_full(error: BaseException) -> bool:
 
 @dataclass(slots=True)
 class Segment:
-    """A segment and how far it is written."""
+    """A segment and the write position."""
 
     path: Path
     number: int
@@ -70,7 +70,7 @@ class Segment:
     positions: list[WalPosition] = field(default_factory=list)
 
     def fitting(self, entries: Sequence[WalEntry]) -> int:
-        """How many of the first entries fit into one group, with room left for a seal and an end.
+        """How many of the first entries fit into one group, with space left for a seal and an end.
 
         An empty segment takes one entry at least, however large.
         """
@@ -82,7 +82,7 @@ class Segment:
         return len(entries)
 
     def write(self, kind: GroupKind, entries: Sequence[WalEntry] = (), *, sync: bool) -> int:
-        """Write one group, durably with `sync`.  Returns its size; raises OSError."""
+        """Write one group, durably with `sync`.  Returns the group's size; raises OSError."""
         data, positions = encode_group(self.key, kind, self.groups, entries, self.size)
         files.write_at(self.descriptor, data, self.size)
         if sync:
@@ -97,24 +97,24 @@ class Base(NamedTuple):
     """The entries of earlier segments that are still needed."""
 
     path: Path
-    number: int  # the log goes on in the segment with this number
+    number: int  # the WAL continues in the segment with this number
     truncated: int  # sequence numbers up to here may be missing
     positions: list[WalPosition]
 
 
 @dataclass(slots=True)
 class WalContent:
-    """A log as it was read from its directory."""
+    """A WAL as read from a directory."""
 
     base: Base
-    closed: list[Segment]  # their descriptors are closed too
+    closed: list[Segment]  # the descriptors are closed too
     active: Segment
-    following: Segment | None  # the next segment, if it is made already
-    entries: list[WalEntry]  # of all of them, in the order in which they were written
+    following: Segment | None  # the next segment, if already made
+    entries: list[WalEntry]  # of the base and all segments, in the order of writing
 
 
 def name(directory: Path, prefix: str, number: int) -> Path:
-    """The path of a file of the log."""
+    """The path of a WAL file."""
     return directory / f"{prefix}{number:010}"
 
 
@@ -122,7 +122,7 @@ def numbered(directory: Path, prefix: str) -> list[tuple[int, Path]]:
     """The files of one kind, in ascending order."""
     return sorted(
         (int(path.name.removeprefix(prefix)), path)
-        for path in directory.iterdir()  # not glob, which finds nothing where it may not look
+        for path in directory.iterdir()  # not glob, which hides a missing permission
         if path.name.startswith(prefix) and path.name.removeprefix(prefix).isdecimal()
     )
 
@@ -138,7 +138,7 @@ def read_entries(path: Path, positions: Sequence[WalPosition]) -> list[WalEntry]
 
 
 def make_base(directory: Path, identity: Identity, number: int, truncated: int, entries: Sequence[WalEntry]) -> Base:
-    """Write the base after which segment `number` follows.  It is durable on return."""
+    """Write the base that precedes segment `number`.  The base is durable on return."""
     path = name(directory, BASE, number)
     temporary = path.with_name(path.name + _TEMPORARY)
     header, key = encode_header(identity, FileKind.BASE, number, _salt(), truncated)
@@ -156,9 +156,9 @@ def make_base(directory: Path, identity: Identity, number: int, truncated: int, 
 
 
 def make_segment(directory: Path, identity: Identity, number: int, capacity: int, spare: Path | None) -> Segment:
-    """Make an empty segment that has all of its room on disk.  It is durable on return.
+    """Make an empty segment, fully allocated on disk and durable on return.
 
-    It may be made of a `spare` one.  The old groups in there do not count, because they have another salt.
+    A `spare` segment may be reused.  The spare's old groups have another salt, and so do not count.
     """
     path = name(directory, SEGMENT, number)
     header, key = encode_header(identity, FileKind.SEGMENT, number, _salt(), capacity)
@@ -166,10 +166,10 @@ def make_segment(directory: Path, identity: Identity, number: int, capacity: int
     descriptor = files.open_to_write(temporary) if spare else files.create(temporary)
     try:
         if spare:
-            files.set_size(descriptor, capacity)  # a large group may have extended it
+            files.set_size(descriptor, capacity)  # a large group may have extended the file
             files.write_at(descriptor, header, 0)
         else:
-            # Not fallocate: the file system marks such room as unwritten, and the first write to each part would have
+            # Not fallocate: the file system marks such space as unwritten, and the first write to each part would have
             # to change the mark, which is metadata.
             files.write_at(descriptor, header, 0)
             for offset in range(len(header), capacity, len(_ZEROS)):
@@ -184,7 +184,7 @@ def make_segment(directory: Path, identity: Identity, number: int, capacity: int
 
 
 class SegmentPool:
-    """Makes the next segment before it is needed, in a thread of its own, from a spare one if there is any."""
+    """Makes the next segment ahead of time, in a separate thread, from a spare segment if there is any."""
 
     def __init__(self, directory: Path, identity: Identity, capacity: int) -> None:
         self._directory = directory
@@ -205,7 +205,7 @@ class SegmentPool:
         return future
 
     def recycle(self, superseded: Sequence[Path]) -> None:
-        """Use these segments again; no base needs them any more."""
+        """Recycle segments that no base needs any more."""
         self._worker.submit(self._recycle, superseded)
 
     def close(self) -> None:
@@ -215,7 +215,7 @@ class SegmentPool:
     def _prepare(self, number: int) -> Segment:
         while self._spares:
             spare = self._spares.pop()
-            if spare.stat().st_size >= self._capacity:  # it has all of its room
+            if spare.stat().st_size >= self._capacity:  # the spare is fully allocated
                 return make_segment(self._directory, self._identity, number, self._capacity, spare)
             files.unlink(spare)
         try:
@@ -242,12 +242,12 @@ class SegmentPool:
 
 
 def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> WalContent:
-    """Read the log in `directory`, or begin one.  A torn tail is cut off; all that is returned is on disk for certain.
+    """Read the WAL in `directory`, or begin a new WAL.  A torn tail is cut off; all that is returned is durable.
 
     Raises DataDirectoryError for a damaged or foreign file, OSError when the disk fails.
     """
     bases = numbered(directory, BASE)
-    latest = _read_base(*bases[-1], identity) if bases else None  # first, so that foreign data stays as it is
+    latest = _read_base(*bases[-1], identity) if bases else None  # first, so that foreign data stays untouched
     for leftover in directory.glob(f"*{_TEMPORARY}"):
         if leftover.name.startswith((SEGMENT, BASE)):
             files.unlink(leftover)
@@ -273,7 +273,7 @@ def find(directory: Path, identity: Identity, capacity: int, *, sync: bool) -> W
 
 
 def read(directory: Path, identity: Identity) -> tuple[int, list[WalEntry]]:
-    """Read the log in `directory` and change nothing: the number up to which it was truncated, and its entries.
+    """Read the WAL in `directory` and change nothing: the sequence number of the truncation, and the entries.
 
     Raises as `find`.
     """
@@ -345,11 +345,11 @@ def _active(found: Sequence[_Read]) -> int:
 
 
 def _make_durable(found: Sequence[_Read]) -> None:
-    """Make sure that what was read is on disk, before the replica acts on it.
+    """Make sure that the entries read are on disk, before the replica acts on them.
 
-    After `kill -9` it may be in the system's memory only.  For the last group a sync is not enough: if an earlier sync
-    of it failed, the system calls its pages clean although they never reached the disk.  So it is written again.  The
-    groups before it were on disk before it was written.
+    After `kill -9` the entries may be in the page cache only.  For the last group a sync is not enough: after a failed
+    sync the system calls the group's pages clean although the pages never reached the disk.  So the last group is
+    written again.  The earlier groups were on disk before the last group was written.
     """
     last = max((index for index, each in enumerate(found) if each.content.groups), default=None)
     for index, each in enumerate(found):
@@ -365,7 +365,7 @@ def _make_durable(found: Sequence[_Read]) -> None:
 
 
 def _begin(directory: Path, identity: Identity, capacity: int) -> WalContent:
-    """Begin a log.  It exists from the moment its base has a name."""
+    """Begin a WAL.  The WAL exists from the moment that the base has a name."""
     _refuse_records_without_base(directory, identity)
     for _, path in numbered(directory, SEGMENT):
         files.unlink(path)

@@ -87,8 +87,8 @@ class CertificateAuthority:
     def renew(self) -> Self:
         """The same CA with a certificate that is valid for ten years from now; durable on return.
 
-        Key and name stay.  So everything that the CA ever signed is valid under both certificates, and machines may
-        get the new one at any time before the old one expires.
+        Key and name stay.  So everything that the CA ever signed is valid under both certificates, and machines may get
+        the new certificate at any time before the old certificate expires.
         """
         certificate = _self_signed(self._key, self.cluster, not_before=self.certificate.not_valid_before_utc)
         replace(self._directory / CERTIFICATE_FILE, certificate.public_bytes(Encoding.PEM), mode=0o644)
@@ -96,7 +96,7 @@ class CertificateAuthority:
 
     @property
     def der(self) -> bytes:
-        """The CA's own certificate as DER, as `verify_certificate` takes it."""
+        """The CA's own certificate as DER, for `verify_certificate`."""
         return self.certificate.public_bytes(Encoding.DER)
 
     @property
@@ -132,10 +132,10 @@ class CertificateAuthority:
         return pem
 
     def issue_etcd(self, name: str, hosts: Sequence[str], *, days: int) -> tuple[bytes, bytes]:
-        """Key and certificate as PEM for etcd's interface: a server's at `hosts`, or without them a client's.
+        """Key and certificate as PEM for etcd's interface: a server's at `hosts`, or without hosts a client's.
 
-        Many gRPC libraries know no Ed25519, so the key is one of P-256.  Replicas refuse such a certificate, and no
-        copy is kept, because nobody asks whether it was revoked.
+        Many gRPC libraries know no Ed25519, so the key is a P-256 key.  Replicas refuse such a certificate, and no copy
+        is kept, because nothing checks such a certificate for revocation.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         usages = (ExtendedKeyUsageOID.SERVER_AUTH,) if hosts else _CLIENT_ONLY
@@ -183,11 +183,11 @@ class CertificateAuthority:
         return builder.sign(_library_private(self._key), None).public_bytes(Encoding.PEM)
 
     def change_replica(self, epoch: int, change: bytes, *, until_ns: int) -> bytes:
-        """The order to this epoch to go on in the next one after `change`, a digest of 32 bytes."""
+        """The CA command that makes `epoch` advance to the next epoch with `change`, a digest of 32 bytes."""
         return sign_command(self._key, Domain(self.cluster, epoch), CaCommand.CHANGE_REPLICA, change, until_ns=until_ns)
 
     def appoint(self, epoch: int, administrators: bytes, *, until_ns: int) -> bytes:
-        """The order that these administrators decide from now on in the CA's place, in the words of `bft.core`."""
+        """The CA command that lets `administrators`, already encoded, decide in the CA's place from now on."""
         signed = sign_command(
             self._key, Domain(self.cluster, epoch), CaCommand.APPOINT, sha256(administrators), until_ns=until_ns
         )
@@ -195,16 +195,16 @@ class CertificateAuthority:
 
     @property
     def revocations(self) -> RevocationList | None:
-        """The latest list that it signed; None before the first.  Raises InvalidCertificate or OSError."""
+        """The latest list that the CA signed; None before the first.  Raises InvalidCertificate or OSError."""
         return read_revocations(self._directory, self.der)
 
     def revoke(self, serials: Iterable[int], *, besides: RevocationList | None = None) -> RevocationList:
-        """Add these certificates to the list and sign it anew; a list that has them all already stays as it is.
+        """Add `serials` to the list and sign the list anew; a list that already has all the serials stays unchanged.
 
-        `besides` is the cluster's own list, which this directory may have lost: its certificates stay revoked.
-        Durable on return.  Raises ValueError when the list grows too long.
+        `besides` is the cluster's own list, which the directory may have lost: the certificates on that list stay
+        revoked.  Durable on return.  Raises ValueError when the list grows too long.
         """
-        with locked(self._directory):  # two at once would each drop what the other revokes
+        with locked(self._directory):  # two concurrent calls would drop each other's serials
             return self._revoke(serials, besides)
 
     def _revoke(self, serials: Iterable[int], besides: RevocationList | None) -> RevocationList:
@@ -230,7 +230,7 @@ class CertificateAuthority:
             x509.CertificateRevocationListBuilder()
             .issuer_name(self.certificate.subject)
             .last_update(now)
-            .next_update(self.certificate.not_valid_after_utc)  # it must have one; replicas look at no clock
+            .next_update(self.certificate.not_valid_after_utc)  # mandatory; replicas ignore the dates
             .add_extension(x509.CRLNumber(number), critical=False)
             .add_extension(
                 x509.AuthorityKeyIdentifier.from_issuer_public_key(_library_public(self._key.public)), critical=False
@@ -242,7 +242,7 @@ class CertificateAuthority:
 
 
 def read_issued(directory: Path) -> Iterator[tuple[Path, Certificate]]:
-    """Every certificate that the CA in `directory` issued, and where it is.  Raises InvalidCertificate or OSError."""
+    """Every certificate that the CA in `directory` issued, with the path.  Raises InvalidCertificate or OSError."""
     for path in sorted((directory / ISSUED).glob("*.crt")):
         try:
             certificate = Certificate.from_pem(path.read_bytes())
@@ -289,7 +289,7 @@ def _name(common_name: str, *, unit: str) -> x509.Name:
 
 
 def host_name(host: str) -> x509.GeneralName:
-    """A host as certificates name it: an IP address or a DNS name.  Raises ValueError."""
+    """A host as named in certificates: an IP address or a DNS name.  Raises ValueError."""
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:

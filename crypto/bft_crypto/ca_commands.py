@@ -1,8 +1,8 @@
-"""The CA's orders about what comes next: the cluster's next epoch, or administrators who decide in the CA's place.
+"""The CA's signed commands: begin the cluster's next epoch, or appoint administrators to decide in the CA's place.
 
-named        32 bytes: a digest of what the order is about, such as the replicas of the next epoch
-until        8 bytes, big endian: when the order becomes void, in ns since 1970.  An order that seemed to fail cannot
-             take effect later.
+digest       32 bytes: of the command's subject, such as the replicas of the next epoch
+until        8 bytes, big endian: when the command expires, in ns since 1970.
+             So a command that seemed to fail cannot take effect later.
 signature    64 bytes: the CA's over both, in the domain of the present epoch, as of a message of the kind `CaCommand`
 """
 
@@ -17,20 +17,20 @@ _SIGNED_SIZE = DIGEST_SIZE + 8
 
 
 class CaCommand(IntEnum):
-    """The kind under which the CA signs an order; no message has it."""
+    """The kind under which the CA signs a command; no message has the same kind."""
 
     CHANGE_REPLICA = 254  # the replicas go on at once as the next epoch
     APPOINT = 253  # several administrators decide from now on
 
 
 def sign_command(key: PrivateKey, domain: Domain, command: CaCommand, digest: bytes, *, until_ns: int) -> bytes:
-    """The order that the CA with this key gives to the epoch `domain`."""
+    """The command for the epoch `domain`, signed with the CA's `key`."""
     signed = digest + until_ns.to_bytes(8, "big")
     return signed + sign(key, domain, command, signed)
 
 
 def verify_command(encoded: bytes, domain: Domain, ca_public: bytes, command: CaCommand, *, at_time_ns: int) -> bool:
-    """Whether the CA with this raw key gives the epoch `domain` this order at this time."""
+    """Whether the CA with the raw key `ca_public` signed the command for the epoch `domain`, and it has not expired."""
     signed, signature = encoded[:_SIGNED_SIZE], encoded[_SIGNED_SIZE:]
     return (
         len(encoded) == COMMAND_SIZE
@@ -40,5 +40,5 @@ def verify_command(encoded: bytes, domain: Domain, ca_public: bytes, command: Ca
 
 
 def digest_in(encoded: bytes) -> bytes:
-    """The digest of what a valid order is about."""
+    """The digest of a valid command's subject."""
     return encoded[:DIGEST_SIZE]

@@ -1,10 +1,9 @@
 """X.509 certificates of the cluster: the holder of a key, and the holder's role.  RFC 5280, RFC 8410
 
-`verify_certificate` is a pure function of its arguments: no clock, no files, no trust store, so that every replica
-reaches the same verdict when it executes a registration.  TLS checks chains by itself (OpenSSL); this module then
-reads the identity.
+`verify_certificate` is a pure function: no clock, no files, no trust store, so that every replica reaches the same
+verdict when executing a registration.  In TLS, OpenSSL checks the chain; this module then reads the identity.
 
-A subject is the one URI among the subject alternative names:
+A subject is the only URI among the subject alternative names:
 
     bft://CLUSTER/replica/ID    bft://CLUSTER/client/NAME    bft://CLUSTER/admin/NAME
 """
@@ -39,8 +38,8 @@ _CACHE_SIZE = 512  # parsed certificates kept, at most 8 KiB of DER each
 
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
-# What `cryptography` raises on malformed input, at parse or when a field is first read.  Warning is here because a
-# process that turns warnings into errors must reach the same verdict: refused.
+# The exceptions of `cryptography` for malformed input, at parse or when a field is first read.  Warning is here because
+# a process that turns warnings into errors must reach the same verdict: refused.
 _PARSE_ERRORS = (
     ValueError,
     TypeError,
@@ -64,15 +63,15 @@ _UNDERSTOOD = frozenset(
 
 
 class InvalidCertificate(ValueError):
-    """A certificate, or a list of revoked ones, that is not to be believed; the message is one line and says why."""
+    """A certificate or revocation list that must not be trusted; the message is one line and says why."""
 
 
 class ExpiredCertificate(InvalidCertificate):
-    """Its last day is over; the CA can renew it."""
+    """The certificate has expired; the CA can renew the certificate."""
 
 
 class Role(StrEnum):
-    """What a certified key may act as."""
+    """The role in which a certified key may act."""
 
     REPLICA = "replica"
     CLIENT = "client"
@@ -97,7 +96,7 @@ class Subject:
 
     cluster: str
     role: Role
-    name: str  # a replica's is its number in decimal, without leading zeros
+    name: str  # of a replica: the number in decimal, without leading zeros
 
     def __post_init__(self) -> None:
         if not is_name(self.cluster):
@@ -171,10 +170,10 @@ def der_of_pem(pem: bytes) -> bytes:
 
 
 def authority_of_pem(pem: bytes, *, at_time_ns: int = 0) -> bytes:
-    """The CA's certificate in `pem`, as DER.  Raises InvalidCertificate, ExpiredCertificate if it is over by then.
+    """The CA's certificate in `pem`, as DER.  Raises InvalidCertificate, ExpiredCertificate if expired by then.
 
-    After `CertificateAuthority.renew` the old certificate may stand beside the new one, in any order: the one that is
-    valid longest counts.
+    After `CertificateAuthority.renew` the old and the new certificate may both be there, in any order: the certificate
+    that is valid longest counts.
     """
     with malformed_is_invalid("certificate"):
         found = [each.public_bytes(Encoding.DER) for each in x509.load_pem_x509_certificates(pem)]
@@ -192,10 +191,10 @@ def verify_certificate(
 ) -> Certificate:
     """The certificate `der`, proven to be issued by the CA `ca_der` for `cluster` and valid at `at_time_ns`.
 
-    With `role` given, it must also be for that role.  Deterministic: the same arguments give the same verdict
-    everywhere, also where one replica has the CA's old certificate and another one the renewed.  So only the validity
-    of `der` counts here, which never exceeds the CA's; TLS checks that one.  Raises InvalidCertificate, and nothing
-    else, whatever the bytes.
+    With `role` given, the certificate must also be for that role.  Deterministic: the same arguments give the same
+    verdict everywhere, also where some replicas have the CA's old certificate and some the renewed.  So only the
+    validity of `der` counts here, which never exceeds the CA's; TLS checks the CA's validity.  Raises only
+    InvalidCertificate, whatever the bytes.
     """
     certificate = _read_issued(der, ca_der)
     if at_time_ns < certificate.not_before:
@@ -212,7 +211,7 @@ def verify_certificate(
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """What a cluster's CA signs with, and under which name."""
+    """The public key and the name of a cluster's CA."""
 
     name: x509.Name
     public_raw: bytes
@@ -249,7 +248,7 @@ def _read_issued(der: bytes, ca_der: bytes) -> Certificate:
     """The part of `verify_certificate` that depends on the two certificates alone."""
     authority = read_authority(ca_der)
     parsed = _parse(der)
-    # The signature comes first: behind it are only bytes that our own CA wrote.
+    # The signature comes first: after the check, only bytes that the cluster's CA wrote are read.
     with malformed_is_invalid("certificate"):
         signed = parsed.tbs_certificate_bytes
         if not is_signed_by(parsed, signed, der, authority.public_raw) or parsed.issuer != authority.name:
@@ -347,7 +346,7 @@ def _extension(extensions: x509.Extensions, kind: type[_Extension]) -> _Extensio
 
 
 def refuse_unknown_critical(extensions: x509.Extensions, understood: Container[x509.ObjectIdentifier]) -> None:
-    """RFC 5280 §4.2, §5.2: what is critical and not understood makes the whole unusable.  Raises InvalidCertificate."""
+    """RFC 5280 §4.2, §5.2: an unknown critical extension makes the whole unusable.  Raises InvalidCertificate."""
     for extension in extensions:
         if extension.critical and extension.oid not in understood:
             raise InvalidCertificate(f"unknown critical extension {extension.oid.dotted_string}")

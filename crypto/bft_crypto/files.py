@@ -8,11 +8,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from shlex import quote
 
-FILE_BYTES_MAX = 64 * 1024  # far above any PEM file of ours; bounds what a wrong path can make us read
+FILE_BYTES_MAX = 64 * 1024  # far above the cluster's PEM files; bounds the read if the path is wrong
 
 
 class UnsafeFile(ValueError):
-    """A file that must not be used as it is; the message says what to do about it."""
+    """A file that is unsafe to use; the message says how to fix the file."""
 
 
 def write_new(path: Path, data: bytes, *, mode: int) -> None:
@@ -62,11 +62,11 @@ def locked(directory: Path) -> Iterator[None]:
 
 
 def read_secret(path: Path) -> bytes:
-    """Return the bytes of a file that only its owner can read.  Raises UnsafeFile or OSError.
+    """Return the bytes of a file that only the owner can read.  Raises UnsafeFile or OSError.
 
-    The checks are made on the opened file, so that it cannot be exchanged between check and read.
+    The checks are made on the opened file, so that the file cannot be exchanged between check and read.
     """
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # non-blocking: a FIFO must not hang us
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # a FIFO must not block the open
     with os.fdopen(descriptor, "rb") as file:
         status = os.fstat(descriptor)
         if not stat.S_ISREG(status.st_mode):

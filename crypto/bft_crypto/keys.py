@@ -100,7 +100,7 @@ def _refusal(raw: bytes) -> str | None:
 
 
 class PrivateKey:
-    """An Ed25519 private key.  Its secret never shows in repr, is not pickled and not compared."""
+    """An Ed25519 private key.  The secret never shows in repr, is not pickled and not compared."""
 
     __slots__ = ("_expanded", "_seed", "public")
 

@@ -27,7 +27,7 @@ _UNDERSTOOD = frozenset({ExtensionOID.CRL_NUMBER})
 class RevocationList:
     """All certificates that the CA had revoked when it signed the list."""
 
-    number: int  # positive; each list of a CA has a higher one than those before
+    number: int  # positive; higher than the number of every earlier list of the CA
     serials: frozenset[int]
     der: bytes
 
@@ -44,7 +44,7 @@ def verify_revocations(der: bytes, ca_der: bytes) -> RevocationList:
     authority = read_authority(ca_der)
     with malformed_is_invalid("list of revoked certificates"):
         parsed = x509.load_der_x509_crl(der)
-        # The signature comes first: behind it are only bytes that our own CA wrote.
+        # The signature comes first: after the check, only bytes that the cluster's CA wrote are read.
         signed = parsed.tbs_certlist_bytes
         if not is_signed_by(parsed, signed, der, authority.public_raw) or parsed.issuer != authority.name:
             raise InvalidCertificate("the list of revoked certificates is not issued by this CA")

@@ -1,4 +1,4 @@
-r"""Domain-separated signatures: what was signed in one cluster, epoch or message kind means nothing in another.
+r"""Domain-separated signatures: a signature of one cluster, epoch or message kind means nothing in another.
 
 Signed bytes, integers big endian:
 
@@ -36,7 +36,7 @@ class Domain:
         object.__setattr__(self, "_prefix", prefix)
 
     def signing_input(self, kind: int, payload: bytes) -> bytes:
-        """The exact bytes to sign for a message of `kind` (0..255, else ValueError)."""
+        """The exact bytes to sign for a message of `kind` (0..255, otherwise ValueError)."""
         if not 0 <= kind <= 255:
             raise ValueError("a message kind is one byte")
         return b"".join((self._prefix, _KINDS[kind], payload))

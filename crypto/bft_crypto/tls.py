@@ -31,7 +31,7 @@ def server_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
 
 
 def client_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
-    """Context of a connecting protocol connection: the server must hold a certificate of `ca`.
+    """Context of an outgoing protocol connection: the server must hold a certificate of `ca`.
 
     Raises InvalidKey, InvalidCertificate or OSError.
     """
@@ -83,7 +83,7 @@ def _context(protocol: ssl._SSLMethod) -> ssl.SSLContext:
 
 def _load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
     try:
-        read_secret(key)  # for its checks alone: ssl reads the file itself
+        read_secret(key)  # only for the checks: ssl reads the file again
     except UnsafeFile as error:
         raise InvalidKey(f"private key {error}") from error
     certificate.stat()  # so that a missing file is reported with its name

@@ -1,4 +1,4 @@
-"""Whatever the protocol can say is read back as it was written; whatever else arrives is an InvalidMessage."""
+"""Every message of the protocol is read back as written; any other input is an InvalidMessage."""
 
 from typing import Any
 
@@ -174,7 +174,7 @@ FRAMES = {
     ),
     "replies": replies(),
     "refusal": st.builds(Refusal, numbers, numbers, st.text(max_size=60)),
-    "links": st.builds(EpochProofs, st.binary(max_size=300)),
+    "epoch-proofs": st.builds(EpochProofs, st.binary(max_size=300)),
     "hello": st.builds(Hello, names, numbers, st.sampled_from(Role), names),
     "query": st.builds(Query, numbers, st.binary(max_size=300)),
     "watch": st.builds(Watch, numbers, numbers, numbers, st.binary(max_size=300)),

@@ -19,7 +19,7 @@ OPERATIONS = [
     kv.encode_txn([kv.Compare.exists(b"k")], [kv.Put(b"k", b"v"), kv.Range()], [kv.Get(b"k")]),
     kv.encode_events(1),
 ]
-# What the two parts of msgpack treat in code of their own: containers, extensions, text, what is reserved.
+# Input that msgpack's C and Python parts handle in separate code: containers, extensions, text, reserved bytes.
 SPECIAL = st.sampled_from(
     b"\x80\x81\x90\x91\x93\x94\xa0\xa1\xc0\xc1\xc2\xc4\xc7\xca\xcb\xcf\xd3\xd4\xd6\xd9\xdc\xdd\xde\xff"
 )

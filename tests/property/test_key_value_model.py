@@ -36,15 +36,15 @@ COMPARES = st.one_of(
 
 @dataclass
 class Model:
-    """The entries that the service should hold, and the results that it should have given."""
+    """The entries that the service should hold, and the expected results."""
 
     entries: dict[bytes, kv.Entry] = field(default_factory=dict)
-    leases: dict[int, tuple[int, float]] = field(default_factory=dict)  # when it is over, its ttl
+    leases: dict[int, tuple[int, float]] = field(default_factory=dict)  # expiry and ttl
     events: list[kv.Event] = field(default_factory=list)
     revision: int = 0  # of the operation under way
     last: int = 0  # of the last write
     now_ns: int = 0
-    oldest: int = 1  # as the latest compaction left it
+    oldest: int = 1  # as of the latest compaction
 
     def copy(self) -> "Model":
         return replace(self, entries=dict(self.entries), leases=dict(self.leases), events=list(self.events))
@@ -198,7 +198,7 @@ class KeyValueMachine(RuleBasedStateMachine):
 
     @rule(lease=LEASES, revoked=st.booleans(), key=KEYS, value=VALUES)
     def use_a_lease(self, lease: int, revoked: bool, key: bytes, value: bytes) -> None:
-        """Keep it alive or revoke it, and write a key with it."""
+        """Keep the lease alive or revoke the lease, and write a key with the lease."""
         answer = self.ask((kv.encode_lease_revoke if revoked else kv.encode_lease_keep_alive)(lease))
         model = self.begun()
         if lease not in model.leases:
@@ -218,7 +218,7 @@ class KeyValueMachine(RuleBasedStateMachine):
         assert keys == tuple(sorted(key for key, entry in model.entries.items() if entry.lease == lease))
 
     def begun(self) -> Model:
-        """The model as the operation found it that was just asked for; it counts only if that is not refused."""
+        """The model as the latest operation found it; valid only if that operation is not refused."""
         model = self.model.copy()
         model.begin(self.operations, self.client.time_ns)
         return model
@@ -243,7 +243,7 @@ class KeyValueMachine(RuleBasedStateMachine):
         refused=st.booleans(),
     )
     def transact(self, compares, unchanged, then, otherwise, refused) -> None:
-        if refused:  # whatever it did before is undone, the removal of what expired with it
+        if refused:  # all earlier effects are undone, including the removal of expired keys
             bad = Put(b"", b"")
             answer = self.ask(kv.encode_txn(compares, [*then, bad], [*otherwise, bad]))
             assert isinstance(answer, Error)
@@ -253,7 +253,7 @@ class KeyValueMachine(RuleBasedStateMachine):
         ranges = [Compare.unchanged(start, end, at) for (start, end, _), at in zip(unchanged, seen, strict=True)]
         answer = self.ask(kv.encode_txn([*compares, *ranges], then, otherwise))
         model = self.begun()
-        is_known = all(at >= model.oldest - 1 for at in seen)  # what was compacted is never called unchanged
+        is_known = all(at >= model.oldest - 1 for at in seen)  # compacted history is never called unchanged
         succeeded = is_known and all(model.holds(compare) for compare in [*compares, *ranges])
         branch = then if succeeded else otherwise
         if any(isinstance(part, Put) and part.lease and part.lease not in model.leases for part in branch):
@@ -282,7 +282,7 @@ class KeyValueMachine(RuleBasedStateMachine):
 
     @staticmethod
     def history_before(model: Model) -> int:
-        """The store's revision as operations under way see it: that of the last one before them."""
+        """The store's revision as running operations see it: the revision of the last operation before."""
         return max((event.revision for event in model.events if event.revision < model.revision), default=0)
 
     @rule(start=KEYS, end=st.none() | KEYS, limit=st.integers(1, 5))
@@ -296,7 +296,7 @@ class KeyValueMachine(RuleBasedStateMachine):
 
     @rule()
     def restart(self) -> None:
-        """The twin comes back from its checkpoint with nothing but the state."""
+        """The twin restarts from a checkpoint with nothing but the state."""
         self.twin.state.checkpoint(self.twin.seq)
         items = list(self.twin.state.snapshot_items(self.twin.seq))
         again = Client(**self.twin.options)

@@ -1,4 +1,4 @@
-"""Puts that the key-value service executes together, for speed, have the results and the state of single ones."""
+"""Puts that the key-value service executes together, for speed, have the results and the state of single puts."""
 
 from collections.abc import Callable
 

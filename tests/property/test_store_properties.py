@@ -134,7 +134,7 @@ class KeySpaceAgainstDict(RuleBasedStateMachine):
         super().__init__()
         self.space = KeySpace(b"a", work_max=1 << 62)
         self.model: dict[bytes, bytes] = {}
-        self.before: dict[bytes, bytes] | None = None  # what a rollback has to bring back; None: no operation open
+        self.before: dict[bytes, bytes] | None = None  # the content that a rollback restores; None: no operation open
         self.trie = MerkleTrie()
 
     @precondition(lambda self: self.before is None)

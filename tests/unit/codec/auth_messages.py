@@ -48,7 +48,7 @@ D = bytes(range(32))
 
 
 def sign(message: S) -> Authenticated[S]:
-    """The statement, signed by the replica in whose name it is."""
+    """The statement, signed by the replica that the statement names."""
     assert not isinstance(message, Request)
     return SIGNERS[message.replica].sign(message)
 
@@ -96,7 +96,7 @@ def gate(domain: Domain = DOMAIN, **more: Any) -> Authenticator:
 
 
 def connection_of(message: PeerMessage) -> ReplicaId:
-    """Whose connection the message may come on: a proposal only on its primary's, the rest on anybody's."""
+    """The sender of the message: the primary for a proposal, any replica for other messages."""
     return message.header.message.replica if isinstance(message, Proposal) else 0
 
 

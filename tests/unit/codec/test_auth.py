@@ -1,4 +1,4 @@
-"""The gate lets a message through only if every signature that it depends on holds."""
+"""The gate lets a message through only if every signature that the message depends on holds."""
 
 from collections.abc import Callable
 from typing import Any
@@ -127,7 +127,7 @@ NESTED_FORGERIES: dict[str, Callable[[], Any]] = {
 
 
 class TestBodies:
-    """What is proven by its digest needs no signature of its own verified."""
+    """A request that a certified digest proves needs no verification of its signature."""
 
     def test_the_requests_of_a_body_are_not_verified(self):
         bodies = Bodies((BATCH, Batch(1, (forged(request(9)),))))
@@ -192,7 +192,7 @@ class TestForgeries:
 
 class TestDomains:
     @pytest.mark.parametrize("other", [Domain("demo-2", 7), Domain("demo-1", 8)], ids=["cluster", "epoch"])
-    @pytest.mark.parametrize("name", [name for name in MESSAGES if name != "bodies"])  # which bear no signature of ours
+    @pytest.mark.parametrize("name", [name for name in MESSAGES if name != "bodies"])  # not signed by a replica
     def test_what_was_signed_elsewhere_is_refused(self, name, other):
         assert "did not sign" in refusal(MESSAGES[name], gate(other))
 

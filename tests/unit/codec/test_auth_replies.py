@@ -1,4 +1,4 @@
-"""What the SDK makes of a replica's answers: whose it is, and whether it is fit for a receipt."""
+"""The SDK checks who sent a reply, and whether the reply is fit for a receipt."""
 
 import pytest
 from msgspec.structs import replace

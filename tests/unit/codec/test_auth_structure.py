@@ -1,4 +1,4 @@
-"""What cannot be good whatever its signatures say is refused before one of them is verified.
+"""A message that is invalid whatever the signatures say is refused before any signature is verified.
 
 Every signature here is genuine: the structure alone is wrong.
 """
@@ -90,7 +90,7 @@ def prepared(
     backups: Iterable[int] = (0, 2, 3),
     voted: Authenticated[PrePrepare] | None = None,
 ) -> PreparedCertificate:
-    """A header with PREPAREs of `backups`, which are for it or, if given, for `voted`."""
+    """A header with PREPAREs of `backups`, for that header or, if given, for `voted`."""
     header = sign(PrePrepare(view, seq, digest, view % 4))
     votes = tuple(sign(Prepare(header if voted is None else voted, i)) for i in backups)
     return PreparedCertificate(header, votes)
@@ -272,7 +272,7 @@ class TestUnfounded:
 
     @pytest.mark.parametrize("name", UNFOUNDED)
     def test_every_signature_of_it_is_genuine(self, name, verified, monkeypatch):
-        """So that nothing but its structure was refused above."""
+        """So the tests above refused nothing but the structure."""
         monkeypatch.setattr(bft.codec.auth.Authenticator, "_structure_error", lambda *_: None)
         message, _ = UNFOUNDED[name]
         assert open_at(gate(), message) == message
@@ -286,7 +286,7 @@ class TestUnfounded:
         assert (str(caught.value), verified) == (NOT_OWN, [])
 
     def test_it_is_refused_when_all_its_signatures_are_known(self, verified):
-        """What is remembered is a signature, not what follows from it."""
+        """The cache holds signatures, not the conclusions drawn from a signature."""
         authenticator = gate()
         open_at(authenticator, MESSAGES["batches"])
         with pytest.raises(InvalidMessage, match=BATCHES):

@@ -399,7 +399,7 @@ def test_a_statement_that_occurs_often_is_claimed_once():
 
 
 class TestProvenRequests:
-    """A quorum vouches for the digest of a body or certified batch, and so for its requests: they are no claims."""
+    """A quorum vouches for the digest of a body or certified batch, so the batch's requests are no claims."""
 
     BATCH = Batch(1, (signed(REQUEST), signed(replace(REQUEST, number=3))))
     CARRIERS = (Bodies((BATCH,)), Batches((CertifiedBatch(BATCH, (signed(COMMIT),)),)))

@@ -1,4 +1,4 @@
-"""The CA's certificates and the one verdict on them: who, which role, which cluster, at which time."""
+"""The CA's certificates and the verdict on a certificate: holder, role, cluster and time."""
 
 import itertools
 from collections.abc import Iterator
@@ -76,7 +76,7 @@ def refusal_of(function, *args, **kwargs) -> str:
 
 
 class Forge:
-    """Certificates that our CA never issues, signed by its key all the same; each part can be replaced or left out."""
+    """Certificates that the CA never issues, yet signed by the CA's key; each part can be replaced or left out."""
 
     def __init__(self, authority):
         self.authority = authority
@@ -307,7 +307,7 @@ class TestVerdict:
                 verify_certificate(hostile, authority.der, cluster=CLUSTER, at_time_ns=NOW_NS)
 
     def test_a_second_encoding_of_a_certificate_is_refused(self, authority):
-        """A bit string may declare zero bits at its end unused, outside of what is signed."""
+        """A bit string may declare trailing zero bits unused, outside of the signed bytes."""
         ders = (der_of_pem(authority.issue_client("alice", KEY.public)) for _ in range(100))
         der = next(der for der in ders if not der[-1] & 1)
         assert der[-65] == 0
@@ -321,7 +321,7 @@ class TestVerdict:
 
 
 class TestProfile:
-    """What our CA would have to sign by mistake is refused as well."""
+    """A certificate that the CA signed by mistake is refused as well."""
 
     def test_the_forged_certificate_is_good_when_nothing_is_replaced(self, forge):
         assert forge.verify().subject_identity == Subject(CLUSTER, Role.CLIENT, "alice")
@@ -435,7 +435,7 @@ class TestAuthority:
             CertificateAuthority.load(tmp_path)
 
     def test_a_renewed_ca_and_the_old_one_reach_the_same_verdicts(self, tmp_path):
-        """Otherwise replicas that have the new file already would admit other clients than those that do not."""
+        """Otherwise replicas with the new file would admit other clients than replicas with the old file."""
         with travel(-9 * 365):
             old = CertificateAuthority.create(tmp_path, CLUSTER)
             early = old.issue_client("early", KEY.public, days=3650)

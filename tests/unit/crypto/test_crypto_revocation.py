@@ -34,7 +34,7 @@ def empty(tmp_path) -> CertificateAuthority:
 
 
 def forge(authority: CertificateAuthority, *extensions: tuple[x509.ExtensionType, bool], issuer=None) -> bytes:
-    """A list that the CA signed, whatever it says."""
+    """A list that the CA signed, with any content."""
     builder = (
         x509.CertificateRevocationListBuilder()
         .issuer_name(issuer or authority.certificate.subject)
@@ -75,7 +75,7 @@ def test_a_directory_that_is_an_old_copy_takes_over_what_the_cluster_holds(empty
 
 @pytest.mark.parametrize("before", [[], [1], [1, 2]])
 def test_a_copy_that_knows_no_more_than_the_cluster_takes_its_list_as_it_is(empty, before):
-    """Else two copies would sign new ones in turn, and `bft doctor` find that each lacks the other's."""
+    """Otherwise two copies would sign new lists in turn, and `bft doctor` would find that each lacks the other's."""
     empty.revoke([1])
     held = empty.revoke([2])
     (empty._directory / "revoked.crl").unlink()
@@ -129,7 +129,7 @@ def test_a_list_over_the_size_limit_is_refused_unread(authority):
 
 
 def test_a_list_of_any_date_says_the_same(authority, monkeypatch):
-    """Which list is newer its number says: replicas whose clocks differ must not reach other verdicts."""
+    """The number says which list is newer: replicas with different clocks must reach the same verdict."""
     monkeypatch.setattr("tests.unit.crypto.test_crypto_revocation.NOW", datetime(1999, 1, 1, tzinfo=UTC))
     assert verify_revocations(forge(authority, (x509.CRLNumber(7), False)), authority.der).number == 7
 

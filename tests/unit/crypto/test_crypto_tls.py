@@ -25,7 +25,7 @@ KEY_SHARE = 51  # the number of this extension
 
 @dataclass
 class Files:
-    """A CA's directory, with a replica's and a client's certificate and key in it."""
+    """A CA's directory, with a replica's and a client's certificate and key."""
 
     directory: Path
     authority: CertificateAuthority
@@ -65,7 +65,7 @@ def stranger(tmp_path_factory):
 
 @dataclass
 class Seen:
-    """What the server's application saw."""
+    """The observations of the server's application."""
 
     peers: list[Certificate | None] = field(default_factory=list)
     received: bytes = b""
@@ -73,7 +73,7 @@ class Seen:
 
 @asynccontextmanager
 async def serving(context):
-    """An application that sends a greeting, as soon as it is connected, and records what it reads."""
+    """An application that sends a greeting as soon as connected, and records the bytes read."""
     seen = Seen()
 
     async def application(reader, writer):
@@ -99,7 +99,7 @@ async def serving(context):
 
 
 async def talk(port, context, *, server_hostname=None):
-    """Connect, send, and return (what was read, the transport's ssl object); raises what the connection raises."""
+    """Connect, send, and return (the bytes read, the transport's ssl object); raises the connection's errors."""
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", port, ssl=context, server_hostname=server_hostname or "", ssl_handshake_timeout=5
     )

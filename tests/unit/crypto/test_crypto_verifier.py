@@ -20,7 +20,7 @@ def point(scalar: int) -> bytes:
 
 
 def signature_with(r: bytes, nonce: int, *, added_to_s: int = 0, key: bytes | None = None) -> bytes:
-    """The key's owner signs with an R of their own choice.  RFC 8032 §5.1.6"""
+    """The key's owner signs with a freely chosen R.  RFC 8032 §5.1.6"""
     k = int.from_bytes(sha512(r + (key or point(SECRET)) + DATA).digest(), "little")
     return r + ((nonce + k * SECRET) % ORDER + added_to_s).to_bytes(32, "little")
 

@@ -16,7 +16,7 @@ CLUSTER = cluster_of(Parameters(n=4))
 def signed_reply(
     outcome: Outcome, replica: int, *, others: int = 2, place: int = 1, cluster: ClusterConfig = CLUSTER
 ) -> Reply:
-    """What the replica says after executing a batch in which `others` had a request too."""
+    """The replica's reply after executing a batch in which `others` had a request too."""
     outcomes = [replace(outcome, number=1000 + other) for other in range(others)]
     outcomes.insert(place, outcome)
     root, paths = merkle.all_proofs([each.leaf for each in outcomes])
@@ -32,7 +32,7 @@ def signed_reply(
 
 
 def badly_signed(reply: Reply) -> Reply:
-    """The right outcome, and a signature that is none: the connection does not show it."""
+    """The right outcome with an invalid signature, which the connection does not reveal."""
     return replace(reply, result=replace(reply.result, signature=bytes(64)))
 
 

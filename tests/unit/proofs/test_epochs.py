@@ -1,4 +1,4 @@
-"""A client, a new replica or one that was away finds the present replicas, and nobody can lead it astray."""
+"""A client, a new replica or a returning replica finds the present replicas, and cannot be misled."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -65,7 +65,7 @@ def world(tmp_path):
 
 
 def test_the_proofs_of_all_epochs_lead_to_the_present_replicas(world, tmp_path):
-    """Four replicas become seven and four again, and one of them moves to another machine."""
+    """Four replicas become seven and four again, and one replica moves to another machine."""
     epochs = Epochs((world.config,))
     for n in (4, 5, 6, 6, 5, 4):
         change = (
@@ -93,7 +93,7 @@ def test_what_fewer_than_a_quorum_signed_leads_nowhere(world):
 
 
 def test_a_quorum_of_stolen_keys_is_not_enough_without_the_ca(world, tmp_path):
-    """Somebody who collects the old keys of replicas that were replaced long ago cannot lead anybody to their own."""
+    """An attacker with the old keys of replicas that were replaced long ago cannot forge a next epoch."""
     (tmp_path / "other").mkdir()
     forger = CertificateAuthority.create(tmp_path / "other", world.config.cluster)
     change = ReplicaChange(4, world.newcomer(4), 0)
@@ -121,7 +121,7 @@ def test_a_ca_command_counts_for_one_epoch_one_change_and_one_purpose(world):
 
 
 def test_an_epoch_ends_at_one_checkpoint_only(world):
-    """An earlier or later one has the order, too, but not the last state."""
+    """An earlier or later checkpoint has the CA's command, too, but not the last state."""
     order = world.order(world.config, ReplicaChange(4, world.newcomer(4), 0))
     with pytest.raises(VerificationFailed, match="goes on after checkpoint 128"):
         Epochs((world.config,)).extended((world.proof(world.config, order, ends_at=2 * SEQUENCE),))

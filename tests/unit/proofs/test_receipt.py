@@ -1,4 +1,4 @@
-"""A receipt proves what happened, and nothing else passes for one."""
+"""A receipt proves an execution, and nothing else passes for a receipt."""
 
 import os
 import stat
@@ -30,7 +30,7 @@ FLIPS = [1 << bit for bit in range(8)] + [0xFF]
 
 
 def refused(receipt: Receipt, cluster: ClusterConfig = CLUSTER) -> str:
-    """Why it is refused, also after it went through a file."""
+    """Why the receipt is refused, also after a round trip through a file."""
     with pytest.raises(VerificationFailed) as caught:
         receipt.verify(cluster)
     with pytest.raises(VerificationFailed):
@@ -85,7 +85,7 @@ def test_the_path_holds_wherever_in_the_batch_the_request_was(count):
 
 
 def test_each_replica_may_have_executed_it_in_another_batch_of_replies():
-    # A reply that is sent again has a root of its own.
+    # A reply that is sent again has a separate root.
     request = signed_request(b"operation")
     outcome = outcome_of(request)
     replies = [signed_reply(outcome, 0, others=6, place=3), signed_reply(outcome, 1, others=0, place=0)]
@@ -214,7 +214,7 @@ def test_saving_replaces_an_older_receipt_and_leaves_nothing_behind_where_it_can
 
 
 def test_a_saved_receipt_is_on_disk_under_its_name(tmp_path, monkeypatch):
-    """Syncing the file alone leaves its name to chance: after a power cut there would be the older receipt, or none."""
+    """Syncing the file alone leaves the name to chance: after a power cut there would be the older receipt, or none."""
     names_when_synced = []
     sync = os.fsync
 

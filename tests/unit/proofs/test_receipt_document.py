@@ -1,4 +1,4 @@
-"""docs/receipts.md is true: its example is the file that this program writes."""
+"""The example in docs/receipts.md is the file that the code writes."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""A proof of what is stored holds against nothing but the cluster's public keys, and only whole."""
+"""A state proof holds against nothing but the cluster's public keys, and only whole."""
 
 from dataclasses import replace
 
@@ -119,7 +119,7 @@ def test_absence_is_not_proven_by_leaving_nodes_out():
 
 
 def test_the_time_has_to_be_that_of_the_certified_state():
-    """Else a replica could pass off an old value as today's."""
+    """Otherwise a replica could pass off an old value as today's."""
     later = STATE.update({CLOCK: (2 * TIME_NS).to_bytes(8, "big")})
     with pytest.raises(VerificationFailed, match="do not lead"):
         replace(PROOF, clock=later.prove(CLOCK).nodes).verify(CLUSTER)

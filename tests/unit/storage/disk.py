@@ -25,7 +25,7 @@ class _File:
         self.pending.clear()
 
     def torn(self, chance: random.Random) -> bytes:
-        """The content that the disk may have: each sector that was not synced as it was, or as some write left it."""
+        """The content that the disk may have: each unsynced sector is unchanged, or has the data of some write."""
         likely = chance.random()
         return self._after(lambda: chance.random() < likely)
 
@@ -46,7 +46,7 @@ class _File:
 
 
 class Disk:
-    """Carries out what `bft.storage.files` is asked for, and remembers it."""
+    """Executes and records the calls of `bft.storage.files`."""
 
     def __init__(self, directory: Path, patch: pytest.MonkeyPatch) -> None:
         self.directory = directory
@@ -112,7 +112,7 @@ class Disk:
             self.operations.append(operation)
 
     def crash(self, after: int, directory: Path, chance: random.Random) -> None:
-        """Put into `directory` what the disk may hold when the power fails after so many operations."""
+        """Put into `directory` a possible content of the disk when the power fails after so many operations."""
         contents = {number: _File(data) for number, data in enumerate(self._initial.values())}
         names = {name: number for number, name in enumerate(self._initial)}
         pending: list[Operation] = []

@@ -1,4 +1,4 @@
-"""A backup file: whole or not there, and believed only as far as certificate and root prove it."""
+"""A backup file: whole or absent, and trusted only as far as certificate and root prove."""
 
 import errno
 import os

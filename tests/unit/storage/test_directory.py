@@ -83,7 +83,7 @@ async def test_a_replica_that_said_nothing_yet_lost_nothing(path):
 
 
 async def test_a_marker_beside_records_hides_none_of_them(path):
-    """An operator may put the marker back; what the log holds was said all the same."""
+    """An operator may put the marker back; the statements in the WAL were signed all the same."""
     await write(path, commit(1))
     (path.parent / FIRST_START).touch()
     assert (await recovered(path)).records == [commit(1)]
@@ -97,7 +97,7 @@ async def test_a_disk_that_is_mounted_over_the_new_directory_hides_no_marker(pat
 
 
 async def test_a_marker_that_is_copied_again_does_not_make_a_lost_disk_a_first_start(path):
-    """As by `rsync` of what `bft cluster init` made, after certificates were renewed."""
+    """As by `rsync` of the files from `bft cluster init`, after certificates were renewed."""
     await write(path, commit(1))
     (path.parent / FIRST_START).touch()
     shutil.rmtree(path)
@@ -119,7 +119,7 @@ async def test_a_deleted_directory_starts_as_an_amnesiac(path):
 
 
 async def test_amnesia_is_remembered_before_the_first_record_and_by_the_record_after_it(path):
-    """A crash right after the start leaves an empty log, which must not look like a replica that said nothing."""
+    """A crash right after the start leaves an empty WAL, which must not look like a replica that signed nothing."""
     (path.parent / FIRST_START).unlink()
     assert (await recovered(path)).amnesiac
     assert (await recovered(path)).amnesiac
@@ -130,7 +130,7 @@ async def test_amnesia_is_remembered_before_the_first_record_and_by_the_record_a
 
 
 async def test_a_wal_that_is_put_back_does_not_end_the_amnesia(path):
-    """It may be a copy that lacks the latest votes."""
+    """The WAL may be a copy that lacks the latest votes."""
     await write(path, commit(1))
     copies = {file: file.read_bytes() for file in (*path.glob("log-*"), *path.glob("base-*"))}
     for file in copies:
@@ -144,7 +144,7 @@ async def test_a_wal_that_is_put_back_does_not_end_the_amnesia(path):
 
 @pytest.mark.parametrize("moved", [0, 1, 2])
 async def test_a_repair_interrupted_anywhere_leaves_no_wal_that_merely_lacks_votes(path, monkeypatch, moved):
-    """The base holds them all here: without it, the segment beside it would pass for a new log."""
+    """The base holds all votes here: without the base, the segment would pass for a new WAL."""
     (path.parent / FIRST_START).unlink()
     segments.make_base(path, OURS, 1, 0, [encode_record(commit(1))])
     os.close(segments.make_segment(path, OURS, 1, 8 * PAGE, None).descriptor)
@@ -172,7 +172,7 @@ async def test_a_memory_replica_is_an_amnesiac_from_its_second_start_on(path):
 
 
 async def test_memory_does_not_ignore_a_wal_that_is_there(path):
-    """It would forget the votes in it, and could contradict them."""
+    """The replica would forget the votes in the WAL, and could contradict them."""
     data, _ = open_directory(path)
     await data.wal.append([encode_record(commit(1))])
     await data.close()
@@ -189,7 +189,7 @@ async def test_two_processes_cannot_use_one_directory(path):
 
 
 def test_on_a_full_disk_the_lock_works_without_a_pid(path, monkeypatch):
-    """The log has room of its own."""
+    """The WAL's space is preallocated."""
 
     def pwrite(*_: object) -> int:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -268,7 +268,7 @@ async def test_recovery_starts_from_the_saved_state_with_the_certificate_that_wa
 
 @pytest.mark.parametrize(("durability", "syncs"), [(Durability.FSYNC, True), (Durability.OS, False)])
 async def test_the_saved_state_is_synced_if_the_wal_is(path, durability, syncs):
-    """The log lets go of what the state holds.  Nobody but LMDB sees its syncs."""
+    """The WAL drops the records that the state covers.  Only LMDB sees the state's syncs."""
     data, _ = open_directory(path, durability)
     flags = data.snapshots._env.flags()
     await data.close()
@@ -285,7 +285,7 @@ async def test_a_restored_state_with_another_root_is_refused(path):
 
 @pytest.mark.parametrize("saved", [None, stable(4)])
 async def test_a_truncated_wal_without_its_snapshot_is_refused(path, saved):
-    """Also with an older one: what happened in between is nowhere."""
+    """Also with an older snapshot: the batches in between are lost."""
     if saved is not None:
         snapshots = SnapshotStore(path, OURS, LIMITS)
         snapshots.save(saved, STATE, since=None)

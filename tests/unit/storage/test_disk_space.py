@@ -1,4 +1,4 @@
-"""A full disk keeps what is saved, takes deletes, and shrinks."""
+"""A full disk keeps the saved state, takes deletes, and shrinks."""
 
 import subprocess
 from contextlib import closing
@@ -28,7 +28,7 @@ def disk(tmp_path):
 
 
 def fill(disk: Path, *, but: int) -> Path:
-    """Take all room but so many bytes."""
+    """Take all disk space but so many bytes."""
     filler = disk / "filler"
     filler.write_bytes(bytes(DiskSpace(disk).free_bytes - but))
     return filler
@@ -50,7 +50,7 @@ async def test_a_replica_starts_on_a_full_disk_and_writes_a_thousand_batches(dis
 
 
 async def test_a_disk_without_space_to_save_the_entries_of_the_wal_is_short_of_space(disk):
-    """Otherwise the log could never let go of it."""
+    """Otherwise the WAL could never drop the entries."""
     begin(disk)
     data, _ = open_directory(disk / "data")
     assert not data.is_short_of_space

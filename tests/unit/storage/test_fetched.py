@@ -1,4 +1,4 @@
-"""A state transfer goes on where the process before this one ended, whatever became of the file."""
+"""A state transfer resumes where the previous process ended, whatever became of the file."""
 
 from pathlib import Path
 
@@ -81,7 +81,7 @@ def test_it_goes_on_towards_a_newer_checkpoint_and_after_a_second_restart(interr
 
 
 def test_nothing_that_the_file_says_is_believed(interrupted: Path) -> None:
-    """A bit that flips costs nodes, never the result; a file that is cut off is gone on with where it ends."""
+    """A flipped bit costs nodes, never the result; a file that is cut off is continued at the cut."""
     file = interrupted / fetched.FETCHED
     whole = file.read_bytes()
     for position in range(0, len(whole), 41):

@@ -1,4 +1,4 @@
-"""Records: what the log gives back is what the core asked to persist."""
+"""Records: the WAL returns the records that the core asked to persist."""
 
 import pytest
 
@@ -91,7 +91,7 @@ def test_a_batch_that_the_wal_may_have_dropped_is_written_again():
 
 
 def test_only_a_truncated_batch_may_be_missing():
-    """To forget a later vote could contradict it."""
+    """A replica that forgot a later vote could contradict the vote."""
     encoder = RecordEncoder()
     _, second = [encoder.encode(record) for record in accepted_in(0, 1)]
     assert decode_records([second, encode_record(fx.SigningResumed())], LIMITS, truncated=9) == [fx.SigningResumed()]

@@ -1,4 +1,4 @@
-"""One log holds one epoch after the other, and what was said in an earlier one neither binds nor frees."""
+"""A WAL holds one epoch after the other, and the statements of an earlier epoch neither bind nor free."""
 
 from bft.storage.records import RecordType, WalEntry, epoch_begins, of_epoch, retained
 
@@ -18,7 +18,7 @@ def test_a_replica_that_was_killed_before_its_first_word_in_an_epoch_has_said_no
 
 
 def test_a_high_view_of_an_earlier_epoch_does_not_hide_that_a_later_one_was_left():
-    """Otherwise the log would forget the VIEW-CHANGE, and the replica could vote again in a view that it left."""
+    """Otherwise the WAL would forget the VIEW-CHANGE, and the replica could vote again in a view that it left."""
     wal = [OLD, epoch_begins(128), NEW]
     kept = retained([(entry.type, entry.seq) for entry in wal], 128)
     assert [wal[position] for position in kept] == [epoch_begins(128), NEW]

@@ -1,4 +1,4 @@
-"""The saved state: as it was before a save or as it is after it, checked when it is read, and grown by what changed."""
+"""The saved state: saved atomically, checked when read, and grown only by the changes."""
 
 import ctypes
 import errno
@@ -86,7 +86,7 @@ def test_a_save_writes_what_changed_and_leaves_the_rest(store, tmp_path):
 
 
 def test_a_save_that_defers_the_sweep_holds_the_same_as_any_other(store):
-    """It leaves the table behind, and a later save brings the table up to date."""
+    """The save leaves the table behind, and a later save brings the table up to date."""
     save(store, 4, FIRST)
     store.save(certificate(8, SECOND), SECOND, since=FIRST, defer_sweep=True)
     assert content(store) == (certificate(8, SECOND), dict(SECOND.items()))
@@ -108,7 +108,7 @@ def test_changes_since_a_state_that_is_not_the_saved_one_are_our_own_bug(store):
 
 
 def test_an_interrupted_save_leaves_the_state_before_it_and_can_be_made_again(store, tmp_path, monkeypatch):
-    """Wherever it is interrupted, also when it had swept and removed changes; so a full map does no harm either."""
+    """Wherever a save is interrupted, even after sweeping and removing changes; so a full map does no harm either."""
     monkeypatch.setattr(overlay, "_SWEPT", 1)
     states = [FIRST]
     for number in range(60):
@@ -158,7 +158,7 @@ class _Allocated(ctypes.Structure):
 
 
 def allocated_bytes() -> int:
-    """What the C code of this process has allocated and not freed."""
+    """The bytes that the process's C code has allocated and not freed."""
     mallinfo = ctypes.CDLL(None).mallinfo2
     mallinfo.restype = _Allocated
     found = mallinfo()
@@ -261,7 +261,7 @@ def test_no_flipped_bit_passes_for_the_certified_state(tmp_path):
             assert "bft replica repair" in str(error)  # noqa: PT017 (the other outcomes are judged below)
             detected += 1
             continue
-        # In a page that is free or in a root page that an older one stands in for, it does no harm.
+        # Damage does no harm in a free page, or in a root page that an older root page stands in for.
         if MerkleTrie().update(items).root == found.root:
             assert found in {certificate(4, first), certificate(8, second)}
         else:
@@ -288,7 +288,7 @@ def test_another_format_is_refused(store, monkeypatch, version, age):
 
 
 def flip_last_byte_of(path, item: bytes) -> None:
-    """In every place where it stands: LMDB leaves old bytes in the free part of a page that it split."""
+    """At every occurrence: LMDB leaves old bytes in the free part of a page after a split."""
     file = path / "state" / "data.mdb"
     content = bytearray(file.read_bytes())
     for found in re.finditer(re.escape(item), bytes(content)):

@@ -1,4 +1,4 @@
-"""The log: what was acknowledged is read back; a torn tail is cut; damage anywhere else is refused."""
+"""The WAL: acknowledged entries are read back; a torn tail is cut; damage anywhere else is refused."""
 
 import asyncio
 import errno
@@ -37,7 +37,7 @@ async def written(directory, *groups, sealed: bool = True):
         await wal.append(group)
     await wal.close()
     file = directory / "log-0000000001"
-    if not sealed:  # as a crash leaves it that comes soon enough
+    if not sealed:  # as after a crash before the seal
         content = read_content(file.read_bytes(), file, OURS)
         with file.open("r+b") as written_to:
             written_to.seek(content.last)
@@ -52,7 +52,7 @@ async def read_back(directory):
 
 
 async def until_idle(wal) -> None:
-    """Wait for the writer thread, which seals what is quiet: only without work of its own may the caller's write."""
+    """Wait for the writer thread, which seals a quiet WAL: the caller may write only while that thread is idle."""
     await until(lambda: not wal._pending_jobs)
 
 
@@ -200,7 +200,7 @@ async def test_a_torn_tail_is_cut(tmp_path, cut):
 
 
 async def test_a_torn_tail_that_holds_a_clients_imitation_of_a_group_is_cut(tmp_path):
-    """It knows everything but the salt."""
+    """The client knows everything but the salt."""
     imitation, _ = encode_group(Key(0, 0), GroupKind.DATA, 2, (), 0)
     to_the_page = bytes(PAGE - 32 - 13)
     payload = to_the_page + imitation * 3
@@ -231,7 +231,7 @@ async def test_a_group_that_the_disk_wrote_to_the_place_of_another_is_refused(tm
 
 
 async def test_a_segment_that_lost_its_end_is_refused(tmp_path):
-    """It had its full size before anything was written to it, so that this is no torn tail."""
+    """The segment had its full size before the first write, so this is no torn tail."""
     file = await written(tmp_path, entries(1), entries(2))
     os.truncate(file, 2 * PAGE)
     with pytest.raises(DataDirectoryError, match=f"damaged at byte {2 * PAGE}: the file ends here"):
@@ -239,7 +239,7 @@ async def test_a_segment_that_lost_its_end_is_refused(tmp_path):
 
 
 async def test_damage_to_the_last_group_is_found_once_the_wal_was_idle(tmp_path):
-    """A seal follows it, so it cannot be a write that the crash interrupted."""
+    """A seal follows the group, so the group cannot be a write that the crash interrupted."""
     wal, _ = open_log(tmp_path)
     await wal.append(entries(1))
     file = tmp_path / "log-0000000001"
@@ -300,7 +300,7 @@ async def test_truncation_carries_over_what_is_still_needed_and_uses_the_segment
     await wal.append(needed)
     for seq in range(1, 80):
         await wal.append(entries(seq))
-        if seq in (38, 77):  # the second time out of the base that the first one made
+        if seq in (38, 77):  # the second time out of the base that the first truncation made
             wal.truncate(seq)
     await wal.close()
     wal, found = open_log(tmp_path, segment_bytes=SMALL)
@@ -349,7 +349,7 @@ async def test_appends_that_wait_are_more_than_a_segment_holds(tmp_path):
 
 
 async def test_a_crash_before_the_old_files_are_gone_loses_nothing(tmp_path):
-    """The base is complete before what it replaces goes."""
+    """The base is complete before the replaced files go."""
     wal, _ = open_log(tmp_path, segment_bytes=SMALL)
     for seq in range(1, 40):
         await wal.append(entries(seq))
@@ -367,7 +367,7 @@ async def test_a_crash_before_the_old_files_are_gone_loses_nothing(tmp_path):
 
 
 async def test_a_sync_that_works_does_not_acknowledge_entries_of_one_that_failed(tmp_path, monkeypatch):
-    """The system forgets the failure once it has told of it."""
+    """The operating system forgets a failure after reporting it once."""
     wal, _ = open_log(tmp_path)
     begun, asked_for_more = threading.Event(), threading.Event()
 
@@ -489,8 +489,8 @@ def test_retention_keeps_the_highest_view_the_certificates_from_the_truncation_o
 
 
 def test_retention_keeps_the_recovery_that_has_not_ended():
-    asked, silenced, resumed = (
+    asked, amnesia, resumed = (
         (type_, 0) for type_ in (RecordType.ASKED, RecordType.AMNESIA, RecordType.SIGNING_RESUMED)
     )
-    assert retained([asked, silenced, resumed, asked, silenced], 10) == [2, 3, 4]
-    assert retained([asked, silenced, silenced], 10) == [0, 1, 2]
+    assert retained([asked, amnesia, resumed, asked, amnesia], 10) == [2, 3, 4]
+    assert retained([asked, amnesia, amnesia], 10) == [0, 1, 2]

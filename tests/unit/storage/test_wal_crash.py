@@ -1,4 +1,4 @@
-"""Power loss and rot: what was acknowledged is there after any crash, and a changed bit is never taken for its end."""
+"""Power loss and bit rot: acknowledged entries survive any crash, and a changed bit never ends the WAL."""
 
 import asyncio
 import os
@@ -26,9 +26,9 @@ CRASHES_A_TRACE = 40
 
 
 async def work(wal: FileWal, disk: Disk, chance: random.Random, first: int, rounds: int) -> None:
-    """Append and truncate at random, several appends at a time; note what was asked for and what was acknowledged.
+    """Append and truncate at random, several appends at a time; note the requested and the acknowledged operations.
 
-    Some of it is written in this thread and some in the log's.
+    Some entries are written in the calling thread and some in the WAL's writer thread.
     """
     for number in range(first, first + rounds):
         waiting = []
@@ -121,7 +121,7 @@ async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_on
                 Disk(last, patch)
                 wal, read = FileWal.open(last, OURS, retained, segment_bytes=SEGMENT_BYTES)
                 await wal.close()
-            if later > opened:  # what was read once was acted on, whether or not it had been acknowledged
+            if later > opened:  # the replica acted on every entry that was read once, acknowledged or not
                 check(read, again.operations[:later], found)
             else:
                 check(read, disk.operations[:after], ())
@@ -130,7 +130,7 @@ async def test_acknowledged_entries_survive_a_crash_at_any_moment_and_another_on
 
 
 async def full_log(directory: Path, patch: pytest.MonkeyPatch) -> list[WalEntry]:
-    """A base, closed segments, one in use with several groups, one made ahead; what they hold."""
+    """A base, closed segments, an active segment with several groups, a preallocated segment; and the entries."""
     patch.setattr(files, "sync", lambda descriptor: None)
     patch.setattr("bft.storage.wal.SEAL_AFTER_S", 1_000)  # a slow machine would write more seals
     wal, _ = FileWal.open(directory, OURS, retained, segment_bytes=SEGMENT_BYTES)

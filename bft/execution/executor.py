@@ -62,15 +62,15 @@ class BatchExecutor:
         outcomes: list[Outcome] = []
         costs: list[int] = []
         operations = 0
-        room = self._parameters.batch_result_bytes_max
+        budget = self._parameters.batch_result_bytes_max
         for index, request in enumerate(batch.requests):
-            if room <= 0:
+            if budget <= 0:
                 break
             outcome, fresh = self._execute_request(request, position=seq_position(seq, index))
             outcomes.append(outcome)
             operations += fresh
             costs.append(max(outcome.result_bytes, self._work))
-            room -= costs[-1]
+            budget -= costs[-1]
         convicted = tuple(
             evidence.accused
             for evidence in batch.evidence
@@ -154,7 +154,7 @@ class BatchExecutor:
         disposition = self.sessions.judge(message)
         session = self.sessions.find(message)
         if disposition is not Disposition.FRESH or session is None:
-            return self._answer_again(request, disposition), 0
+            return self._no_op_outcome(request, disposition), 0
         if message.kind != RequestKind.APPLICATION:
             return self._apply_admin_command(request, session, position=position), 1
         results, self._work = self.state.apply_all(
@@ -163,7 +163,7 @@ class BatchExecutor:
             client_name=session.name,
             seq=self.last_executed,
             time_ns=self.time_ns,
-            room=self._parameters.result_bytes_max,
+            budget=self._parameters.result_bytes_max,
         )
         outcome = self._outcome(request, ReplyStatus.EXECUTED, tuple(results))
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
@@ -182,7 +182,7 @@ class BatchExecutor:
         if self.admin_commands.revocations.encoded != revoked:
             self.sessions.close(self.admin_commands.revocations.serials)
         if self.admin_commands.administrators is not administrators:
-            self.sessions.keep_admitted(self.admin_commands.administrators)
+            self.sessions.close_unadmitted(self.admin_commands.administrators)
         return outcome
 
     def _register(self, request: Authenticated[Request], *, position: int) -> tuple[Outcome, int]:
@@ -218,7 +218,7 @@ class BatchExecutor:
         self.sessions.record(session, 0, outcome, acked=0, position=position)
         return outcome, 1
 
-    def _answer_again(self, request: Authenticated[Request], disposition: Disposition) -> Outcome:
+    def _no_op_outcome(self, request: Authenticated[Request], disposition: Disposition) -> Outcome:
         """A deterministic no-op: the cached outcome, or why there is none."""
         if disposition is Disposition.EXECUTED:
             return self._cached(request) or self._outcome(request, ReplyStatus.RESULT_DISCARDED, ())

@@ -106,11 +106,11 @@ class ReplicatedState:
         self.initial_store_bytes_max = STORE_BYTES_MAX  # as configured; once a state is adopted, as agreed
         self.known_versions = Versions(NEWEST, service.version)  # by this code
         self.versions = self.known_versions  # in force; as configured until a state is adopted
-        self._ordered_versions: Versions | None = None  # in force after this batch
+        self._pending_versions: Versions | None = None  # in force after this batch
         self._read_view: Final = ReadView(self._store.application)
         self._operations = 0
         self._lost_revisions = range(0)
-        self._rights = AccessControl()
+        self._access_control = AccessControl()
         self._last_seq = 0
         self._last_time_ns = 0
         self._due_ns: int | None = None
@@ -126,12 +126,12 @@ class ReplicatedState:
     def apply(self, operation: bytes, *, client: bytes, client_name: str, seq: int, time_ns: int) -> bytes:
         """Execute one ordered operation; see `apply_all`."""
         results, _ = self.apply_all(
-            (operation,), client=client, client_name=client_name, seq=seq, time_ns=time_ns, room=1
+            (operation,), client=client, client_name=client_name, seq=seq, time_ns=time_ns, budget=1
         )
         return results[0]
 
     def apply_all(
-        self, operations: Sequence[bytes], *, client: bytes, client_name: str, seq: int, time_ns: int, room: int
+        self, operations: Sequence[bytes], *, client: bytes, client_name: str, seq: int, time_ns: int, budget: int
     ) -> tuple[list[bytes], int]:
         """Execute operations of one request in order, at least one, until their results or their work fill `room`.
 
@@ -145,11 +145,11 @@ class ReplicatedState:
         self._last_time_ns = time_ns
         self._due_is_stale = True
         store = self._store.application
-        grants = self._rights.of(client_name)
+        grants = self._access_control.of(client_name)
         results: list[bytes] = []
         work = 0
         together = True
-        while room > 0 and len(results) < len(operations):
+        while budget > 0 and len(results) < len(operations):
             context = Context(
                 store,
                 time_ns,
@@ -162,13 +162,13 @@ class ReplicatedState:
                 version=self.versions.service,
             )
             if together:
-                done = self._apply_many(context, operations, len(results), room)
+                done = self._apply_many(context, operations, len(results), budget)
                 # Not after a failure: otherwise a client could have its operations executed and undone many times.
                 together = done is not None
                 if done:
                     self._operations += len(done)
                     results += done
-                    room -= sum(map(len, done))
+                    budget -= sum(map(len, done))
                     continue
             operation = operations[len(results)]
             result = self._apply_one(context, operation)
@@ -176,7 +176,7 @@ class ReplicatedState:
             self._operations += 1
             results.append(result)
             work += counted
-            room -= max(len(result), counted)
+            budget -= max(len(result), counted)
         return results, work
 
     @property
@@ -223,7 +223,7 @@ class ReplicatedState:
             return
         store.commit()
 
-    def _apply_many(self, context: Context, operations: Sequence[bytes], start: int, room: int) -> list[bytes] | None:
+    def _apply_many(self, context: Context, operations: Sequence[bytes], start: int, budget: int) -> list[bytes] | None:
         """Let the service execute several operations together, no more than would fit one by one.
 
         Returns None, and changes nothing, if that fails: then the caller has to execute them one by one.
@@ -247,12 +247,12 @@ class ReplicatedState:
         if self._is_full() or store.excess or end > len(operations) or is_expensive:
             store.rollback()
             return None
-        if sum(map(len, results)) >= room:
+        if sum(map(len, results)) >= budget:
             sizes = accumulate(map(len, results))
-            fitting = next((count for count, size in enumerate(sizes, start=1) if size >= room), len(results))
+            fitting = next((count for count, size in enumerate(sizes, start=1) if size >= budget), len(results))
             if fitting < len(results):
                 store.rollback()
-                return self._apply_many(context, operations[: start + fitting], start, room)
+                return self._apply_many(context, operations[: start + fitting], start, budget)
         store.commit()
         return results
 
@@ -320,7 +320,7 @@ class ReplicatedState:
             client_name,
             self._last_seq,
             lost_revisions=self._lost_revisions,
-            grants=self._rights.of(client_name),
+            grants=self._access_control.of(client_name),
             version=self.versions.service,
         )
 
@@ -332,24 +332,26 @@ class ReplicatedState:
     @property
     def store_bytes_max(self) -> int:
         """Return the limit of the store's size: the one that an administrator set last, otherwise the initial one."""
-        return self._rights.store_bytes_max or self.initial_store_bytes_max
+        return self._access_control.store_bytes_max or self.initial_store_bytes_max
 
     def change_rights(self, command: bytes, *, client_name: str, is_administrator: bool) -> bytes:
         """Execute an ordered change of who may do what; see `AccessControl.execute`.  Returns the encoded result."""
         try:
-            answer, rights = self._rights.execute(command, name=client_name, is_administrator=is_administrator)
+            answer, access_control = self._access_control.execute(
+                command, name=client_name, is_administrator=is_administrator
+            )
         except OperationRefused as error:
             return encode_error(error.code, error.message)
         except (MemoryError, RecursionError):
             raise
         except _BUGS as bug:  # ours, the same on every replica; the rights are as they were
             return self._failed(bug)
-        if rights is not self._rights:
-            self.records.put(SystemRecord.ACCESS_CONTROL, rights.record)
-            self._enforce(rights)
+        if access_control is not self._access_control:
+            self.records.put(SystemRecord.ACCESS_CONTROL, access_control.record)
+            self._enforce(access_control)
         return encode_ok(answer)
 
-    def begin_by(self, versions: Versions) -> None:
+    def set_initial_versions(self, versions: Versions) -> None:
         """Execute by these versions until a state is adopted, which has its own.  Raises UnknownVersion."""
         self.versions = versions
         self._require_known_versions()
@@ -368,7 +370,7 @@ class ReplicatedState:
         if wanted != self.versions:
             if not wanted.is_next_after(self.versions):
                 return encode_error("wrong_version", f"from {self.versions} there is no step to {wanted}")
-            self._ordered_versions = wanted
+            self._pending_versions = wanted
         return encode_ok(str(wanted).encode())
 
     def knows(self, command: bytes) -> bool:
@@ -380,8 +382,8 @@ class ReplicatedState:
 
     def finish_batch(self) -> None:
         """Let the versions count that the batch ordered.  Raises UnknownVersion."""
-        if self._ordered_versions is not None:
-            self.versions, self._ordered_versions = self._ordered_versions, None
+        if self._pending_versions is not None:
+            self.versions, self._pending_versions = self._pending_versions, None
             self._require_known_versions()
 
     def _require_known_versions(self) -> None:
@@ -390,20 +392,20 @@ class ReplicatedState:
 
     def may_change_rights(self, client_name: str, *, is_administrator: bool) -> bool:
         """See `AccessControl.may_change`."""
-        return self._rights.may_change(client_name, is_administrator=is_administrator)
+        return self._access_control.may_change(client_name, is_administrator=is_administrator)
 
-    def _enforce(self, rights: AccessControl) -> None:
+    def _enforce(self, access_control: AccessControl) -> None:
         """Let these rights and quotas count from now on."""
-        self._rights = rights
+        self._access_control = access_control
         base = self._service.quota_prefix
-        self._store.application.set_quotas({base + prefix: limits for prefix, limits in rights.quotas.items()})
+        self._store.application.set_quotas({base + prefix: limits for prefix, limits in access_control.quotas.items()})
 
     @property
     def quotas(self) -> list[tuple[bytes, Usage, Limits]]:
         """Return prefix, usage and limits of each quota."""
         used = self._store.application.usage()
         base = self._service.quota_prefix
-        return [(prefix, used[base + prefix], limits) for prefix, limits in self._rights.quotas.items()]
+        return [(prefix, used[base + prefix], limits) for prefix, limits in self._access_control.quotas.items()]
 
     @property
     def nearly_full(self) -> list[tuple[str, str, int, int]]:
@@ -415,9 +417,9 @@ class ReplicatedState:
             self.on_bug(bug)
             return []
 
-    def shows_everything(self, client_name: str) -> bool:
+    def may_read_all_state(self, client_name: str) -> bool:
         """Whether the name may see the whole state, as in a backup."""
-        grants = self._rights.of(client_name)
+        grants = self._access_control.of(client_name)
         return grants is None or grants.holds(ROOT)
 
     def provable(self, key: bytes, *, client_name: str) -> bool:
@@ -426,7 +428,7 @@ class ReplicatedState:
         A proof has hashes of other records, from which a short value can be guessed, and one of absence may have a
         whole record.  So it takes the right to read every key.
         """
-        grants = self._rights.of(client_name)
+        grants = self._access_control.of(client_name)
         if grants is not None and not grants.may("read", b"", None):
             return False
         try:
@@ -609,16 +611,16 @@ class ReplicatedState:
         position, versions = _read_position(record)
         limit = trie.get(SystemRecord.INITIAL_STORE_LIMIT.trie_key())
         restored = trie.get(SystemRecord.LOST_REVISIONS.trie_key())
-        rights = trie.get(SystemRecord.ACCESS_CONTROL.trie_key())
+        access_control = trie.get(SystemRecord.ACCESS_CONTROL.trie_key())
         self._store.load(trie)
-        self._enforce(AccessControl(rights or b""))
+        self._enforce(AccessControl(access_control or b""))
         if limit is not None:
             self.initial_store_bytes_max = int.from_bytes(limit)
         elif record:  # without it the state does not have the limit yet, which is as configured
             self.initial_store_bytes_max = STORE_BYTES_MAX
         self._lost_revisions = range(*_RESTORED.unpack(restored)) if restored else range(0)
         self._operations, self._last_seq, self._last_time_ns = position
-        self.versions, self._ordered_versions = versions, None
+        self.versions, self._pending_versions = versions, None
         self._due_is_stale = True
         self._pinned[seq] = trie
         self._require_known_versions()

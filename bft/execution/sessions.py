@@ -165,7 +165,7 @@ class Sessions:
             if not is_recent and nonce < evicted.nonce:
                 return None
         elif len(self._by_id) >= limits.sessions_max:
-            evicted = self._least_deserving()
+            evicted = self._eviction_victim()
             if not is_recent:
                 return None
         session = Session(position, request.client, name, serial, is_administrator, nonce, last_used=position)
@@ -196,8 +196,8 @@ class Sessions:
             held = Counter[str]()
             for each in self._by_id.values():
                 held[each.name] += each.outcome_bytes
-            greediest, most = held.most_common(1)[0]
-            self._forget_outcomes([s for s in self._by_id.values() if s.name == greediest], most=most - excess)
+            largest_tenant, most = held.most_common(1)[0]
+            self._forget_outcomes([s for s in self._by_id.values() if s.name == largest_tenant], most=most - excess)
 
     def close(self, revoked: frozenset[int]) -> None:
         """End every session that was opened with one of these certificates."""
@@ -209,7 +209,7 @@ class Sessions:
         sessions = [self._by_id[session_id] for session_id in self._of_client.get(key, ())]
         return any(session.is_administrator and session.name == name for session in sessions)
 
-    def keep_admitted(self, administrators: Administrators) -> None:
+    def close_unadmitted(self, administrators: Administrators) -> None:
         """End every session of a client that the administrators do not admit."""
         for session in list(self._by_id.values()):
             if not administrators.admits(session.name, session.client, is_administrator=session.is_administrator):
@@ -255,7 +255,7 @@ class Sessions:
         self.outcome_bytes += session.outcome_bytes
         self._of_client.setdefault(session.client, []).append(session.id)
 
-    def _least_deserving(self) -> Session:
+    def _eviction_victim(self) -> Session:
         """The least recently used session of the names that hold most, and of their keys that hold most."""
         of_name = Counter([session.name for session in self._by_id.values()])
         return max(self._by_id.values(), key=lambda s: (of_name[s.name], len(self._of_client[s.client])))

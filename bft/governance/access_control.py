@@ -11,7 +11,7 @@ from bft.service import DENIED, Grants, OperationRefused
 from bft.service.grants import ACCESSES, ROOT, Range, described
 from bft.state.quotas import QUOTAS_MAX, Limits
 
-TOGETHER: Final = ""  # the name for what several administrators have approved; no certificate has it
+JOINT_ADMINISTRATORS: Final = ""  # the name for what several administrators have approved; no certificate has it
 RECORD_BYTES_MAX: Final = 1 << 20
 NAME_LENGTH_MAX: Final = 64
 KEY_BYTES_MAX: Final = 4096
@@ -54,22 +54,22 @@ class AccessControl:
         While rights are off, an administrator's certificate is needed, because otherwise any client could prepare its
         own rise.  Administrators who decide together need no role, so nobody can lock them out.
         """
-        if name == TOGETHER:
+        if name == JOINT_ADMINISTRATORS:
             return True
         return ROOT in self.users.get(name, ()) if self.enabled else is_administrator
 
     def execute(self, operation: bytes, *, name: str, is_administrator: bool) -> tuple[bytes, "AccessControl"]:
         """Carry out an order of `name`; return the answer and the rights from now on.  Raises OperationRefused."""
         command = _decode(operation)
-        rules = self.may_change(name, is_administrator=is_administrator)
+        may_change = self.may_change(name, is_administrator=is_administrator)
         if command == ["show"]:
-            return (self if rules else self._seen_by(name)).record, self
-        if not rules:
+            return (self if may_change else self._visible_to(name)).record, self
+        if not may_change:
             needed = f"the role {ROOT}" if self.enabled else "an administrator's certificate"
             raise OperationRefused(DENIED, f"{name} has no right to change rights: that takes {needed}")
         after = AccessControl(self.record)
         after._change(command)
-        if after.enabled and name != TOGETHER and ROOT not in after.users.get(name, ()):
+        if after.enabled and name != JOINT_ADMINISTRATORS and ROOT not in after.users.get(name, ()):
             # So one holder of root is always left who has shown that the name is certified, and not misspelt.
             raise OperationRefused(
                 "locked_out",
@@ -80,7 +80,7 @@ class AccessControl:
             raise OperationRefused("too_many_rights", f"all rights together have at most {RECORD_BYTES_MAX} bytes")
         return b"", after
 
-    def _seen_by(self, name: str) -> "AccessControl":
+    def _visible_to(self, name: str) -> "AccessControl":
         """The name's own part."""
         seen = AccessControl()
         seen.enabled = self.enabled

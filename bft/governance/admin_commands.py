@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from bft.governance.access_control import TOGETHER, encode_access_command
+from bft.governance.access_control import JOINT_ADMINISTRATORS, encode_access_command
 from bft.governance.administrators import Administrators, decode
 from bft.governance.audit_trail import AuditTrail
 from bft.governance.pending_commands import PendingCommand, PendingCommands, encode_proposals
@@ -27,8 +27,8 @@ from bft.service import OperationRefused
 from bft.service.results import encode_error, encode_ok
 from bft.state.system_records import SystemRecord
 
-_NO_LIST = encode_error("no_revocations", "this is no list of revoked certificates that the cluster's CA signed")
-_NOT_TOLD = encode_error(
+_NO_REVOCATIONS = encode_error("no_revocations", "this is no list of revoked certificates that the cluster's CA signed")
+_AUDIT_DENIED = encode_error(
     "permission_denied",
     "the audit trail takes the role root, or an administrator's certificate while access control is disabled",
 )
@@ -38,7 +38,7 @@ _NO_CHANGE = encode_error(
     "clock right?",
 )
 _CHANGING = encode_error("changing", "another change of replicas is under way: try again in a moment")
-_PROPOSE_IT = encode_error("needs_approval", "several administrators decide together here: propose the command")
+_NEEDS_APPROVAL = encode_error("needs_approval", "several administrators decide together here: propose the command")
 _ONE_ADMINISTRATOR = encode_error(
     "one_administrator",
     "one administrator decides here: give the command directly, or appoint several administrators",
@@ -49,8 +49,8 @@ _NOT_APPOINTED = encode_error(
 )
 _WITHDRAWN = encode_error("withdrawn", "the proposer withdrew the proposal")
 # Verifying and reading a list takes as long as answering with this many bytes for each of its own.
-_COST_OF_A_LIST = 16
-_COST_OF_RIGHTS = 4  # likewise, for each byte of a change of rights or of its answer
+_REVOCATION_WORK = 16
+_ACCESS_CONTROL_WORK = 4  # likewise, for each byte of a change of rights or of its answer
 
 
 class Issuer(NamedTuple):
@@ -112,11 +112,11 @@ class AdminCommands:
         kind, command = request.message.kind, request.message.operations[0]
         if kind is RequestKind.PROPOSAL:
             try:
-                return self._decide(request, by, at)
+                return self._execute_proposal_request(request, by, at)
             except OperationRefused as error:
                 return CommandResult(encode_error(error.code, error.message))
-        if self.administrators.threshold and not self._is_question(kind, command):
-            return CommandResult(_PROPOSE_IT)
+        if self.administrators.threshold and not self._is_read_only(kind, command):
+            return CommandResult(_NEEDS_APPROVAL)
         if kind is RequestKind.ADMISSION:
             appointed = self._admission.appointed(command, time_ns=at.wall_ns)
             if appointed is None:  # otherwise any client could make itself the only administrator
@@ -130,11 +130,11 @@ class AdminCommands:
             return self.administrators.decides(client.name, client.key)
         return self._state.may_change_rights(client.name, is_administrator=client.is_administrator)
 
-    def _is_question(self, kind: RequestKind, command: bytes) -> bool:
+    def _is_read_only(self, kind: RequestKind, command: bytes) -> bool:
         """Whether a request changes nothing, so that nobody has to approve it."""
         return kind is RequestKind.AUDIT or (kind is RequestKind.RIGHTS and command == encode_access_command("show"))
 
-    def _decide(self, request: Authenticated[Request], by: Issuer, at: BatchTime) -> CommandResult:
+    def _execute_proposal_request(self, request: Authenticated[Request], by: Issuer, at: BatchTime) -> CommandResult:
         """An administrator proposes, approves, withdraws, or asks for all proposals.  Raises OperationRefused."""
         deciding, proposals, records = self.administrators, self.proposals, self._records
         words = decode(request.message.operations[0])
@@ -179,7 +179,7 @@ class AdminCommands:
         done = self.apply(proposal.kind, proposal.command, by, seq=at.seq, time_ns=at.wall_ns)
         self.proposals.close(proposal, done.result, self._records)
         if self.administrators.deciding != deciding.deciding or self.administrators.threshold != deciding.threshold:
-            self.proposals.on_other_administrators(self.administrators, proposal, self._records)
+            self.proposals.on_administrators_changed(self.administrators, proposal, self._records)
         return done.work
 
     def apply(self, kind: RequestKind, command: bytes, by: Issuer, *, seq: Seq, time_ns: int) -> CommandResult:
@@ -198,7 +198,7 @@ class AdminCommands:
 
     def _execute(self, kind: RequestKind, command: bytes, by: Issuer, seq: Seq, time_ns: int) -> CommandResult:
         if kind is RequestKind.AUDIT:
-            return self._tell(command, by, time_ns)
+            return self._read_audit_trail(command, by, time_ns)
         if kind is RequestKind.REVOKE:
             return self._revoke(command)
         if kind is RequestKind.UPGRADE:
@@ -216,17 +216,17 @@ class AdminCommands:
         before = self.revocations.serials
         if listed is not None:
             self.revocations.replace(command, listed, self._records)
-        result = _NO_LIST if listed is None else encode_ok(self.revocations.encoded)
+        result = _NO_REVOCATIONS if listed is None else encode_ok(self.revocations.encoded)
         added = sorted(self.revocations.serials - before)
         return CommandResult(
             result,
-            _COST_OF_A_LIST * len(command),
+            _REVOCATION_WORK * len(command),
             pack_strict([bytes_of(serial) for serial in added]) if added else b"",
         )
 
     def _upgrade(self, command: bytes, by: Issuer) -> CommandResult:
         before = str(self._state.versions).encode()
-        result = self._state.upgrade(command, client_name=self._ruler(by), is_administrator=by.is_administrator)
+        result = self._state.upgrade(command, client_name=self._principal(by), is_administrator=by.is_administrator)
         return CommandResult(result, change=command if result == encode_ok(command) != encode_ok(before) else b"")
 
     def _change_replica(self, command: bytes, seq: Seq, time_ns: int) -> CommandResult:
@@ -245,14 +245,14 @@ class AdminCommands:
         try:
             after = self.administrators.changed(command)
             if after.deciding != self.administrators.deciding or after.threshold != self.administrators.threshold:
-                self._require_able(after, by)
+                self._require_known_keys(after, by)
         except OperationRefused as error:
             return CommandResult(encode_error(error.code, error.message))
         self.administrators = after
         self._records.put(SystemRecord.ADMINISTRATORS, self.administrators.record)
         return CommandResult(encode_ok(b""), change=command)
 
-    def _require_able(self, after: Administrators, by: Issuer) -> None:
+    def _require_known_keys(self, after: Administrators, by: Issuer) -> None:
         """Raise OperationRefused if too few of the next administrators are known to hold their keys.
 
         A wrong key could lock everybody out for good.  An administrator has shown its key by a session.  One who signed
@@ -267,18 +267,22 @@ class AdminCommands:
                 "more of them connect first",
             )
 
-    def _ruler(self, by: Issuer) -> str:
+    def _principal(self, by: Issuer) -> str:
         """The name that counts for an order about rights."""
-        return TOGETHER if self.administrators.decides(by.name, by.key) else by.name
+        return JOINT_ADMINISTRATORS if self.administrators.decides(by.name, by.key) else by.name
 
     def _change_rights(self, command: bytes, by: Issuer) -> CommandResult:
         before = self._records.get(SystemRecord.ACCESS_CONTROL)
-        result = self._state.change_rights(command, client_name=self._ruler(by), is_administrator=by.is_administrator)
+        result = self._state.change_rights(
+            command, client_name=self._principal(by), is_administrator=by.is_administrator
+        )
         is_changed = self._records.get(SystemRecord.ACCESS_CONTROL) != before
-        return CommandResult(result, _COST_OF_RIGHTS * max(len(command), len(result)), command if is_changed else b"")
+        return CommandResult(
+            result, _ACCESS_CONTROL_WORK * max(len(command), len(result)), command if is_changed else b""
+        )
 
-    def _tell(self, after: bytes, by: Issuer, time_ns: int) -> CommandResult:
+    def _read_audit_trail(self, after: bytes, by: Issuer, time_ns: int) -> CommandResult:
         """Answer a question for the audit trail, from those who could change rights."""
-        if not self._state.may_change_rights(self._ruler(by), is_administrator=by.is_administrator):
-            return CommandResult(_NOT_TOLD)
+        if not self._state.may_change_rights(self._principal(by), is_administrator=by.is_administrator):
+            return CommandResult(_AUDIT_DENIED)
         return CommandResult(encode_ok(self.trail.after(int.from_bytes(after[:8]), time_ns=time_ns)))

@@ -58,11 +58,11 @@ class AuditTrail:
         As many records as fit, oldest first.
         """
         records: list[bytes] = []
-        room = ANSWER_BYTES_MAX
+        budget = ANSWER_BYTES_MAX
         known = max(0, min(number, self._last) - self._last + len(self._records))  # a client may name any number
         for record in islice(self._records, known, None):
-            room -= len(record)
-            if room < 0 and records:
+            budget -= len(record)
+            if budget < 0 and records:
                 break
             records.append(record)
         return pack_strict([time_ns, self._last, *records])

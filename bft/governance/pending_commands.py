@@ -24,8 +24,8 @@ from bft_crypto.digests import tagged
 
 COMMAND_BYTES_MAX: Final = 16 << 10
 # Of one administrator, with those that are over.  So all of them fit into one answer.
-OF_ONE_MAX: Final = 32
-OF_ONE_BYTES_MAX: Final = 32 << 10  # of their orders
+PER_ADMINISTRATOR_MAX: Final = 32
+PER_ADMINISTRATOR_BYTES_MAX: Final = 32 << 10  # of their orders
 VALID_NS_MAX: Final = 30 * 86_400 * SECOND
 _TAG: Final = b"bft-proposal-v1"
 _VOID: Final = encode_error("void", "the administrators changed before it was approved: propose it again")
@@ -123,7 +123,7 @@ class PendingCommands:
         """Keep a new proposal, which its proposer approves.  Raises OperationRefused."""
         if proposal.digest in self._held:
             raise OperationRefused("proposed_already", "the same command was proposed at the same time")
-        self._make_room(proposal, records)
+        self._evict_closed(proposal, records)
         self._held[proposal.digest] = proposal
         self.approve(proposal, request, proposal.proposer, records)
 
@@ -152,7 +152,7 @@ class PendingCommands:
         proposal.outcome = outcome if is_error else encode_ok(b"")  # the answer may be long, and nobody needs it later
         self._write(proposal, records)
 
-    def on_other_administrators(self, now: Administrators, cause: PendingCommand, records: SystemRecords) -> None:
+    def on_administrators_changed(self, now: Administrators, cause: PendingCommand, records: SystemRecords) -> None:
         """End what is open, because an approval counts only among the administrators of its time.
 
         The proposals of somebody who decides no more make room, except the one that is the ``cause``.
@@ -181,21 +181,22 @@ class PendingCommands:
                     return proposal.command if proposal.kind is RequestKind.UPGRADE and not proposal.outcome else None
         return None
 
-    def _make_room(self, new: PendingCommand, records: SystemRecords) -> None:
+    def _evict_closed(self, new: PendingCommand, records: SystemRecords) -> None:
         """Let the proposer's oldest proposals go that are over.  Raises OperationRefused, and changes nothing."""
         own = [held for held in self if held.proposer == new.proposer]
-        over = [held for held in own if not held.is_open(new.since_ns)]
+        closed = [held for held in own if not held.is_open(new.since_ns)]
         count, size = len(own) + 1, sum([len(held.command) for held in (*own, new)])
-        going = 0
-        while count > OF_ONE_MAX or size > OF_ONE_BYTES_MAX:
-            if going == len(over):
+        evicted = 0
+        while count > PER_ADMINISTRATOR_MAX or size > PER_ADMINISTRATOR_BYTES_MAX:
+            if evicted == len(closed):
+                still_open = len(own) - evicted
                 raise OperationRefused(
                     "too_many_proposals",
-                    f"{new.proposer} has {len(own) - len(over)} open proposals: withdraw one, or wait until it is over",
+                    f"{new.proposer} has {still_open} open proposals: withdraw one, or wait until it is over",
                 )
-            count, size = count - 1, size - len(over[going].command)
-            going += 1
-        for held in over[:going]:
+            count, size = count - 1, size - len(closed[evicted].command)
+            evicted += 1
+        for held in closed[:evicted]:
             self._remove(held, records)
 
     def _remove(self, proposal: PendingCommand, records: SystemRecords) -> None:

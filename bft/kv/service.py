@@ -18,7 +18,7 @@ from bft.kv.table import (
     leases_by_name,
     next_expiry_ns,
     numbers_of,
-    put_lasting,
+    put_permanent,
     value_offset,
 )
 from bft.kv.types import (
@@ -128,7 +128,7 @@ class KeyValue(StateMachine):
                 if granted is None:
                     break
                 begin, end = granted
-            event = put_lasting(store, revision, key, value)
+            event = put_permanent(store, revision, key, value)
             if event is None:
                 break
             events.append(event)
@@ -218,7 +218,7 @@ _BYTES_OR_NIL: Final[_Types] = frozenset({bytes, type(None)})
 _INT: Final[_Types] = frozenset({int})
 _BOOL: Final[_Types] = frozenset({bool})
 _ARRAY: Final[_Types] = frozenset({tuple})
-_FORMS: Final[dict[int, tuple[int, tuple[_Types, ...]]]] = {  # arguments: how many at least, their types
+_SIGNATURES: Final[dict[int, tuple[int, tuple[_Types, ...]]]] = {  # arguments: how many at least, their types
     Opcode.PUT: (2, (_BYTES, _BYTES, _INT)),
     Opcode.GET: (1, (_BYTES,)),
     Opcode.DELETE: (1, (_BYTES,)),
@@ -238,15 +238,15 @@ _FORMS: Final[dict[int, tuple[int, tuple[_Types, ...]]]] = {  # arguments: how m
 
 
 def _permitted(view: LiveView, opcode: int, arguments: list[Any]) -> list[Any]:
-    """As `_fitting`, if the client has the rights for it.  Every operation and every part of one passes here."""
-    fitting = _fitting(opcode, arguments)
+    """As `_validated`, if the client has the rights for it.  Every operation and every part of one passes here."""
+    fitting = _validated(opcode, arguments)
     permit(view, opcode, fitting)
     return fitting
 
 
-def _fitting(opcode: int, arguments: list[Any]) -> list[Any]:
+def _validated(opcode: int, arguments: list[Any]) -> list[Any]:
     """Return the arguments if they are of the number and types that this operation takes."""
-    least, types = _FORMS[opcode]
+    least, types = _SIGNATURES[opcode]
     if least <= len(arguments) <= len(types):
         for argument, allowed in zip(arguments, types, strict=False):
             if type(argument) not in allowed:
@@ -365,7 +365,7 @@ def _delete_range(edit: Edit, start: bytes, end: bytes | None) -> tuple[int, int
     deleted = 0
     following = None
     for key, _ in edit.range(start, end):
-        if edit.has_cost_much:
+        if edit.is_half_spent:
             following = key
             break
         deleted += edit.delete(key)
@@ -444,12 +444,12 @@ def _transaction(
     succeeded = all(_holds(edit, *condition) for condition in conditions)
     changes = len(edit.events)
     results = []
-    room = TXN_RESULT_BYTES_MAX
+    budget = TXN_RESULT_BYTES_MAX
     for opcode, arguments in branches[0 if succeeded else 1]:
         write = _TXN_WRITES.get(opcode)
         result = _TXN_READS[opcode](edit, *arguments) if write is None else write(edit, *arguments)
-        room -= _size_of(opcode, result)
-        if room < 0:
+        budget -= _size_of(opcode, result)
+        if budget < 0:
             raise OperationRefused("result_too_large", f"a transaction reads at most {TXN_RESULT_BYTES_MAX} bytes")
         results.append(result)
     return succeeded, results, edit.revision if len(edit.events) > changes else 0
@@ -497,7 +497,7 @@ def _compares(view: LiveView, target: int, relation: int, key: bytes, operand: A
     stored = view.peek(key)
     held: Any
     if target != Target.VALUE:
-        if operand in view.lost_revisions and target != Target.VERSION and relation in _ORDERS:
+        if operand in view.lost_revisions and target != Target.VERSION and relation in _ORDERING_RELATIONS:
             raise OperationRefused(
                 "restored", f"revision {operand} is from before the cluster was restored from a backup: read anew"
             )
@@ -530,7 +530,7 @@ _COMPARE_TYPES: Final = frozenset((int, int, bytes, operand) for operand in (int
 _UNCHANGED_TYPES: Final = frozenset((int, bytes, end, int) for end in (bytes, type(None)))
 _TARGETS: Final = frozenset(map(int, Target)) - {int(Target.CHANGES)}
 _RELATIONS: Final = frozenset(map(int, Relation))
-_ORDERS: Final = frozenset({int(Relation.LESS), int(Relation.GREATER)})
+_ORDERING_RELATIONS: Final = frozenset({int(Relation.LESS), int(Relation.GREATER)})
 # Places in `numbers_of`.
 _NUMBERS: Final[dict[int, int]] = {Target.MOD_REVISION: 0, Target.CREATE_REVISION: 1, Target.VERSION: 2}
 _TXN_READS: Final[dict[int, Callable[..., Any]]] = {Opcode.GET: _get, Opcode.RANGE: _range}

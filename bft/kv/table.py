@@ -54,12 +54,12 @@ _HELD_END: Final = b"o"
 CLOCK: Final = b"c"
 _CLOCK_RECORD: Final = struct.Struct(">QQ")
 _LEASE_RECORD: Final = struct.Struct(">QQ")
-_LASTING: Final = 1
-_ENDING: Final = 2
+_PERMANENT: Final = 1
+_EXPIRING: Final = 2
 _HEADER: Final = struct.Struct(">BQQQ")
 _END: Final = struct.Struct(">Q")
 _HEADER_BYTES: Final = _HEADER.size
-_ENDING_HEADER_BYTES: Final = _HEADER_BYTES + _END.size
+_EXPIRING_HEADER_BYTES: Final = _HEADER_BYTES + _END.size
 _QUEUED_BYTES: Final = 1 + _END.size  # before the name of what is queued
 _REPLACED_BYTES_MAX: Final = REVISION_BYTES_MAX - 2 * KEY_BYTES_MAX  # of a value and the entry before it, in one event
 _REPLACED_TOGETHER_MAX: Final = 4096  # larger ones are work, and count for the very operation
@@ -75,22 +75,22 @@ def stored_key(key: bytes) -> bytes:
 
 def decode_entry(stored: bytes) -> Entry:
     """Return the entry that a proof shows to be in the store; ValueError if it is none."""
-    if len(stored) < _HEADER_BYTES or stored[0] not in (_LASTING, _ENDING) or len(stored) < value_offset(stored):
+    if len(stored) < _HEADER_BYTES or stored[0] not in (_PERMANENT, _EXPIRING) or len(stored) < value_offset(stored):
         raise ValueError("not a stored entry")
     return Entry.of(*fields_of(stored))
 
 
 def value_offset(stored: bytes) -> int:
     """Return where in a stored entry the value begins."""
-    return _HEADER_BYTES if stored[0] == _LASTING else _ENDING_HEADER_BYTES
+    return _HEADER_BYTES if stored[0] == _PERMANENT else _EXPIRING_HEADER_BYTES
 
 
 def fields_of(stored: bytes) -> Fields:
     """Return an entry as results have it: mod_revision, create_revision, version, value and, if there is one, end."""
     _, mod_revision, create_revision, version = _HEADER.unpack_from(stored)
-    if stored[0] == _LASTING:
+    if stored[0] == _PERMANENT:
         return mod_revision, create_revision, version, stored[_HEADER_BYTES:]
-    return mod_revision, create_revision, version, stored[_ENDING_HEADER_BYTES:], _end_of(stored)
+    return mod_revision, create_revision, version, stored[_EXPIRING_HEADER_BYTES:], _end_of(stored)
 
 
 def numbers_of(stored: bytes) -> tuple[int, int, int]:
@@ -116,7 +116,7 @@ def _read_clock(record: bytes | None) -> tuple[int, int]:
     return (0, 0) if record is None else _CLOCK_RECORD.unpack(record)
 
 
-def put_lasting(store: ReadWriteStore, revision: int, key: bytes, value: bytes) -> Change | None:
+def put_permanent(store: ReadWriteStore, revision: int, key: bytes, value: bytes) -> Change | None:
     """As `Edit.put`, if nothing has expired and key and value are within bounds; return the event.
 
     Does nothing, and returns None, if the key has a ttl or a lease, or a large value.
@@ -124,12 +124,12 @@ def put_lasting(store: ReadWriteStore, revision: int, key: bytes, value: bytes) 
     place = TABLE + key
     held = store.peek(place)
     if held is None:
-        stored = _HEADER.pack(_LASTING, revision, revision, 1) + value
+        stored = _HEADER.pack(_PERMANENT, revision, revision, 1) + value
     else:
         kind, _, create_revision, version = _HEADER.unpack_from(held)
-        if kind != _LASTING or len(held) > _REPLACED_TOGETHER_MAX:
+        if kind != _PERMANENT or len(held) > _REPLACED_TOGETHER_MAX:
             return None
-        stored = _HEADER.pack(_LASTING, revision, create_revision, version + 1) + value
+        stored = _HEADER.pack(_PERMANENT, revision, create_revision, version + 1) + value
     store.put(place, stored)
     return revision, key, stored, held  # so small an entry fits into the event beside the largest value
 
@@ -178,17 +178,17 @@ class LiveView:
     def get(self, key: bytes) -> bytes | None:
         """Return the stored entry of `key`."""
         stored = self._store.get(TABLE + key)
-        return None if stored is None or self._is_over(stored) else stored
+        return None if stored is None or self._is_expired(stored) else stored
 
     def peek(self, key: bytes) -> bytes | None:
         """As `get`, for a caller that reads only a few bytes of the entry."""
         stored = self._store.peek(TABLE + key)
-        return None if stored is None or self._is_over(stored) else stored
+        return None if stored is None or self._is_expired(stored) else stored
 
     def range(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield key and stored entry of start <= key < end, in key order; None in place of an entry that is over."""
         for key, stored in self._store.range(TABLE + start, _TABLE_END if end is None else TABLE + end):
-            yield key[len(TABLE) :], None if self._is_over(stored) else stored
+            yield key[len(TABLE) :], None if self._is_expired(stored) else stored
 
     def lease(self, end: int) -> tuple[int, int]:
         """Return when a lease is over and its ttl.  Raises OperationRefused if there is none, or it is over."""
@@ -219,8 +219,8 @@ class LiveView:
         for queued, _ in self._store.range(queue + start, prefix_end(queue)):
             yield queued[_QUEUED_BYTES:]
 
-    def _is_over(self, stored: bytes) -> bool:
-        if stored[0] == _LASTING:
+    def _is_expired(self, stored: bytes) -> bool:
+        if stored[0] == _PERMANENT:
             return False
         end = _end_of(stored)
         if end >= OF_LEASE:
@@ -269,7 +269,7 @@ class Edit(LiveView):
         return not self.expiring or self._next_ns > self.now_ns
 
     @property
-    def has_cost_much(self) -> bool:
+    def is_half_spent(self) -> bool:
         """Whether an operation that may leave further keys for another one should do so: half of a limit is reached."""
         return (
             self._writable.work > OPERATION_WORK_MAX // 2
@@ -302,32 +302,32 @@ class Edit(LiveView):
         version = 1
         held = self._writable.peek(TABLE + key)
         if held is not None:
-            if held[0] == _ENDING:
-                held = self._leave_queue(key, held)
+            if held[0] == _EXPIRING:
+                held = self._dequeue(key, held)
             if held is not None:
                 _, _, create_revision, version = _HEADER.unpack_from(held)
                 version += 1
         if end is None:
-            stored = _HEADER.pack(_LASTING, revision, create_revision, version) + value
+            stored = _HEADER.pack(_PERMANENT, revision, create_revision, version) + value
         else:
             packed = _END.pack(end)
-            stored = b"".join((_HEADER.pack(_ENDING, revision, create_revision, version), packed, value))
+            stored = b"".join((_HEADER.pack(_EXPIRING, revision, create_revision, version), packed, value))
             self._writable.put(_QUEUE + packed + key, b"")
             if end < OF_LEASE:
-                self._expect(end)
+                self._schedule_expiry(end)
         self._writable.put(TABLE + key, stored)
         self._note(key, stored, held)
 
     def delete(self, key: bytes) -> bool:
         """Remove a key; return whether it was there."""
         held = self._writable.peek(TABLE + key)
-        if held is None or (held[0] == _ENDING and self._leave_queue(key, held) is None):
+        if held is None or (held[0] == _EXPIRING and self._dequeue(key, held) is None):
             return False
         self._writable.delete(TABLE + key)
         self._note(key, DELETED, held)
         return True
 
-    def _leave_queue(self, key: bytes, held: bytes) -> bytes | None:
+    def _dequeue(self, key: bytes, held: bytes) -> bytes | None:
         """Forget what ends `key`, because it is replaced or removed.
 
         Returns its entry, or None if that is over already: then it is removed here.
@@ -336,7 +336,7 @@ class Edit(LiveView):
         if end < OF_LEASE:
             self.expiring -= 1
         self._writable.delete(_QUEUE + _END.pack(end) + key)
-        if not self._is_over(held):
+        if not self._is_expired(held):
             return held
         self._writable.delete(TABLE + key)
         self._note(key, EXPIRED, held)
@@ -374,7 +374,7 @@ class Edit(LiveView):
         If they are very many, the others follow with the next operations, as if they had expired.
         """
         expires_ns, ttl_ns = self.lease(end)
-        self._give_up_lease(end, expires_ns)
+        self._release_lease(end, expires_ns)
         removed = self._remove_keys_of(end)
         if self._has_keys(end):
             self._begin_lease(end, self.now_ns, ttl_ns, b"")
@@ -388,7 +388,7 @@ class Edit(LiveView):
         name = _END.pack(end)
         self._writable.put(_LEASES + name, _LEASE_RECORD.pack(expires_ns, ttl_ns) + holder)
         self._writable.put(_LEASE_QUEUE + _END.pack(expires_ns) + name, b"")
-        self._expect(expires_ns)
+        self._schedule_expiry(expires_ns)
 
     def _end_lease(self, end: int, expires_ns: int) -> None:
         name = _END.pack(end)
@@ -396,7 +396,7 @@ class Edit(LiveView):
         self._writable.delete(_LEASE_QUEUE + _END.pack(expires_ns) + name)
         self.expiring -= 1
 
-    def _give_up_lease(self, end: int, expires_ns: int) -> None:
+    def _release_lease(self, end: int, expires_ns: int) -> None:
         """End a lease for good: its holder may begin another one."""
         holder = self.holder(end)
         self._end_lease(end, expires_ns)
@@ -414,7 +414,7 @@ class Edit(LiveView):
 
     # --- what is over -------------------------------------------------------------------------------------------------
 
-    def _expect(self, expires_ns: int) -> None:
+    def _schedule_expiry(self, expires_ns: int) -> None:
         """Note that one more key or lease expires."""
         self._next_ns = min(self._next_ns, expires_ns) if self.expiring else expires_ns
         self.expiring += 1
@@ -429,7 +429,7 @@ class Edit(LiveView):
             removed += self._remove_keys_of(end, EXPIRE_MAX - removed)
             if removed == EXPIRE_MAX:  # this lease may have more keys
                 break
-            self._give_up_lease(end, expires_ns)
+            self._release_lease(end, expires_ns)
             removed += 1
         soonest = [
             _END.unpack_from(queued, len(queue))[0]
@@ -446,7 +446,7 @@ class Edit(LiveView):
         """Remove queued entries, at most `most`, until that has cost much; return how many."""
         removed = 0
         for queued, _ in self._store.range(start, end, limit=most):
-            if self.has_cost_much:
+            if self.is_half_spent:
                 break
             key = queued[_QUEUED_BYTES:]
             held = self._writable.peek(TABLE + key)

@@ -164,7 +164,7 @@ class Answers:
             del self._questions[connection]
             # Checked only now, because the replica may have executed a change of access rights while the question
             # waited.
-            is_permitted = self._state.shows_everything(_name(connection))
+            is_permitted = self._state.may_read_all_state(_name(connection))
             self._clients.send_on(
                 connection, encode_frame(self._core.read_state(question, now)) if is_permitted else _PERMISSION_DENIED
             )

@@ -165,7 +165,7 @@ class Node:
         # `recovered` is not kept, because the core could not free its batches then: up to hundreds of megabytes.
         self._data, recovered = _open_data(config, handoff, limits)
         if handoff is None:  # only now: beside data of another format, the versions in cluster.toml mean something else
-            self._state.begin_by(cluster.versions)
+            self._state.set_initial_versions(cluster.versions)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
         self._schedule = Schedule(self._run_round)
         self._round = Round()  # the current round, or the next round

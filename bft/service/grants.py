@@ -31,7 +31,7 @@ class Grants:
         self._roles: Final = roles
         held = [(_EVERYTHING, "readwrite")] if ROOT in roles else list(permissions)
         self._ranges: Final = {
-            access: _united([keys for keys, granted in held if access in ACCESSES[granted]])
+            access: _merged([keys for keys, granted in held if access in ACCESSES[granted]])
             for access in ACCESSES["readwrite"]
         }
 
@@ -83,7 +83,7 @@ def shown(key: bytes) -> str:
     return repr(key[:_SHOWN_BYTES_MAX])[1:] + "..." * (len(key) > _SHOWN_BYTES_MAX)
 
 
-def _united(ranges: Iterable[Range]) -> tuple[list[bytes], list[bytes | None]]:
+def _merged(ranges: Iterable[Range]) -> tuple[list[bytes], list[bytes | None]]:
     """Starts and ends, ascending, of the ranges without their overlaps; those that touch become one."""
     starts: list[bytes] = []
     ends: list[bytes | None] = []

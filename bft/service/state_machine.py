@@ -56,7 +56,7 @@ class ReadWriteStore(ReadStore, Protocol):
         ...
 
 
-class _Asked:
+class _ClientContext:
     """The client of an operation or query, and its rights."""
 
     __slots__ = ("client", "client_name", "grants", "version")
@@ -76,7 +76,7 @@ class _Asked:
             raise OperationRefused("permission_denied", f"{self.client_name} does not have the role {role}")
 
 
-class Context(_Asked):
+class Context(_ClientContext):
     """Everything that an ordered operation may depend on besides its own bytes.  Valid during its `apply` only."""
 
     __slots__ = ("lost_revisions", "revision", "seq", "store", "time_ns")
@@ -109,7 +109,7 @@ class Context(_Asked):
         self.lost_revisions: Final = lost_revisions
 
 
-class ReadContext(_Asked):
+class ReadContext(_ClientContext):
     """Everything that a query may depend on: the store after the last ordered operation, its seq and its time."""
 
     __slots__ = ("lost_revisions", "seq", "store", "time_ns")

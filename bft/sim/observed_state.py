@@ -25,15 +25,15 @@ class ObservedState(ReplicatedState):
     def __init__(self, store_bytes_max: int, *, old_code: bool = False) -> None:
         super().__init__(KeyValue() if old_code else _NextKeyValue())
         self.initial_store_bytes_max = store_bytes_max
-        self.begin_by(FIRST)
+        self.set_initial_versions(FIRST)
         self.applied: list[tuple[Seq, int, bytes, bytes]] = []  # (seq, time, client, operation)
         self.damaged = False  # in this life of the replica
 
     def apply_all(
-        self, operations: Sequence[bytes], *, client: bytes, client_name: str, seq: int, time_ns: int, room: int
+        self, operations: Sequence[bytes], *, client: bytes, client_name: str, seq: int, time_ns: int, budget: int
     ) -> tuple[list[bytes], int]:
         results, work = super().apply_all(
-            operations, client=client, client_name=client_name, seq=seq, time_ns=time_ns, room=room
+            operations, client=client, client_name=client_name, seq=seq, time_ns=time_ns, budget=budget
         )
         self.applied += [(seq, time_ns, client, operation) for operation in operations[: len(results)]]
         return results, work
@@ -46,4 +46,4 @@ class ObservedState(ReplicatedState):
         wrong = {key: value + b"?"}
         self._pinned = {seq: trie.update(wrong) for seq, trie in self._pinned.items()}
         self._store.load(self._store.trie.update(wrong))
-        self._enforce(self._rights)
+        self._enforce(self._access_control)

@@ -139,16 +139,16 @@ def _run(name: str, operations: Sequence[bytes], roles: Sequence[str], restart_e
     trail: list[Any] = []
     result, state = b"", None
     for first in range(0, len(operations), length):
-        lived, result, state = _in_a_process(name, operations[first : first + length], roles, first, state)
-        trail += lived
+        steps, result, state = _in_a_process(name, operations[first : first + length], roles, first, state)
+        trail += steps
     return [result, state or []] if items else trail
 
 
 def _in_a_process(*task: Any) -> Any:
-    """What `_live` returns, executed by a fork: what a service keeps in its module or class ends with it."""
+    """What `_run_incarnation` returns, executed by a fork: what a service keeps in its module or class ends with it."""
     forking = multiprocessing.get_context("fork")
     receiving, sending = forking.Pipe(duplex=False)
-    process = forking.Process(target=lambda: sending.send(_live(*task)))
+    process = forking.Process(target=lambda: sending.send(_run_incarnation(*task)))
     process.start()
     sending.close()
     try:
@@ -159,7 +159,7 @@ def _in_a_process(*task: Any) -> Any:
         process.join()
 
 
-def _live(
+def _run_incarnation(
     name: str, operations: Sequence[bytes], roles: Sequence[str], first: int, held: list[Any] | None
 ) -> tuple[list[Any], bytes, Any]:
     """One life of a replica, which begins with nothing but what was in the store: its trail, last result and state."""

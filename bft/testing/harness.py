@@ -18,15 +18,15 @@ class ServiceHarness:
     """One operation after the other, each in a batch of its own.
 
     >>> from bft.kv import KeyValue, decode_get, encode_get, encode_put
-    >>> desk = ServiceHarness(KeyValue())
-    >>> revision = desk.call(encode_put(b"lease", b"alice", 5))
-    >>> desk.time_ns += 7 * SECOND
-    >>> decode_get(desk.call(encode_get(b"lease"))) is None
+    >>> harness = ServiceHarness(KeyValue())
+    >>> revision = harness.call(encode_put(b"lease", b"alice", 5))
+    >>> harness.time_ns += 7 * SECOND
+    >>> decode_get(harness.call(encode_get(b"lease"))) is None
     True
     """
 
     def __init__(self, service: StateMachine) -> None:
-        self._service: Final = _Watched(service)
+        self._service: Final = _ExceptionRecorder(service)
         self._state: Final = ReplicatedState(self._service)
         self._seq = 0
         self.time_ns = 1_800_000_000 * SECOND  # the agreed time; add to it to let time pass
@@ -76,11 +76,11 @@ class ServiceHarness:
 
 def grant(state: ReplicatedState, client: str, role: str) -> None:
     """Give a client a role, and turn rights on."""
-    for order in (("add-role", role), ("grant-role", client, role), ("grant-role", "desk", ROOT), ("enable",)):
-        state.change_rights(encode_access_command(*order), client_name="desk", is_administrator=True)
+    for command in (("add-role", role), ("grant-role", client, role), ("grant-role", "harness", ROOT), ("enable",)):
+        state.change_rights(encode_access_command(*command), client_name="harness", is_administrator=True)
 
 
-class _Watched(StateMachine):
+class _ExceptionRecorder(StateMachine):
     """The service; remembers its exceptions, which no client sees."""
 
     def __init__(self, service: StateMachine) -> None:

@@ -250,7 +250,7 @@ MUTANTS = (
     Mutant(
         "a full table forgets the least recently used",
         _SESSIONS,
-        "evicted = self._least_deserving()",
+        "evicted = self._eviction_victim()",
         "evicted = next(iter(self._by_id.values()))",
     ),
     Mutant(
@@ -480,7 +480,7 @@ MUTANTS = (
     Mutant(
         "administrators: one gives an order alone",
         _ADMIN_COMMANDS,
-        "if self.administrators.threshold and not self._is_question(kind, command):",
+        "if self.administrators.threshold and not self._is_read_only(kind, command):",
         "if False:",
     ),
     Mutant(
@@ -531,7 +531,7 @@ MUTANTS = (
         "        self.proposals.load(self._records)\n",
         "",
     ),
-    Mutant("long lists cost nothing", _ADMIN_COMMANDS, "_COST_OF_A_LIST * len(command)", "0"),
+    Mutant("long lists cost nothing", _ADMIN_COMMANDS, "_REVOCATION_WORK * len(command)", "0"),
     Mutant(
         "a forged VIEW-CHANGE convicts",
         _CONTEXT,
@@ -837,7 +837,7 @@ MUTANTS = (
         "rights: a transaction's branches are not checked",
         _KEY_VALUE,
         "return opcode, _permitted(view, opcode, arguments)",
-        "return opcode, _fitting(opcode, arguments)",
+        "return opcode, _validated(opcode, arguments)",
     ),
     Mutant("rights: a compare reads every key", _KEY_VALUE, "            permit(view, Opcode.GET, [key])\n", ""),
     Mutant(
@@ -867,7 +867,7 @@ MUTANTS = (
     Mutant(
         "rights: the last administrator can lock itself out",
         _ACCESS_CONTROL,
-        "if after.enabled and name != TOGETHER and ROOT not in after.users.get(name, ()):",
+        "if after.enabled and name != JOINT_ADMINISTRATORS and ROOT not in after.users.get(name, ()):",
         "if after.enabled and not any(ROOT in held for held in after.users.values()):",
     ),
     Mutant(
@@ -897,13 +897,13 @@ MUTANTS = (
         'b"rights", _KEPT',
         'b"rights", _DROPPED',
     ),
-    Mutant("the store's limit stays the initial one", _STATE, "self._rights.store_bytes_max or ", ""),
+    Mutant("the store's limit stays the initial one", _STATE, "self._access_control.store_bytes_max or ", ""),
     Mutant("the store's limit may be any number", _ACCESS_CONTROL, " or not 0 < bytes_max <= STORE_LIMIT_MAX", ""),
     Mutant("the store's limit is not in the state", _ACCESS_CONTROL, "quotas, self.store_bytes_max]", "quotas, None]"),
     Mutant(
         "rights: a fetched state brings none",
         _STATE,
-        'self._enforce(AccessControl(rights or b""))',
+        'self._enforce(AccessControl(access_control or b""))',
         "self._enforce(AccessControl())",
     ),
     Mutant(
@@ -939,7 +939,7 @@ MUTANTS = (
     Mutant(
         "audit: everybody sees who changed what",
         "bft/governance/admin_commands.py",
-        "if not self._state.may_change_rights(self._ruler(by), is_administrator=by.is_administrator):",
+        "if not self._state.may_change_rights(self._principal(by), is_administrator=by.is_administrator):",
         "if not by.name:",
     ),
     Mutant(
@@ -994,7 +994,7 @@ MUTANTS = (
     Mutant(
         "replicas take new rules in the middle of a batch",
         _STATE,
-        "            self._ordered_versions = wanted\n",
+        "            self._pending_versions = wanted\n",
         "            self.versions = wanted\n",
     ),
     Mutant(
@@ -1012,8 +1012,8 @@ MUTANTS = (
     Mutant(
         "a state is taken over without its version",
         _STATE,
-        "self.versions, self._ordered_versions = versions, None",
-        "self._ordered_versions = None",
+        "self.versions, self._pending_versions = versions, None",
+        "self._pending_versions = None",
     ),
     Mutant(
         "a replica votes for rules that it does not know",

@@ -48,9 +48,9 @@ def outcome(service: Callable[..., kv.KeyValue], bundles: list[tuple[list[bytes]
     state = ReplicatedState(service(history_revisions=40))
     time_ns = 1000 * SECOND
     told: list[object] = []
-    for seq, (operations, pause_s, room) in enumerate(bundles, start=1):
+    for seq, (operations, pause_s, budget) in enumerate(bundles, start=1):
         time_ns += pause_s * SECOND
-        done = state.apply_all(operations, client=bytes(32), client_name="ada", seq=seq, time_ns=time_ns, room=room)
+        done = state.apply_all(operations, client=bytes(32), client_name="ada", seq=seq, time_ns=time_ns, budget=budget)
         told += [done, state.root()]
     return told
 

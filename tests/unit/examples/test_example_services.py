@@ -13,32 +13,32 @@ from bft.testing import ServiceHarness, check_determinism
 from bft.testing.harness import SECOND
 
 
-def refusal(desk: ServiceHarness, operation: bytes, *, client: str = "alice") -> str:
+def refusal(harness: ServiceHarness, operation: bytes, *, client: str = "alice") -> str:
     """The code of the error that the operation gets."""
     with pytest.raises(OperationRefused) as caught:
-        desk.call(operation, client=client)
+        harness.call(operation, client=client)
     return caught.value.code
 
 
 def test_a_counter_adds_what_each_operation_names() -> None:
-    desk = ServiceHarness(Counter())
-    assert [desk.call(b"2"), desk.call(b"40"), desk.call(b"-1")] == [b"2", b"42", b"41"]
+    harness = ServiceHarness(Counter())
+    assert [harness.call(b"2"), harness.call(b"40"), harness.call(b"-1")] == [b"2", b"42", b"41"]
 
 
 def test_an_operation_that_is_no_number_changes_no_counter() -> None:
-    desk = ServiceHarness(Counter())
-    desk.call(b"7")
-    assert refusal(desk, b"seven") == "internal"
-    assert desk.call(b"0") == b"7"
+    harness = ServiceHarness(Counter())
+    harness.call(b"7")
+    assert refusal(harness, b"seven") == "internal"
+    assert harness.call(b"0") == b"7"
 
 
 @pytest.fixture
 def bank() -> ServiceHarness:
-    desk = ServiceHarness(Bank())
-    desk.call(b"open a", client="alice")
-    desk.call(b"open b", client="bob")
-    desk.call(b"deposit a 100", client=CENTRAL_BANK)
-    return desk
+    harness = ServiceHarness(Bank())
+    harness.call(b"open a", client="alice")
+    harness.call(b"open b", client="bob")
+    harness.call(b"deposit a 100", client=CENTRAL_BANK)
+    return harness
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -76,43 +76,43 @@ def test_a_transfer_whose_second_half_fails_leaves_no_first_half(bank: ServiceHa
 
 
 def test_a_held_lock_is_had_by_nobody_else() -> None:
-    desk = ServiceHarness(Locks())
-    assert desk.call(b"acquire disk 10") == b"1"
-    assert refusal(desk, b"acquire disk 10", client="bob") == "held"
+    harness = ServiceHarness(Locks())
+    assert harness.call(b"acquire disk 10") == b"1"
+    assert refusal(harness, b"acquire disk 10", client="bob") == "held"
 
 
 def test_a_lock_expires_by_the_agreed_time_and_its_next_token_is_higher() -> None:
-    desk = ServiceHarness(Locks())
-    first = desk.call(b"acquire disk 10")
-    desk.time_ns += 11 * SECOND
-    second = desk.call(b"acquire disk 10", client="bob")
+    harness = ServiceHarness(Locks())
+    first = harness.call(b"acquire disk 10")
+    harness.time_ns += 11 * SECOND
+    second = harness.call(b"acquire disk 10", client="bob")
     assert int(second) > int(first)
 
 
 def test_a_holder_that_lost_its_lock_can_neither_renew_nor_release_it() -> None:
-    desk = ServiceHarness(Locks())
-    token = desk.call(b"acquire disk 10")
-    desk.time_ns += 11 * SECOND
-    assert refusal(desk, b"renew disk %s 10" % token) == "lost"
-    desk.call(b"acquire disk 10", client="bob")
-    assert refusal(desk, b"release disk %s" % token) == "lost"
+    harness = ServiceHarness(Locks())
+    token = harness.call(b"acquire disk 10")
+    harness.time_ns += 11 * SECOND
+    assert refusal(harness, b"renew disk %s 10" % token) == "lost"
+    harness.call(b"acquire disk 10", client="bob")
+    assert refusal(harness, b"release disk %s" % token) == "lost"
 
 
 def test_a_renewed_lock_is_held_longer_under_the_same_token() -> None:
-    desk = ServiceHarness(Locks())
-    token = desk.call(b"acquire disk 10")
-    desk.time_ns += 9 * SECOND
-    assert desk.call(b"renew disk %s 10" % token) == token
-    desk.time_ns += 9 * SECOND
-    assert desk.call(b"holder disk") == token
+    harness = ServiceHarness(Locks())
+    token = harness.call(b"acquire disk 10")
+    harness.time_ns += 9 * SECOND
+    assert harness.call(b"renew disk %s 10" % token) == token
+    harness.time_ns += 9 * SECOND
+    assert harness.call(b"holder disk") == token
 
 
 def test_a_guarded_resource_refuses_a_holder_that_slept_through_its_expiry() -> None:
-    desk = ServiceHarness(Locks())
+    harness = ServiceHarness(Locks())
     disk = Guarded()
-    old = desk.call(b"acquire disk 10")
-    desk.time_ns += 11 * SECOND
-    new = desk.call(b"acquire disk 10", client="bob")
+    old = harness.call(b"acquire disk 10")
+    harness.time_ns += 11 * SECOND
+    new = harness.call(b"acquire disk 10", client="bob")
     disk.write("bob was here", int(new))
     with pytest.raises(PermissionError):
         disk.write("alice woke up", int(old))

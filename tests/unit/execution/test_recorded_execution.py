@@ -55,10 +55,10 @@ class Authority:
         _, number, *serials = encoded.split()
         return RevokedCertificates(int(number), frozenset(map(int, serials)))
 
-    def changes_replica(self, order: bytes, *, time_ns: int) -> bool:
+    def changes_replica(self, command: bytes, *, time_ns: int) -> bool:
         return False
 
-    def appointed(self, order: bytes, *, time_ns: int) -> bytes | None:
+    def appointed(self, command: bytes, *, time_ns: int) -> bytes | None:
         return None
 
 
@@ -98,7 +98,7 @@ class Script:
             KEYS[name].public.raw, self.sessions.get(name, 7), number, max(0, number - skip - 4), kind, operations
         )
 
-    def order(self, name: str, *words: str | bytes | int | None) -> Request:
+    def command(self, name: str, *words: str | bytes | int | None) -> Request:
         return self.call(name, encode_access_command(*words), kind=RequestKind.RIGHTS)
 
     def batch(self, subject: str, *requests: Request, wait_s: float = 0.01, evidence: tuple[Evidence, ...] = ()) -> str:
@@ -135,7 +135,7 @@ def lines() -> Iterator[str]:
     yield from _keys_and_values(script)
     yield from _leases(script)
     yield from _limits(script)
-    yield from _rights(script)
+    yield from _access_control(script)
     yield from _at_random(script)
     yield from _sessions(script)
     first, second = (REPLICA.sign(Commit(0, 3, bytes([digest]) * 32, 0)) for digest in (1, 2))
@@ -210,10 +210,10 @@ def _limits(script: Script) -> Iterator[str]:
     )
 
 
-def _rights(script: Script) -> Iterator[str]:
-    batch, call, order = script.batch, script.call, script.order
-    yield batch("no administrator", order("ada", "add-role", "clerk"), order("ada", "show"))
-    orders = (
+def _access_control(script: Script) -> Iterator[str]:
+    batch, call, command = script.batch, script.call, script.command
+    yield batch("no administrator", command("ada", "add-role", "clerk"), command("ada", "show"))
+    commands = (
         ("add-role", "clerk"),
         ("add-role", "clerk"),
         ("add-role", "guest"),
@@ -230,7 +230,7 @@ def _rights(script: Script) -> Iterator[str]:
         ("nonsense",),
         ("show",),
     )
-    yield batch("roles", *[order("admin", *words) for words in orders])
+    yield batch("roles", *[command("admin", *words) for words in commands])
     writes = [kv.encode_put(b"a1", b"w"), kv.encode_put(b"b1", b"w"), kv.encode_get(b"b1"), kv.encode_range()]
     yield batch("who may what", *[call(name, *writes) for name in NAMES])
     yield batch("a quota", *[call("ada", kv.encode_put(b"a%d" % i, b"q" * 400)) for i in range(9)])
@@ -249,7 +249,7 @@ def _rights(script: Script) -> Iterator[str]:
         ("revoke-role", "admin", "root"),
         ("disable",),
     )
-    yield batch("roles end", *[order("admin", *words) for words in later], order("eve", "show"))
+    yield batch("roles end", *[command("admin", *words) for words in later], command("eve", "show"))
 
 
 def _at_random(script: Script) -> Iterator[str]:

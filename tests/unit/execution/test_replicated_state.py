@@ -260,7 +260,7 @@ def test_operations_that_fail_together_are_executed_one_by_one():
     service = Hasty()
     service.functions = {b"a": lambda ctx: b"%d" % ctx.revision, b"b": lambda ctx: ctx.store.get(b"half") or b"none"}
     state = ReplicatedState(service)
-    results, _ = state.apply_all([b"a", b"b", b"a"], client=CLIENT, client_name="ada", seq=1, time_ns=1, room=1000)
+    results, _ = state.apply_all([b"a", b"b", b"a"], client=CLIENT, client_name="ada", seq=1, time_ns=1, budget=1000)
     assert [decode_result(result) for result in results] == [Ok(b"1"), Ok(b"none"), Ok(b"3")]
 
 
@@ -275,14 +275,14 @@ def test_a_request_whose_last_operation_cannot_go_with_the_others_does_not_cost_
     service.functions = {b"good": lambda ctx: b""}
     state = ReplicatedState(service)
     operations = [b"good"] * 9 + [b"bad"]
-    results, _ = state.apply_all(operations, client=CLIENT, client_name="ada", seq=1, time_ns=1, room=1000)
+    results, _ = state.apply_all(operations, client=CLIENT, client_name="ada", seq=1, time_ns=1, budget=1000)
     assert len(results) == 10
     assert len(service.contexts) == 20
 
 
-def test_operations_are_executed_until_their_results_fill_the_room(bench):
+def test_operations_are_executed_until_their_results_fill_the_budget(bench):
     bench.service.functions[b"op"] = lambda ctx: bytes(100)
-    results, _ = bench.state.apply_all([b"op"] * 9, client=CLIENT, client_name="ada", seq=1, time_ns=1, room=250)
+    results, _ = bench.state.apply_all([b"op"] * 9, client=CLIENT, client_name="ada", seq=1, time_ns=1, budget=250)
     assert len(results) == 3
 
 

@@ -49,7 +49,7 @@ def test_a_watch_goes_on_from_the_revision_of_a_read_in_the_restored_cluster(old
     assert [event.key for event in new.events(revision + 1)] == [b"k"]
 
 
-def test_a_write_on_condition_of_a_lost_revision_is_not_carried_out(old):
+def test_a_write_on_condition_of_a_lost_revision_is_not_executed(old):
     lost = 8
     new = restored(old)
     for _ in range(5):

@@ -59,7 +59,7 @@ def test_every_record_of_the_state_fits_into_a_state_chunk() -> None:
     assert max(len(value) for _, value in records) <= limit
 
 
-def test_a_request_that_one_batch_had_no_room_for_is_executed_in_the_next() -> None:
+def test_a_request_that_one_batch_had_no_budget_for_is_executed_in_the_next() -> None:
     """A client's large results must not cost the request of another client its place."""
     stage = Stage(n=4, me=1, checkpoint_interval=64, pipeline_depth=4, batch_result_bytes_max=1000)
     stage.order(1, register())
@@ -70,7 +70,7 @@ def test_a_request_that_one_batch_had_no_room_for_is_executed_in_the_next() -> N
     assert [(outcome.number, outcome.seq) for outcome in outcomes(happened)] == [(2, 3), (3, 4)]
 
 
-def test_a_primary_proposes_again_the_requests_that_a_batch_had_no_room_for() -> None:
+def test_a_primary_proposes_again_the_requests_that_a_batch_had_no_budget_for() -> None:
     """Otherwise they would wait until the backups suspect the primary."""
     stage = Stage(n=4, me=0, checkpoint_interval=64, batch_result_bytes_max=1000)
     agree(stage, register())
@@ -87,8 +87,8 @@ def test_beside_others_a_client_with_small_requests_that_are_much_work_has_one_a
     agree(stage, operation(1, *[encode_put(b"%d" % number, b"") for number in range(1000)]))
     search = encode_txn([], [Range()] * 40)
     agree(stage, operation(2, search))
-    for party in (b"another", b"and another"):
-        stage.replica.shares.charge(party, 1, now_ns=stage.now.monotonic_ns)
+    for tenant in (b"another", b"and another"):
+        stage.replica.shares.charge(tenant, 1, now_ns=stage.now.monotonic_ns)
     requests = [operation(number, search) for number in (3, 4)]
     for request in requests:
         stage.replica.absorb(ClientRequest(request), stage.now)

@@ -112,7 +112,7 @@ def test_the_least_recently_used_session_is_evicted() -> None:
     assert sessions.find(request(second, 1)) is None
 
 
-def test_all_keys_of_a_certified_name_are_one_party() -> None:
+def test_all_keys_of_a_certified_name_are_one_tenant() -> None:
     sessions = table()
     keys = [bytes([value]) * 32 for value in range(3)]
     assert {sessions.tenant_of(key) for key in keys} == {ANONYMOUS}
@@ -179,7 +179,7 @@ def test_no_replayed_registration_takes_the_place_of_a_session_in_use() -> None:
     assert sessions.judge(request(busy, 10)) is Disposition.FRESH
 
 
-def test_a_client_whose_clock_was_ahead_shuts_out_no_later_one_of_its_name() -> None:
+def test_a_client_whose_clock_was_ahead_blocks_no_later_one_of_its_name() -> None:
     """The later ones were refused until the agreed time had passed the nonce of the closed session."""
     sessions = table(sessions_per_client_max=3)
     opened(sessions, nonce=1_000)

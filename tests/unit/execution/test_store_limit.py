@@ -17,7 +17,7 @@ NO_SPACE = Error("no_space", "the store is full: delete something, or have an ad
 
 @pytest.fixture
 def full() -> Client:
-    """Ten keys, among them a lease, and no room for an eleventh."""
+    """Ten keys, among them a lease, and no space for an eleventh."""
     client = Client()
     client.put(b"lease", b"alice", ttl=100)
     for number in range(9):
@@ -26,7 +26,7 @@ def full() -> Client:
     return client
 
 
-def test_a_write_for_which_there_is_no_room_is_refused_and_leaves_nothing(full):
+def test_a_write_for_which_there_is_no_space_is_refused_and_leaves_nothing(full):
     before = full.state.store_bytes
     assert full.call(kv.encode_put(b"new", b"")) == NO_SPACE
     assert full.call(kv.encode_put(b"0", bytes(1200))) == NO_SPACE
@@ -60,7 +60,7 @@ def test_small_keys_can_be_deleted_from_a_full_store_however_long_the_history():
     assert all(client.delete(key).deleted for key in keys)
 
 
-def test_keys_that_expire_make_room(full):
+def test_keys_that_expire_free_space(full):
     full.state.initial_store_bytes_max -= 50
     full.put(b"0", b"", ttl=1)
     full.pass_time(2)
@@ -75,7 +75,7 @@ def test_puts_that_are_executed_together_stop_where_the_store_is_full():
         told: list[bytes] = []
         for operations in requests:
             told += state.apply_all(
-                operations, client=bytes(32), client_name="ada", seq=1, time_ns=SECOND, room=1 << 20
+                operations, client=bytes(32), client_name="ada", seq=1, time_ns=SECOND, budget=1 << 20
             )[0]
         return told, state.root()
 

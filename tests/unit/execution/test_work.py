@@ -1,4 +1,4 @@
-"""The dearest request: the work that a client can cause with one request is bounded, for every service."""
+"""The most expensive request: the work that a client can cause with one request is bounded, for every service."""
 
 import time
 import tracemalloc
@@ -38,7 +38,7 @@ class Replica:
     def execute(self, operations: list[bytes]) -> list[bytes]:
         self.seq += 1
         results, _ = self.state.apply_all(
-            operations, client=bytes(32), client_name="mallory", seq=self.seq, time_ns=self.seq, room=1 << 20
+            operations, client=bytes(32), client_name="mallory", seq=self.seq, time_ns=self.seq, budget=1 << 20
         )
         return results
 
@@ -74,7 +74,7 @@ def nested(width: int, depth: int) -> bytes:
     return encoded
 
 
-DEAREST: dict[str, tuple[list[bytes], Callable[[], Iterator[bytes]]]] = {
+MOST_EXPENSIVE: dict[str, tuple[list[bytes], Callable[[], Iterator[bytes]]]] = {
     "compares a large value": ([LARGE], lambda: repeat(transaction(compares=[[0, 1, b"large", None]] * 128))),
     "compares a large value's version": ([LARGE], lambda: repeat(transaction(compares=[[1, 3, b"large", 0]] * 128))),
     "reads too much and is refused": ([LARGE], lambda: repeat(transaction([2, b"large"], [2, b"large"]))),
@@ -112,9 +112,9 @@ def ordinary_s() -> float:
     return min(Replica(KeyValue()).took_s(PUTS) for _ in range(5))
 
 
-@pytest.mark.parametrize("name", DEAREST)
+@pytest.mark.parametrize("name", MOST_EXPENSIVE)
 def test_no_request_takes_thirty_times_as_long_as_1024_small_puts(name, ordinary_s):
-    before, operations = DEAREST[name]
+    before, operations = MOST_EXPENSIVE[name]
     hostile = Replica(KeyValue(), before)
     request = filled(operations())
     assert min(hostile.took_s(request) for _ in range(2)) < 30 * ordinary_s
@@ -200,7 +200,7 @@ def test_a_query_that_does_too_much_is_refused_and_the_next_one_is_not_charged_f
 
 
 def test_puts_that_are_executed_together_stop_where_the_results_of_their_request_are_full():
-    """After two reads there was room for 58 bytes, hence for 29 puts, and 900 were executed."""
+    """After two reads the budget was 58 bytes, hence for 29 puts, and 900 were executed."""
     reads = {b"a": 1_000_000, b"b": 48_500}
     operations = [*map(kv.encode_get, reads), *PUTS[:900]]
     replica = Replica(KeyValue(), [kv.encode_put(key, bytes(size)) for key, size in reads.items()])

@@ -56,7 +56,7 @@ DAY_NS = 86_400 * 10**9
 CHECKPOINT = 50
 NAMES = ("nobody", "reader", "writer", "owner", "neighbour", "revoked", "barred", "expired", "admin")
 KEYS = {name: PrivateKey.from_seed(name.encode().ljust(32)) for name in NAMES}
-ORDERS = (
+COMMANDS = (
     ("add-role", "read"),
     ("grant-permission", "read", "read", b"order/", b"order0"),
     ("grant-role", "reader", "read"),
@@ -189,8 +189,8 @@ def with_rights(authority: CertificateAuthority, service: StateMachine) -> Clust
     if isinstance(service, KeyValue):
         for key in (b"order/1", b"orders", b"salary"):
             assert isinstance(cluster.call("nobody", encode_put(key, b"v")), Ok)
-    for order in ORDERS:
-        assert cluster.change("admin", *order) == Ok(b"")
+    for command in COMMANDS:
+        assert cluster.change("admin", *command) == Ok(b"")
     cluster.bar(authority)
     return cluster
 
@@ -247,7 +247,7 @@ UNORDERED: dict[str, Callable[[ReplicatedState, dict[str, Any]], bytes | bool]] 
     "fast read over an edge": lambda state, who: state.query(OVER_THE_EDGE, client=b"", **who),
     "fast read of a lease": lambda state, who: state.query(encode_lease_status(LEASE), client=b"", **who),
     "prove": lambda state, who: state.provable(stored_key(MINE), **who),
-    "backup": lambda state, who: state.shows_everything(**who),
+    "backup": lambda state, who: state.may_read_all_state(**who),
 }
 READS = {
     *("get", "range", "txn that compares a range", "ask for a lease"),
@@ -397,7 +397,7 @@ def test_rights_outlive_the_replicas(authority: CertificateAuthority, way: str) 
 
 @pytest.fixture
 def fresh(authority: CertificateAuthority) -> Cluster:
-    """Rights are off, as in every new cluster."""
+    """Access control is disabled, as in every new cluster."""
     return Cluster(authority, KeyValue())
 
 
@@ -405,7 +405,7 @@ def code(result: Ok | Error) -> str:
     return "" if isinstance(result, Ok) else result.code
 
 
-def test_until_rights_are_on_an_administrator_prepares_them_and_nobody_is_refused(fresh: Cluster) -> None:
+def test_until_access_control_is_enabled_an_administrator_prepares_it_and_nobody_is_refused(fresh: Cluster) -> None:
     assert code(fresh.change("nobody", "grant-role", "nobody", "root")) == "permission_denied"
     assert code(fresh.change("admin", "add-role", "clerk")) == ""
     assert code(fresh.call("nobody", OVER_THE_EDGE)) == ""
@@ -424,16 +424,16 @@ def test_nobody_can_lock_the_last_administrator_out(fresh: Cluster) -> None:
     assert code(fresh.change("admin", "revoke-role", "amdin", "root")) == ""
 
 
-def test_once_rights_are_on_the_role_root_counts_and_no_certificate(cluster: Cluster) -> None:
-    for order in (("disable",), ("grant-role", "owner", "root"), ("delete-role", "clerk")):
-        assert code(cluster.change("owner", *order)) == "permission_denied"
+def test_once_access_control_is_enabled_the_role_root_counts_and_no_certificate(cluster: Cluster) -> None:
+    for command in (("disable",), ("grant-role", "owner", "root"), ("delete-role", "clerk")):
+        assert code(cluster.change("owner", *command)) == "permission_denied"
     seen = cluster.change("owner", "show")
     assert isinstance(seen, Ok)
     assert AccessControl(seen.value).users == {"owner": {"clerk"}}
     assert list(AccessControl(seen.value).roles) == ["clerk"]
 
 
-def test_a_role_is_nobodys_while_rights_are_off(authority: CertificateAuthority) -> None:
+def test_a_role_is_nobodys_while_access_control_is_disabled(authority: CertificateAuthority) -> None:
     """Otherwise a forgotten `bft rights enable` would open everything that a service protects by a role."""
     till = Cluster(authority, Till())
     till.change("admin", "add-role", "clerk")
@@ -445,17 +445,17 @@ def test_a_role_is_nobodys_while_rights_are_off(authority: CertificateAuthority)
 
 def test_the_record_depends_on_the_content_and_not_on_the_order_of_changes(fresh: Cluster) -> None:
     records = []
-    for orders in (ORDERS, (*reversed(ORDERS[:2]), *ORDERS, *ORDERS[:2])):
+    for commands in (COMMANDS, (*reversed(COMMANDS[:2]), *COMMANDS, *COMMANDS[:2])):
         rights = AccessControl()
-        for order in orders:
+        for command in commands:
             with suppress(OperationRefused):
-                _, rights = rights.execute(encode_access_command(*order), name="admin", is_administrator=True)
+                _, rights = rights.execute(encode_access_command(*command), name="admin", is_administrator=True)
         records.append(rights.record)
     assert records[0] == records[1]
 
 
 @pytest.mark.parametrize(
-    "order",
+    "command",
     [
         b"",
         b"garbage",
@@ -481,10 +481,10 @@ def test_the_record_depends_on_the_content_and_not_on_the_order_of_changes(fresh
         encode_access_command("set-quota", "", 1, 1),
     ],
 )
-def test_an_order_that_makes_no_sense_changes_nothing(fresh: Cluster, order: bytes) -> None:
+def test_an_admin_command_that_makes_no_sense_changes_nothing(fresh: Cluster, command: bytes) -> None:
     fresh.change("admin", "add-role", "clerk")
     before = fresh.change("admin", "show")
-    assert isinstance(fresh.call("admin", order, kind=RequestKind.RIGHTS), Error)
+    assert isinstance(fresh.call("admin", command, kind=RequestKind.RIGHTS), Error)
     assert fresh.change("admin", "show") == before
 
 

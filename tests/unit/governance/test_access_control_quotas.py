@@ -14,8 +14,8 @@ KEY_COSTS = 512 + 2 + 25  # beside key and value: memory, the prefixes of space 
 
 
 def set_quota(client: Client, prefix: bytes, size: int | None, keys: int | None) -> None:
-    order = encode_access_command("set-quota", prefix, size, keys)
-    assert decode_result(client.state.change_rights(order, client_name="admin", is_administrator=True)) == Ok(b"")
+    command = encode_access_command("set-quota", prefix, size, keys)
+    assert decode_result(client.state.change_rights(command, client_name="admin", is_administrator=True)) == Ok(b"")
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def test_a_full_quota_can_be_read_emptied_and_written_anew(client):
 
 def test_puts_that_come_together_are_taken_as_far_as_the_quota_goes(client):
     operations = [kv.encode_put(b"north/%d" % number, b"") for number in range(2, 6)]
-    who = {"client": bytes(32), "client_name": "ada", "seq": 9, "time_ns": client.time_ns + 1, "room": 1 << 20}
+    who = {"client": bytes(32), "client_name": "ada", "seq": 9, "time_ns": client.time_ns + 1, "budget": 1 << 20}
     results, _ = client.state.apply_all([*operations, kv.encode_put(b"south", b"")], **who)
     assert [isinstance(decode_result(result), Ok) for result in results] == [True, True, False, False, True]
 
@@ -68,7 +68,7 @@ def test_a_quota_below_the_usage_refuses_only_what_stores_more(client):
     client.put(b"a", b"")
 
 
-def test_keys_that_expire_make_room(client):
+def test_keys_that_expire_free_space(client):
     for number in (2, 3):
         client.put(b"north/%d" % number, b"", ttl=5)
     assert client.code(kv.encode_put(b"north/4", b"")) == "quota_exceeded"

@@ -1,4 +1,4 @@
-"""Every order that changes something becomes one line of the audit trail, the same at every replica."""
+"""Every admin command that changes something becomes one line of the audit trail, the same at every replica."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def words(cluster: Cluster) -> list[tuple[str, str]]:
 
 
 def test_what_changed_is_told_with_its_author_and_what_changed_nothing_is_not(cluster):
-    for order in (
+    for command in (
         ("add-role", "orders"),
         ("add-role", "orders"),  # refused
         ("grant-permission", "orders", "readwrite", b"order/", b"order0"),
@@ -45,7 +45,7 @@ def test_what_changed_is_told_with_its_author_and_what_changed_nothing_is_not(cl
         ("set-store-limit", 0),  # refused
         ("show",),
     ):
-        cluster.change("admin", *order)
+        cluster.change("admin", *command)
     cluster.change("owner", "grant-role", "owner", "root")  # refused
     assert words(cluster) == [
         ("admin", "add the role orders"),
@@ -72,8 +72,8 @@ def test_revocations_and_upgrades_are_told_too(tmp_path):
 
 def test_those_who_may_change_rights_see_the_trail_and_nobody_else(cluster):
     assert code(cluster.call("owner", bytes(8), kind=RequestKind.AUDIT)) == "permission_denied"
-    for order in (("grant-role", "admin", "root"), ("grant-role", "owner", "root"), ("enable",)):
-        cluster.change("admin", *order)
+    for command in (("grant-role", "admin", "root"), ("grant-role", "owner", "root"), ("enable",)):
+        cluster.change("admin", *command)
     assert len(trail(cluster, name="owner").lines) == 3
     cluster.change("owner", "revoke-role", "admin", "root")
     assert code(cluster.call("admin", bytes(8), kind=RequestKind.AUDIT)) == "permission_denied"

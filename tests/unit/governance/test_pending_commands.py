@@ -1,4 +1,4 @@
-"""Several administrators decide together: no order without enough of them, and no client that they did not admit."""
+"""With several administrators, every admin command needs enough approvals, and every client needs admission."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from bft.governance.access_control import AccessControl, encode_access_command
 from bft.governance.administrators import Administrators, decode, encode_admission
 from bft.governance.pending_commands import (
     COMMAND_BYTES_MAX,
-    OF_ONE_MAX,
+    PER_ADMINISTRATOR_MAX,
     PendingCommand,
     decode_proposals,
     encode_decision,
@@ -108,14 +108,14 @@ class Cluster:
         answer = self.call(by, RequestKind.PROPOSAL, msgpack.packb(words))
         return answer.code if isinstance(answer, Error) else decode_proposals(answer.value)[2][0]
 
-    def propose(self, by: str, kind: RequestKind, order: bytes, *, valid_ns: int = DAY_NS) -> PendingCommand:
-        made = self.decide(by, "propose", int(kind), order, valid_ns)
+    def propose(self, by: str, kind: RequestKind, command: bytes, *, valid_ns: int = DAY_NS) -> PendingCommand:
+        made = self.decide(by, "propose", int(kind), command, valid_ns)
         assert isinstance(made, PendingCommand), made
         return made
 
-    def agree(self, kind: RequestKind, order: bytes) -> Ok | Error:
+    def agree(self, kind: RequestKind, command: bytes) -> Ok | Error:
         """North proposes, south approves; the outcome."""
-        done = self.decide("south", "approve", self.propose("north", kind, order).digest)
+        done = self.decide("south", "approve", self.propose("north", kind, command).digest)
         assert isinstance(done, PendingCommand), done
         return decode_result(done.outcome)
 
@@ -149,7 +149,7 @@ def cluster() -> Cluster:
     return Cluster()
 
 
-def test_an_order_is_carried_out_when_enough_administrators_have_approved_it(cluster: Cluster) -> None:
+def test_an_admin_command_is_applied_when_enough_administrators_have_approved_it(cluster: Cluster) -> None:
     made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
     assert not made.outcome
     assert not cluster.rights.roles
@@ -168,7 +168,7 @@ def test_the_proposers_own_second_approval_is_not_anothers(cluster: Cluster) -> 
 
 
 @pytest.mark.parametrize(
-    ("kind", "order"),
+    ("kind", "command"),
     [
         (RequestKind.RIGHTS, ADD_ROLE),
         (RequestKind.REVOKE, b"a list that the CA signed"),
@@ -177,9 +177,9 @@ def test_the_proposers_own_second_approval_is_not_anothers(cluster: Cluster) -> 
         (RequestKind.ADMISSION, encode_admission("expel", "north")),
     ],
 )
-def test_no_administrator_gives_an_order_alone(cluster: Cluster, kind: RequestKind, order: bytes) -> None:
+def test_no_administrator_gives_an_admin_command_alone(cluster: Cluster, kind: RequestKind, command: bytes) -> None:
     before = cluster.state.records.get(SystemRecord.ADMINISTRATORS), cluster.state.records.get(SystemRecord.REVOCATIONS)
-    refused = cluster.call("north", kind, order)
+    refused = cluster.call("north", kind, command)
     assert isinstance(refused, Error)
     assert refused.code == "needs_approval"
     assert (
@@ -243,8 +243,8 @@ def test_other_administrators_begin_without_the_approvals_that_were_given_before
     of_west = cluster.propose("west", RequestKind.RIGHTS, ADD_ROLE)
     of_south = cluster.propose("south", RequestKind.RIGHTS, ADD_ROLE)
     new = [[name, key_of(name)] for name in ("north", "south", "east")]
-    order = encode_admission("administrators", 2, new)
-    assert cluster.agree(RequestKind.ADMISSION, order) == Ok(b"")
+    command = encode_admission("administrators", 2, new)
+    assert cluster.agree(RequestKind.ADMISSION, command) == Ok(b"")
     assert cluster.decide("north", "approve", of_west.digest) == "no_proposal"
     assert cluster.decide("north", "approve", of_south.digest) == "proposal_over"
     assert cluster.decide("east", "propose", int(RequestKind.RIGHTS), ADD_ROLE, DAY_NS)
@@ -261,7 +261,7 @@ def test_the_others_replace_a_lost_key(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(
-    "order",
+    "command",
     [
         encode_admission("administrators", 3, [["north", key_of("north")], ["south", key_of("south")]]),
         encode_admission("administrators", 0, [["north", key_of("north")]]),
@@ -276,8 +276,8 @@ def test_the_others_replace_a_lost_key(cluster: Cluster) -> None:
         b"\xff",
     ],
 )
-def test_nobody_proposes_administrators_or_clients_that_cannot_be(cluster: Cluster, order: bytes) -> None:
-    assert isinstance(cluster.decide("north", "propose", int(RequestKind.ADMISSION), order, DAY_NS), str)
+def test_nobody_proposes_administrators_or_clients_that_cannot_be(cluster: Cluster, command: bytes) -> None:
+    assert isinstance(cluster.decide("north", "propose", int(RequestKind.ADMISSION), command, DAY_NS), str)
     assert not cluster.proposals
 
 
@@ -308,12 +308,12 @@ def test_a_hostile_administrators_nonsense_is_refused(cluster: Cluster, words: l
     assert not cluster.proposals
 
 
-def test_an_order_of_very_many_arrays_is_not_read_to_its_end() -> None:
+def test_an_admin_command_of_very_many_arrays_is_not_read_to_its_end() -> None:
     """Any client could nest half a million in a request, and each copy kept a replica busy for half a second."""
     assert decode(msgpack.packb(["propose", [[[]] * 12] * 12])) == []
 
 
-def test_an_order_that_no_longer_applies_leaves_its_error(cluster: Cluster) -> None:
+def test_an_admin_command_that_no_longer_applies_leaves_its_error(cluster: Cluster) -> None:
     first, second = (cluster.propose(by, RequestKind.RIGHTS, ADD_ROLE) for by in ("north", "south"))
     for proposal in (first, second):
         cluster.decide("west", "approve", proposal.digest)
@@ -330,20 +330,20 @@ def test_only_the_proposer_withdraws(cluster: Cluster) -> None:
     assert cluster.decide("south", "approve", made.digest) == "proposal_over"
 
 
-def test_one_administrator_fills_only_its_own_room(cluster: Cluster) -> None:
-    orders = [encode_access_command("add-role", f"r{number}") for number in range(OF_ONE_MAX + 1)]
-    for order in orders[:-1]:
-        cluster.propose("north", RequestKind.RIGHTS, order)
-    assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), orders[-1], DAY_NS) == "too_many_proposals"
+def test_one_administrator_fills_only_its_own_capacity(cluster: Cluster) -> None:
+    commands = [encode_access_command("add-role", f"r{number}") for number in range(PER_ADMINISTRATOR_MAX + 1)]
+    for command in commands[:-1]:
+        cluster.propose("north", RequestKind.RIGHTS, command)
+    assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), commands[-1], DAY_NS) == "too_many_proposals"
     made = cluster.propose("south", RequestKind.RIGHTS, ADD_ROLE)
     assert isinstance(cluster.decide("west", "approve", made.digest), PendingCommand)
     oldest = cluster.proposals[0]
     cluster.decide("north", "withdraw", oldest.digest)
-    cluster.propose("north", RequestKind.RIGHTS, orders[-1])
+    cluster.propose("north", RequestKind.RIGHTS, commands[-1])
     assert oldest.digest not in {proposal.digest for proposal in cluster.proposals}
 
 
-def test_large_proposals_need_room_too(cluster: Cluster) -> None:
+def test_large_proposals_need_capacity_too(cluster: Cluster) -> None:
     for number in range(2):
         cluster.propose("north", RequestKind.RIGHTS, bytes((number,)) * COMMAND_BYTES_MAX)
     assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), b"", DAY_NS)  # nothing more of size 0
@@ -353,7 +353,7 @@ def test_large_proposals_need_room_too(cluster: Cluster) -> None:
 def test_a_replica_that_loaded_the_state_goes_on_as_the_others(cluster: Cluster) -> None:
     """Also when some proposals have to go, of which several are equally old."""
     open_one = cluster.propose("south", RequestKind.RIGHTS, ADD_ROLE)
-    for number in range(OF_ONE_MAX):
+    for number in range(PER_ADMINISTRATOR_MAX):
         made = cluster.propose("north", RequestKind.RIGHTS, encode_access_command("add-role", f"r{number}"))
         cluster.decide("north", "withdraw", made.digest)
     other = cluster.restarted()
@@ -397,7 +397,7 @@ def test_those_who_decide_see_and_change_no_key_without_a_role(cluster: Cluster)
     cluster.agree(RequestKind.RIGHTS, encode_access_command("enable"))
     for operation in (encode_put(b"key", b"value"), encode_get(b"key")):
         assert code(cluster.call("north", RequestKind.APPLICATION, operation)) == "permission_denied"
-    assert not cluster.state.shows_everything("north")
+    assert not cluster.state.may_read_all_state("north")
     assert not cluster.state.provable(stored_key(b"key"), client_name="north")
 
 
@@ -448,7 +448,7 @@ def test_the_ca_lets_several_administrators_decide_in_its_place(ruled: Cluster) 
 
 
 @pytest.mark.parametrize(
-    "order",
+    "command",
     [
         APPOINTMENT,  # which the CA did not sign
         encode_admission("administrators", 1, pairs("mallory")),
@@ -476,8 +476,8 @@ def test_the_ca_lets_several_administrators_decide_in_its_place(ruled: Cluster) 
         symbolic_appointment(b"\x94" * 2000),
     ],
 )
-def test_the_ca_alone_decides_until_it_orders_what_can_work(ruled: Cluster, order: bytes) -> None:
-    assert code(ruled.call("admin", RequestKind.ADMISSION, order))
+def test_the_ca_alone_decides_until_it_appoints_administrators_that_can_work(ruled: Cluster, command: bytes) -> None:
+    assert code(ruled.call("admin", RequestKind.ADMISSION, command))
     assert ruled.state.records.get(SystemRecord.ADMINISTRATORS) is None
     assert ruled.call("admin", RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
 
@@ -492,14 +492,14 @@ def test_a_thief_of_the_cas_key_appoints_nobody_where_several_decide(cluster: Cl
 
 def test_the_threshold_rises_once_enough_administrators_have_shown_their_keys(cluster: Cluster) -> None:
     """From 2 of 3 to 4 of 5: north and south have signed, west has never connected, and the new ones cannot yet."""
-    order = encode_admission("administrators", 4, pairs(*DECIDING, "east", "centre"))
-    refused = cluster.agree(RequestKind.ADMISSION, order)
+    command = encode_admission("administrators", 4, pairs(*DECIDING, "east", "centre"))
+    refused = cluster.agree(RequestKind.ADMISSION, command)
     assert code(refused) == "locked_out"
     assert cluster.register("west")
-    assert code(cluster.agree(RequestKind.ADMISSION, order)) == "locked_out"
+    assert code(cluster.agree(RequestKind.ADMISSION, command)) == "locked_out"
     cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "east", key_of("east"), True))
     assert cluster.register("east")
-    assert cluster.agree(RequestKind.ADMISSION, order) == Ok(b"")
+    assert cluster.agree(RequestKind.ADMISSION, command) == Ok(b"")
     made = cluster.propose("east", RequestKind.RIGHTS, ADD_ROLE)
     for name in ("north", "south"):
         cluster.decide(name, "approve", made.digest)
@@ -527,7 +527,7 @@ def test_a_lower_threshold_finds_no_proposal_that_waits_for_one_approval_less(cl
     assert not cluster.rights.roles
 
 
-def test_with_a_threshold_of_one_a_proposal_is_carried_out_at_once() -> None:
+def test_with_a_threshold_of_one_a_proposal_is_applied_at_once() -> None:
     cluster = Cluster(threshold=1)
     assert cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE).outcome
     assert "clerk" in cluster.rights.roles
@@ -543,8 +543,8 @@ def test_a_replica_helps_only_administrators_to_propose_an_upgrade_and_only_one_
     assert cluster.register(name)
     cluster.state.known_versions = Versions(1, 2)
     proposal = msgpack.packb(["propose", int(RequestKind.UPGRADE), versions, DAY_NS])
-    for kind, order in ((RequestKind.PROPOSAL, proposal), (RequestKind.UPGRADE, versions)):
-        request = Request(key_of(name), cluster.sessions[name], 1, 0, kind, (order,))
+    for kind, command in ((RequestKind.PROPOSAL, proposal), (RequestKind.UPGRADE, versions)):
+        request = Request(key_of(name), cluster.sessions[name], 1, 0, kind, (command,))
         assert cluster._execution.can_be_proposed(request) is is_ordered
 
 
@@ -560,11 +560,12 @@ def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(c
     assert not cluster._execution.can_be_proposed(request)
 
 
-def test_an_order_that_only_some_replicas_can_decode_is_refused_alike_by_all(cluster: Cluster) -> None:
+def test_an_admin_command_that_only_some_replicas_can_decode_is_refused_alike_by_all(cluster: Cluster) -> None:
     """How deep an array may be nested depends on whether msgpack has its C part, and the answer is in the state."""
     deep = msgpack.packb(["administrators", 1, []])[:-1] + b"\x91" * 1005 + b"\x90"
     refused = [
-        cluster.call("north", RequestKind.PROPOSAL, msgpack.packb(["propose", 7, order, 1])) for order in (deep, b"")
+        cluster.call("north", RequestKind.PROPOSAL, msgpack.packb(["propose", 7, command, 1]))
+        for command in (deep, b"")
     ]
     assert refused[0] == refused[1]
 

@@ -35,8 +35,8 @@ from tests.unit.core.requests import operation, outcomes, register
 CHANGE = symbolic_change(3)
 
 
-def change(number: int = 1, order: bytes = CHANGE) -> Authenticated[Request]:
-    return operation(number, order, kind=RequestKind.CHANGE_REPLICA)
+def change(number: int = 1, command: bytes = CHANGE) -> Authenticated[Request]:
+    return operation(number, command, kind=RequestKind.CHANGE_REPLICA)
 
 
 def put(number: int) -> Authenticated[Request]:
@@ -77,7 +77,7 @@ def following(stage: Stage, *, me: int = 1, state: Any = None, **begins: Any) ->
     return then
 
 
-def test_an_epoch_ends_with_the_checkpoint_after_the_order_and_nothing_waits_for_that(stage: Stage) -> None:
+def test_an_epoch_ends_with_the_checkpoint_after_the_command_and_nothing_waits_for_that(stage: Stage) -> None:
     _, told = outcomes(stage.order(2, put(1), change(2)))
     assert decode_result(told.results[0]) == Ok((4).to_bytes(8, "big"))
     assert [outcome.status for outcome in outcomes(stage.order(3, put(3)))] == [ReplyStatus.EXECUTED]
@@ -96,7 +96,7 @@ def test_nothing_is_executed_after_the_last_batch_even_if_it_committed(stage: St
     assert stage.replica.last_executed == 4
 
 
-def test_a_batch_that_committed_before_the_order_was_known_is_not_executed_either(stage: Stage) -> None:
+def test_a_batch_that_committed_before_the_command_was_known_is_not_executed_either(stage: Stage) -> None:
     stage.order(5, put(5))
     assert executed(over(stage).effects) == [1, 2, 3, 4]
 
@@ -127,7 +127,7 @@ def test_a_replica_that_adopts_the_last_checkpoint_knows_that_the_epoch_is_over(
 
 
 def test_only_the_ca_changes_replicas(stage: Stage) -> None:
-    (outcome,) = outcomes(stage.order(2, change(order=b"anybody's")))
+    (outcome,) = outcomes(stage.order(2, change(command=b"anybody's")))
     refused = decode_result(outcome.results[0])
     assert isinstance(refused, Error)
     assert refused.code == "no_change"

@@ -37,7 +37,7 @@ def revoked_at(replica):
 
 
 def transferred(stage: Stage) -> Replica:
-    """A replica that has the stage's state and no log."""
+    """A replica that has the stage's state and no WAL."""
     replica = Replica(
         id=1,
         parameters=stage.parameters,
@@ -84,7 +84,7 @@ def test_within_a_batch_a_list_counts_for_the_requests_after_it(stage: Stage) ->
     ]
 
 
-def test_a_client_that_brings_a_list_with_its_own_name_is_answered_and_shut_out(stage: Stage) -> None:
+def test_a_client_that_brings_a_list_with_its_own_name_is_answered_and_revoked(stage: Stage) -> None:
     own = revoke(1, symbolic_revocations(1, [BOB]))
     (found,) = order(stage, 2, own)
     assert found.status is ReplyStatus.EXECUTED
@@ -144,7 +144,7 @@ def test_a_replica_that_transferred_the_state_knows_who_is_revoked(stage: Stage)
     assert revoked_at(transferred(stage)) == revoked_at(stage.replica) != frozenset()
 
 
-def test_a_replica_that_restarts_from_its_log_knows_who_is_revoked(stage: Stage) -> None:
+def test_a_replica_that_restarts_from_its_wal_knows_who_is_revoked(stage: Stage) -> None:
     order(stage, 2, revoke(1, symbolic_revocations(1, [ALICE])))
     revoked = revoked_at(stage.replica)
     stage.restart()

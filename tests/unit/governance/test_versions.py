@@ -58,15 +58,15 @@ def state_of(stage: Stage) -> ReplicatedState:
 
 
 def upgrade(number: int, to: Versions | bytes) -> Authenticated[Request]:
-    order = to if isinstance(to, bytes) else str(to).encode()
-    return operation(number, order, kind=RequestKind.UPGRADE)
+    command = to if isinstance(to, bytes) else str(to).encode()
+    return operation(number, command, kind=RequestKind.UPGRADE)
 
 
 def results(found: list[Outcome]) -> list[Ok | Error]:
     return [decode_result(outcome.results[0]) for outcome in found]
 
 
-def test_an_order_counts_from_the_next_batch_on(old: Stage) -> None:
+def test_an_admin_command_counts_from_the_next_batch_on(old: Stage) -> None:
     assert results(outcomes(old.order(2, operation(1), upgrade(2, NEXT), operation(3)))) == [
         Ok(b"1"),
         Ok(b"1.2"),
@@ -76,7 +76,7 @@ def test_an_order_counts_from_the_next_batch_on(old: Stage) -> None:
     assert old.executor.state.versions == NEXT
 
 
-def test_a_repeated_order_changes_nothing(old: Stage) -> None:
+def test_a_repeated_upgrade_changes_nothing(old: Stage) -> None:
     assert results(outcomes(old.order(2, upgrade(1, NEXT), upgrade(2, NEXT)))) == [Ok(b"1.2")] * 2
     assert results(outcomes(old.order(3, upgrade(3, NEXT)))) == [Ok(b"1.2")]
     assert old.executor.state.versions == NEXT
@@ -85,7 +85,7 @@ def test_a_repeated_order_changes_nothing(old: Stage) -> None:
 @pytest.mark.parametrize(
     "wanted", [FIRST, Versions(3, 2), Versions(1, 4), b"", b"1", b"1.2 ", b"01.2", b"\xff", b"1.-2"], ids=str
 )
-def test_no_order_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> None:
+def test_no_upgrade_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> None:
     stage = stage_at(NEXT)
     state_of(stage).known_versions = Versions(9, 9)
     (refused,) = results(outcomes(stage.order(2, upgrade(1, wanted))))
@@ -93,7 +93,7 @@ def test_no_order_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> N
     assert stage.executor.state.versions == NEXT
 
 
-def test_only_an_administrator_orders_it() -> None:
+def test_only_an_administrator_may_upgrade() -> None:
     state = ReplicatedState(Teller())
     state.versions = FIRST
     assert isinstance(decode_result(state.upgrade(b"1.2", client_name="ada", is_administrator=False)), Error)
@@ -123,7 +123,7 @@ def test_no_replica_helps_to_a_version_that_it_does_not_know(beyond: Versions) -
     assert sent(stage.order(2, upgrade(1, beyond)), Prepare) == []
 
 
-def test_an_order_that_no_quorum_votes_for_costs_one_change_of_the_view(old: Stage) -> None:
+def test_an_admin_command_that_no_quorum_votes_for_costs_one_change_of_the_view(old: Stage) -> None:
     old.step(ClientRequest(upgrade(1, NEXT)))
     old.wait(2 * old.parameters.request_timeout_ns)
     assert [change.view for change in sent(old.effects, ViewChange)][:1] == [1]
@@ -169,7 +169,7 @@ def test_a_backup_that_is_behind_votes_for_an_upgrade_once_it_knows_the_administ
 
 
 @pytest.mark.parametrize(("versions", "following"), [(FIRST, NEXT), (NEXT, Versions(NEWEST, 3))], ids=str)
-def test_only_an_administrators_order_reaches_replicas_that_do_not_know_the_next_version(
+def test_only_an_administrators_upgrade_reaches_replicas_that_do_not_know_the_next_version(
     versions: Versions, following: Versions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In the middle of an upgrade any client could have the view changed, again and again."""

@@ -155,6 +155,6 @@ def test_a_question_for_a_backup_is_refused_if_the_right_is_lost_while_the_quest
     answers, core = replica(sent)
     core.read_state = lambda question, _: StateChunk(question.seq, ())
     answers.ask(StateQuestion(cast("Any", Ada()), FetchState(8, (b"",))))
-    monkeypatch.setattr(ReplicatedState, "shows_everything", lambda *_: False)
+    monkeypatch.setattr(ReplicatedState, "may_read_all_state", lambda *_: False)
     answers.serve(Instant(0, 0))
     assert sent == [encode_frame(Refusal(0, 0, Rejection.NO_RIGHT))]

@@ -7,7 +7,7 @@ import pytest
 import bft
 from bft.service import Context, OperationRefused, ReadContext, StateMachine
 from bft.testing import ServiceHarness
-from bft.testing import harness as desk
+from bft.testing import harness as harness_module
 
 
 class Halves(StateMachine):
@@ -24,7 +24,7 @@ class Halves(StateMachine):
 
 
 def test_the_example_in_the_docstring_does_what_it_says():
-    ran = doctest.testmod(desk)
+    ran = doctest.testmod(harness_module)
     assert ran.attempted > 0
     assert ran.failed == 0
 
@@ -69,8 +69,8 @@ class Vault(StateMachine):
 
 
 def test_a_role_opens_what_a_service_protects_by_it():
-    desk = ServiceHarness(Vault())
-    desk.grant("alice", "teller")
-    assert desk.call(b"open", client="alice") == b"open"
+    harness = ServiceHarness(Vault())
+    harness.grant("alice", "teller")
+    assert harness.call(b"open", client="alice") == b"open"
     with pytest.raises(OperationRefused, match="bob does not have the role teller"):
-        desk.call(b"open", client="bob")
+        harness.call(b"open", client="bob")

@@ -103,9 +103,9 @@ class AmnesiaGuard:
         self._nonce, self._began_ns = nonce, self._context.now_ns
         self._context.recovering = True
         if amnesiac and not self.amnesiac:
-            self._forget()
+            self._become_amnesiac()
         elif self._at_start is None and not self.amnesiac:
-            self._at_start = self._remember()
+            self._at_start = self._own_statements()
             self._context.persist(self._at_start)
 
     def ask(self) -> None:
@@ -139,10 +139,10 @@ class AmnesiaGuard:
             return True
         self._answered_ns[sender] = self._context.now_ns
         window = self._context.parameters.window
-        votes = [vote for kind in (PrePrepare, Prepare, Commit) for vote in self._equivocation.said(sender, kind)]
+        votes = [vote for kind in (PrePrepare, Prepare, Commit) for vote in self._equivocation.signed_by(sender, kind)]
         latest = sorted(votes, key=lambda vote: (vote.message.view, vote.message.seq))[-3 * window :]
-        checkpoints = self._equivocation.said(sender, Checkpoint)[-window:]
-        view_changes = sorted(self._equivocation.said(sender, ViewChange), key=lambda vote: vote.message.view)[-1:]
+        checkpoints = self._equivocation.signed_by(sender, Checkpoint)[-window:]
+        view_changes = sorted(self._equivocation.signed_by(sender, ViewChange), key=lambda vote: vote.message.view)[-1:]
         returned = ((*latest, *checkpoints), tuple(view_changes))
         self._context.send(sender, ReplyStable(query.nonce, self._current.view, self._checkpoints.stable, *returned))
         return True
@@ -170,60 +170,64 @@ class AmnesiaGuard:
         self._returned_view = max(self._returned_view, max(views, default=0))
         unknown = self._is_beyond if self.amnesiac else self._lacks
         if any(unknown(statement.message) for statement in returned):
-            self._forget()
+            self._become_amnesiac()
         if self.amnesiac:
             self._bound()
         return True
 
-    def _lacks(self, said: Statement) -> bool:
+    def _lacks(self, signed: Statement) -> bool:
         """Whether our log, which may end too early, lacks this statement of ours.
 
         A statement from before the start is looked for in the log as it was at the start.  Checkpoints and views that
         peers have shown us since then would hide the loss, because our log needs no votes from before them.
         """
-        memory = self._memory_of(said)
-        match said:
+        memory = self._own_statements_at(signed)
+        match signed:
             case Checkpoint():
-                return said.seq > memory.checkpoint
+                return signed.seq > memory.checkpoint
             case ViewChange():
-                return said.view > memory.view
-            case _ if said.view != memory.view:
-                return said.view > memory.view  # a statement of a view that we left is older than that record
+                return signed.view > memory.view
+            case _ if signed.view != memory.view:
+                return signed.view > memory.view  # a statement of a view that we left is older than that record
             case PrePrepare():
-                return said.seq > memory.low and said.seq not in memory.proposed
+                return signed.seq > memory.low and signed.seq not in memory.proposed
             case Prepare():
-                return said.seq > memory.low and said.seq not in memory.prepared
+                return signed.seq > memory.low and signed.seq not in memory.prepared
             case Commit():
-                return said.seq > memory.low and said.seq not in memory.committed
+                return signed.seq > memory.low and signed.seq not in memory.committed
 
-    def _is_beyond(self, said: Statement) -> bool:
+    def _is_beyond(self, signed: Statement) -> bool:
         """Whether we said this after we had rejoined: then our disk is an older copy, and H and V are too low.
 
         H and V cover all that we said before; all that we say after rejoining is above both.
         """
         if self.until == 0:
             return False
-        return (not isinstance(said, Checkpoint) and said.view > self.above) or (
-            not isinstance(said, ViewChange) and said.seq > self.until
+        return (not isinstance(signed, Checkpoint) and signed.view > self.above) or (
+            not isinstance(signed, ViewChange) and signed.seq > self.until
         )
 
-    def _memory_of(self, said: Statement) -> effects.Asked:
+    def _own_statements_at(self, signed: Statement) -> effects.Asked:
         """Our own statements, as we knew them when we can last have made this one."""
         if self._at_start is not None:
             if self._signed_in is None:
                 return self._at_start
-            if not isinstance(said, Checkpoint) and said.view < self._signed_in:
+            if not isinstance(signed, Checkpoint) and signed.view < self._signed_in:
                 return self._at_start
-        if self._left is not None and not isinstance(said, Checkpoint | ViewChange) and said.view == self._left.view:
+        if (
+            self._left is not None
+            and not isinstance(signed, Checkpoint | ViewChange)
+            and signed.view == self._left.view
+        ):
             return self._left
-        return self._remember()
+        return self._own_statements()
 
     def leave_view(self) -> None:
         """We are about to leave a view: note what we said there, because the log forgets it."""
         if self._left is None and self._current.active and self._signed_in == self._current.view:
-            self._left = self._remember()
+            self._left = self._own_statements()
 
-    def _remember(self) -> effects.Asked:
+    def _own_statements(self) -> effects.Asked:
         """All our statements that we know of and that ``_lacks`` looks for."""
         me, low = self._context.id, self._ordering.log.low
         slots = list(self._ordering.log) if self._current.active else []
@@ -236,7 +240,7 @@ class AmnesiaGuard:
             committed=frozenset(slot.seq for slot in slots if me in slot.commits),
         )
 
-    def _forget(self) -> None:
+    def _become_amnesiac(self) -> None:
         """We made statements that we no longer know."""
         self.amnesiac = True
         self._context.recovering = True
@@ -281,17 +285,17 @@ class AmnesiaGuard:
         if not self._context.recovering:
             return ""
         if not self.amnesiac:
-            return f"asking what it said before: {len(self._answers)} peers answered"
+            return f"asking what it signed before: {len(self._answers)} peers answered"
         if self.until == 0:
             needed = self._context.quorums.quorum
-            return f"{LOST}: {len(self._answers)} of {needed} peers told what it may have said"
-        return f"{LOST}: silent until checkpoint {self.until} and a view above {self.above}"
+            return f"{LOST}: {len(self._answers)} of {needed} peers told what it may have signed"
+        return f"{LOST}: signs nothing until checkpoint {self.until} and a view above {self.above}"
 
     def may_sign(self, *, view: View, active: bool) -> bool:
         """Whether nothing that we would say in this view can contradict what we said."""
         if not self._context.recovering:
             return True
-        if self.amnesiac and not (self._past() and active and view > self.above):
+        if self.amnesiac and not (self._is_past_bound() and active and view > self.above):
             return False
         if len(self._answers) < self._context.quorums.quorum - 1:
             return False
@@ -309,7 +313,7 @@ class AmnesiaGuard:
         self.amnesiac = False
         self._context.recovering = False
 
-    def _past(self) -> bool:
+    def _is_past_bound(self) -> bool:
         """Whether a stable checkpoint covers all that we may have voted on, and we hold its state."""
         stable = self._checkpoints.stable.seq
         return 0 < self.until <= stable and self._execution.last_executed >= self.until

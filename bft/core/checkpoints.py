@@ -48,8 +48,8 @@ class Checkpoints:
             return
         self._roots[seq] = root
         self._context.note(effects.SaveSnapshot(seq, root))
-        said = self._votes.get(self._context.id, {}).get(seq)
-        if said is not None and said.message.root != root:
+        signed = self._votes.get(self._context.id, {}).get(seq)
+        if signed is not None and signed.message.root != root:
             self._withdrawn.add(seq)
         elif self._may_vote(seq):
             self._withdrawn.discard(seq)
@@ -59,10 +59,10 @@ class Checkpoints:
     def resume_signing(self) -> list[Seq]:
         """Nothing keeps us from voting any more: vote for our states above the stable checkpoint, and return where."""
         own = self._votes.get(self._context.id, {})
-        owed = [seq for seq in sorted(self._roots) if self._may_vote(seq) and seq not in own]
-        for seq in owed:
+        unvoted = [seq for seq in sorted(self._roots) if self._may_vote(seq) and seq not in own]
+        for seq in unvoted:
             self._vote(seq, self._roots[seq])
-        return owed
+        return unvoted
 
     def _may_vote(self, seq: Seq) -> bool:
         return not self._fetched and seq > max(self.stable.seq, self._forgotten)
@@ -100,7 +100,7 @@ class Checkpoints:
         stable = self.stable.root if checkpoint.seq == self.stable.seq else checkpoint.root
         return checkpoint.root != self._roots.get(checkpoint.seq, checkpoint.root) or checkpoint.root != stable
 
-    def distrust(self) -> None:
+    def withdraw_votes(self) -> None:
         """Our state is wrong: say nothing more about what it was."""
         self._roots = {}
         self._withdrawn.update(self._votes.get(self._context.id, {}))

@@ -56,7 +56,7 @@ class AgreedClock:
         others = self._context.quorums.n - 1
         return len(self._claims) < others and any(offset_ns > more_ns for _, offset_ns in self._claims.values())
 
-    def tell_ns(self) -> int:
+    def report_ns(self) -> int:
         """The reading for a STATUS; 0: not known yet."""
         return 0 if self._context.recovering or self.is_learning else self.read_ns()
 
@@ -77,10 +77,10 @@ class AgreedClock:
         reading_ns = self.read_ns()
         for _, batch in self._in_flight(log):
             reading_ns = min(reading_ns, batch.clock_ns + self._slack_ns)
-        told = sorted([offset_ns for _, offset_ns in self._claims.values()])
+        offsets_ns = sorted([offset_ns for _, offset_ns in self._claims.values()])
         others = self._context.quorums.n - self._context.quorums.quorum  # a quorum can do without so many, all liars
-        if len(told) > others:
-            reading_ns = min(reading_ns, self._context.now_ns + told[others] + self._slack_ns)
+        if len(offsets_ns) > others:
+            reading_ns = min(reading_ns, self._context.now_ns + offsets_ns[others] + self._slack_ns)
         return reading_ns
 
     def accepts(self, batch: Batch, seq: Seq, log: MessageLog) -> bool:

@@ -35,7 +35,7 @@ _NEW_VIEWS_MAX = 4  # of the last views that we entered, the VIEW-CHANGEs are re
 _Seen = OrderedDict[tuple[int, int], Authenticated[Any]]  # by (view, seq), in order of first sight
 
 
-class _Memory:
+class _StatementCache:
     """One replica's statements of one kind; those that others showed us cannot push out those it sent itself."""
 
     def __init__(self, limit: int) -> None:
@@ -88,7 +88,7 @@ class EquivocationDetector:
         n, window = context.quorums.n, context.parameters.window
         limits: dict[type, int] = {PrePrepare: 2 * window, Prepare: 2 * window, Commit: 2 * window, Checkpoint: window}
         limits[ViewChange] = _VIEW_CHANGES_MAX
-        self._seen = {kind: [_Memory(limit) for _ in range(n)] for kind, limit in limits.items()}
+        self._seen = {kind: [_StatementCache(limit) for _ in range(n)] for kind, limit in limits.items()}
         self._decisive: deque[dict[ReplicaId, Authenticated[ViewChange]]] = deque(maxlen=_NEW_VIEWS_MAX)
         self._left_for = [0] * n  # by replica: the highest view of its VIEW-CHANGEs
 
@@ -105,7 +105,7 @@ class EquivocationDetector:
         seen = self._seen[type(vote)][vote.replica].get((vote.view, vote.seq))
         return seen is not None and seen.message.digest != vote.digest
 
-    def said(self, replica: ReplicaId, kind: type) -> list[Authenticated[Any]]:
+    def signed_by(self, replica: ReplicaId, kind: type) -> list[Authenticated[Any]]:
         """The statements of one kind that this replica was seen to sign, in order of first sight."""
         return list(self._seen[kind][replica])
 
@@ -144,7 +144,9 @@ class EquivocationDetector:
             return self._hidden_by_view_change(statement)
         return self._hides_commit(statement) if kind is ViewChange else None
 
-    def _both_valid(self, seen: _Memory, known: Authenticated[ViewChange], second: Authenticated[ViewChange]) -> bool:
+    def _both_valid(
+        self, seen: _StatementCache, known: Authenticated[ViewChange], second: Authenticated[ViewChange]
+    ) -> bool:
         """Whether both are valid: an invalid VIEW-CHANGE convicts nobody, and gives way to a valid one."""
         if not self._is_valid(known):
             seen.correct((known.message.view, 0), second)

@@ -57,7 +57,7 @@ class StateDamaged(Struct, frozen=True, gc=False):
 
 
 class TransferLeadership(Struct, frozen=True, gc=False):
-    """The process will stop soon, as planned, once ``Replica.is_missed`` is false: another replica has to lead."""
+    """A planned stop waits while ``Replica.blocks_shutdown`` is true: another replica has to lead."""
 
 
 class Connected(Struct, frozen=True, gc=False):

@@ -139,14 +139,14 @@ def proofs_in(
 
     Statements that are not ``genuine`` are left out, because the owner of a log may have written anything into it.
     """
-    said: dict[ReplicaId, dict[bytes, Authenticated[Any]]] = {}
+    signed: dict[ReplicaId, dict[bytes, Authenticated[Any]]] = {}
     for log in logs:
         for record in log:
             for statement in statements_in(record):
-                by_signature = said.setdefault(statement.message.replica, {})
+                by_signature = signed.setdefault(statement.message.replica, {})
                 if statement.signature not in by_signature and genuine(statement):
                     by_signature[statement.signature] = statement
-    proofs = [_contradiction(list(statements.values())) for _, statements in sorted(said.items())]
+    proofs = [_contradiction(list(statements.values())) for _, statements in sorted(signed.items())]
     return [proof for proof in proofs if proof is not None]
 
 

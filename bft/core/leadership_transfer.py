@@ -60,7 +60,7 @@ class LeadershipTransfer:
         self._checkpoints = checkpoints
         self._view_changes = view_changes
         self._is_needed = context.quorums.quorum == context.quorums.n  # the others can do nothing by themselves
-        self._fit_ns: dict[ReplicaId, int] = {}  # when each peer said last that it could lead
+        self._can_lead_ns: dict[ReplicaId, int] = {}  # when each peer said last that it could lead
         self._since_ns: int | None = None
         self._checkpoint: Seq = 0  # to be stable and saved first
         self._saved: Seq = 0
@@ -104,7 +104,7 @@ class LeadershipTransfer:
         return is_late or self._execution.last_executed + 1 >= self._ordering.next_seq
 
     @property
-    def is_missed(self) -> bool:
+    def blocks_shutdown(self) -> bool:
         """Whether clients would wait if this replica stopped now: it leads, or its successor has answered nobody."""
         if self._context.recovering or self._is_needed:
             return False
@@ -123,18 +123,18 @@ class LeadershipTransfer:
         is_behind = status.last_executed + self._context.parameters.pipeline_depth < self._execution.last_executed
         is_recovering = status.clock_ns == 0
         if status.active and not is_recovering and not is_behind:
-            self._fit_ns[sender] = self._context.now_ns
+            self._can_lead_ns[sender] = self._context.now_ns
         else:
-            self._fit_ns.pop(sender, None)
+            self._can_lead_ns.pop(sender, None)
 
     def hand_over(self) -> View:
         """The view after which to go on: ours, or the next one if its primary could not lead and the one after can."""
         self._handed_over_at = self._execution.last_executed
         following = self._view_changes.next_view(self._current.view)
         after_that = self._view_changes.next_view(following)
-        return following if not self._is_fit(following) and self._is_fit(after_that) else self._current.view
+        return following if not self._can_lead(following) and self._can_lead(after_that) else self._current.view
 
-    def _is_fit(self, view: View) -> bool:
+    def _can_lead(self, view: View) -> bool:
         """Whether the primary of this view could lead, as far as we know."""
-        fit_ns = self._fit_ns.get(self._context.quorums.primary(view))
-        return fit_ns is not None and self._context.now_ns - fit_ns <= self._context.parameters.silence_max_ns
+        claimed_ns = self._can_lead_ns.get(self._context.quorums.primary(view))
+        return claimed_ns is not None and self._context.now_ns - claimed_ns <= self._context.parameters.silence_max_ns

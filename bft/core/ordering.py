@@ -51,7 +51,7 @@ class Ordering:
 
     # --- proposing
 
-    def has_room(self, *, last_executed: Seq) -> bool:
+    def has_capacity(self, *, last_executed: Seq) -> bool:
         """The primary may propose: inside the watermarks and the pipeline (batching without delay, §5.1.4)."""
         in_flight = self.next_seq - 1 - last_executed
         return self.next_seq <= self.log.high and in_flight < self._context.parameters.pipeline_depth
@@ -289,14 +289,14 @@ class Ordering:
         full = len(batch.requests) > self._context.parameters.batch_requests_max
         if not (batch.requests or batch.evidence or may_be_empty) or full:
             return Rejection.BAD_BATCH
-        if batch.evidence and not self._is_for_the_record(batch, proposal.header.message.seq, convictions):
+        if batch.evidence and not self._is_new_evidence(batch, proposal.header.message.seq, convictions):
             return Rejection.BAD_BATCH
         is_near = abs(batch.time_ns - self._context.wall_ns) <= self._context.parameters.clock_bound_ns
         if not is_near or not self._clock.accepts(batch, proposal.header.message.seq, self.log):
             return Rejection.CLOCK
         return None
 
-    def _is_for_the_record(self, batch: Batch, seq: Seq, convictions: Mapping[ReplicaId, Seq]) -> bool:
+    def _is_new_evidence(self, batch: Batch, seq: Seq, convictions: Mapping[ReplicaId, Seq]) -> bool:
         """Whether no earlier batch recorded these proofs; a correct primary proposes no others (``unrecorded``)."""
         quorums, parameters = self._context.quorums, self._context.parameters
         return len(batch.evidence) <= EVIDENCE_IN_BATCH_MAX and all(

@@ -80,7 +80,7 @@ from bft.protocol.parameters import Parameters
 from bft.scheduling.fair_share import FairShare
 from bft.scheduling.request_pool import PoolVerdict, RequestPool
 
-_DIFFERENCES_TOLD = 4  # how many keys of a repaired state are named
+_DIFFERENCES_REPORTED = 4  # how many keys of a repaired state are named
 
 
 class Replica:
@@ -181,7 +181,7 @@ class Replica:
     def step(self, event: Event, now: Instant) -> list[Effect]:
         """Consume one event; returns its effects, in order."""
         out = self._context.begin(now)
-        if not self._repair.hopeless:
+        if not self._repair.must_stop:
             self._consume(event)
             self._settle()
         return out
@@ -193,7 +193,7 @@ class Replica:
         these events as one batch, and arms the timers.
         """
         out = self._context.begin(now)
-        if not self._repair.hopeless:
+        if not self._repair.must_stop:
             self._consume(event)
             while out and self._execute_next():  # without an effect, nothing committed
                 self._is_settled = False
@@ -204,14 +204,14 @@ class Replica:
 
     def settle(self, now: Instant) -> list[Effect]:
         """End a round of absorbed events."""
-        if self._is_settled or self._repair.hopeless:
+        if self._is_settled or self._repair.must_stop:
             return []
         out = self._context.begin(now)
         self._settle()
         return out
 
     def _consume(self, event: Event) -> None:
-        self._forgive_pause()
+        self._discount_pause()
         match event:
             case Received(sender, message, arrived_ns):
                 self._suspicion.on_message(arrived_ns, from_primary=sender == self.primary)
@@ -250,7 +250,7 @@ class Replica:
         inner = message.message if isinstance(message, Authenticated) else message
         handler = self._handlers.get(type(inner))
         if sender == self.id:
-            self._context.reject(sender, message, Rejection.NOT_OURS)
+            self._context.reject(sender, message, Rejection.OWN_STATEMENT)
         elif handler is None:
             self._context.reject(sender, message, Rejection.NOT_WANTED)
         else:
@@ -297,7 +297,7 @@ class Replica:
     def _propose_next(self) -> bool:
         """As primary, propose all that is pending as soon as it is worth a batch; False: there is nothing to propose.
 
-        Proofs of guilt go on record with a batch.  A batch may also be empty (``_owes_empty_batch``).
+        Proofs of guilt go on record with a batch.  A batch may also be empty (``_needs_empty_batch``).
         """
         can_propose = (
             self.active
@@ -305,17 +305,17 @@ class Replica:
             and not self._context.recovering
             and not self._leadership_transfer.has_closed
             and not self._execution.is_over
-            and (self._pending.has_unproposed or self._context.guilty.replicas or self._owes_empty_batch())
-            and self._ordering.has_room(last_executed=self.last_executed)
+            and (self._pending.has_unproposed or self._context.guilty.replicas or self._needs_empty_batch())
+            and self._ordering.has_capacity(last_executed=self.last_executed)
             and not self._clock.is_learning
         )
         if not can_propose:
             return False
         proofs = self._ordering.unrecorded(last_executed=self.last_executed, convictions=self._executor.convictions)
-        if not (self._is_worth_a_batch() or proofs or self._owes_empty_batch()):
+        if not (self._is_worth_a_batch() or proofs or self._needs_empty_batch()):
             return False
         batch = self._next_batch(proofs)
-        if not (batch.requests or batch.evidence or self._owes_empty_batch()):
+        if not (batch.requests or batch.evidence or self._needs_empty_batch()):
             return False
         self._ordering.propose(batch)
         return True
@@ -328,7 +328,7 @@ class Replica:
         reading_ns = self._clock.propose_ns(self._ordering.log)
         return Batch(self._context.wall_ns, self._pending.take(), proofs, reading_ns)
 
-    def _owes_empty_batch(self) -> bool:
+    def _needs_empty_batch(self) -> bool:
         """Whether an empty batch is due: something expires, or a checkpoint is needed.
 
         A replica that lost its disk needs one, and so does a primary that is about to resign.  Few are in flight at a
@@ -378,11 +378,11 @@ class Replica:
             return
         if not (wanted or batch.evidence):
             self._amnesiac_helper.note_unasked(sender)
-        owed = self._owed(batch, header.seq)
+        unexecuted = self._unexecuted(batch, header.seq)
         self._slow_primary.on_proposal(
-            header.seq, owed, arrived_ns=self._suspicion.arrived_ns, patient_from_ns=self._suspicion.patient_from_ns
+            header.seq, unexecuted, arrived_ns=self._suspicion.arrived_ns, wait_from_ns=self._suspicion.wait_from_ns
         )
-        self._pending.add_proposed(owed)
+        self._pending.add_proposed(unexecuted)
 
     def _on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
         if self._is_current_vote(sender, vote):
@@ -414,7 +414,7 @@ class Replica:
         for sender, message in (*self._ahead.release(), *self._early.release()):
             self._on_message(sender, message)
 
-    def _owed(self, batch: Batch, seq: Seq) -> list[Authenticated[Request]]:
+    def _unexecuted(self, batch: Batch, seq: Seq) -> list[Authenticated[Request]]:
         """The requests of an accepted batch that are still to be executed."""
         if seq <= self.last_executed:
             return []
@@ -529,9 +529,9 @@ class Replica:
             self._leave_view(ViewChangeCause.LEADERSHIP_TRANSFER, after=self._leadership_transfer.hand_over())
         elif (higher := self._view_changes.view_to_join()) is not None:  # f + 1 replicas are in higher views
             self._leave_view(ViewChangeCause.JOINED, after=higher - 1)
-        elif (resignation := self._view_changes.primary_left()) is not None:
-            self._context.broadcast(resignation)
-            self._leave_view(ViewChangeCause.PRIMARY_LEFT, after=self._view_changes.skipped_by(resignation.message))
+        elif (primary_vote := self._view_changes.primary_left()) is not None:
+            self._context.broadcast(primary_vote)
+            self._leave_view(ViewChangeCause.PRIMARY_LEFT, after=self._view_changes.skipped_by(primary_vote.message))
 
     def _leave_view(self, cause: ViewChangeCause, *, after: View) -> None:
         """Send the VIEW-CHANGE for the next view above ``after`` whose primary is not proven faulty.
@@ -607,7 +607,7 @@ class Replica:
         """Requests that are accepted in this view and not executed are owed."""
         for slot in self._ordering.unfinished(last_executed=self.last_executed):
             if slot.batch is not None:
-                self._pending.add_proposed(self._owed(slot.batch, slot.seq))
+                self._pending.add_proposed(self._unexecuted(slot.batch, slot.seq))
 
     def _has_body(self, seq: Seq, digest: Digest) -> bool:
         executed = self._execution.archive.get(seq)
@@ -623,7 +623,7 @@ class Replica:
             else:
                 self._context.reject(sender, message, Rejection.NOT_WANTED)
             for seq in seqs:
-                self._pending.add_proposed(self._owed(batch, seq))
+                self._pending.add_proposed(self._unexecuted(batch, seq))
         if wanted:
             self._retransmission.fetch_bodies()
             self._release_early()
@@ -677,7 +677,7 @@ class Replica:
     def _resume_signing(self) -> None:
         """No longer recovering: say what was left unsaid, and be patient with a primary that may have waited for us."""
         self._amnesia.resume_signing()
-        self._suspicion.be_patient()
+        self._suspicion.restart_wait()
         self._returning_until_ns = self._context.now_ns + self._context.parameters.straggler_wait_ns
         self._checkpoints.resume_signing()
         if self.active and self.primary not in self._context.guilty:
@@ -777,7 +777,7 @@ class Replica:
         """
         if self._repair.under_way:
             return
-        self._checkpoints.distrust()
+        self._checkpoints.withdraw_votes()
         if not self._repair.begin(self.stable.seq):
             self._context.note(effects.CannotRepair(self.stable.seq, self._repair.last))
             return
@@ -790,7 +790,7 @@ class Replica:
         """The repaired state takes the place of ours; what we executed after it is to be executed again."""
         self._readable_from = max(self._readable_from, self.last_executed)
         again = self._execution.replace(seq)
-        found = self._state.differences(_DIFFERENCES_TOLD)
+        found = self._state.differences(_DIFFERENCES_REPORTED)
         # At another checkpoint, what was executed in between would differ as well.
         differences = tuple(effects.Difference(*each) for each in found) if seq == self._repair.seq else ()
         self._context.note(effects.Repaired(seq, differences))
@@ -799,12 +799,12 @@ class Replica:
 
     # --- timers
 
-    def _forgive_pause(self) -> None:
+    def _discount_pause(self) -> None:
         """If a timer is long overdue, this process did not run for a while, and that is nobody else's fault."""
         due_ns = self._deadlines.earliest_ns
         overdue_ns = 0 if due_ns is None else self._context.now_ns - due_ns
         is_pause = overdue_ns > 2 * self._context.parameters.status_interval_ns
-        if is_pause and self._suspicion.forgive_pause(overdue_ns, last_executed=self.last_executed):
+        if is_pause and self._suspicion.discount_pause(overdue_ns, last_executed=self.last_executed):
             self._arm_timers()
 
     def _arm_timers(self) -> None:
@@ -828,7 +828,7 @@ class Replica:
             is_returning = now_ns < self._returning_until_ns
             margin = 0 if is_returning else self._context.parameters.checkpoint_interval
             if self._catch_up.far_behind(self.last_executed, margin=margin):
-                self._suspicion.be_patient()
+                self._suspicion.restart_wait()
         self._suspicion.on_tick(primary_is_sending=primary_is_sending)
         self._leave_view_if_due()
         if self._deadlines.due(Timer.TRANSFER, now_ns):
@@ -850,7 +850,7 @@ class Replica:
         self._retarget()
         self._retransmission.relay_requests(heard_before_ns=now_ns - parameters.status_interval_ns)
         if executed == self._executed_at_last_status:
-            self._retransmission.say_again()
+            self._retransmission.retransmit()
             if behind and not self._catch_up.transferring:
                 self._catch_up_now()
         self._executed_at_last_status = executed
@@ -860,7 +860,7 @@ class Replica:
         self._status_due_ns = now_ns + interval_ns
 
     def _status(self) -> Status:
-        return self._retransmission.status(clock_ns=self._clock.tell_ns())
+        return self._retransmission.status(clock_ns=self._clock.report_ns())
 
     def _on_status(self, sender: ReplicaId, status: Status) -> None:
         """A peer says where it stands."""
@@ -904,9 +904,9 @@ class Replica:
         return self._context.quorums.primary(self._current.view)
 
     @property
-    def is_missed(self) -> bool:
+    def blocks_shutdown(self) -> bool:
         """Whether clients would wait if this replica stopped now, because no other one leads yet."""
-        return self._leadership_transfer.is_missed
+        return self._leadership_transfer.blocks_shutdown
 
     @property
     def last_executed(self) -> Seq:
@@ -1035,14 +1035,14 @@ class Replica:
     @property
     def next_deadline_ns(self) -> int | None:
         """When the shell must send a ``Tick``, on the monotonic clock."""
-        return None if self._repair.hopeless else self._deadlines.earliest_ns
+        return None if self._repair.must_stop else self._deadlines.earliest_ns
 
-    def read_state(self, question: FetchState, now: Instant) -> StateChunk | StableCheckpoint:
+    def read_state(self, query: FetchState, now: Instant) -> StateChunk | StableCheckpoint:
         """Nodes of a checkpoint for a backup; sequence number 0 asks which checkpoint can be read."""
         self._context.begin(now)
-        if question.seq == 0:
+        if query.seq == 0:
             return StableCheckpoint(self.stable) if self.stable.seq else StateChunk(0, ())
-        return self._state_server.on_backup(question)
+        return self._state_server.on_backup(query)
 
 
 def _is_vote(event: Event) -> bool:

@@ -47,10 +47,10 @@ _COPIES_REMEMBERED = 256
 
 
 @dataclass(slots=True)
-class Reminder:
+class LastResend:
     """The last VIEW-CHANGE or NEW-VIEW that was repeated to a peer; times monotonic."""
 
-    what: object
+    message: object
     next_ns: int
     interval_ns: int
 
@@ -64,7 +64,7 @@ class PeerPosition:
     heard_ns: int  # monotonic
 
 
-class Reminders:
+class ViewChangeBackoff:
     """When to repeat a VIEW-CHANGE or NEW-VIEW to a peer that seems to lack it: soon at first, then ever more rarely.
 
     Nobody acknowledges these messages, and a peer that holds ours may have good reason to stay where it is.  A peer
@@ -75,15 +75,15 @@ class Reminders:
         self._context = context
         self._first_ns = context.parameters.status_interval_ns
         self._silence_ns = 2 * context.parameters.idle_status_interval_ns
-        self._last: dict[ReplicaId, Reminder] = {}
+        self._last: dict[ReplicaId, LastResend] = {}
         self._positions: dict[ReplicaId, PeerPosition] = {}
 
-    def is_due(self, peer: ReplicaId, what: object) -> bool:
+    def is_due(self, peer: ReplicaId, message: object) -> bool:
         """Whether to send it now; if so, it counts as sent."""
         now_ns = self._context.now_ns
         last = self._last.get(peer)
-        if last is None or last.what is not what:
-            self._last[peer] = Reminder(what, now_ns + self._first_ns, self._first_ns)
+        if last is None or last.message is not message:
+            self._last[peer] = LastResend(message, now_ns + self._first_ns, self._first_ns)
             return True
         if now_ns < last.next_ns:
             return False
@@ -105,7 +105,7 @@ class Reminders:
         self._last.pop(peer, None)
 
 
-class LargeCopies:
+class LargeMessageBackoff:
     """When a large batch or request may be repeated to a peer.
 
     On a full connection a copy comes later than the first one and delays everything behind it, the votes included.  So
@@ -116,7 +116,7 @@ class LargeCopies:
         self._context = context
         self._waits: OrderedDict[tuple[ReplicaId, Digest], tuple[int, int]] = OrderedDict()  # (until, how long)
 
-    def may_go(self, peer: ReplicaId, digest: Digest, size: int) -> bool:
+    def may_resend(self, peer: ReplicaId, digest: Digest, size: int) -> bool:
         """Whether to repeat the message now; if so, it counts as repeated.  A small one may always go."""
         if size <= _LARGE_BYTES:
             return True
@@ -165,8 +165,8 @@ class Retransmission:
         self._view_changes = view_changes
         self._pending = pending
         self._suspicion = suspicion
-        self._reminders = Reminders(context)
-        self._large_copies = LargeCopies(context)
+        self._backoff = ViewChangeBackoff(context)
+        self._large_backoff = LargeMessageBackoff(context)
         self._answered_ns: dict[ReplicaId, int] = {}  # when each peer's STATUS was last answered, monotonic
         self._relayed_at: tuple[View, Seq] | None = None  # where we were when we last relayed waiting requests,
         self._relayed_ns = 0  # and when, monotonic
@@ -187,7 +187,7 @@ class Retransmission:
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
         """Give a peer what it evidently lacks, at most twice in a status interval; the peer asks for the rest."""
-        self._reminders.on_status(sender, status)
+        self._backoff.on_status(sender, status)
         now_ns, half_ns = self._context.now_ns, self._context.parameters.status_interval_ns // 2
         answered_ns = self._answered_ns.get(sender)
         if answered_ns is not None and now_ns < answered_ns + half_ns:
@@ -196,7 +196,7 @@ class Retransmission:
         view = self._current.view
         waiting = status.view < view or (status.view == view and not status.active)
         known = self._view_changes.entered if self._current.active else self._view_changes.own
-        if waiting and known is not None and self._reminders.is_due(sender, known):
+        if waiting and known is not None and self._backoff.is_due(sender, known):
             self._context.send(sender, known)
         if status.stable < self._checkpoints.stable.seq:
             self._context.send(sender, StableCheckpoint(self._checkpoints.stable))
@@ -206,8 +206,8 @@ class Retransmission:
 
     def on_restart(self, peer: ReplicaId) -> None:
         """A peer asks what it said before it restarted."""
-        self._reminders.forget(peer)
-        self._large_copies.forget(peer)
+        self._backoff.forget(peer)
+        self._large_backoff.forget(peer)
 
     # --- repeating ourselves
 
@@ -219,7 +219,7 @@ class Retransmission:
         """A peer may be waiting for a message of ours that was lost."""
         return bool(self.unfinished() or self._checkpoints.own_unstable() or self._view_changes.own)
 
-    def say_again(self) -> None:
+    def retransmit(self) -> None:
         """Nothing moves: repeat what we said about the oldest unfinished slots, and ask for what we lack.
 
         A batch may be large, so it goes only to peers that it may not have reached: a peer that voted on it has it on
@@ -230,7 +230,7 @@ class Retransmission:
             if index < _RESENT_PROPOSALS and (proposal := self._ordering.own_proposal(slot)) is not None:
                 for peer in peers:
                     batch = proposal.batch
-                    if not slot.has_vote_of(peer) and self._large_copies.may_go(peer, batch.digest, batch.size):
+                    if not slot.has_vote_of(peer) and self._large_backoff.may_resend(peer, batch.digest, batch.size):
                         self._context.send(peer, proposal)
             for vote in self._ordering.own_votes(slot):
                 self._context.broadcast(vote)
@@ -238,7 +238,7 @@ class Retransmission:
             self._context.broadcast(checkpoint)
         if (own := self._view_changes.own) is not None:
             for peer in peers:
-                if self._reminders.is_due(peer, own):
+                if self._backoff.is_due(peer, own):
                     self._context.send(peer, own)
         self.fetch_bodies()
 
@@ -268,17 +268,17 @@ class Retransmission:
         if self._ordering.is_primary or not self._current.active:
             return
         now_ns, at = self._context.now_ns, (self._current.view, self._execution.last_executed)
-        patience_ns = self._suspicion.request_timeout_ns // 2
+        repeat_ns = self._suspicion.request_timeout_ns // 2
         is_backlog = self._pending.unproposed_count > _FEW_REQUESTS
-        if is_backlog and at == self._relayed_at and now_ns < self._relayed_ns + patience_ns:
+        if is_backlog and at == self._relayed_at and now_ns < self._relayed_ns + repeat_ns:
             return
         primary = self._context.quorums.primary(self._current.view)
         requests = self._pending.unproposed(_RELAYED_REQUESTS, heard_before_ns=heard_before_ns)
         for place, request in enumerate(requests):
             size = len(request.payload)
             if place and size > _LARGE_BYTES:  # our timer waits for the oldest only, and these would delay our votes
-                self._large_copies.expect(primary, request.digest, size)
-            elif self._large_copies.may_go(primary, request.digest, size):
+                self._large_backoff.expect(primary, request.digest, size)
+            elif self._large_backoff.may_resend(primary, request.digest, size):
                 self._relayed_at, self._relayed_ns = at, now_ns
                 self._relay(request)
 

@@ -45,11 +45,11 @@ from bft.protocol.messages import Authenticated, Request, Seq
 from bft.scheduling.request_pool import RequestPool
 
 _COMMITS_KEPT = 16
-_LATE_TO_CONVINCE = 8  # long turn-arounds, less two for each short one
+_LATE_TO_SUSPECT = 8  # long turn-arounds, less two for each short one
 _TIMES_A_COMMIT = 4
 _TIMEOUT_FRACTION = 8  # a turn-around below this fraction of the request timeout is never long
 _RELAXED_MAX = 6
-_SHORT_TO_FORGIVE = 256  # short turn-arounds until less is tolerated again
+_SHORT_TO_TIGHTEN = 256  # short turn-arounds until less is tolerated again
 
 
 class SlowPrimaryDetector:
@@ -77,22 +77,22 @@ class SlowPrimaryDetector:
     @property
     def is_slow(self) -> bool:
         """Whether the primary was slow again and again, so that this replica leaves the view."""
-        return self._long >= _LATE_TO_CONVINCE
+        return self._long >= _LATE_TO_SUSPECT
 
     def on_proposal(
-        self, seq: Seq, owed: Sequence[Authenticated[Request]], *, arrived_ns: int, patient_from_ns: int
+        self, seq: Seq, unexecuted: Sequence[Authenticated[Request]], *, arrived_ns: int, wait_from_ns: int
     ) -> None:
-        """A proposal was accepted; ``owed`` are its requests that are not executed, not yet noted as proposed.
+        """A proposal was accepted; ``unexecuted`` are its requests that are not executed, not yet noted as proposed.
 
         ``arrived_ns``: when it was read from the connection, by which the primary is judged.
-        ``patient_from_ns``: before that this replica was paused, and nobody is to blame.
+        ``wait_from_ns``: before that this replica was paused, and nobody is to blame.
         """
         if seq <= self._executed:
             return  # it came late and was caught up before: it says nothing
         in_turn = all(earlier in self._accepted_ns for earlier in range(self._executed + 1, seq))
         tolerated_ns = self.tolerated_ns if self._pending.has_unproposed else None  # otherwise we relayed nothing
-        if tolerated_ns is not None and arrived_ns - patient_from_ns > tolerated_ns:
-            late = self._pending.judge(owed, in_turn=in_turn, relayed_by_ns=arrived_ns - tolerated_ns)
+        if tolerated_ns is not None and arrived_ns - wait_from_ns > tolerated_ns:
+            late = self._pending.judge(unexecuted, in_turn=in_turn, relayed_by_ns=arrived_ns - tolerated_ns)
             if late is not None:
                 self._count(late=late)
         # A batch that waits for an earlier one is not timed: how long it waits is up to the primary.
@@ -120,6 +120,6 @@ class SlowPrimaryDetector:
         else:
             self._long = max(0, self._long - 2)
             self._short += 1
-        if self._short >= _SHORT_TO_FORGIVE:
+        if self._short >= _SHORT_TO_TIGHTEN:
             self._short = 0
             self._relaxed = max(0, self._relaxed - 1)

@@ -39,7 +39,7 @@ _SOON_INTERVALS = 16  # a state that goes wrong again within so many checkpoint 
 
 
 @dataclass(slots=True)
-class Question:
+class StateQuery:
     """A FETCH-STATE that is not answered yet."""
 
     paths: tuple[bytes, ...]
@@ -53,10 +53,10 @@ class TransferSource:
     """A peer that may help this replica to catch up."""
 
     status: Status | None = None  # its last one
-    owes_batches: bool = False  # it was asked for batches and has not answered yet
+    batches_requested: bool = False  # it was asked for batches and has not answered yet
     compared: Seq = 0  # the last checkpoint about which it was asked why its state differs
     is_slow: bool = False  # it let a question's time pass; it is spared while more than f others are left
-    is_useless: bool = False  # it lied about the present target, or does not hold it
+    is_excluded: bool = False  # it lied about the present target, or does not hold it
 
 
 class CatchUp:
@@ -68,7 +68,7 @@ class CatchUp:
         others = [peer for peer in range(context.quorums.n) if peer != context.id]
         # The peer that was asked about the state longest ago comes first.
         self._sources = {peer: TransferSource() for peer in others}
-        self._questions: dict[ReplicaId, Question] = {}  # the last one about the state to each, until it is answered
+        self._queries: dict[ReplicaId, StateQuery] = {}  # the last one about the state to each, until it is answered
         self._unanswered = 0  # questions for batches in a row that brought nothing
         self._turn = 0  # rotates among the peers that hold batches
         self._target: CheckpointCertificate | None = None  # state transfer to it is under way
@@ -86,10 +86,10 @@ class CatchUp:
         return self._target is not None
 
     def expects_batches(self, sender: ReplicaId) -> bool:
-        return sender in self._sources and self._sources[sender].owes_batches and not self.transferring
+        return sender in self._sources and self._sources[sender].batches_requested and not self.transferring
 
     def expects_state(self, sender: ReplicaId) -> bool:
-        return sender in self._questions
+        return sender in self._queries
 
     # --- how far the others are
 
@@ -153,16 +153,16 @@ class CatchUp:
             self._ask_batches(peer, after=max(0, checkpoint - self._context.parameters.checkpoint_interval))
 
     def _ask_batches(self, peer: ReplicaId, *, after: Seq) -> None:
-        self._sources[peer].owes_batches = True
+        self._sources[peer].batches_requested = True
         self._context.send(peer, FetchBatches(after))
 
     def on_batches(self, sender: ReplicaId, message: Batches, last_executed: Seq) -> list[CertifiedBatch]:
         """The proven batches that continue our history."""
         source = self._sources[sender]
-        if not source.owes_batches:
+        if not source.batches_requested:
             self._context.reject(sender, message, Rejection.NOT_WANTED)
             return []
-        source.owes_batches = False
+        source.batches_requested = False
         wanted: list[CertifiedBatch] = []
         for certified in message.batches:
             if not certified.commits or not self._context.quorums.proves_committed(certified):
@@ -181,23 +181,23 @@ class CatchUp:
     def begin(self, target: CheckpointCertificate) -> None:
         """Collect the state behind a stable checkpoint; nodes that were collected for an earlier target are kept."""
         self._state.begin_sync(target.seq, target.root)
-        self._aim_at(target)
+        self._set_target(target)
 
     def begin_repair(self, target: CheckpointCertificate) -> Digest:
         """Collect the state that replaces our own wrong one; returns the root of what our own really holds."""
         root = self._state.begin_repair(target.seq, target.root)
-        self._aim_at(target)
+        self._set_target(target)
         return root
 
-    def _aim_at(self, target: CheckpointCertificate) -> None:
+    def _set_target(self, target: CheckpointCertificate) -> None:
         now_ns = self._context.now_ns
         if self._target is None:
             self._since_ns, self._nodes_received, self._bytes_received = now_ns, 0, 0
         self._target = target
         self._target_ns = self._asked_ns = now_ns
         for source in self._sources.values():
-            source.is_useless = False
-        self._questions = {}
+            source.is_excluded = False
+        self._queries = {}
         self._ask_nodes()
 
     def note_stable(self, certificate: CheckpointCertificate) -> None:
@@ -214,11 +214,11 @@ class CatchUp:
         """
         if self._target is None or newest.seq <= self._target.seq or not self._left_may_be_faulty:
             return
-        waits = any(not self._sources[peer].is_slow for peer in self._questions)
+        waits = any(not self._sources[peer].is_slow for peer in self._queries)
         if not waits or self._context.now_ns - self._target_ns >= self._context.parameters.transfer_timeout_ns:
-            self._aim_at_next(newest, executed=executed)
+            self._next_target(newest, executed=executed)
 
-    def _aim_at_next(self, newest: CheckpointCertificate, *, executed: Seq) -> None:
+    def _next_target(self, newest: CheckpointCertificate, *, executed: Seq) -> None:
         """Aim at the newest checkpoint or, if the peers let go of one target after another, at the last milestone."""
         tried = None if self._target is None else self._target.seq
         self._targets_gone += 1
@@ -237,7 +237,7 @@ class CatchUp:
         self._timeouts = 0
         for source in self._sources.values():
             source.is_slow = False
-        self._questions = {}
+        self._queries = {}
         return target
 
     # --- the state: its nodes
@@ -245,27 +245,27 @@ class CatchUp:
     def on_state_chunk(self, sender: ReplicaId, chunk: StateChunk) -> None:
         """Nodes from one source; a source whose prompt answer holds no true and wanted node is not asked again."""
         target, source = self._target, self._sources[sender]
-        question = self._questions.get(sender)
-        if target is None or question is None or chunk.seq != target.seq:
+        query = self._queries.get(sender)
+        if target is None or query is None or chunk.seq != target.seq:
             self._context.reject(sender, chunk, Rejection.NOT_WANTED)
             return
-        answers_earlier = bool(chunk.nodes) and set(question.paths).isdisjoint(path for path, _ in chunk.nodes)
+        answers_earlier = bool(chunk.nodes) and set(query.paths).isdisjoint(path for path, _ in chunk.nodes)
         accepted = {path: len(code) for path, code in chunk.nodes if self._state.accept_node(path, code)}
         if answers_earlier and not accepted:  # a copy of an earlier answer: that to this question may still come
             self._context.reject(sender, chunk, Rejection.NOT_WANTED)
             return
         if not answers_earlier:
-            del self._questions[sender]
-            self._state.requeue_nodes([path for path in question.paths if path not in accepted])
+            del self._queries[sender]
+            self._state.requeue_nodes([path for path in query.paths if path not in accepted])
         self._nodes_received += len(accepted)
         self._bytes_received += sum(accepted.values())
         if accepted:
             self._timeouts = 0
             source.is_slow = False
-            for other in self._questions.values():
+            for other in self._queries.values():
                 other.is_overtaken = other.is_overtaken or not accepted.keys().isdisjoint(other.paths)
-        elif not (chunk.nodes and (question.is_late or question.is_overtaken)):
-            source.is_useless = True
+        elif not (chunk.nodes and (query.is_late or query.is_overtaken)):
+            source.is_excluded = True
         self._note_progress(target)
         if self._state.sync_complete():
             return
@@ -283,7 +283,7 @@ class CatchUp:
         """When the next question will be overdue; monotonic."""
         if self._target is None:
             return None
-        asked_ns = min((q.asked_ns for q in self._questions.values() if not q.is_late), default=self._asked_ns)
+        asked_ns = min((q.asked_ns for q in self._queries.values() if not q.is_late), default=self._asked_ns)
         return asked_ns + self._timeout_ns
 
     @property
@@ -296,13 +296,13 @@ class CatchUp:
         if self._target is None:
             return
         now_ns, timeout_ns = self._context.now_ns, self._timeout_ns
-        for peer, question in self._questions.items():
-            if not question.is_late and question.asked_ns + timeout_ns <= now_ns:
-                question.is_late = self._sources[peer].is_slow = True
-                self._state.requeue_nodes(question.paths)
+        for peer, query in self._queries.items():
+            if not query.is_late and query.asked_ns + timeout_ns <= now_ns:
+                query.is_late = self._sources[peer].is_slow = True
+                self._state.requeue_nodes(query.paths)
         self._timeouts += 1
         if self._left_may_be_faulty:  # every source gets another chance
-            self._aim_at_next(newest, executed=executed)
+            self._next_target(newest, executed=executed)
             return
         self._asked_ns = now_ns
         self._ask_nodes()
@@ -310,7 +310,7 @@ class CatchUp:
     @property
     def _left_may_be_faulty(self) -> bool:
         """All sources that may still help with this target may be faulty."""
-        return sum(not source.is_useless for source in self._sources.values()) <= self._context.quorums.f
+        return sum(not source.is_excluded for source in self._sources.values()) <= self._context.quorums.f
 
     def _ask_nodes(self) -> None:
         """Have one question outstanding with each useful peer, each for other nodes, in equal shares.
@@ -321,14 +321,14 @@ class CatchUp:
         target = self._target
         if target is None:
             return
-        useful = [peer for peer, source in self._sources.items() if not source.is_useless]
+        useful = [peer for peer, source in self._sources.items() if not source.is_excluded]
         prompt = [peer for peer in useful if not self._sources[peer].is_slow]
         able = prompt if len(prompt) > self._context.quorums.f else useful  # all prompt ones may be faulty
-        idle = [peer for peer in able if (q := self._questions.get(peer)) is None or q.is_late]
+        idle = [peer for peer in able if (q := self._queries.get(peer)) is None or q.is_late]
         missing = self._state.missing_nodes(self._context.parameters.transfer_nodes_max * len(idle))
         for index, peer in enumerate(idle[: len(missing)]):
             paths = tuple(missing[index :: len(idle)])
-            self._questions[peer] = Question(paths, self._context.now_ns)
+            self._queries[peer] = StateQuery(paths, self._context.now_ns)
             self._sources[peer] = self._sources.pop(peer)  # last in turn now
             self._context.send(peer, FetchState(target.seq, paths))
 
@@ -383,7 +383,7 @@ class Repair:
     def __init__(self, parameters: Parameters) -> None:
         self._soon = _SOON_INTERVALS * parameters.checkpoint_interval
         self.under_way = False
-        self.hopeless = False  # the replica has to stop
+        self.must_stop = False  # the replica has to stop
         self.seq: Seq = 0  # the checkpoint at which the last repair began
         self.last: Seq | None = None  # the checkpoint of the last repair that was done
 
@@ -391,8 +391,8 @@ class Repair:
         """Our state is wrong; False if the replica has to stop, because no other state is there or would help."""
         self.under_way = True
         self.seq = stable
-        self.hopeless = stable == 0 or (self.last is not None and stable - self.last <= self._soon)
-        return not self.hopeless
+        self.must_stop = stable == 0 or (self.last is not None and stable - self.last <= self._soon)
+        return not self.must_stop
 
     def done(self, seq: Seq) -> None:
         """The state of this certified checkpoint is ours now."""

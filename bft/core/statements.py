@@ -29,11 +29,11 @@ from bft.protocol.messages import (
 _Statements = Sequence[Authenticated[Any]]
 
 
-def statements_in(what: PeerMessage | Record) -> _Statements:
+def statements_in(container: PeerMessage | Record) -> _Statements:
     """The PRE-PREPAREs, PREPAREs, COMMITs, CHECKPOINTs and VIEW-CHANGEs in it, whoever signed them."""
-    match what:
+    match container:
         case Authenticated():
-            return _with_nested(what)
+            return _with_nested(container)
         case Proposal(header, batch):
             return [header, *_in_evidence(batch.evidence)]
         case Batches(batches):
@@ -46,7 +46,7 @@ def statements_in(what: PeerMessage | Record) -> _Statements:
             return _in_evidence((evidence,))
         case ReplyStable(stable=certificate):  # the rest is our own
             return certificate.checkpoints
-    return _in_record(what)
+    return _in_record(container)
 
 
 def _in_record(record: object) -> _Statements:
@@ -59,8 +59,8 @@ def _in_record(record: object) -> _Statements:
             return commits
         case effects.Fetched(certified):
             return _in_certified(certified)
-        case effects.CheckpointTaken(said) | effects.LeftView(said) | effects.EnteredView(said):
-            return _with_nested(said)
+        case effects.CheckpointTaken(signed) | effects.LeftView(signed) | effects.EnteredView(signed):
+            return _with_nested(signed)
         case effects.Proven(evidence):
             return _in_evidence((evidence,))
     return ()

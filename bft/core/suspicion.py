@@ -16,7 +16,7 @@ from bft.protocol.messages import RequestId, Seq, View
 from bft.scheduling.request_pool import RequestPool
 
 _ARRIVAL_TIMEOUTS = 4  # so many more the primary gets while what it sends is still coming in
-_HELD_BACK_TIMEOUTS = 4  # for a request of a client that the primary may let wait for others
+_THROTTLED_TIMEOUTS = 4  # for a request of a client that the primary may let wait for others
 _BACKLOG_TIMEOUTS = 16  # a request may wait this many timeouts in all, whatever stands before it
 _BATCHES_PER_SHRINK = 32  # executed in a row before a doubled timeout is halved again
 _TIMES_A_REQUEST = 8  # a doubled timeout is halved at once if it is this many times what a request took
@@ -33,12 +33,12 @@ class Suspicion:
         self._doublings = 0
         self._executed_in_row = 0  # batches with requests, since this replica last left a view
         self._new_view_due_ns: int | None = None
-        self._forgiven_at: tuple[View, RequestId | Seq] | None = None  # where we were when a pause was last forgiven
+        self._discounted_at: tuple[View, RequestId | Seq] | None = None  # where we were when a pause was last forgiven
         self._delay_ns = 0  # how long the primary's latest message had waited here
         self._delay_seen_ns = 0  # when we took that message up
         self._arriving_until_ns = 0  # while a message of the primary is coming in, no timeout is over
         self.arrived_ns = 0  # when the message at hand was read from its connection
-        self.patient_from_ns = 0  # waiting counts from here at the earliest
+        self.wait_from_ns = 0  # waiting counts from here at the earliest
         self.timed_out: ViewChangeCause | None = None  # the timeout that the latest tick found to be over
 
     # --- how long to wait
@@ -91,24 +91,24 @@ class Suspicion:
             self._delay_ns = now_ns - self.arrived_ns
             self._delay_seen_ns = now_ns
 
-    def forgive_pause(self, overdue_ns: int, *, last_executed: Seq) -> bool:
+    def discount_pause(self, overdue_ns: int, *, last_executed: Seq) -> bool:
         """Our process did not run for a while (SIGSTOP, suspend): all get that time again.  False: not this time.
 
         A pause is forgiven once in a view while the same request is the oldest, or, if there is none, until something
         is executed.  Otherwise a peer that keeps this replica busy could keep it from suspecting the primary.
         """
         position = (self._current.view, self._pending.oldest or last_executed)
-        if position == self._forgiven_at:
+        if position == self._discounted_at:
             return False
-        self._forgiven_at = position
-        self.be_patient()
+        self._discounted_at = position
+        self.restart_wait()
         if self._new_view_due_ns is not None:
             self._new_view_due_ns += overdue_ns
         return True
 
-    def be_patient(self) -> None:
+    def restart_wait(self) -> None:
         """Count all waiting from now."""
-        self.patient_from_ns = self._context.now_ns
+        self.wait_from_ns = self._context.now_ns
 
     # --- the timers
 
@@ -146,12 +146,12 @@ class Suspicion:
     def _request_due_ns(self, *, delay_ns: int = 0) -> int:
         # A primary lets a client wait that asks for more than its part, after each of its requests.  Those of its
         # connection and those that backups relayed have turns, so the one that we wait for may be the fourth.
-        timeout_ns = self.request_timeout_ns * (_HELD_BACK_TIMEOUTS if self._pending.oldest_may_wait else 1)
-        relative_ns = max(self._pending.oldest_since_ns, self.patient_from_ns) + timeout_ns
+        timeout_ns = self.request_timeout_ns * (_THROTTLED_TIMEOUTS if self._pending.oldest_may_wait else 1)
+        relative_ns = max(self._pending.oldest_since_ns, self.wait_from_ns) + timeout_ns
         # While the primary's messages wait here unread, so does what we wait for: but only half a timeout long,
         # because a primary must not earn time by sending much.
         delayed_ns = min(relative_ns + delay_ns, self._delay_seen_ns + timeout_ns // 2)
-        absolute_ns = max(self._pending.oldest_heard_ns, self.patient_from_ns) + _BACKLOG_TIMEOUTS * timeout_ns
+        absolute_ns = max(self._pending.oldest_heard_ns, self.wait_from_ns) + _BACKLOG_TIMEOUTS * timeout_ns
         return min(max(self._while_arriving(relative_ns), delayed_ns), absolute_ns)
 
     @property

@@ -76,7 +76,7 @@ class ViewChanges:
     def _reject_reason(self, message: ViewChange, known: Authenticated[ViewChange] | None) -> Rejection | None:
         """Why this VIEW-CHANGE does not count, when ``known`` is the latest of the same replica."""
         if message.replica == self._context.id:
-            return Rejection.NOT_OURS
+            return Rejection.OWN_STATEMENT
         if self._is_over(message.view) or (known is not None and message.view < known.message.view):
             return Rejection.STALE
         if known is not None and message.view == known.message.view:
@@ -112,14 +112,14 @@ class ViewChanges:
         vote = self._votes.get(self._context.quorums.primary(self._current.view))
         return vote if vote is not None and vote.message.view > self._current.view else None
 
-    def skipped_by(self, resignation: ViewChange) -> View:
+    def skipped_by(self, primary_vote: ViewChange) -> View:
         """When the primary left, the view after which to go on: ours, or the next one if the primary skipped that.
 
         A primary skips the view of a silent replica for which it leaves, because that view could only time out
         (``AmnesiacHelper``).  More is not allowed, whatever the primary names: ``amnesia`` counts on it.
         """
         following = self.next_view(self._current.view)
-        return following if resignation.view == self.next_view(following) else self._current.view
+        return following if primary_vote.view == self.next_view(following) else self._current.view
 
     @property
     def has_quorum(self) -> bool:

@@ -349,7 +349,7 @@ class Node:
     def _should_transfer_leadership(self) -> bool:
         """Whether this replica leads, and the connected peers alone are a quorum."""
         others = sum(map(self._peers.is_connected, self._peers.dialers))
-        return self._core.is_missed and others >= self._core.quorums.quorum
+        return self._core.blocks_shutdown and others >= self._core.quorums.quorum
 
     async def close(self) -> None:
         """Write the pending records, close all connections, release the data directory."""

@@ -197,13 +197,13 @@ class Faults:
         if not self._healed and host.up:
             self._note(f"{host.id} is about to stop")
             host.transfer_leadership()
-            self._stop_unless_missed(host, host.incarnation, self._scheduler.now_ns + _TRANSFER_MAX_NS)
+            self._stop_when_allowed(host, host.incarnation, self._scheduler.now_ns + _TRANSFER_MAX_NS)
 
-    def _stop_unless_missed(self, host: Host, incarnation: int, until_ns: int) -> None:
+    def _stop_when_allowed(self, host: Host, incarnation: int, until_ns: int) -> None:
         if host.core is None or host.incarnation != incarnation:
             return
-        if host.core.is_missed and self._scheduler.now_ns < until_ns:
-            self._scheduler.after(_TRANSFER_POLL_NS, self._stop_unless_missed, host, incarnation, until_ns)
+        if host.core.blocks_shutdown and self._scheduler.now_ns < until_ns:
+            self._scheduler.after(_TRANSFER_POLL_NS, self._stop_when_allowed, host, incarnation, until_ns)
         else:
             self._note(f"{host.id} stops as planned")
             host.crash()

@@ -148,9 +148,9 @@ class Stage:
         sizes = " ".join(f"{name}={size}" for name, size in r.sizes.items())
         return [f"view={r.view} {phase} executed={r.last_executed} stable={r.stable.seq} {sizes}"]
 
-    def do_missed(self, a: Arguments) -> list[str]:
+    def do_blocks_shutdown(self, a: Arguments) -> list[str]:
         """Whether clients would wait if the process stopped now."""
-        return ["yes" if self._replica.is_missed else "no"]
+        return ["yes" if self._replica.blocks_shutdown else "no"]
 
     def do_tick(self, a: Arguments, by: str) -> list[str]:
         """Let time pass; every timer that comes due on the way fires."""
@@ -345,7 +345,7 @@ class Stage:
         message = NewView(view, chosen, tuple(sign(header) for header in derived), primary)
         return self._receive(a.number("from", primary), sign(message))
 
-    def do_resign(self, a: Arguments) -> list[str]:
+    def do_transfer_leadership(self, a: Arguments) -> list[str]:
         """The process is about to stop."""
         return self._step(TransferLeadership())
 

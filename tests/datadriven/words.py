@@ -107,7 +107,7 @@ class Words:
             case effects.CatchingUp():
                 return f"catching up seq={effect.seq} received={effect.nodes_received} wanted={effect.nodes_wanted}"
             case effects.AmnesiaDetected():
-                return f"silent until={effect.until} above={effect.above}"
+                return f"amnesia until={effect.until} above={effect.above}"
             case effects.Rejoined():
                 return "rejoined" if effect.was_amnesiac else "remembers"
             case _:

@@ -256,7 +256,7 @@ MUTANTS = (
     Mutant(
         "a lost request is not relayed again while nothing is executed",
         _RETRANSMISSION,
-        "if is_backlog and at == self._relayed_at and now_ns < self._relayed_ns + patience_ns:",
+        "if is_backlog and at == self._relayed_at and now_ns < self._relayed_ns + repeat_ns:",
         "if is_backlog and at == self._relayed_at:",
     ),
     Mutant(
@@ -348,7 +348,7 @@ MUTANTS = (
     Mutant(
         "the timer stops at the pre-prepare",
         _REPLICA,
-        "        self._pending.add_proposed(owed)\n",
+        "        self._pending.add_proposed(unexecuted)\n",
         "        for request in batch.requests:\n            self._pending.remove(request.message.id)\n",
     ),
     Mutant(
@@ -572,8 +572,8 @@ MUTANTS = (
     Mutant(
         "a silent replica that restarts speaks without asking again",
         _AMNESIA,
-        "if self.amnesiac and not (self._past() and active and view > self.above):\n            return False",
-        "if self.amnesiac:\n            return self._past() and active and view > self.above",
+        "if self.amnesiac and not (self._is_past_bound() and active and view > self.above):\n            return False",
+        "if self.amnesiac:\n            return self._is_past_bound() and active and view > self.above",
     ),
     Mutant(
         "H without the windows",
@@ -584,8 +584,8 @@ MUTANTS = (
     Mutant(
         "the bound on views is ignored",
         _AMNESIA,
-        "if self.amnesiac and not (self._past() and active and view > self.above):",
-        "if self.amnesiac and not self._past():",
+        "if self.amnesiac and not (self._is_past_bound() and active and view > self.above):",
+        "if self.amnesiac and not self._is_past_bound():",
     ),
     Mutant(
         "the bound on views is the highest claim",
@@ -683,14 +683,14 @@ MUTANTS = (
     Mutant(
         "a primary that leaves chooses the next view",
         _REPLICA,
-        "after=self._view_changes.skipped_by(resignation.message)",
-        "after=resignation.message.view - 1",
+        "after=self._view_changes.skipped_by(primary_vote.message)",
+        "after=primary_vote.message.view - 1",
     ),
     Mutant(
         "backups wait for a primary that left",
         _REPLICA,
-        "elif (resignation := self._view_changes.primary_left()) is not None:",
-        "elif (resignation := None) is not None:",
+        "elif (primary_vote := self._view_changes.primary_left()) is not None:",
+        "elif (primary_vote := None) is not None:",
     ),
     Mutant(
         "prompt proposals do not count",
@@ -699,7 +699,7 @@ MUTANTS = (
         "self._long = max(0, self._long)",
     ),
     Mutant("a slow network counts against the primary", _SLOW_PRIMARY, "_TIMES_A_COMMIT = 4", "_TIMES_A_COMMIT = 0"),
-    Mutant("nobody is slow", _SLOW_PRIMARY, "return self._long >= _LATE_TO_CONVINCE", "return False"),
+    Mutant("nobody is slow", _SLOW_PRIMARY, "return self._long >= _LATE_TO_SUSPECT", "return False"),
     Mutant(
         "a view change in vain makes the detector no more tolerant",
         _SLOW_PRIMARY,
@@ -973,10 +973,10 @@ MUTANTS = (
         "if status.active and not is_behind:",
     ),
     Mutant(
-        "a primary resigns in favour of a replica that is gone",
+        "a primary transfers leadership to a replica that is gone",
         _LEADERSHIP_TRANSFER,
-        "return fit_ns is not None and self._context.now_ns - fit_ns <= self._context.parameters.silence_max_ns",
-        "return fit_ns is not None",
+        "return claimed_ns is not None and self._context.now_ns - claimed_ns <= self._context.parameters.silence_max_ns",
+        "return claimed_ns is not None",
     ),
     Mutant(
         "a primary resigns far from the last checkpoint",

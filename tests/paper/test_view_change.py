@@ -219,7 +219,7 @@ def test_a_stable_checkpoint_moves_the_watermarks(backup: Stage) -> None:
     assert [p.seq for p in sent(happened, Prepare)] == [9]
 
 
-def test_the_log_is_truncated_only_after_certificate_and_durable_snapshot(backup: Stage) -> None:
+def test_the_wal_is_truncated_only_after_certificate_and_durable_snapshot(backup: Stage) -> None:
     """§4.3: discard up to a stable checkpoint, when our own copy of it is safe."""
     for seq in range(1, 5):
         backup.commit_batch(seq)

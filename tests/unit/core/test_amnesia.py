@@ -94,7 +94,7 @@ def prepared(stage: Restarted) -> None:
 
 
 class TestAsking:
-    def test_a_replica_that_never_ran_speaks_at_once(self, stage):
+    def test_a_replica_that_never_ran_may_sign_at_once(self, stage):
         assert stage.replica.recovery_state == ""
         prepared(stage)
 
@@ -147,7 +147,7 @@ class TestAsking:
         new = stage.receive(0, ReplyStable(NONCE, 0, two, (), ()))
         assert fx.Rejected(0, "ReplyStable", Rejection.BAD_CERTIFICATE) in new
 
-    def test_a_returned_vote_that_the_log_holds_does_not_silence_it(self, stage):
+    def test_a_returned_vote_that_the_wal_holds_is_no_sign_of_amnesia(self, stage):
         prepared(stage)
         vote = stage.prepare(1, seq=1, digest=stage.batch().digest)
         stage.again()
@@ -209,7 +209,7 @@ LOST = {
 
 class TestAmnesia:
     @pytest.mark.parametrize("name", LOST)
-    def test_a_returned_statement_that_the_log_lacks_silences_the_replica(self, stage, name):
+    def test_a_returned_statement_that_the_wal_lacks_shows_amnesia(self, stage, name):
         stage.again()
         votes, changes = LOST[name](stage)
         new = stage.answer(0, votes=votes, changes=changes)
@@ -219,14 +219,14 @@ class TestAmnesia:
         stage.wait(WAITED)
         assert "lost its disk" in stage.replica.recovery_state
 
-    def test_a_lost_vote_silences_the_replica_even_below_a_newer_stable_checkpoint(self, stage):
+    def test_a_lost_vote_shows_amnesia_even_below_a_newer_stable_checkpoint(self, stage):
         """Peers send their stable checkpoint at once, and it says nothing about other statements that the log lacks."""
         stage.again()
         stage.receive(0, StableCheckpoint(stage.certificate(8)))
         stage.answer(0, stable=8, votes=[stage.commit(1, seq=3, digest=NULL_DIGEST)])
         assert "lost its disk" in stage.replica.recovery_state
 
-    def test_a_newer_stable_checkpoint_does_not_make_the_log_forget(self, stage):
+    def test_a_newer_stable_checkpoint_does_not_make_the_replica_forget_its_wal(self, stage):
         prepared(stage)
         vote = stage.prepare(1, seq=1, digest=stage.batch().digest)
         stage.again()
@@ -235,14 +235,14 @@ class TestAmnesia:
             stage.answer(peer, stable=8, votes=[vote])
         assert stage.replica.recovery_state == ""
 
-    def test_a_vote_in_a_view_that_began_after_the_end_of_the_log_silences_the_replica(self, stage):
+    def test_a_vote_in_a_view_that_began_after_the_end_of_the_wal_shows_amnesia(self, stage):
         """The log ends between our VIEW-CHANGE and the NEW-VIEW."""
         left = fx.LeftView(stage.view_change(1, view=1))
         stage.again(records=[left])
         stage.answer(0, votes=[stage.commit(1, view=1, seq=1, digest=NULL_DIGEST)], view=1)
         assert "lost its disk" in stage.replica.recovery_state
 
-    def test_a_lost_statement_that_is_returned_late_silences_the_replica_again(self, stage):
+    def test_a_lost_statement_that_is_returned_late_makes_the_replica_recover_again(self, stage):
         """The peer that holds the statement was cut off when the others answered."""
         stage.again()
         stage.answer(0)
@@ -285,7 +285,7 @@ class TestAmnesia:
             stage.answer(peer, view=5)
         assert fx.AmnesiaDetected(2 * L, 5 + 4) in stage.answer(5, view=5)
 
-    def test_a_crash_does_not_end_the_silence(self, stage):
+    def test_a_crash_does_not_end_the_recovery(self, stage):
         stage.again(amnesiac=True)
         for peer in (0, 2, 3):
             stage.answer(peer)
@@ -293,7 +293,9 @@ class TestAmnesia:
         for peer in (0, 2, 3):
             stage.answer(peer, nonce=NONCE + 1)
         stage.wait(WAITED)
-        assert stage.replica.recovery_state == f"lost its disk: silent until checkpoint {2 * L} and a view above 3"
+        assert (
+            stage.replica.recovery_state == f"lost its disk: signs nothing until checkpoint {2 * L} and a view above 3"
+        )
 
     @pytest.mark.parametrize(
         ("name", "said_since"),
@@ -303,7 +305,7 @@ class TestAmnesia:
             ("a VIEW-CHANGE", lambda s: ([], [s.view_change(1, view=4)])),
         ],
     )
-    def test_a_disk_copied_during_the_silence_needs_new_bounds_if_the_replica_spoke(self, stage, name, said_since):
+    def test_a_disk_copied_during_recovery_needs_new_bounds_if_the_replica_signed_later(self, stage, name, said_since):
         """Found by seeds 401847, 403294 and 403312: H and V of the copy do not cover later statements."""
         stage.again(records=[fx.Amnesia(2 * L, 3)])
         votes, changes = said_since(stage)
@@ -311,7 +313,7 @@ class TestAmnesia:
         stage.answer(2, view=5)
         assert fx.Persist(fx.Amnesia(2 * L, 8)) in stage.answer(3, view=5)
 
-    def test_a_silent_replica_that_restarts_asks_again_before_it_speaks(self, stage):
+    def test_a_recovering_replica_that_restarts_asks_again_before_it_signs(self, stage):
         """It is past H and above V, but its disk may be a copy, so that H and V are too low."""
         stage.again(records=[fx.Amnesia(4, 3)])
         changes = [stage.view_change(replica, view=4) for replica in (0, 2, 3)]
@@ -324,7 +326,7 @@ class TestAmnesia:
         assert stage.replica.stable.seq == 4
         stage.answer(0, view=4)
         stage.wait(WAITED)
-        assert "silent" in stage.replica.recovery_state
+        assert "signs nothing" in stage.replica.recovery_state
         stage.answer(2, view=4)
         stage.wait(WAITED)
         assert stage.replica.recovery_state == ""
@@ -348,7 +350,7 @@ class TestAmnesia:
         assert fx.Send(2, ReplyStable(9, 0, GENESIS, (), ())) in new
 
     @pytest.mark.parametrize("way", ["f+1 view-changes", "a new-view"])
-    def test_a_higher_view_alone_does_not_end_the_silence(self, stage, way):
+    def test_a_higher_view_alone_does_not_end_the_recovery(self, stage, way):
         stage.again(amnesiac=True)
         for peer in (0, 2, 3):
             stage.answer(peer)
@@ -369,7 +371,7 @@ def test_after_all_answers_a_replica_asks_no_more(stage):
     assert asked(stage.step(Tick())) == {}
 
 
-def test_a_second_restart_before_the_answers_does_not_hide_that_the_log_was_rolled_back(stage):
+def test_a_second_restart_before_the_answers_does_not_hide_that_the_wal_was_rolled_back(stage):
     """It entered view 2 while recovering, and its log says so after the second crash.  Its lost vote is of view 0."""
     prepared(stage)
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
@@ -383,7 +385,7 @@ def test_a_second_restart_before_the_answers_does_not_hide_that_the_log_was_roll
 
 
 @pytest.mark.parametrize("moved", [False, True])
-def test_a_late_answer_silences_the_replica_again_even_after_a_view_change(stage, moved):
+def test_a_late_answer_makes_the_replica_recover_again_even_after_a_view_change(stage, moved):
     """Its log was rolled back, and it spoke after two answers.  The third peer, which was cut off, has its vote."""
     prepared(stage)
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
@@ -398,7 +400,7 @@ def test_a_late_answer_silences_the_replica_again_even_after_a_view_change(stage
     assert "lost its disk" in stage.replica.recovery_state
 
 
-def test_a_late_answer_with_votes_from_after_the_restart_does_not_silence_the_replica(stage):
+def test_a_late_answer_with_votes_from_after_the_restart_is_no_sign_of_amnesia(stage):
     stage.again()
     stage.answer(0)
     stage.answer(2)
@@ -410,7 +412,7 @@ def test_a_late_answer_with_votes_from_after_the_restart_does_not_silence_the_re
     assert stage.replica.recovery_state == ""
 
 
-def test_an_amnesiac_that_speaks_again_is_not_silenced_by_a_late_answer(stage):
+def test_an_amnesiac_that_rejoined_keeps_signing_after_a_late_answer(stage):
     """The last peer may keep its answer back until the others have helped the replica."""
     prepared(stage)
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
@@ -428,7 +430,7 @@ def test_an_amnesiac_that_speaks_again_is_not_silenced_by_a_late_answer(stage):
     assert stage.replica.recovery_state == ""
 
 
-def test_an_amnesiac_that_speaks_again_with_a_view_change_certifies_the_states_of_its_silence():
+def test_an_amnesiac_that_rejoins_with_a_view_change_certifies_the_states_of_its_recovery():
     """Otherwise, with one replica faulty from now on, no checkpoint of a full window would ever become stable.
 
     Replica 3 stops when everything up to the high watermark is executed, before anybody has its CHECKPOINTs.

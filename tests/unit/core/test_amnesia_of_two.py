@@ -21,7 +21,7 @@ def struck(request: Any) -> tuple[Cluster, tuple[int, ...]]:
     return cluster, request.param
 
 
-def test_of_seven_both_speak_again_and_carry_the_cluster_when_two_others_fail(struck):
+def test_of_seven_both_sign_again_and_carry_the_cluster_when_two_others_fail(struck):
     cluster, amnesiacs = struck
     cluster.pass_time(60 * SECOND)
     assert cluster.silent == []
@@ -33,7 +33,7 @@ def test_of_seven_both_speak_again_and_carry_the_cluster_when_two_others_fail(st
     assert min(done for replica, done in enumerate(cluster.executed) if replica not in cluster.dead) > before
 
 
-def test_of_seven_the_others_go_on_while_the_two_are_silent(struck):
+def test_of_seven_the_others_go_on_while_the_two_are_recovering(struck):
     cluster, amnesiacs = struck
     cluster.order(7)
     for _ in range(60):
@@ -45,7 +45,7 @@ def test_of_seven_the_others_go_on_while_the_two_are_silent(struck):
     assert all(cluster.signed[replica] > 0 for replica in amnesiacs)
 
 
-def test_of_four_both_stay_silent_and_nothing_more_is_ordered() -> None:
+def test_of_four_both_stay_recovering_and_nothing_more_is_ordered() -> None:
     """More than f are faulty.  Nothing bounds what the two may have said, and the other two are no quorum."""
     cluster = Cluster(4)
     for number in range(1, 7):

@@ -60,7 +60,7 @@ def test_an_impossible_h_brings_nothing(primary: Replica0) -> None:
     assert not primary.helper.wants_batch(5)
 
 
-def test_an_h_that_rises_for_ever_brings_one_favour_in_an_interval(primary: Replica0) -> None:
+def test_an_h_that_rises_for_ever_is_granted_once_in_an_interval(primary: Replica0) -> None:
     for stable in range(0, 400, 4):
         set_time(primary.context, stable)
         primary.is_asked(1, until=stable + 2 * L, stable=stable)
@@ -93,7 +93,7 @@ def test_a_backup_accepts_an_empty_batch_because_a_peer_may_have_asked_the_prima
     assert sent(stage.receive(0, stage.proposal(seq=1, batch=Batch(stage.now.wall_ns, ()))), Prepare)
 
 
-def test_a_primary_that_proposes_empty_batches_for_ever_is_refused_unless_a_silent_replica_waits_for_one() -> None:
+def test_a_primary_that_proposes_empty_batches_for_ever_is_refused_unless_an_amnesiac_waits_for_one() -> None:
     """Otherwise a faulty primary could make all replicas write their logs for nothing."""
     stage = Stage(n=4, me=1)
     for _ in range(4 * 4 * L):
@@ -126,7 +126,7 @@ def test_the_view_changes_once_h_is_passed(primary: Replica0) -> None:
     assert primary.grants(2, stable=2 * L) == lost_disk(after=0)
 
 
-def test_a_silent_primary_is_left_at_once(primary: Replica0) -> None:
+def test_an_amnesiac_primary_is_left_at_once(primary: Replica0) -> None:
     primary.is_asked(0)
     assert primary.grants(0) == lost_disk(after=0)
 
@@ -159,9 +159,9 @@ def test_a_liar_gets_no_further_than_to_the_first_view_that_it_named() -> None:
     for _ in range(1000):
         for helper in helpers:
             query = QueryStable(1, 2 * L, current.view + 3)
-            if (favour := helper.view_wanted(2, query, stable=2 * L)) is not None:
+            if (requested := helper.view_wanted(2, query, stable=2 * L)) is not None:
                 made += 1
-                current.view = favour.after + 1
+                current.view = requested.after + 1
     assert made == 3
     assert current.view == 4
 
@@ -182,7 +182,7 @@ def test_a_backup_changes_the_view_only_where_a_faulty_primary_can_have_refused(
             assert helper.view_wanted(liar, query, stable=2 * L) is None
         set_time(context, since_ns + wait_ns)
         left.append(helper.view_wanted(liar, query, stable=2 * L))
-    assert [favour.after for favour in left if favour is not None] == list(range(alone))
+    assert [requested.after for requested in left if requested is not None] == list(range(alone))
 
 
 # --- a liar that tells only some replicas that it lost its disk
@@ -241,7 +241,7 @@ def test_a_liar_that_asks_only_backups_for_views_gets_none() -> None:
     assert views_passed(lambda _: [1, 2]) == 0
 
 
-def test_all_replicas_pass_over_the_silent_one_as_primary_together() -> None:
+def test_all_replicas_pass_over_the_amnesiac_as_primary_together() -> None:
     """Otherwise the primary before it skips its view while the others wait there for a timeout."""
     cluster = three_and_a_liar()
     for number in range(1, 6):

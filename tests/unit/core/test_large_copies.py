@@ -4,7 +4,7 @@ import pytest
 
 from bft.core.effects import Send
 from bft.core.events import ClientRequest
-from bft.core.retransmission import LargeCopies
+from bft.core.retransmission import LargeMessageBackoff
 from bft.protocol.messages import Authenticated, Proposal, Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
 from tests.paper.stage import CLIENT, Stage
@@ -15,11 +15,11 @@ from tests.unit.core.requests import operation
 def times_ms(size: int, seconds: int) -> list[int]:
     """When a message that nobody acknowledges is repeated, asked every 100 ms."""
     context = new_context()
-    copies = LargeCopies(context)
+    copies = LargeMessageBackoff(context)
     times = []
     for now_ms in range(0, seconds * 1000, 100):
         set_time(context, now_ms * MS)
-        if copies.may_go(1, b"digest", size):
+        if copies.may_resend(1, b"digest", size):
             times.append(now_ms)
     return times
 
@@ -28,14 +28,14 @@ def test_a_small_message_may_go_with_every_status():
     assert len(times_ms(1000, 1)) == 10
 
 
-def test_a_large_message_waits_as_long_as_a_slow_link_needs_and_then_ever_longer():
+def test_a_large_message_waits_as_long_as_a_slow_network_needs_and_then_ever_longer():
     assert times_ms(1_000_000, 20) == [1000, 3000, 7000, 15000]
 
 
 def test_messages_and_peers_wait_apart():
-    copies = LargeCopies(new_context())
+    copies = LargeMessageBackoff(new_context())
     for peer, digest in ((1, b"a"), (2, b"a"), (1, b"b")):
-        assert not copies.may_go(peer, digest, 1_000_000)
+        assert not copies.may_resend(peer, digest, 1_000_000)
 
 
 def request(stage: Stage, size: int, number: int = 1) -> Authenticated[Request]:

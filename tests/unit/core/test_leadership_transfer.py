@@ -11,7 +11,7 @@ def views(cluster: Cluster) -> set[int]:
     return {stage.replica.view for stage in cluster.alive.values()}
 
 
-def test_a_primary_whose_batches_do_not_commit_resigns_all_the_same():
+def test_a_primary_whose_batches_do_not_commit_transfers_leadership_all_the_same():
     cluster = Cluster(4, dead=(1, 2, 3))
     cluster.order(1)
     cluster.tell(0, TransferLeadership())
@@ -21,7 +21,7 @@ def test_a_primary_whose_batches_do_not_commit_resigns_all_the_same():
     assert views(cluster) == {1}
 
 
-def test_the_others_go_on_without_a_timeout_when_the_primary_resigns():
+def test_the_others_go_on_without_a_timeout_when_the_primary_transfers_leadership():
     cluster = Cluster(4)
     cluster.order(1)
     cluster.tell(0, TransferLeadership())
@@ -31,7 +31,7 @@ def test_the_others_go_on_without_a_timeout_when_the_primary_resigns():
     assert cluster.executed[1:] == [2, 2, 2]
 
 
-def test_liars_that_resign_without_end_move_a_cluster_no_further_than_to_the_next_correct_primary():
+def test_endless_leadership_transfers_by_liars_move_a_cluster_only_to_the_next_correct_primary():
     cluster = Cluster(7)
     cluster.tell(1, TransferLeadership())
     cluster.tell(0, TransferLeadership())
@@ -50,4 +50,4 @@ def test_a_replica_without_which_the_others_can_do_nothing_stays_where_it_is(n):
     cluster.tell(0, TransferLeadership())
     cluster.order(1)
     assert views(cluster) == {0}
-    assert not cluster.alive[0].replica.is_missed
+    assert not cluster.alive[0].replica.blocks_shutdown

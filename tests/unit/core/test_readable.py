@@ -35,7 +35,7 @@ def test_a_replica_that_was_fetching_a_state_may_not_be_read_from_before_it_has_
     assert not stage.replica.readable
 
 
-def test_a_mute_replica_is_not_read_from():
+def test_a_recovering_replica_is_not_read_from():
     stage = Stage(n=4, me=1)
     stage.replica = stage._new_replica()
     stage.step(Start(nonce=7, amnesiac=True))

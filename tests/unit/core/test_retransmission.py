@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bft.core.events import ClientRequest
-from bft.core.retransmission import Reminders
+from bft.core.retransmission import ViewChangeBackoff
 from bft.protocol.messages import Batch, Request, Status
 from bft.protocol.parameters import MS, SECOND
 from tests.paper.stage import Stage, sent
@@ -21,7 +21,7 @@ class Replica0:
 
     def __init__(self) -> None:
         self._context = new_context()
-        self.reminders = Reminders(self._context)
+        self.reminders = ViewChangeBackoff(self._context)
 
     def sends(self, what: object, *, now_ns: int) -> bool:
         set_time(self._context, now_ns)
@@ -123,7 +123,7 @@ def test_a_relayed_request_that_was_lost_is_relayed_again_under_load(backup: Sta
     assert request.message in sent(happened, Request)
 
 
-def test_a_backlog_is_relayed_again_only_when_the_primary_may_have_room_for_it(backup: Stage) -> None:
+def test_a_backlog_is_relayed_again_only_when_the_primary_may_have_capacity_for_it(backup: Stage) -> None:
     """Otherwise a flooded primary on a slow network receives little else than the same requests."""
     requests = [operation(number) for number in range(1, 81)]
     for request in requests:

@@ -44,7 +44,7 @@ class Backup:
         if seq is None:
             self._seq += 1
             seq = self._seq
-        self.detector.on_proposal(seq, requests, arrived_ns=self.now_ns, patient_from_ns=-100 * SECOND)
+        self.detector.on_proposal(seq, requests, arrived_ns=self.now_ns, wait_from_ns=-100 * SECOND)
         self.pending.add_proposed(requests)
         return seq
 

@@ -315,7 +315,7 @@ def test_no_timeout_ends_while_a_proposal_is_coming_in_but_not_for_ever(slow_bac
     assert slow_backup.replica.active is is_patient
 
 
-def test_a_client_that_asks_for_more_than_its_part_may_wait_four_times_as_long_before_the_primary_is_suspected(backup):
+def test_a_client_above_its_fair_share_may_wait_four_times_as_long_before_the_primary_is_suspected(backup):
     backup.replica.shares.charge(b"another", MS, now_ns=0)
     backup.replica.shares.charge(CLIENT, MS, now_ns=0)
     request = backup._client.sign(Request(CLIENT, 1, 1, 0, RequestKind.APPLICATION, (bytes(600_000),)))

@@ -1,14 +1,16 @@
-"""The amnesia guard: a replica that starts signs nothing until it knows what it said before.
+"""The amnesia guard: a starting replica signs nothing until the replica knows its earlier statements.
 
-1. Every start begins *recovering*, even one that looks like the first: the files that ``init`` made may have been
-   deployed twice. The replica follows as a learner and asks all peers with QUERY-STABLE.
-2. A peer answers with the replica's own statements, as the replica signed them.  So a liar can hide some but invent
-   none, and no lie makes an amnesiac of a replica that lost nothing.
-3. Once quorum - 1 peers have answered, and either all have or a short grace is over, the replica speaks again, unless
-   an answer holds a statement that its log lacks.  A late answer is still read, and can silence it again.
-4. A replica whose log is gone, or lacks a statement, is an *amnesiac*.  A quorum of answers bounds what it may have
-   signed: sequence numbers up to H, views up to V.  It is silent until a checkpoint at or above H is stable, its own
-   state is there, and it is in a view above V.  ``helping`` tells how its peers bring that about.
+1. Every start begins in the state *recovering*, even a start that looks like the first: the files that ``init`` made
+   may have been deployed twice. The replica follows as a learner and sends QUERY-STABLE to all peers.
+2. A peer answers with the replica's own statements, as the replica signed them.  So a liar can hide statements but
+   invent none, and no lie makes an amnesiac of a replica that lost nothing.
+3. Once quorum - 1 peers have answered, and either all have or a short grace period is over, the replica may sign again,
+   unless an answer holds a statement that the WAL lacks.  A late answer is still read, and can put the replica back
+   into recovery.
+4. A replica is an *amnesiac* if its WAL is gone or lacks a statement.  A quorum of answers bounds the statements that
+   the amnesiac may have signed: sequence numbers up to H, views up to V.  The amnesiac signs nothing until a checkpoint
+   at or above H is stable, the amnesiac's own state has reached H, and its view is above V.  ``rejoin_help`` tells how
+   the peers bring that about.
 
 ``docs/consensus.md``, "Restart", proves both bounds.
 """
@@ -41,13 +43,13 @@ from bft.protocol.messages import (
 )
 
 _GRACE_INTERVALS = 2  # status intervals for which even the last peers are waited for
-_VIEW_MAX = (1 << 64) - 1  # what a message or record can hold
-LOST: Final = "lost its disk"  # `AmnesiaGuard.state` of an amnesiac begins so; `bft doctor` counts them by it
+_VIEW_MAX = (1 << 64) - 1  # the largest view that fits into a message or record
+LOST: Final = "lost its disk"  # prefix of an amnesiac's `AmnesiaGuard.state`; `bft doctor` looks for the prefix
 
 
 @dataclass(slots=True)
 class PeerReport:
-    """The position that one peer reported first; later it can only be higher."""
+    """The position that a peer reported first; the peer's position can only rise."""
 
     view: View
     stable: Seq
@@ -75,10 +77,10 @@ class AmnesiaGuard:
         self._nonce: int | None = None
         self._began_ns = 0  # monotonic
         self._answers: dict[ReplicaId, PeerReport] = {}
-        self._answered_ns: dict[ReplicaId, int] = {}  # when each peer's question was last answered, monotonic
-        self._at_start: effects.Asked | None = None  # when we fell recovering, maybe some starts ago
-        self._signed_in: View | None = None  # the view in which we spoke again
-        self._left: effects.Asked | None = None  # what we knew to have said when we left that view
+        self._answered_ns: dict[ReplicaId, int] = {}  # when each peer's query was last answered, monotonic
+        self._at_start: effects.Asked | None = None  # when the recovery began, maybe some starts ago
+        self._signed_in: View | None = None  # the view in which the replica resumed signing
+        self._left: effects.Asked | None = None  # the replica's known statements at the end of that view
         self._returned_view: View = 0  # the highest view of the statements that peers returned
         self.amnesiac = False
         self.until: Seq = 0  # H; 0 until a quorum of peers answered
@@ -87,7 +89,7 @@ class AmnesiaGuard:
     # --- starting
 
     def restore(self, record: effects.Asked | effects.Amnesia | effects.SigningResumed) -> None:
-        """Replay after a restart: a crash does not end the silence."""
+        """Replay after a restart: a crash does not end the recovery."""
         match record:
             case effects.Asked():
                 self._at_start = record
@@ -97,7 +99,7 @@ class AmnesiaGuard:
                 self.amnesiac, self.until, self.above, self._at_start = False, 0, 0, None
 
     def begin(self, nonce: int | None, *, amnesiac: bool) -> None:
-        """Fall recovering and ask; without a nonce it is certain that nothing was ever said."""
+        """Begin to recover and query the peers; without a nonce the replica has certainly never signed anything."""
         if nonce is None:
             return
         self._nonce, self._began_ns = nonce, self._context.now_ns
@@ -109,7 +111,7 @@ class AmnesiaGuard:
             self._context.persist(self._at_start)
 
     def ask(self) -> None:
-        """Ask the peers that have not answered; an amnesiac also tells all how long it will be silent."""
+        """Query the peers that have not answered; an amnesiac also tells all peers the bounds H and V."""
         if self._nonce is None or (self._unanswered == 0 and not self.amnesiac):
             return
         for peer in range(self._context.quorums.n):
@@ -119,16 +121,16 @@ class AmnesiaGuard:
                 )
 
     def on_connected(self, peer: ReplicaId) -> None:
-        """Ask this peer at once, because what was sent before there was a connection is lost."""
+        """Query the peer at once, because messages sent before there was a connection are lost."""
         if self._nonce is not None and peer not in self._answers:
             self._context.send(peer, QueryStable(self._nonce, self.until, self.above))
 
     # --- answering
 
     def answer(self, sender: ReplicaId, query: QueryStable) -> bool:
-        """Return the statements of the asker that we hold, at most twice in a status interval.
+        """Return the sender's own statements to the sender, at most twice in a status interval.
 
-        False if the question is rejected, because we lost our own disk and do not know.
+        False if the query is rejected, because this replica lost its disk and does not know the statements.
         """
         if self.amnesiac:
             self._context.reject(sender, query, Rejection.UNANSWERABLE)
@@ -147,14 +149,14 @@ class AmnesiaGuard:
         self._context.send(sender, ReplyStable(query.nonce, self._current.view, self._checkpoints.stable, *returned))
         return True
 
-    # --- hearing
+    # --- reading the answers
 
     def expects(self, sender: ReplicaId) -> bool:
-        """Whether this peer was asked and has not answered."""
+        """Whether the peer was queried and has not answered."""
         return self._nonce is not None and sender not in self._answers
 
     def on_reply(self, sender: ReplicaId, reply: ReplyStable) -> bool:
-        """One peer's answer; True for its first."""
+        """Handle a peer's answer; True for the peer's first answer."""
         returned: list[Authenticated[Statement]] = [*reply.votes, *reply.view_changes]
         if self._nonce is None or reply.nonce != self._nonce:
             self._context.reject(sender, reply, Rejection.NOT_WANTED)
@@ -176,10 +178,11 @@ class AmnesiaGuard:
         return True
 
     def _lacks(self, signed: Statement) -> bool:
-        """Whether our log, which may end too early, lacks this statement of ours.
+        """Whether the WAL, which may end too early, lacks a statement that this replica signed.
 
-        A statement from before the start is looked for in the log as it was at the start.  Checkpoints and views that
-        peers have shown us since then would hide the loss, because our log needs no votes from before them.
+        A statement from before the start is looked up in the WAL as of the start.  Checkpoints and views that peers
+        have shown since then would hide the loss, because the WAL needs no votes from before those checkpoints and
+        views.
         """
         memory = self._own_statements_at(signed)
         match signed:
@@ -188,7 +191,7 @@ class AmnesiaGuard:
             case ViewChange():
                 return signed.view > memory.view
             case _ if signed.view != memory.view:
-                return signed.view > memory.view  # a statement of a view that we left is older than that record
+                return signed.view > memory.view  # a statement of an earlier view is older than that record
             case PrePrepare():
                 return signed.seq > memory.low and signed.seq not in memory.proposed
             case Prepare():
@@ -197,9 +200,9 @@ class AmnesiaGuard:
                 return signed.seq > memory.low and signed.seq not in memory.committed
 
     def _is_beyond(self, signed: Statement) -> bool:
-        """Whether we said this after we had rejoined: then our disk is an older copy, and H and V are too low.
+        """Whether the replica signed the statement after rejoining: then the disk is an old copy, and H and V too low.
 
-        H and V cover all that we said before; all that we say after rejoining is above both.
+        H and V cover all statements from before rejoining; all statements after rejoining are above both bounds.
         """
         if self.until == 0:
             return False
@@ -208,7 +211,7 @@ class AmnesiaGuard:
         )
 
     def _own_statements_at(self, signed: Statement) -> effects.Asked:
-        """Our own statements, as we knew them when we can last have made this one."""
+        """The replica's own statements, as known at the last moment when the replica can have signed ``signed``."""
         if self._at_start is not None:
             if self._signed_in is None:
                 return self._at_start
@@ -223,12 +226,12 @@ class AmnesiaGuard:
         return self._own_statements()
 
     def leave_view(self) -> None:
-        """We are about to leave a view: note what we said there, because the log forgets it."""
+        """Before leaving a view, note the replica's statements in the view, because the message log drops them."""
         if self._left is None and self._current.active and self._signed_in == self._current.view:
             self._left = self._own_statements()
 
     def _own_statements(self) -> effects.Asked:
-        """All our statements that we know of and that ``_lacks`` looks for."""
+        """All known statements of this replica that ``_lacks`` looks for."""
         me, low = self._context.id, self._ordering.log.low
         slots = list(self._ordering.log) if self._current.active else []
         return effects.Asked(
@@ -241,7 +244,7 @@ class AmnesiaGuard:
         )
 
     def _become_amnesiac(self) -> None:
-        """We made statements that we no longer know."""
+        """The replica has signed statements that are now lost."""
         self.amnesiac = True
         self._context.recovering = True
         self.until = self.above = 0
@@ -268,20 +271,20 @@ class AmnesiaGuard:
             self._context.note(effects.AmnesiaDetected(until, above))
 
     def asked_before(self, seq: Seq) -> bool:
-        """Whether the batch at ``seq`` had certainly not committed when we began to ask.
+        """Whether the batch at ``seq`` had certainly not committed when the replica began to query its peers.
 
-        Of the quorum that sent COMMITs for it, one correct replica is in every quorum of peers that answered, and no
-        correct replica votes further than a window beyond its stable checkpoint.
+        Of the quorum that sent COMMITs for the batch, a correct replica is in every quorum of peers that answered, and
+        no correct replica votes further than a window beyond its stable checkpoint.
         """
         if len(self._answers) < self._context.quorums.quorum:
             return False
         return seq > max([answer.stable for answer in self._answers.values()]) + self._context.parameters.window
 
-    # --- speaking
+    # --- resuming to sign
 
     @property
     def state(self) -> str:
-        """Why the replica is silent, for people; empty while it speaks."""
+        """Why the replica signs nothing, for operators; empty while the replica may sign."""
         if not self._context.recovering:
             return ""
         if not self.amnesiac:
@@ -292,7 +295,7 @@ class AmnesiaGuard:
         return f"{LOST}: signs nothing until checkpoint {self.until} and a view above {self.above}"
 
     def may_sign(self, *, view: View, active: bool) -> bool:
-        """Whether nothing that we would say in this view can contradict what we said."""
+        """Whether no statement in ``view`` can contradict an earlier statement of this replica."""
         if not self._context.recovering:
             return True
         if self.amnesiac and not (self._is_past_bound() and active and view > self.above):
@@ -303,10 +306,10 @@ class AmnesiaGuard:
         return self._unanswered == 0 or self._context.now_ns >= self._began_ns + grace_ns
 
     def resume_signing(self) -> None:
-        """End the silence."""
+        """End the recovery."""
         self._context.persist(effects.SigningResumed())
         self._context.note(effects.Rejoined(self.amnesiac))
-        if self.amnesiac:  # H and V cover what it lost, so no late answer has to show it
+        if self.amnesiac:  # H and V cover the lost statements, so no late answer has to show the loss
             self._at_start = self._signed_in = self._left = None
         else:
             self._signed_in = self._current.view
@@ -314,7 +317,7 @@ class AmnesiaGuard:
         self._context.recovering = False
 
     def _is_past_bound(self) -> bool:
-        """Whether a stable checkpoint covers all that we may have voted on, and we hold its state."""
+        """Whether a stable checkpoint covers every earlier vote of the replica, and the replica holds that state."""
         stable = self._checkpoints.stable.seq
         return 0 < self.until <= stable and self._execution.last_executed >= self.until
 

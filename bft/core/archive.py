@@ -1,4 +1,4 @@
-"""The executed batches with their COMMITs, kept for laggards and for view changes."""
+"""The executed batches with their COMMITs, kept for lagging replicas and for view changes."""
 
 from collections import OrderedDict
 
@@ -19,7 +19,7 @@ class BatchArchive:
         return self._batches.get(seq)
 
     def body(self, digest: Digest) -> Batch | None:
-        """An executed batch by its digest."""
+        """The executed batch with the given digest."""
         seq = self._seq_of.get(digest)
         return None if seq is None else self._batches[seq].batch
 
@@ -29,7 +29,7 @@ class BatchArchive:
         return next(iter(self._batches), None)
 
     def after(self, after: Seq, bytes_max: int) -> tuple[CertifiedBatch, ...]:
-        """Consecutive certified batches after ``after``, at least one if there is any, up to a size."""
+        """Consecutive certified batches after ``after``, up to a size; the first batch may exceed the size."""
         found: list[CertifiedBatch] = []
         size = 0
         seq = after + 1
@@ -50,8 +50,8 @@ class BatchArchive:
     def trim(self, stable: Seq, *, settled: Seq) -> None:
         """Keep the archive within its limits, but keep every batch above the stable checkpoint.
 
-        A laggard can transfer the state of the checkpoint instead of older batches, but nothing replaces the later
-        ones.  ``settled``: every peer says that it has executed the batches up to here, so few of them are kept.
+        A lagging replica can transfer the state of the checkpoint instead of older batches, but nothing replaces the
+        later batches.  ``settled``: every peer claims to have executed up to here, so few batches up to here are kept.
         """
         limits = self._parameters
         while self._batches:

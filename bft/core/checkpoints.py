@@ -1,4 +1,4 @@
-"""Checkpoint votes, the stable certificate, and when the log may be truncated (OSDI'99 §4.3)."""
+"""Checkpoint votes, the stable certificate, and when the WAL may be truncated (OSDI'99 §4.3)."""
 
 from __future__ import annotations
 
@@ -19,30 +19,30 @@ from bft.protocol.messages import (
 
 
 class Checkpoints:
-    """Collects CHECKPOINTs into certificates; knows the highest stable one, whether or not we executed that far."""
+    """Collects CHECKPOINTs into certificates; knows the highest stable checkpoint, even before executing that far."""
 
     def __init__(self, context: ReplicaContext) -> None:
         self._context = context
         self._votes: dict[ReplicaId, dict[Seq, Authenticated[Checkpoint]]] = {}  # see _slots_max
-        self._roots: dict[Seq, Digest] = {}  # our own state's, at and above the stable checkpoint
+        self._roots: dict[Seq, Digest] = {}  # of the local state, at and above the stable checkpoint
         self._saved: set[Seq] = set()  # snapshots that are durable, above `_truncated`
-        self._certified: set[Seq] = set()  # checkpoints whose certificate went to the log, above `_truncated`
+        self._certified: set[Seq] = set()  # checkpoints with a certificate in the WAL, above `_truncated`
         self._truncated: Seq = 0
-        self._withdrawn: set[Seq] = set()  # our votes that may be of a wrong state: not repeated
-        self._fetched: Seq = 0  # our state there came from peers and is not on disk yet; 0: there is no such state
-        self._forgotten: Seq = 0  # up to here we may have voted and dropped the vote, so we do not vote again
+        self._withdrawn: set[Seq] = set()  # own votes that may be for a wrong state: not repeated
+        self._fetched: Seq = 0  # the local state there came from peers and is not on disk yet; 0: no such state
+        self._forgotten: Seq = 0  # an own vote up to here may have been dropped, so the replica votes no more there
         self.stable = CheckpointCertificate((), context.parameters.begins)  # the highest proven
 
     @property
     def _slots_max(self) -> int:
-        """Votes kept for each sender: one for each checkpoint of a window, and one more for a sender far ahead."""
+        """Votes kept for each sender: a vote for each checkpoint of a window, plus a vote for a sender far ahead."""
         return self._context.parameters.window // self._context.parameters.checkpoint_interval + 1
 
     def take(self, seq: Seq, root: Digest) -> None:
-        """Our state after ``seq`` has this root: vote for it, unless it lies behind the stable checkpoint.
+        """Vote for ``root``, the local state after ``seq``, unless ``seq`` lies behind the stable checkpoint.
 
-        If we voted for another root before, the state was wrong then or is now.  We do not vote again, because two
-        different votes are evidence against us.
+        If the replica voted for another root before, the state was wrong then or is now.  The replica does not vote
+        again, because two different votes are evidence against their signer.
         """
         if seq < self.stable.seq:
             return
@@ -57,7 +57,7 @@ class Checkpoints:
                 self._vote(seq, root)
 
     def resume_signing(self) -> list[Seq]:
-        """Nothing keeps us from voting any more: vote for our states above the stable checkpoint, and return where."""
+        """The replica may vote again: vote for the local states above the stable checkpoint, and return where."""
         own = self._votes.get(self._context.id, {})
         unvoted = [seq for seq in sorted(self._roots) if self._may_vote(seq) and seq not in own]
         for seq in unvoted:
@@ -68,20 +68,20 @@ class Checkpoints:
         return not self._fetched and seq > max(self.stable.seq, self._forgotten)
 
     def fetched(self, seq: Seq) -> None:
-        """Our state there came from peers: vouch for no later one before it is on disk.
+        """The state at ``seq`` came from peers: vote for no later checkpoint before that state is on disk.
 
-        A checkpoint is stable because f + 1 correct replicas can restore its state after a crash, from their own disks.
-        A log that goes on where a lost state ended restores nothing.
+        A checkpoint is stable because f + 1 correct replicas can restore its state from their own disks after a crash.
+        A WAL that continues from a lost state restores nothing.
         """
         self._fetched = seq
 
     @property
     def waits_for_disk(self) -> bool:
-        """Whether we vouch for nothing because of that."""
+        """Whether the replica casts no checkpoint vote, because a fetched state is not on disk yet."""
         return self._fetched > 0
 
     def highest_of(self, replica: ReplicaId) -> Seq:
-        """The highest checkpoint that we hold this replica's vote for; 0 if none."""
+        """The highest checkpoint with a known vote of ``replica``; 0 if none."""
         return max(self._votes.get(replica, {}), default=0)
 
     def _vote(self, seq: Seq, root: Digest) -> None:
@@ -91,22 +91,22 @@ class Checkpoints:
         self._context.broadcast(vote)
 
     def diverged(self) -> tuple[Digest, Digest] | None:
-        """(ours, certified) if our state at the stable checkpoint is not what a quorum computed."""
+        """(local root, certified root) if the local state at the stable checkpoint differs from the quorum's."""
         ours = self._roots.get(self.stable.seq)
         return None if ours is None or ours == self.stable.root else (ours, self.stable.root)
 
     def differs(self, checkpoint: Checkpoint) -> bool:
-        """Whether this vote is for another state than ours or the stable one: a lie, or two histories."""
+        """Whether the vote differs from the local root or the stable root: a lie, or two histories."""
         stable = self.stable.root if checkpoint.seq == self.stable.seq else checkpoint.root
         return checkpoint.root != self._roots.get(checkpoint.seq, checkpoint.root) or checkpoint.root != stable
 
     def withdraw_votes(self) -> None:
-        """Our state is wrong: say nothing more about what it was."""
+        """The local state is wrong: send no more votes about earlier states."""
         self._roots = {}
         self._withdrawn.update(self._votes.get(self._context.id, {}))
 
     def on_checkpoint(self, sender: ReplicaId, vote: Authenticated[Checkpoint]) -> bool:
-        """A replica's CHECKPOINT; True if it counts."""
+        """Handle a replica's CHECKPOINT; True if the vote counts."""
         checkpoint = vote.message
         seen = self._votes.get(checkpoint.replica, {}).get(checkpoint.seq)
         if checkpoint.seq <= self.stable.seq:
@@ -123,7 +123,7 @@ class Checkpoints:
         return False
 
     def newly_stable(self, seq: Seq) -> CheckpointCertificate | None:
-        """The certificate for ``seq`` if its votes just became a quorum."""
+        """The certificate for ``seq`` if the votes for ``seq`` just became a quorum."""
         if seq <= self.stable.seq:
             return None
         by_root: dict[Digest, list[Authenticated[Checkpoint]]] = {}
@@ -137,7 +137,7 @@ class Checkpoints:
         return None
 
     def adopt(self, certificate: CheckpointCertificate) -> bool:
-        """A proven certificate: keep it if it is higher than what we have."""
+        """Keep a proven certificate that is higher than the stable checkpoint."""
         if certificate.seq <= self.stable.seq:
             return False
         self.stable = certificate
@@ -152,12 +152,12 @@ class Checkpoints:
         return True
 
     def own_unstable(self) -> list[Authenticated[Checkpoint]]:
-        """Our votes above the stable checkpoint, to send them again."""
+        """The replica's own votes above the stable checkpoint, for retransmission."""
         own = self._votes.get(self._context.id, {})
         return [v for seq, v in sorted(own.items()) if seq > self.stable.seq and seq not in self._withdrawn]
 
     def restore(self, stable: CheckpointCertificate, own: Iterable[Authenticated[Checkpoint]] = ()) -> None:
-        """Recovery: the certificate of the snapshot, or a later one, and our votes since."""
+        """After a restart: the snapshot's certificate or a later certificate, and the replica's own votes since."""
         self.stable = stable
         for vote in own:
             if vote.message.seq > stable.seq:
@@ -171,9 +171,9 @@ class Checkpoints:
             self._fetched = 0
 
     def truncatable(self) -> Seq | None:
-        """A checkpoint newly covered by certificate *and* durable snapshot: only then may the log on disk be truncated.
+        """A checkpoint newly covered by certificate *and* durable snapshot: only then may the WAL be truncated.
 
-        Both of the same checkpoint: recovery accepts no snapshot without its own certificate.
+        Both must belong to the same checkpoint: recovery accepts no snapshot without the matching certificate.
         """
         covered = max(self._saved & self._certified, default=0)
         if covered <= self._truncated:
@@ -187,8 +187,8 @@ class Checkpoints:
         votes = self._votes.setdefault(vote.message.replica, {})
         votes[vote.message.seq] = vote
         while len(votes) > self._slots_max:
-            # A correct sender's votes lie in one window, so only its oldest go; a liar pushes out only its own.
+            # A correct sender's votes lie in one window, so only old votes are evicted; a liar evicts only its own.
             oldest = min(votes)
             del votes[oldest]
-            if vote.message.replica == self._context.id:  # caught up far beyond the stable checkpoint that we know
+            if vote.message.replica == self._context.id:  # caught up far beyond the known stable checkpoint
                 self._forgotten = max(self._forgotten, oldest)

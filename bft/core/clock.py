@@ -1,22 +1,23 @@
-"""The agreed clock, by which leases end: it advances only as fast as time passes at correct replicas.
+"""The agreed clock, by which leases end: the clock advances only as fast as time passes at correct replicas.
 
-The primary puts a reading of this clock into each batch.  A backup notes how far the clock lies from its own monotonic
-clock when a batch is executed, and refuses a later reading that says more time has passed since than it has measured. A
-quorum of votes holds f + 1 correct replicas, so no faulty primary can end a lease early.  Wall clocks and their steps
-do not matter.
+The primary puts a reading of the agreed clock into each batch.  When a batch is executed, a backup notes the offset
+between the reading and the backup's monotonic clock.  The backup refuses a later reading that claims more elapsed time
+than the backup has measured.  A quorum of votes holds f + 1 correct replicas, so no faulty primary can end a lease
+early.  Wall clocks and their steps do not matter.
 
-Example: replica 0 is a faulty primary.  Two seconds after the last batch it proposes a reading that is 9 seconds later.
-Replicas 1 to 3 have measured two seconds, and reject the batch.  Between batches that are in flight together, no time
-has passed: a lease in the first would otherwise end with the second.
+Example: replica 0 is a faulty primary.  Two seconds after the last batch, replica 0 proposes a reading that is 9
+seconds later.  Replicas 1 to 3 have measured two seconds, and reject the batch.  Between batches that are in flight
+together, no time has passed: a lease in the first batch would otherwise end with the second batch.
 
-A replica that executes a batch late, because its connection was down, measures too little time.  So every replica tells
-its reading with its STATUS, and counts as much time as f + 1 replicas do that have executed as far, because one of them
-is correct.  After a restart it has measured none.  Until it has heard everybody, or nobody who counts more, it neither
-tells a reading nor proposes one: with a liar's help that would become the cluster's, and an idle hour would be lost.
+A replica that executes a batch late, because a connection was down, measures too little time.  So every replica reports
+its reading in STATUS, and counts as much time as f + 1 replicas do that have executed as far, because at least one of
+the f + 1 is correct.  A restarted replica has measured no time.  Until the replica has heard all peers, or no peer that
+counts more time, the replica neither reports nor proposes a reading: with a liar's help that reading would become the
+cluster's, and an idle hour would be lost.
 
-The clock may run slow: of the time that a batch needs, it counts ``clock_slack_ns`` at most, and it does not count an
-outage of the whole cluster.  Leases then last longer, when renewing them takes longer.  A primary that holds the clock
-back for long is not followed.  All errors together are below `CLOCK_ERROR_NS`.
+The clock may run slow: the clock counts at most ``clock_slack_ns`` of the time that a batch needs, and does not count
+an outage of the whole cluster.  Leases then last longer, just when renewals take longer.  Backups do not follow a
+primary that holds the clock back for long.  All errors together are below `CLOCK_ERROR_NS`.
 """
 
 from __future__ import annotations
@@ -28,20 +29,20 @@ from bft.core.execution import Execution
 from bft.core.message_log import MessageLog
 from bft.protocol.messages import NULL_DIGEST, Batch, CertifiedBatch, ReplicaId, Seq, Status
 
-_HELD_BACK_MAX_NS = 30_000_000_000  # a primary may lose this much, and three quarters of its time as primary
+_HELD_BACK_MAX_NS = 30_000_000_000  # a primary may lose so much, plus three quarters of its time as primary
 
 
 class AgreedClock:
-    """One replica's judgement of the agreed clock; the offset is that clock less this process's monotonic clock."""
+    """A replica's estimate of the agreed clock; the offset is the agreed clock less the local monotonic clock."""
 
     def __init__(self, context: ReplicaContext, execution: Execution) -> None:
         self._context = context
         self._execution = execution
         self._slack_ns = context.parameters.clock_slack_ns
         self._offset_ns: int | None = None  # None until a batch was executed: the clock begins as a wall clock
-        self._claims: dict[ReplicaId, tuple[Seq, int]] = {}  # of each peer: how far it has executed, and its offset
+        self._claims: dict[ReplicaId, tuple[Seq, int]] = {}  # by peer: the last executed batch, and the offset
         self._view_began: tuple[int, int] | None = None  # when the view began, monotonic, and the offset then
-        self._learns_until_ns = 0  # monotonic, after a restart: by then every peer has told its reading
+        self._learns_until_ns = 0  # monotonic, after a restart: by then every peer has reported a reading
 
     def read_ns(self) -> int:
         """The reading now."""
@@ -49,7 +50,7 @@ class AgreedClock:
 
     @property
     def is_learning(self) -> bool:
-        """Whether more time may have passed than this replica counts, because not all peers have told their reading."""
+        """Whether more time may have passed than the replica counts, because some peer has reported no reading yet."""
         if self._context.now_ns >= self._learns_until_ns or self._offset_ns is None:
             return False
         more_ns = self._offset_ns + 2 * self._slack_ns
@@ -61,18 +62,18 @@ class AgreedClock:
         return 0 if self._context.recovering or self.is_learning else self.read_ns()
 
     def is_soon(self, batch: Batch) -> bool:
-        """Whether a batch that is refused now will be accepted before anybody suspects its primary.
+        """Whether a batch that is refused now will be accepted before any backup suspects the primary.
 
-        On slow connections some replicas measure less time than others.  A large batch should not be sent again for
-        that.
+        On slow connections some replicas measure less time than their peers.  A large batch should not be sent again
+        for that reason.
         """
         ahead_ns = batch.clock_ns - self.read_ns() - 2 * self._slack_ns
         return self._offset_ns is not None and 0 < ahead_ns < self._context.parameters.request_timeout_ns
 
     def propose_ns(self, log: MessageLog) -> int:
-        """As primary, the reading for the next batch in this log: one that a quorum will accept.
+        """As primary, a reading for the next batch in ``log`` that a quorum will accept.
 
-        After an outage of the whole cluster, the replica that started first has measured more time than the others.
+        After an outage of the whole cluster, the replica that started first has measured more time than its peers.
         """
         reading_ns = self.read_ns()
         for _, batch in self._in_flight(log):
@@ -88,7 +89,7 @@ class AgreedClock:
         for other_seq, other in self._in_flight(log):
             earlier, later = (other, batch) if other_seq < seq else (batch, other)
             if later.clock_ns - earlier.clock_ns > 3 * self._slack_ns:
-                return False  # a lease that begins with the earlier one would end too soon
+                return False  # a lease that begins with the earlier batch would end too soon
         ahead_ns = batch.clock_ns - self.read_ns()
         if self._offset_ns is None:
             return abs(ahead_ns) <= self._context.parameters.clock_bound_ns
@@ -97,7 +98,7 @@ class AgreedClock:
         return self._held_back_too_far_ns(batch) <= 0
 
     def _in_flight(self, log: MessageLog) -> list[tuple[Seq, Batch]]:
-        """The batches that are accepted here and not executed: no time has passed since them."""
+        """The batches that are accepted here and not executed: no time has passed since such a batch."""
         return [
             (slot.seq, slot.batch)
             for slot in log.beyond(self._execution.last_executed)
@@ -105,7 +106,7 @@ class AgreedClock:
         ]
 
     def _held_back_too_far_ns(self, batch: Batch) -> int:
-        """By how much the batch's reading is below what is accepted in this view; negative: it is not."""
+        """How far the batch's reading is below the lowest acceptable reading in the view; negative: not below."""
         if self._view_began is None:
             return 0
         began_ns, offset_ns = self._view_began
@@ -116,13 +117,13 @@ class AgreedClock:
         self._view_began = None if self._offset_ns is None else (self._context.now_ns, self._offset_ns)
 
     def lead(self, reproposed: Iterable[CertifiedBatch]) -> None:
-        """As the new primary, count as little time as the others will: some execute only now what was executed here.
+        """As the new primary, count as little time as the backups will: some backups execute old batches only now.
 
-        Example: replica 1 executed a batch, replicas 2 and 3 did not, and the view changes after two seconds.  They
-        count the time from that batch on when they execute it, and would refuse a reading two seconds later.
+        Example: replica 1 executed a batch, replicas 2 and 3 did not, and the view changes after two seconds.  Replicas
+        2 and 3 count the time from when they execute the batch, and would refuse a reading two seconds later.
 
-        After a long outage those that did execute it would refuse a clock that is held back so far.  The others soon
-        learn from two STATUS how much time has passed.
+        After a long outage the replicas that did execute the batch would refuse a clock that is held back so far.  The
+        other replicas soon learn from two STATUS messages how much time has passed.
         """
         executed = sorted([seq for seq, _ in self._claims.values()], reverse=True)
         needed = self._context.quorums.quorum - 1
@@ -134,34 +135,34 @@ class AgreedClock:
                 self._count_from(certified.batch.clock_ns)
 
     def on_executed(self, batch: Batch) -> None:
-        """A batch was executed here; others may have executed it long ago."""
+        """A batch was executed here; peers may have executed the batch long ago."""
         if batch.digest == NULL_DIGEST:
             return
         self._count_from(batch.clock_ns)
         if self._view_began is None:
             self.enter_view()
-        elif (too_far_ns := self._held_back_too_far_ns(batch)) > 0:  # f + 1 correct replicas accepted it
+        elif (too_far_ns := self._held_back_too_far_ns(batch)) > 0:  # f + 1 correct replicas accepted the batch
             began_ns, offset_ns = self._view_began
             self._view_began = began_ns, offset_ns - too_far_ns
 
     def on_state(self) -> None:
-        """The state came from the log, from a snapshot or from peers: nothing tells how much time has passed since."""
+        """The state came from the WAL, from a snapshot or from peers: nothing tells how much time has passed since."""
         if not self._execution.executor.time_ns:
             return
         if self._offset_ns is None:
-            # Earlier readings are forgotten, and the last one may be ahead of them by what ``accepts`` allows.
+            # Earlier readings are lost, and the last reading may be ahead of them by as much as ``accepts`` allows.
             self._offset_ns = self._execution.executor.time_ns - 2 * self._slack_ns - self._context.now_ns
             self._learns_until_ns = self._context.now_ns + self._context.parameters.idle_status_interval_ns
             self.enter_view()
         self._count_from(self._execution.executor.time_ns)
 
     def _count_from(self, clock_ns: int) -> None:
-        """No more time has passed than since this reading, nor than since any earlier one."""
+        """No more time has passed than since ``clock_ns``, nor than since any earlier reading."""
         offset_ns = clock_ns - self._context.now_ns
         self._offset_ns = offset_ns if self._offset_ns is None else min(self._offset_ns, offset_ns + self._slack_ns)
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
-        """A peer tells its reading: count as much time as f + 1 replicas do that have executed as far as this one."""
+        """A peer reports a reading: count as much time as f + 1 replicas do that have executed at least as far."""
         if not status.clock_ns or self._offset_ns is None:
             return
         self._claims[sender] = (status.last_executed, status.clock_ns - self._context.now_ns)

@@ -1,4 +1,4 @@
-"""The things that all parts of a replica share: its identity, the time, and the list that its effects go to."""
+"""The things that all parts of a replica share: the identity, the time, and the list of effects."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ S = TypeVar("S", bound=SignedMessage)
 
 
 class ReplicaContext:
-    """One for each replica.  ``begin`` sets the time of an event; the parts then add to the event's effects."""
+    """Each replica has one context. ``begin`` sets the time of an event; the parts then add the event's effects."""
 
     __slots__ = (
         "effects",
@@ -60,24 +60,23 @@ class ReplicaContext:
         self.parameters = parameters
         self.quorums = Quorums.of(parameters.n)
         self.signer = signer
-        self.recovering = (
-            False  # True: the replica signs nothing and follows as a learner; only `AmnesiaGuard` writes it
-        )
+        # True: the replica signs nothing and follows as a learner; written only by `AmnesiaGuard`
+        self.recovering = False
         self.now_ns = 0  # monotonic: timers
         self.wall_ns = 0  # wall clock: the time of proposals
         self.effects: list[Effect] = []  # of the event at hand, in order
         self.guilty = EvidenceBook()
-        self.is_counted = False  # the message at hand is one of a bounded number that a replica may send at our cost
+        self.is_counted = False  # the current message is among the bounded number that a peer may send uncharged
 
     def begin(self, now: Instant) -> list[Effect]:
-        """Begin to handle an event at this time; returns the list to which its effects will be added."""
+        """Begin to handle an event at time ``now``; returns the list that will collect the event's effects."""
         self.now_ns, self.wall_ns = now.monotonic_ns, now.wall_ns
         self.effects = []
         self.is_counted = False
         return self.effects
 
     def sign(self, message: S) -> Authenticated[S]:
-        """The statement, signed by this replica; no part may ask for it while the replica is recovering."""
+        """The statement, signed by the replica; no part may sign while the replica is recovering."""
         invariant(not self.recovering, "a recovering replica signs")
         return self.signer.sign(message)
 
@@ -102,12 +101,12 @@ class ReplicaContext:
     # --- verdicts on a message
 
     def reject(self, sender: ReplicaId | ClientKey, message: object, reason: Rejection) -> None:
-        """The message changes nothing, for this reason."""
+        """The message changes nothing, for the given reason."""
         inner = message.message if isinstance(message, Authenticated) else message
         self.effects.append(Rejected(sender, type(inner).__name__, reason))
 
     def refuse(self, origin: ReplicaId | ClientKey, request: Authenticated[Request], reason: Rejection) -> None:
-        """Reject a request, and tell its client if the client itself sent it."""
+        """Reject a request, and tell the client if the request came directly from the client."""
         self.reject(origin, request, reason)
         if isinstance(origin, bytes):
             message = request.message
@@ -119,9 +118,9 @@ class ReplicaContext:
         self.convict(evidence)
 
     def convict(self, evidence: Evidence) -> None:
-        """Keep the proof and spread it, unless it proves nothing to others or the replica is proven faulty already.
+        """Keep and broadcast the proof, unless peers would not accept the proof or the accused is already convicted.
 
-        A forged VIEW-CHANGE, for example, proves nothing: the others would refuse a batch that puts it on record.
+        A forged VIEW-CHANGE, for example, proves nothing: the peers would refuse a batch that records such a proof.
         """
         if self.guilty.holds(evidence.accused) or not proves(evidence, self.quorums, self.parameters):
             return
@@ -133,7 +132,7 @@ class ReplicaContext:
 
 @dataclass(slots=True)
 class CurrentView:
-    """The view, and whether the replica operates normally in it; only ``ViewChanges`` writes it."""
+    """The view, and whether the replica is in normal operation; written only by ``ViewChanges``."""
 
     view: View = 0
     active: bool = True  # False from the replica's VIEW-CHANGE until the NEW-VIEW

@@ -1,4 +1,4 @@
-"""Messages that are early for this view or these watermarks, kept until the view or the watermarks move."""
+"""Messages that are early for the current view or watermarks, kept until the view or the watermarks move."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class EarlyMessages:
         self._proposals: dict[ReplicaId, deque[PeerMessage]] = {}
 
     def keep(self, sender: ReplicaId, message: PeerMessage) -> None:
-        """Keep a message for later; the sender's oldest gives way, because retransmission brings it again."""
+        """Keep a message for later; the sender's oldest message is evicted, because senders retransmit."""
         if isinstance(message, Proposal):
             kept, most = self._proposals, self._parameters.held_proposals_max
         else:

@@ -1,7 +1,7 @@
 """Everything that the core asks of the shell, in order.
 
-The shell appends every ``Persist`` of a round to the log, syncs once, and only then carries out the sends and replies
-of that round (persist before you speak).  The observations at the end change nothing; metrics and logs come from them.
+The shell appends every ``Persist`` of a round to the WAL, syncs once, and only then performs the sends and replies of
+that round (persist before sending).  The observations at the end change nothing; they feed the metrics and the logs.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ from bft.protocol.messages import (
 
 
 class Accepted(Struct, frozen=True, gc=False):
-    """Record: this proposal binds (view, seq); ``prepare`` is the vote for it, absent at the primary."""
+    """Record: the proposal binds (view, seq); ``prepare`` is the replica's vote, absent at the primary."""
 
     proposal: Proposal
     prepare: Authenticated[Prepare] | None
 
 
 class Prepared(Struct, frozen=True, gc=False):
-    """Record: the prepared certificate, and the COMMIT it allows."""
+    """Record: the prepared certificate, and the COMMIT that the certificate allows."""
 
     certificate: PreparedCertificate
     commit: Authenticated[Commit]
@@ -56,13 +56,13 @@ class Committed(Struct, frozen=True, gc=False):
 
 
 class Fetched(Struct, frozen=True, gc=False):
-    """Record: a batch that came, with its proof, from a peer."""
+    """Record: a certified batch that came from a peer."""
 
     certified: CertifiedBatch
 
 
 class CheckpointTaken(Struct, frozen=True, gc=False):
-    """Record: our CHECKPOINT vote."""
+    """Record: the replica's own CHECKPOINT vote."""
 
     checkpoint: Authenticated[Checkpoint]
 
@@ -74,13 +74,13 @@ class Stable(Struct, frozen=True, gc=False):
 
 
 class LeftView(Struct, frozen=True, gc=False):
-    """Record: our VIEW-CHANGE; we speak in no view below it any more."""
+    """Record: the replica's own VIEW-CHANGE; the replica signs nothing in any lower view from now on."""
 
     view_change: Authenticated[ViewChange]
 
 
 class EnteredView(Struct, frozen=True, gc=False):
-    """Record: the NEW-VIEW by which we entered its view."""
+    """Record: the NEW-VIEW with which the replica entered a view."""
 
     new_view: Authenticated[NewView]
 
@@ -92,29 +92,29 @@ class Proven(Struct, frozen=True, gc=False):
 
 
 class Asked(Struct, frozen=True, gc=False):
-    """Record: a start fell recovering, and these are the statements that we knew to have made.
+    """Record: a start began to recover, and the replica knew the following statements to be its own.
 
-    It counts for every further start until ``SigningResumed``, because a recovering replica learns nothing about its
-    own statements.
+    The record counts for every further start until ``SigningResumed``, because a recovering replica learns nothing
+    about its own statements.
     """
 
     view: View
-    low: Seq  # a stable checkpoint covers our votes up to here
-    checkpoint: Seq  # the highest that we voted for, or stable
+    low: Seq  # a stable checkpoint covers the replica's votes up to here
+    checkpoint: Seq  # the highest checkpoint that the replica voted for, or the stable checkpoint
     proposed: frozenset[Seq]  # above ``low`` in ``view``: PRE-PREPAREs,
     prepared: frozenset[Seq]  # PREPAREs,
     committed: frozenset[Seq]  # COMMITs
 
 
 class Amnesia(Struct, frozen=True, gc=False):
-    """Record: we lost statements of our own, and stay silent until ``SigningResumed``, also after the next start."""
+    """Record: the replica lost statements, and signs nothing until ``SigningResumed``, even after a restart."""
 
-    until: Seq  # a checkpoint at or above everything we may have voted on; 0: not known yet
-    above: View  # none of our statements is in a view above this one
+    until: Seq  # a checkpoint at or above every earlier vote of the replica; 0: not known yet
+    above: View  # no earlier statement of the replica is in a higher view
 
 
 class SigningResumed(Struct, frozen=True, gc=False):
-    """Record: the silence of this start, or the longer one of a replica that lost its disk, is over."""
+    """Record: the recovery after a start, or the longer recovery after a lost disk, is over."""
 
 
 Record: TypeAlias = (
@@ -134,7 +134,7 @@ Record: TypeAlias = (
 
 
 class Persist(Struct, frozen=True, gc=False):
-    """Make the record durable before anything of this round is sent."""
+    """Make the record durable before any message of the round is sent."""
 
     record: Record
 
@@ -240,7 +240,7 @@ class ViewChangeCause(StrEnum):
 
 
 class ViewChangeStarted(Struct, frozen=True, gc=False):
-    """Observation: we left the view below ``view``."""
+    """Observation: the replica left all views below ``view``."""
 
     view: View
     cause: ViewChangeCause
@@ -267,18 +267,18 @@ class Convicted(Struct, frozen=True, gc=False):
 
 
 class Diverged(Struct, frozen=True, gc=False):
-    """Observation: our state at ``seq`` is not what a quorum certified; it is fetched from peers.
+    """Observation: the local state at ``seq`` is not the certified state, and the replica fetches the latter.
 
-    Until then we execute nothing and say nothing that depends on the state.
+    Until then the replica executes nothing and sends nothing that depends on the state.
     """
 
     seq: Seq
-    ours: Digest  # of a state found damaged in itself: of what it really holds
+    ours: Digest  # for a state found damaged on disk: the root of the actual contents
     certified: Digest
 
 
 class Difference(Struct, frozen=True, gc=False):
-    """One key of the state and the SHA-256 of its value, in ours and in the certified one; None: it is not there."""
+    """A key, and the SHA-256 of the value in the local and in the certified state; None: the key is absent."""
 
     key: bytes
     ours: Digest | None
@@ -286,33 +286,33 @@ class Difference(Struct, frozen=True, gc=False):
 
 
 class Repaired(Struct, frozen=True, gc=False):
-    """Observation: the certified state at ``seq`` is in the place of our wrong one."""
+    """Observation: the certified state at ``seq`` has replaced the wrong local state."""
 
     seq: Seq
-    differences: tuple[Difference, ...]  # the first of them, in the order of the tree
+    differences: tuple[Difference, ...]  # the first few, in the order of the tree
 
 
 class CannotRepair(Struct, frozen=True, gc=False):
-    """The replica has to stop: its state went wrong again soon after a repair, or there is none to repair it with."""
+    """The replica has to stop: the state went wrong again soon after a repair, or no certified state exists."""
 
     seq: Seq
     repaired: Seq | None  # the checkpoint of the last repair
 
 
 class CatchingUp(Struct, frozen=True, gc=False):
-    """Observation: state transfer to ``seq`` goes on; received is what came since it began, to whatever target."""
+    """Observation: state transfer to ``seq`` goes on; the counts cover the whole transfer, across all targets."""
 
     seq: Seq
     nodes_received: int
-    bytes_received: int  # of these nodes
+    bytes_received: int  # of the received nodes
     nodes_wanted: int  # known to be missing; 0: the state is complete
-    since_ns: int  # when it began, monotonic
+    since_ns: int  # when the transfer began, monotonic
 
 
 class AmnesiaDetected(Struct, frozen=True, gc=False):
-    """Observation: statements of our own are lost, so we sign nothing until checkpoint ``until`` is stable.
+    """Observation: the replica lost statements, and so signs nothing until checkpoint ``until`` is stable.
 
-    Nor do we sign in a view up to ``above``.  Both are 0 while too few peers have answered.
+    Nor does the replica sign in a view up to ``above``.  Both bounds are 0 while too few peers have answered.
     """
 
     until: Seq
@@ -320,7 +320,7 @@ class AmnesiaDetected(Struct, frozen=True, gc=False):
 
 
 class Rejoined(Struct, frozen=True, gc=False):
-    """Observation: we speak again."""
+    """Observation: the replica may sign again."""
 
     was_amnesiac: bool  # False: nothing was missing
 

@@ -1,8 +1,8 @@
-"""Remembers what each replica was seen to sign, and finds the statement that contradicts it.
+"""Remembers the statements that each replica was seen to sign, and finds contradictions among the statements.
 
-The handlers compare a statement only with what they keep for the protocol, and much never reaches them: a vote of an
-old view or below the watermarks, a second CHECKPOINT after stability, an early message, everything inside
-certificates, VIEW-CHANGEs, NEW-VIEWs and PREPAREs.  All of it passes here, too.
+The handlers compare a statement only with the messages that the protocol keeps, and much never reaches a handler: a
+vote of an old view or below the watermarks, a second CHECKPOINT after stability, an early message, everything inside
+certificates, VIEW-CHANGEs, NEW-VIEWs and PREPAREs.  The detector sees all such statements too.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ from bft.protocol.messages import (
     ViewChange,
 )
 
-_VIEW_CHANGES_MAX = 2  # how many are remembered of each replica: they are large
-_NEW_VIEWS_MAX = 4  # of the last views that we entered, the VIEW-CHANGEs are remembered whatever the senders send later
+_VIEW_CHANGES_MAX = 2  # remembered for each replica; VIEW-CHANGEs are large
+_NEW_VIEWS_MAX = 4  # for so many recent views the VIEW-CHANGEs are remembered, whatever the senders send later
 
 _Seen = OrderedDict[tuple[int, int], Authenticated[Any]]  # by (view, seq), in order of first sight
 
 
 class _StatementCache:
-    """One replica's statements of one kind; those that others showed us cannot push out those it sent itself."""
+    """A replica's statements of one kind; relayed statements cannot evict statements that came from the signer."""
 
     def __init__(self, limit: int) -> None:
-        self._limit = limit  # of each
+        self._limit = limit  # of each of the two tables
         self._shown: _Seen = OrderedDict()
         self._heard: _Seen = OrderedDict()
 
@@ -47,7 +47,7 @@ class _StatementCache:
         return len(self._shown) + len(self._heard)
 
     def __iter__(self) -> Iterator[Authenticated[Any]]:
-        """Each statement once, even if others showed it to us before its signer sent it."""
+        """Each statement once, even if a peer relayed the statement before the signer sent it."""
         yield from self._shown.values()
         yield from (statement for where, statement in self._heard.items() if where not in self._shown)
 
@@ -56,7 +56,7 @@ class _StatementCache:
         return self._shown.get(where) if found is None else found
 
     def keep(self, where: tuple[int, int], statement: Authenticated[Any], *, shown: bool) -> Authenticated[Any] | None:
-        """Remember the first statement at each place; the one that is there already is returned."""
+        """Remember the first statement at each position; returns the statement that was there already."""
         known = self._heard.get(where)
         if known is not None:
             return known
@@ -70,17 +70,18 @@ class _StatementCache:
         return known
 
     def correct(self, where: tuple[int, int], statement: Authenticated[Any]) -> None:
-        """Replace the statement that is remembered at this place."""
+        """Replace the statement that is remembered at the position."""
         for seen in (self._heard, self._shown):
             if where in seen:
                 seen[where] = statement
 
 
 class EquivocationDetector:
-    """The first statement at each place (view and sequence number), of each replica for a few windows.
+    """The first statement at each position (view and sequence number), of each replica for a few windows.
 
-    The oldest statements give way.  Those that a replica sent itself are kept apart, so that no other replica can push
-    them out by showing us older ones: a replica that lost its disk must get them back.  Our own are on our disk.
+    The oldest statements are evicted.  Statements that came directly from the signer are kept apart, so that no other
+    replica can evict them by relaying older statements: a signer that lost its disk must get the statements back.  The
+    local replica's own statements are in the WAL.
     """
 
     def __init__(self, context: ReplicaContext) -> None:
@@ -90,27 +91,27 @@ class EquivocationDetector:
         limits[ViewChange] = _VIEW_CHANGES_MAX
         self._seen = {kind: [_StatementCache(limit) for _ in range(n)] for kind, limit in limits.items()}
         self._decisive: deque[dict[ReplicaId, Authenticated[ViewChange]]] = deque(maxlen=_NEW_VIEWS_MAX)
-        self._left_for = [0] * n  # by replica: the highest view of its VIEW-CHANGEs
+        self._left_for = [0] * n  # by replica: the highest view in a VIEW-CHANGE of the replica
 
     def __len__(self) -> int:
         return sum(len(seen) for of_kind in self._seen.values() for seen in of_kind)
 
     def observe(self, message: PeerMessage | Record, sender: ReplicaId | None = None) -> list[Evidence]:
-        """Remember every statement in a message of ``sender`` or in a record; returns the proofs that they complete."""
+        """Remember every statement in a message of ``sender`` or in a record; returns the newly completed proofs."""
         of_others = [statement for statement in statements_in(message) if statement.message.replica != self._context.id]
         return [proof for statement in of_others if (proof := self._compare(statement, sender)) is not None]
 
     def contradicts(self, vote: Prepare | Commit) -> bool:
-        """Whether this vote, not verified yet, would convict its sender."""
+        """Whether the vote, not verified yet, would convict the sender."""
         seen = self._seen[type(vote)][vote.replica].get((vote.view, vote.seq))
         return seen is not None and seen.message.digest != vote.digest
 
     def signed_by(self, replica: ReplicaId, kind: type) -> list[Authenticated[Any]]:
-        """The statements of one kind that this replica was seen to sign, in order of first sight."""
+        """The statements of one kind that ``replica`` was seen to sign, in order of first sight."""
         return list(self._seen[kind][replica])
 
     def keep(self, new_view: NewView) -> None:
-        """We entered this view: a COMMIT that one of its VIEW-CHANGEs hid can still turn up and prove it."""
+        """Keep the VIEW-CHANGEs of an entered view: a COMMIT that a VIEW-CHANGE hid can still turn up as evidence."""
         self._decisive.append({vote.message.replica: vote for vote in new_view.view_changes})
         for vote in new_view.view_changes:
             self._note_view(vote.message)
@@ -119,7 +120,7 @@ class EquivocationDetector:
         self._left_for[vote.replica] = max(self._left_for[vote.replica], vote.view)
 
     def recall(self, records: Iterable[Record]) -> None:
-        """Remember the others' statements in the log after a restart; conflicts among them were proven before."""
+        """After a restart, remember the peers' statements in the WAL; any conflicts there were proven before."""
         for record in records:
             self.observe(record)
             if isinstance(record, EnteredView):
@@ -147,7 +148,7 @@ class EquivocationDetector:
     def _both_valid(
         self, seen: _StatementCache, known: Authenticated[ViewChange], second: Authenticated[ViewChange]
     ) -> bool:
-        """Whether both are valid: an invalid VIEW-CHANGE convicts nobody, and gives way to a valid one."""
+        """Whether both are valid: an invalid VIEW-CHANGE convicts no replica, and a valid VIEW-CHANGE replaces it."""
         if not self._is_valid(known):
             seen.correct((known.message.view, 0), second)
             return False

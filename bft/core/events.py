@@ -1,4 +1,4 @@
-"""Everything that the shell tells the core: ``Replica.step(event, now)`` consumes exactly these."""
+"""Everything that the shell tells the core: ``Replica.step(event, now)`` consumes exactly these events."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from bft.protocol.messages import Authenticated, PeerMessage, ReplicaId, Request
 
 
 class Instant(Struct, frozen=True, gc=False):
-    """A reading of both clocks: timers use the monotonic one, proposals and their bound the wall clock."""
+    """A reading of both clocks: timers use the monotonic clock; proposals and their bound use the wall clock."""
 
     monotonic_ns: int
     wall_ns: int
 
 
 class Start(Struct, frozen=True, gc=False):
-    """The first event: arms the timers (after recovery, if there was any).
+    """The first event: arms the timers (after the replay of the WAL, if there was any).
 
-    With a nonce the replica asks its peers what it said before, and is recovering until it knows (``AmnesiaGuard``).
+    With a nonce the replica asks the peers for its earlier statements, and is recovering meanwhile (``AmnesiaGuard``).
     """
 
-    nonce: int | None = None  # not used by any earlier start; None: certainly nothing was ever said
-    amnesiac: bool = False  # what it said before is lost for certain
+    nonce: int | None = None  # not used by any earlier start; None: the replica has certainly never signed anything
+    amnesiac: bool = False  # the replica's earlier statements are lost for certain
 
 
 class Received(Struct, frozen=True, gc=False):
@@ -31,11 +31,11 @@ class Received(Struct, frozen=True, gc=False):
 
     sender: ReplicaId
     message: PeerMessage
-    arrived_ns: int | None = None  # monotonic, when it was read from the connection; None: now
+    arrived_ns: int | None = None  # monotonic, when the message was read from the connection; None: now
 
 
 class ClientRequest(Struct, frozen=True, gc=False):
-    """A client sent this request on its own authenticated connection."""
+    """A request came on the client's own authenticated connection."""
 
     request: Authenticated[Request]
 
@@ -53,7 +53,7 @@ class SnapshotSaved(Struct, frozen=True, gc=False):
 
 
 class StateDamaged(Struct, frozen=True, gc=False):
-    """The state on disk is not the one that we computed: a value changed by itself."""
+    """The state on disk is not the state that the replica computed: a value is corrupted."""
 
 
 class TransferLeadership(Struct, frozen=True, gc=False):
@@ -61,7 +61,7 @@ class TransferLeadership(Struct, frozen=True, gc=False):
 
 
 class Connected(Struct, frozen=True, gc=False):
-    """There are connections to and from this peer now: a question reaches it, and its answer us."""
+    """Connections to and from the peer exist now: a query reaches the peer, and the answer comes back."""
 
     peer: ReplicaId
 

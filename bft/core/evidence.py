@@ -36,7 +36,7 @@ def _position(statement: Statement) -> tuple[object, ...]:
 
 
 def _claim(statement: Statement) -> object:
-    """The claim that the statement makes at its position."""
+    """The claim that the statement makes at the statement's position."""
     match statement:
         case PrePrepare() | Prepare() | Commit():
             return statement.digest
@@ -47,7 +47,7 @@ def _claim(statement: Statement) -> object:
 
 
 def _hides(left: ViewChange, committed: Commit) -> bool:
-    """The VIEW-CHANGE leaves out the prepared certificate that its signer's COMMIT says it held."""
+    """The VIEW-CHANGE leaves out a prepared certificate that the signer held, according to the signer's COMMIT."""
     if left.replica != committed.replica or left.view <= committed.view or left.stable.seq >= committed.seq:
         return False
     shown = next((c for c in left.prepared if c.seq == committed.seq), None)
@@ -59,14 +59,15 @@ def _hides(left: ViewChange, committed: Commit) -> bool:
 def conflict(first: Statement, second: Statement) -> bool:
     """True iff no correct replica signs both.
 
-    A correct replica fixes each claim on disk before it first sends it: a header with the slot that the header binds,
-    a PREPARE with that header, a COMMIT with the prepared certificate, a CHECKPOINT by deterministic execution.  It
-    keeps a VIEW-CHANGE and resends it unchanged.
+    A correct replica fixes each claim on disk before first sending the claim: a header with the slot that the header
+    binds, a PREPARE with that header, a COMMIT with the prepared certificate, a CHECKPOINT by deterministic execution.
+    A VIEW-CHANGE is stored and resent unchanged.
 
-    A COMMIT (first) also conflicts with a later VIEW-CHANGE (second) that hides it.  A correct replica keeps the
-    prepared certificate behind its COMMIT, and its VIEW-CHANGE shows this one, one of a later view, or a stable
-    checkpoint past it.  By hiding COMMITs, f + 1 faulty replicas could have another batch committed in a later view.
-    All of them are then convicted, because they are in the quorum that committed and in the one that began the view.
+    A COMMIT (first) also conflicts with a later VIEW-CHANGE (second) that hides the COMMIT.  A correct replica keeps
+    the prepared certificate behind each COMMIT, and the replica's VIEW-CHANGE shows that certificate, a certificate of
+    a later view, or a stable checkpoint past the COMMIT.  By hiding COMMITs, f + 1 faulty replicas could have another
+    batch committed in a later view.  All f + 1 are then convicted, because they are both in the quorum that committed
+    and in the quorum that began the view.
     """
     if isinstance(first, Commit) and isinstance(second, ViewChange):
         return _hides(second, first)
@@ -74,7 +75,7 @@ def conflict(first: Statement, second: Statement) -> bool:
 
 
 def proves(evidence: Evidence, quorums: Quorums, parameters: Parameters) -> bool:
-    """Whether the two statements conflict, and a VIEW-CHANGE among them is valid.
+    """Whether the two statements conflict, and each VIEW-CHANGE among the two is valid.
 
     A pure function of the evidence, so every replica comes to the same verdict.
     """
@@ -89,17 +90,17 @@ class EvidenceBook:
 
     def __init__(self) -> None:
         self._by_replica: dict[ReplicaId, Evidence] = {}
-        self.replicas: set[ReplicaId] = set()  # proven faulty, by a proof that we hold or by the agreed history
+        self.replicas: set[ReplicaId] = set()  # proven faulty, by a local proof or by the agreed history
 
     def __contains__(self, replica: ReplicaId) -> bool:
         return replica in self.replicas
 
     def holds(self, replica: ReplicaId) -> bool:
-        """We hold a proof."""
+        """Whether the book holds a proof against the replica."""
         return replica in self._by_replica
 
     def note_recorded(self, convictions: Mapping[ReplicaId, Seq]) -> None:
-        """The state that we adopted convicts these replicas."""
+        """Note the replicas that an adopted state convicts."""
         self.replicas.update(convictions)
 
     def __iter__(self) -> Iterator[Evidence]:
@@ -107,15 +108,15 @@ class EvidenceBook:
 
     @property
     def accused(self) -> tuple[ReplicaId, ...]:
-        """The replicas against which we hold a proof, ascending."""
+        """The replicas against which the book holds a proof, ascending."""
         return tuple(sorted(self._by_replica))
 
     def first_besides(self, known: tuple[ReplicaId, ...]) -> Evidence | None:
-        """A proof against a replica that is none of these."""
+        """A proof against a replica that is not in ``known``."""
         return next((proof for accused, proof in self._by_replica.items() if accused not in known), None)
 
     def add(self, evidence: Evidence) -> bool:
-        """Keep the proof if it is the first against this replica."""
+        """Keep the proof unless the book already holds a proof against the accused."""
         if evidence.accused in self._by_replica:
             return False
         self._by_replica[evidence.accused] = evidence
@@ -131,13 +132,13 @@ def evidence_of(first: Authenticated[Any], second: Authenticated[Any]) -> Eviden
 def proofs_in(
     logs: Iterable[Iterable[Record]], *, genuine: Callable[[Authenticated[Any]], bool] = lambda _: True
 ) -> list[Evidence]:
-    """A proof against each replica that contradicts itself anywhere in the logs of several replicas, ascending.
+    """A proof against each replica with conflicting statements anywhere in the WALs of several replicas, ascending.
 
-    If two of the logs hold different committed batches at one sequence number, more than f replicas lied.  Their lies
-    are in the certificates that convinced the two replicas, but neither may have seen those of the other.  Together
-    the logs convict at least f + 1 replicas: two quorums share as many.
+    If two of the WALs hold different committed batches at one sequence number, more than f replicas lied.  The lies are
+    in the certificates that convinced the two replicas, but neither replica may have seen the other's certificate.
+    Together the WALs convict at least f + 1 replicas: two quorums share as many.
 
-    Statements that are not ``genuine`` are left out, because the owner of a log may have written anything into it.
+    Statements that are not ``genuine`` are left out, because the owner of a WAL may have written anything there.
     """
     signed: dict[ReplicaId, dict[bytes, Authenticated[Any]]] = {}
     for log in logs:
@@ -151,7 +152,7 @@ def proofs_in(
 
 
 def _contradiction(statements: list[Authenticated[Any]]) -> Evidence | None:
-    """Two conflicting ones among the statements of one replica."""
+    """Two conflicting statements among the statements of a single replica."""
     firsts: dict[tuple[object, ...], Authenticated[Any]] = {}
     for statement in statements:
         first = firsts.setdefault(_position(statement.message), statement)

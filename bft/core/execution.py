@@ -1,6 +1,6 @@
 """Committed batches are executed in sequence order, each once (OSDI'99 §4.2).
 
-Ordering, catch-up and replay all execute through this gate.  `Executor` says what a batch does.
+Ordering, catch-up and replay all execute through `Execution`.  `Executor` defines the effect of a batch.
 """
 
 from bft.core.archive import BatchArchive
@@ -23,12 +23,12 @@ class Execution:
 
     @property
     def is_over(self) -> bool:
-        """Whether the last batch of this epoch is executed: no later batch may be executed."""
+        """Whether the last batch of the epoch is executed: no later batch may be executed."""
         end = self.executor.epoch_end
         return end is not None and self.last_executed >= end
 
     def wants_batch(self, seq: Seq) -> bool:
-        """Whether an empty batch at ``seq`` brings the end of this epoch nearer."""
+        """Whether an empty batch at ``seq`` brings the end of the epoch nearer."""
         end = self.executor.epoch_end
         return end is not None and seq <= end
 

@@ -1,26 +1,27 @@
-"""A primary that is about to stop hands over first, so that a planned stop costs nobody a timeout.
+"""A primary that is about to stop transfers leadership first, so that a planned stop costs no timeout.
 
-1. It leads on until a checkpoint is stable and saved, with empty batches if there are too few requests.  A view begins
-   by voting again on everything after the last stable checkpoint, and clients would wait for that.
-2. It proposes nothing more, and lets what it has proposed commit.
-3. It sends its VIEW-CHANGE for the next view, or for the one after that if the next primary is silent, recovering or
-   behind. Everybody follows at once (``ViewChanges.primary_left``).
-4. In the new view it shows the primary the requests that wait here, like every backup.  Once a batch is executed, the
-   clients know whom to ask, and it may stop.
+1. The primary leads on until a checkpoint is stable and saved, with empty batches if there are too few requests.  A
+   view begins by voting again on everything after the last stable checkpoint, and clients would wait for that.
+2. The primary proposes nothing more, and lets the proposed batches commit.
+3. The primary sends a VIEW-CHANGE for the next view, or for the view after that if the next primary is unreachable,
+   recovering or behind.  All backups follow at once (``ViewChanges.primary_left``).
+4. In the new view the old primary relays its pending requests to the new primary, like every backup.  Once a batch is
+   executed, the clients know the new primary, and the old primary may stop.
 
-A resignation is nothing but the primary's own VIEW-CHANGE.  So a faulty primary can do no more with it than with
-silence:
+A leadership transfer is nothing but the primary's own VIEW-CHANGE.  So a faulty primary can do no more with a transfer
+than by sending nothing:
 
-- It ends its own view only, because the VIEW-CHANGE is signed, and that of a backup is one vote.  After that it has no
-  say until it is primary again, and the correct primaries before that do not resign.  So f liars that resign without
-  end cause f view changes in a row at most, in an idle cluster as in a busy one.
-- It passes over one primary at most.  Otherwise two liars could hand the view to each other for ever; with steps of one
-  or two, f of 3f + 1 replicas cannot.
-- No moment is a bad one.  What may have committed is in the VIEW-CHANGEs, as after a crash.
-- A peer's STATUS is only a claim, and only about that peer.  A liar that claims to be fit gets a view that is its own
-  in any case.
+- The primary ends only its own view, because the VIEW-CHANGE is signed, and a backup's VIEW-CHANGE is a single vote.
+  After that the faulty replica has no influence until its next turn as primary, and the correct primaries before that
+  stay.  So f liars that transfer leadership without end cause at most f view changes in a row, in an idle or a busy
+  cluster.
+- A transfer skips at most one primary.  Otherwise two liars could hand the view to each other for ever; with steps of
+  one or two, f of 3f + 1 replicas cannot.
+- A transfer is safe at any moment.  Every batch that may have committed is in the VIEW-CHANGEs, as after a crash.
+- A peer's STATUS is only a claim, and only about that peer.  A liar that claims to be able to lead gets a view that is
+  the liar's turn in any case.
 - Backups accept as many empty batches as ``AmnesiacHelper`` tolerates.
-- Replicas that stop together hand over one after the other, each once.
+- Replicas that stop together transfer leadership in turn, each once.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ _COMMIT_WAIT_NS = 6 * SECOND
 
 
 class LeadershipTransfer:
-    """When this replica resigns, and in whose favour; all times monotonic.  Reads the other parts."""
+    """When the replica transfers leadership, and to which peer; all times monotonic. Reads the other parts."""
 
     def __init__(
         self,
@@ -59,15 +60,15 @@ class LeadershipTransfer:
         self._execution = execution
         self._checkpoints = checkpoints
         self._view_changes = view_changes
-        self._is_needed = context.quorums.quorum == context.quorums.n  # the others can do nothing by themselves
-        self._can_lead_ns: dict[ReplicaId, int] = {}  # when each peer said last that it could lead
+        self._is_needed = context.quorums.quorum == context.quorums.n  # the peers alone are no quorum
+        self._can_lead_ns: dict[ReplicaId, int] = {}  # when each peer last claimed to be able to lead
         self._since_ns: int | None = None
         self._checkpoint: Seq = 0  # to be stable and saved first
         self._saved: Seq = 0
-        self._handed_over_at: Seq | None = None  # what was executed then
+        self._handed_over_at: Seq | None = None  # the last executed batch at the transfer
 
     def begin(self) -> None:
-        """Resign from the current view as primary, and from every later one, if the others can go on without us."""
+        """Transfer leadership in the current view and in every later view, if the peers can go on alone."""
         if self._since_ns is not None or self._is_needed:
             return
         self._since_ns = self._context.now_ns
@@ -78,7 +79,7 @@ class LeadershipTransfer:
         self._checkpoint = -(-before // interval) * interval
 
     def on_saved(self, seq: Seq) -> None:
-        """The state at this checkpoint is on disk."""
+        """The state at checkpoint ``seq`` is on disk."""
         self._saved = max(self._saved, seq)
 
     def wants_batch(self, seq: Seq) -> bool:
@@ -95,7 +96,7 @@ class LeadershipTransfer:
 
     @property
     def is_due(self) -> bool:
-        """Whether to leave the view now: all that was proposed is executed here, or will not be in time."""
+        """Whether to leave the view now: every proposed batch is executed here, or will not be in time."""
         if self._since_ns is None or not self.has_closed:
             return False
         if self._context.recovering or not (self._current.active and self._ordering.is_primary):
@@ -105,7 +106,7 @@ class LeadershipTransfer:
 
     @property
     def blocks_shutdown(self) -> bool:
-        """Whether clients would wait if this replica stopped now: it leads, or its successor has answered nobody."""
+        """Whether clients would wait if the replica stopped now: it leads, or its successor has answered no client."""
         if self._context.recovering or self._is_needed:
             return False
         if self._ordering.is_primary:
@@ -128,13 +129,13 @@ class LeadershipTransfer:
             self._can_lead_ns.pop(sender, None)
 
     def hand_over(self) -> View:
-        """The view after which to go on: ours, or the next one if its primary could not lead and the one after can."""
+        """The view to go on after: the current view, or the next if only the primary after the next could lead."""
         self._handed_over_at = self._execution.last_executed
         following = self._view_changes.next_view(self._current.view)
         after_that = self._view_changes.next_view(following)
         return following if not self._can_lead(following) and self._can_lead(after_that) else self._current.view
 
     def _can_lead(self, view: View) -> bool:
-        """Whether the primary of this view could lead, as far as we know."""
-        claimed_ns = self._can_lead_ns.get(self._context.quorums.primary(view))
-        return claimed_ns is not None and self._context.now_ns - claimed_ns <= self._context.parameters.silence_max_ns
+        """Whether the primary of ``view`` could lead, according to that primary's last STATUS."""
+        heard_ns = self._can_lead_ns.get(self._context.quorums.primary(view))
+        return heard_ns is not None and self._context.now_ns - heard_ns <= self._context.parameters.silence_max_ns

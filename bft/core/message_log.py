@@ -1,4 +1,4 @@
-"""The message log: one slot a sequence number between the watermarks (OSDI'99 §4.2-4.3)."""
+"""The message log: a slot for each sequence number between the watermarks (OSDI'99 §4.2-4.3)."""
 
 from __future__ import annotations
 
@@ -23,28 +23,28 @@ from bft.protocol.messages import (
 
 
 class Slot(Struct):
-    """Everything known about one sequence number.
+    """Everything known about a sequence number.
 
-    ``header``, ``batch`` and the votes belong to the current view; ``prepared`` outlives it.
+    ``header``, ``batch`` and the votes belong to the current view; ``prepared`` outlives the view.
     """
 
     seq: Seq
     header: Authenticated[PrePrepare] | None = None  # binds (view, seq): the first accepted, never replaced
     batch: Batch | None = None  # digest equals the header's; None while a re-proposed body is fetched
-    prepares: dict[ReplicaId, Authenticated[Prepare]] = field(default_factory=dict)  # one each, backups only
-    commits: dict[ReplicaId, Authenticated[Commit]] = field(default_factory=dict)  # one each
+    prepares: dict[ReplicaId, Authenticated[Prepare]] = field(default_factory=dict)  # by backup
+    commits: dict[ReplicaId, Authenticated[Commit]] = field(default_factory=dict)  # by replica
     certified: CertifiedBatch | None = None  # committed-local
-    prepared: PreparedCertificate | None = None  # of the highest view in which we prepared
-    prepared_batch: Batch | None = None  # its body
-    earlier: Batch | None = None  # accepted in an earlier view, the last one; see `leave_view`
+    prepared: PreparedCertificate | None = None  # of the highest view in which the replica prepared
+    prepared_batch: Batch | None = None  # the body of `prepared`
+    earlier: Batch | None = None  # the last batch accepted in an earlier view; see `leave_view`
 
     def leave_view(self) -> None:
-        """Forget the view's votes; keep the batch that we prepared here, and the last one that we accepted.
+        """Forget the view's votes; keep the prepared batch and the last accepted batch.
 
-        The prepared one is enough, because a correct primary can begin a view with the VIEW-CHANGEs of the correct
-        replicas (``new_view.choose``), and each of these holds its own ``prepared_batch``.  The other one spares a
-        fetch when a batch was on its way as the view ended.  Keeping more would let faulty primaries fill the memory,
-        view after view.
+        The prepared batch is enough, because a correct primary can begin a view with the VIEW-CHANGEs of the correct
+        replicas (``new_view.choose``), and each correct replica holds its own ``prepared_batch``.  The accepted batch
+        spares a fetch when a batch was in flight as the view ended.  Keeping more would let faulty primaries fill the
+        memory, view after view.
         """
         if self.batch is not None:
             self.earlier = self.batch
@@ -53,7 +53,7 @@ class Slot(Struct):
         self.commits = {}
 
     def body(self, digest: Digest) -> Batch | None:
-        """The batch with this digest, if this slot holds it."""
+        """The slot's batch with the given digest, if there is any."""
         if digest == NULL_DIGEST:
             return NULL_BATCH
         return next((batch for batch in self.bodies if batch.digest == digest), None)
@@ -64,7 +64,7 @@ class Slot(Struct):
         return [batch for batch in (self.batch, self.prepared_batch, self.earlier) if batch is not None]
 
     def has_vote_of(self, replica: ReplicaId) -> bool:
-        """It voted on this sequence number in this view, so it holds what was proposed."""
+        """Whether ``replica`` voted on the slot in the current view, and so holds the proposed batch."""
         return replica in self.prepares or replica in self.commits
 
     def matching_prepares(self, digest: Digest) -> list[Authenticated[Prepare]]:
@@ -75,7 +75,7 @@ class Slot(Struct):
 
     @property
     def seen_header(self) -> Authenticated[PrePrepare] | None:
-        """The accepted header, otherwise one that a PREPARE showed; a conflicting header is compared to it."""
+        """The header to check other headers against: the accepted header, otherwise a header that a PREPARE showed."""
         if self.header is not None:
             return self.header
         for prepare in self.prepares.values():
@@ -84,13 +84,13 @@ class Slot(Struct):
 
 
 class MessageLog:
-    """Slots with low < seq <= low + window, so there are never more than ``window`` of them."""
+    """Slots with low < seq <= low + window, so there are never more than ``window`` slots."""
 
     def __init__(self, window: int, *, low: Seq = 0) -> None:
         self._window = window
         self._slots: dict[Seq, Slot] = {}
-        self._last: Seq = 0  # no slot lies above it
-        self.low = low  # the low watermark: our stable checkpoint
+        self._last: Seq = 0  # no slot lies higher
+        self.low = low  # the low watermark: the stable checkpoint
         self.high = low + window
 
     def __contains__(self, seq: Seq) -> bool:
@@ -118,7 +118,7 @@ class MessageLog:
         return self._slots.get(seq)
 
     def beyond(self, seq: Seq) -> list[Slot]:
-        """The slots above a sequence number, ascending; the slots below it cost nothing."""
+        """The slots above a sequence number, ascending; lower slots cost nothing."""
         if seq >= self._last:
             return []
         slots = self._slots
@@ -129,7 +129,7 @@ class MessageLog:
         return iter([self._slots[seq] for seq in sorted(self._slots)])
 
     def advance(self, low: Seq) -> list[Slot]:
-        """Raise the low watermark and forget what is below, which is returned; never backwards."""
+        """Raise the low watermark, never backwards; drops and returns the slots at or below the watermark."""
         if low <= self.low:
             return []
         self.low, self.high = low, low + self._window

@@ -1,6 +1,6 @@
-"""The PRE-PREPAREs with which a view must begin: a pure function of its VIEW-CHANGEs (OSDI'99 §4.4).
+"""The PRE-PREPAREs with which a view must begin: a pure function of the view's VIEW-CHANGEs (OSDI'99 §4.4).
 
-The primary computes them to write the NEW-VIEW; every backup computes them again and requires equality.
+The primary computes the PRE-PREPAREs to write the NEW-VIEW; every backup repeats the computation and requires equality.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from bft.protocol.parameters import Parameters
 def valid_view_change(view_change: ViewChange, quorums: Quorums, parameters: Parameters) -> bool:
     """True iff every claim is proven.
 
-    The checkpoint by a quorum; each prepared entry by its certificate, of an earlier view, inside the watermarks that
-    the checkpoint gives, one for each sequence number.
+    A quorum proves the checkpoint.  A certificate proves each prepared entry; the certificates are of earlier views,
+    inside the watermarks that the checkpoint gives, and at most one for each sequence number.
     """
     stable = view_change.stable
     seqs = [certificate.seq for certificate in view_change.prepared]
@@ -50,8 +50,8 @@ def starting_checkpoint(view_changes: Sequence[ViewChange]) -> CheckpointCertifi
 def reproposals(view_changes: Sequence[ViewChange]) -> list[tuple[Seq, Digest]]:
     """O: for each sequence number from min-s + 1 on, the digest prepared in the highest view, otherwise null.
 
-    Safe: a quorum prepared each committed batch and shares a correct replica with these VIEW-CHANGEs, and within one
-    view only one digest can be prepared.
+    Safe: a quorum prepared each committed batch and shares a correct replica with the senders of the VIEW-CHANGEs, and
+    within a view only one digest can be prepared.
     """
     low = starting_checkpoint(view_changes).seq
     chosen: dict[Seq, PreparedCertificate] = {}
@@ -76,13 +76,12 @@ class Choice:
 
 
 def choose(votes: Sequence[Authenticated[ViewChange]], quorum: int, has_body: Callable[[Seq, Digest], bool]) -> Choice:
-    """A quorum of these VIEW-CHANGEs, one for each sender, such that we hold the body of every re-proposal.
+    """A quorum of VIEW-CHANGEs from distinct senders, such that the primary holds the body of every re-proposal.
 
-    TOCS'02 §3.2.4 (condition A3): the primary has the request.  A faulty replica can show an old certificate whose
-    body nobody keeps any more, which would stop the view; without that VIEW-CHANGE the view begins.  Each correct
-    replica keeps the bodies of its own certificates and serves them.  So once the primary has fetched all bodies that
-    it can get, at least the VIEW-CHANGEs of the n - f correct replicas are left.  Safe: any quorum will do
-    (``reproposals``).
+    TOCS'02 §3.2.4 (condition A3): the primary has the request.  A faulty replica can show an old certificate for a body
+    that no replica keeps any more, which would stop the view; without that VIEW-CHANGE the view begins.  Each correct
+    replica keeps and serves the bodies of its own certificates.  So once the primary has fetched all available bodies,
+    at least the VIEW-CHANGEs of the n - f correct replicas are left.  Safe: any quorum will do (``reproposals``).
     """
     missing: dict[Digest, None] = {}
     looked_at: set[Digest] = set()
@@ -100,13 +99,13 @@ def choose(votes: Sequence[Authenticated[ViewChange]], quorum: int, has_body: Ca
 
 
 def headers(view: View, view_changes: Sequence[ViewChange], quorums: Quorums) -> list[PrePrepare]:
-    """The pre-prepares with which the primary of ``view`` begins it."""
+    """The pre-prepares with which the primary begins ``view``."""
     primary = quorums.primary(view)
     return [PrePrepare(view, seq, digest, primary) for seq, digest in reproposals(view_changes)]
 
 
 def valid_new_view(new_view: NewView, quorums: Quorums, parameters: Parameters) -> bool:
-    """A quorum of distinct replicas' valid VIEW-CHANGEs for exactly this view, and O equal to the recomputed one."""
+    """A quorum of distinct replicas' valid VIEW-CHANGEs for exactly the new view, and O equal to the recomputed O."""
     view_changes = [v.message for v in new_view.view_changes]
     senders = [v.replica for v in view_changes]
     return (

@@ -35,14 +35,14 @@ from bft.protocol.messages import (
 
 
 class Ordering:
-    """Assigns batches to sequence numbers in the current view, and collects the votes on them."""
+    """Assigns batches to sequence numbers in the current view, and collects the votes on the batches."""
 
     def __init__(self, context: ReplicaContext, current: CurrentView, clock: AgreedClock) -> None:
         self._context = context
         self._clock = clock
         self._current = current
         self.log = MessageLog(context.parameters.window, low=context.parameters.begins.seq)
-        self.next_seq = self.log.low + 1  # what we would propose next as primary
+        self.next_seq = self.log.low + 1  # the sequence number of the next proposal, as primary
         self._requests_lately = 0  # of the largest recent batch, less a quarter for each batch since
 
     @property
@@ -59,9 +59,9 @@ class Ordering:
     def is_worth_a_batch(self, requests: int, *, last_executed: Seq) -> bool:
         """Whether to propose so many requests now, or to wait for more until a batch in flight is executed.
 
-        They are worth a batch if they fill one, or if they are as many as the requests in flight and at least half as
-        many as recent batches held.  Without this rule small batches would follow each large one, because clients send
-        their next requests one by one as the answers arrive.  No request waits for more than one batch.
+        The requests are worth a batch if they fill a batch, or if they are as many as the requests in flight and at
+        least half as many as recent batches held.  Otherwise small batches would follow each large batch, because
+        clients send the next requests singly as the answers arrive.  No request waits for more than one batch.
         """
         if self.next_seq == last_executed + 1:
             return True
@@ -88,7 +88,7 @@ class Ordering:
     def on_proposal(
         self, sender: ReplicaId, proposal: Proposal, *, convictions: Mapping[ReplicaId, Seq], may_be_empty: bool
     ) -> bool:
-        """A proposal of the current primary; True if it is accepted."""
+        """Handle a proposal of the current primary; True if the proposal is accepted."""
         header = proposal.header
         slot = self.log.slot(header.message.seq)
         if slot.seen_header is not None and (proof := evidence_of(slot.seen_header, header)):
@@ -113,7 +113,7 @@ class Ordering:
         if prepare.replica == self._context.quorums.primary(prepare.view):
             self._context.reject(sender, vote, Rejection.PRIMARY_PREPARE)
         elif slot.seen_header is not None and (proof := evidence_of(slot.seen_header, prepare.header)):
-            self._context.accuse(sender, vote, proof)  # two headers by one primary: the vote itself may be honest
+            self._context.accuse(sender, vote, proof)  # two headers by the primary: the voter may be correct
         elif (seen := slot.prepares.get(prepare.replica)) is not None:
             self._reject_second(sender, seen, vote)
         else:
@@ -132,7 +132,7 @@ class Ordering:
             self._advance(slot)
 
     def _reject_second(self, sender: ReplicaId, first: Authenticated[Any], second: Authenticated[Any]) -> None:
-        """One vote for each replica: a second one is a copy, or proves that its sender is faulty."""
+        """Each replica has one vote: a second vote is a copy, or proves that the sender is faulty."""
         if proof := evidence_of(first, second):
             self._context.accuse(sender, second, proof)
         else:
@@ -141,7 +141,7 @@ class Ordering:
     # --- view changes and checkpoints
 
     def advance(self, stable: Seq, *, last_executed: Seq) -> list[Authenticated[Request]]:
-        """Raise the low watermark to the stable checkpoint; returns the requests below it that we did not execute."""
+        """Raise the low watermark to the stable checkpoint; returns the unexecuted requests of the dropped slots."""
         passed = [
             request
             for slot in self.log.advance(stable)
@@ -156,11 +156,11 @@ class Ordering:
             slot.leave_view()
 
     def prepared_certificates(self) -> tuple[PreparedCertificate, ...]:
-        """P of our VIEW-CHANGE: for each sequence number above the stable checkpoint, that of the highest view."""
+        """P of the VIEW-CHANGE: for each slot above the stable checkpoint, the highest view's certificate."""
         return tuple(slot.prepared for slot in self.log if slot.prepared is not None)
 
     def enter_view(self, pre_prepares: Iterable[Authenticated[PrePrepare]], bodies: dict[Digest, Batch]) -> None:
-        """Adopt the NEW-VIEW's headers; a missing body is fetched before its PREPARE, never replaced by null."""
+        """Adopt the NEW-VIEW's headers; a missing body is fetched before the PREPARE, never replaced by null."""
         self.next_seq = self.log.low + 1
         for header in pre_prepares:
             seq = header.message.seq
@@ -174,9 +174,9 @@ class Ordering:
                 self._accept_body(slot, body)
 
     def follows_missing_body(self, seq: Seq, *, last_executed: Seq) -> bool:
-        """Whether a fresh proposal comes after a batch that this view re-proposes and that we do not hold.
+        """Whether a fresh proposal comes after a re-proposed batch with a missing body.
 
-        Nobody can tell then how much time the primary says has passed between the two (``AgreedClock.accepts``).
+        The replica cannot tell then how much time the primary claims between the two batches (``AgreedClock.accepts``).
         """
         slot = self.log.get(seq)
         if slot is not None and slot.header is not None:
@@ -187,11 +187,11 @@ class Ordering:
         return False
 
     def missing_bodies(self) -> list[Digest]:
-        """Digests that the current view re-proposes and we hold no batch for."""
+        """Digests that the current view re-proposes and for which the replica holds no batch."""
         return [slot.header.message.digest for slot in self.log if slot.header is not None and slot.batch is None]
 
     def on_body(self, batch: Batch) -> list[Seq]:
-        """Accept a fetched batch wherever a header waits for it; returns these sequence numbers."""
+        """Accept a fetched batch in every slot with a matching header and no body; returns the sequence numbers."""
         accepted: list[Seq] = []
         for slot in self.log:
             if slot.header is not None and slot.batch is None and slot.header.message.digest == batch.digest:
@@ -200,40 +200,40 @@ class Ordering:
         return accepted
 
     def has_body(self, seq: Seq, digest: Digest) -> bool:
-        """Whether a view that re-proposes this could begin here without a fetch: we hold the batch, or executed it."""
+        """Whether a view that re-proposes the batch could begin here without a fetch: the batch is held or executed."""
         if seq <= self.log.low or digest == NULL_DIGEST:
             return True
         slot = self.log.get(seq)
         return slot is not None and slot.body(digest) is not None
 
     def bodies(self) -> dict[Digest, Batch]:
-        """All batches that the slots hold, to serve peers that lack them."""
+        """All batches that the slots hold, to serve peers that lack a batch."""
         return {batch.digest: batch for slot in self.log for batch in slot.bodies}
 
     # --- progress
 
     def certified(self, seq: Seq) -> CertifiedBatch | None:
-        """The batch that committed at ``seq``, if we saw that."""
+        """The batch that committed at ``seq``, if the replica saw the commit."""
         slot = self.log.get(seq)
         return None if slot is None else slot.certified
 
     def unfinished(self, *, last_executed: Seq) -> list[Slot]:
-        """Slots above ``last_executed`` about which we said something in this view, ascending."""
+        """Slots above ``last_executed`` with an accepted header in the current view, ascending."""
         return [slot for slot in self.log.beyond(last_executed) if slot.header is not None]
 
     def own_votes(self, slot: Slot) -> list[Authenticated[Prepare] | Authenticated[Commit]]:
-        """Our votes on a slot in this view, to send them again."""
+        """The replica's own votes on a slot in the current view, for retransmission."""
         votes = (slot.prepares.get(self._context.id), slot.commits.get(self._context.id))
         return [vote for vote in votes if vote is not None]
 
     def own_proposal(self, slot: Slot) -> Proposal | None:
-        """As primary, our proposal in this view."""
+        """As primary, the slot's proposal in the current view."""
         if not self.is_primary or slot.header is None or slot.batch is None:
             return None
         return Proposal(slot.header, slot.batch)
 
     def resume_signing(self) -> None:
-        """The replica is no longer recovering: say in this view what was left unsaid."""
+        """The replica is no longer recovering: cast the votes that were withheld in the current view."""
         for slot in self.log:
             if slot.header is None or slot.batch is None:
                 continue
@@ -245,7 +245,7 @@ class Ordering:
     # --- recovery
 
     def restore(self, record: effects.Accepted | effects.Prepared) -> None:
-        """Remember our votes from before the crash; records come in the order in which they were written."""
+        """Restore the replica's votes from before the crash; records come in the order of the WAL."""
         header = record.proposal.header if isinstance(record, effects.Accepted) else record.certificate.header
         seq = header.message.seq
         if seq not in self.log:
@@ -268,7 +268,7 @@ class Ordering:
             slot.prepares.update((p.message.replica, p) for p in record.certificate.prepares)
 
     def restore_headers(self, pre_prepares: Iterable[Authenticated[PrePrepare]]) -> None:
-        """The headers of the NEW-VIEW by which we had entered the current view bind us."""
+        """Restore the headers of the NEW-VIEW that began the current view; the headers still bind the replica."""
         self.next_seq = self.log.low + 1
         for header in pre_prepares:
             self.next_seq = max(self.next_seq, header.message.seq + 1)
@@ -280,12 +280,12 @@ class Ordering:
     def _reject_batch(
         self, proposal: Proposal, *, fresh: bool, convictions: Mapping[ReplicaId, Seq], may_be_empty: bool
     ) -> Rejection | None:
-        """Why the batch does not belong to the header or, for a fresh proposal, why no correct primary makes it."""
+        """Why the batch does not match the header or, for a fresh proposal, why no correct primary makes the batch."""
         batch = proposal.batch
         if batch.digest != proposal.header.message.digest:
             return Rejection.WRONG_DIGEST
         if not fresh:
-            return None  # re-proposed by the NEW-VIEW: it keeps its time
+            return None  # re-proposed by the NEW-VIEW: the batch keeps its time
         full = len(batch.requests) > self._context.parameters.batch_requests_max
         if not (batch.requests or batch.evidence or may_be_empty) or full:
             return Rejection.BAD_BATCH
@@ -297,7 +297,7 @@ class Ordering:
         return None
 
     def _is_new_evidence(self, batch: Batch, seq: Seq, convictions: Mapping[ReplicaId, Seq]) -> bool:
-        """Whether no earlier batch recorded these proofs; a correct primary proposes no others (``unrecorded``)."""
+        """Whether no earlier batch recorded the proofs; a correct primary proposes only new proofs (``unrecorded``)."""
         quorums, parameters = self._context.quorums, self._context.parameters
         return len(batch.evidence) <= EVIDENCE_IN_BATCH_MAX and all(
             proves(evidence, quorums, parameters) and convictions.get(evidence.accused, seq) >= seq
@@ -307,8 +307,9 @@ class Ordering:
     def unrecorded(self, *, last_executed: Seq, convictions: Mapping[ReplicaId, Seq]) -> tuple[Evidence, ...]:
         """As primary, the proofs to put on record with the next batch.
 
-        These are proofs that are neither in our state nor in a batch between our state and the next sequence number.
-        If we lack one of these batches, there are none: it may hold the proof, and backups refuse to record it twice.
+        Such proofs are neither in the state nor in a batch between the state and the next sequence number.  If the
+        primary lacks such a batch, the result is empty: the batch may hold the proof, and backups refuse to record a
+        proof twice.
         """
         wanted = [proof for proof in self._context.guilty if proof.accused not in convictions]
         if not wanted or last_executed < self.log.low:
@@ -321,7 +322,7 @@ class Ordering:
         return tuple(proof for proof in wanted if proof.accused not in proposed)[:EVIDENCE_IN_BATCH_MAX]
 
     def _accept_body(self, slot: Slot, batch: Batch) -> None:
-        """PRE-PREPARE complete: bind it, and as backup PREPARE it."""
+        """The PRE-PREPARE is complete: bind the slot to the batch and, as backup, send the PREPARE."""
         header = slot.header
         invariant(header is not None and header.message.digest == batch.digest, "a body without its header")
         if header is None:
@@ -337,7 +338,7 @@ class Ordering:
         self._advance(slot)
 
     def _advance(self, slot: Slot) -> None:
-        """Fire ``prepared`` and ``committed-local`` when their predicates now hold; each once a view."""
+        """Fire ``prepared`` and ``committed-local`` when the predicates now hold; each once a view."""
         header, batch = slot.header, slot.batch
         if header is None or batch is None:
             return

@@ -1,4 +1,4 @@
-"""Everything that the core asks of its surroundings synchronously; the rest is an event or an effect.
+"""Everything that the core asks of its surroundings synchronously; all other exchanges are events or effects.
 
 Each port is deterministic and does no I/O that the protocol could observe.
 """
@@ -28,7 +28,7 @@ S = TypeVar("S", bound=SignedMessage)
 
 
 class Signer(Protocol):
-    """Signs this replica's own statements (Ed25519 is deterministic, so this is a pure function)."""
+    """Signs the replica's own statements (Ed25519 is deterministic, so signing is a pure function)."""
 
     def sign(self, message: S) -> Authenticated[S]:
         """The statement, encoded canonically and signed."""
@@ -47,8 +47,8 @@ class Disposition(Enum):
 class ExecutedBatch(Struct, frozen=True):
     """The results of executing one batch."""
 
-    outcomes: tuple[Outcome, ...]  # one for each request, in order; if the results grew too large, the rest waits
-    costs: tuple[int, ...]  # of each request: bytes of results, or as many as its work took the time of
+    outcomes: tuple[Outcome, ...]  # for each request, in order; if results grew too large, later requests wait
+    costs: tuple[int, ...]  # of each request: bytes of results, or the equivalent of the work in bytes
     operations: int  # executed for the first time
     convicted: tuple[ReplicaId, ...] = ()  # for the first time
 
@@ -87,20 +87,20 @@ class Executor(Protocol):
         ...
 
     def can_be_proposed(self, request: Request) -> bool:
-        """Whether this replica helps to order the request."""
+        """Whether the replica helps to order the request."""
         ...
 
     def tenant_of(self, client: ClientKey) -> Tenant:
-        """The tenant whose fair share pays for the client's requests."""
+        """The tenant that is charged for the client's requests."""
         ...
 
     def is_due(self, clock_ns: int) -> bool:
-        """Whether time alone changes the state by this reading of the agreed clock, so that an empty batch is due."""
+        """Whether time alone changes the state by the given reading of the agreed clock, so an empty batch is due."""
         ...
 
     @property
     def epoch_end(self) -> Seq | None:
-        """The last sequence number of this epoch; None while no reconfiguration is under way."""
+        """The last sequence number of the epoch; None while no reconfiguration is under way."""
         ...
 
     @property
@@ -113,44 +113,44 @@ class Executor(Protocol):
 
 
 class TransferableState(Protocol):
-    """The Merkle trees of the executor's checkpoints, as state transfer sends and receives them.  TOCS'02 §5.2"""
+    """The Merkle trees of the executor's checkpoints, as sent and received by state transfer. TOCS'02 §5.2"""
 
     def release_below(self, seq: Seq, *, keep: frozenset[Seq]) -> None:
-        """Let go of the checkpoints below ``seq``, but for those in ``keep``."""
+        """Release the checkpoints below ``seq``, except the checkpoints in ``keep``."""
         ...
 
     def read_nodes(self, seq: Seq, paths: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
-        """Nodes of the tree of checkpoint ``seq``; None when it is not held."""
+        """Nodes of the tree of checkpoint ``seq``; None when the checkpoint is not held."""
         ...
 
     def begin_sync(self, seq: Seq, root: Digest) -> None:
-        """Collect the state with this root, reusing what equals our own or was collected for an earlier root."""
+        """Collect the state with ``root``, reusing equal local nodes and nodes collected for an earlier root."""
         ...
 
     def begin_repair(self, seq: Seq, root: Digest) -> Digest:
-        """As ``begin_sync``, but our own state is damaged: reuse only what hashes to what is wanted; its true root."""
+        """As ``begin_sync``, for a damaged state: reuse only nodes with the wanted hash; returns the true root."""
         ...
 
     def differences(self, limit: int) -> list[tuple[bytes, Digest | None, Digest | None]]:
-        """After a repair: the first keys that were wrong, with the hashes of the values in ours and the new state."""
+        """After a repair: the first wrong keys, with the hashes of the values in the old and the new state."""
         ...
 
     def missing_nodes(self, limit: int) -> list[bytes]:
-        """Paths to ask for next, none of them handed out already (see ``requeue_nodes``)."""
+        """Paths to ask for next, without the paths that were handed out already (see ``requeue_nodes``)."""
         ...
 
     def accept_node(self, path: bytes, encoding: bytes) -> bool:
-        """Take a node if its hash is the one expected at ``path``."""
+        """Take a node if the node has the hash expected at ``path``."""
         ...
 
     def requeue_nodes(self, paths: Sequence[bytes]) -> None:
-        """These were asked for and did not come."""
+        """The nodes at ``paths`` were asked for and did not come."""
         ...
 
     def sync_complete(self) -> bool: ...
 
     def finish_sync(self) -> None:
-        """Adopt the collected state in place of our own."""
+        """Adopt the collected state in place of the local state."""
         ...
 
     def sync_progress(self) -> tuple[int, int]:

@@ -25,7 +25,7 @@ class Quorums:
     n: int
     f: int
     quorum: int
-    weak: int  # at least one correct replica is among them
+    weak: int  # so many replicas include a correct replica
 
     @classmethod
     def of(cls, n: int) -> Quorums:
@@ -35,17 +35,17 @@ class Quorums:
         return cls(n=n, f=f, quorum=(n + f + 2) // 2, weak=f + 1)
 
     def primary(self, view: View) -> ReplicaId:
-        """The primary of a view; a fixed mapping, whatever is known about anyone's guilt."""
+        """The primary of a view; a fixed mapping, regardless of any evidence."""
         return view % self.n
 
     def _distinct(self, signers: Iterable[ReplicaId]) -> int | None:
-        """How many replicas signed, or None when one signed twice or is none of ours."""
+        """How many replicas signed, or None when a signer occurs twice or is no member."""
         seen = list(signers)
         valid = len(set(seen)) == len(seen) and all(0 <= signer < self.n for signer in seen)
         return len(seen) if valid else None
 
     def proves_prepared(self, certificate: PreparedCertificate) -> bool:
-        """A header by its view's primary and equal PREPAREs of distinct backups, a quorum in all."""
+        """A header by the view's primary and equal PREPAREs of distinct backups, a quorum in all."""
         header = certificate.header.message
         primary = self.primary(header.view)
         votes = [p.message for p in certificate.prepares]
@@ -58,7 +58,7 @@ class Quorums:
         )
 
     def proves_committed(self, certified: CertifiedBatch) -> bool:
-        """A quorum of equal COMMITs of distinct replicas for exactly this batch."""
+        """A quorum of equal COMMITs of distinct replicas for exactly the given batch."""
         votes = [c.message for c in certified.commits]
         signers = self._distinct(v.replica for v in votes)
         return (

@@ -1,4 +1,4 @@
-"""Rebuilds a replica from the records that outlived a crash, so that it contradicts nothing that it signed before."""
+"""Rebuilds a replica from the records that outlived a crash, so that the replica contradicts no earlier statement."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from bft.protocol.messages import Batch, CertifiedBatch, CheckpointCertificate, 
 
 
 def executed_at_most(records: Iterable[Record], snapshot: CheckpointCertificate) -> Seq:
-    """The last batch whose results this replica may have told anybody before the crash.
+    """The last batch with results that the replica may have revealed before the crash.
 
-    Replay may end earlier, because a state was being fetched or the log lacks the body of a batch.
+    Replay may end earlier, because a state was being fetched or the WAL lacks the body of a batch.
     """
     seqs = [snapshot.seq]
     for record in records:
@@ -45,9 +45,9 @@ def replay(  # noqa: C901, PLR0912 - one case a record type
     view_changes: ViewChanges,
     amnesia: AmnesiaGuard,
 ) -> list[tuple[Seq, Digest]]:
-    """Apply the records, in the order they were written, to the snapshot; returns the checkpoints passed, with roots.
+    """Apply the records to the snapshot, in the order of the WAL; returns the checkpoints passed, with roots.
 
-    Batches execute again as far as they are contiguous; what is missing is caught up from peers like any gap.
+    Contiguous batches execute again; missing batches are fetched from peers like any gap.
     """
     stable = snapshot
     own_checkpoints = []
@@ -64,7 +64,7 @@ def replay(  # noqa: C901, PLR0912 - one case a record type
             case effects.Committed(commits):
                 vote = commits[0].message
                 body = bodies.get((vote.seq, vote.digest))
-                if body is not None:  # otherwise the log was truncated between the two
+                if body is not None:  # otherwise the WAL was truncated between the two records
                     committed[vote.seq] = CertifiedBatch(body, commits)
             case effects.Fetched(certified):
                 committed[certified.seq] = certified
@@ -91,6 +91,6 @@ def replay(  # noqa: C901, PLR0912 - one case a record type
         execution.execute(following)
         seq = execution.last_executed
         if seq % context.parameters.checkpoint_interval == 0:
-            # Not compared with our own vote: if they differ, the state was wrong then or is now, and certificates tell.
+            # Not compared with the own vote: if the roots differ, certificates tell whether the old or new is wrong.
             passed.append((seq, execution.executor.checkpoint()))
     return passed

@@ -1,8 +1,8 @@
-"""The replica: ``step(event, now) -> effects``, and how its parts work together.
+"""The replica: ``step(event, now) -> effects``, and how the parts work together.
 
-The sections follow the paper: one event, the normal case, execution and checkpoints, the view change, then what the
-paper leaves to the reader: restart, catch-up, timers.  Each part has one concern, and this class connects them.
-``docs/consensus.md`` tells the same in words.
+The sections follow the paper: one event, the normal case, execution and checkpoints, the view change, then the topics
+that the paper leaves to the reader: restart, catch-up, timers.  Each part has one concern, and `Replica` connects the
+parts.  ``docs/consensus.md`` tells the same in words.
 """
 
 from __future__ import annotations
@@ -84,9 +84,9 @@ _DIFFERENCES_REPORTED = 4  # how many keys of a repaired state are named
 
 
 class Replica:
-    """One PBFT replica, sans I/O: the same object runs in production, in the simulator and in scripts.
+    """A PBFT replica, sans I/O: the same object runs in production, in the simulator and in scripts.
 
-    A hostile message costs a ``Rejected`` effect, never an exception; ``InvariantViolated`` is our own bug.
+    A hostile message costs a ``Rejected`` effect, never an exception; ``InvariantViolated`` means a bug in the core.
     """
 
     def __init__(
@@ -103,7 +103,7 @@ class Replica:
         self._executor = executor
         self._state = state
         self._early = EarlyMessages(parameters)
-        self._ahead = EarlyMessages(parameters)  # proposals whose clock we cannot accept yet
+        self._ahead = EarlyMessages(parameters)  # proposals with a clock reading that is not acceptable yet
         self._execution = Execution(parameters, executor)
         self._pending = RequestPool(parameters, context, executor.tenant_of)
         self._clock = AgreedClock(context, self._execution)
@@ -136,9 +136,7 @@ class Replica:
         )
         self._amnesiac_helper = AmnesiacHelper(context, current)
         self._straggler_helper = StragglerHelper(context, current, view_changes=self._view_changes)
-        self._requested_view_change: RequestedViewChange | None = (
-            None  # a peer that cannot come back alone needs another view
-        )
+        self._requested_view_change: RequestedViewChange | None = None  # for a peer that cannot rejoin alone
         self._leadership_transfer = LeadershipTransfer(
             context,
             current,
@@ -153,7 +151,7 @@ class Replica:
         self._status_due_ns = 0  # monotonic
         self._returning_until_ns = 0  # likewise, after a restart
         self._executed_at_last_status: Seq = -1
-        self._passed_in_replay: list[tuple[Seq, Digest]] = []  # checkpoints, with the root of our state there
+        self._passed_in_replay: list[tuple[Seq, Digest]] = []  # checkpoints, with the root of the local state there
         self._readable_from = parameters.begins.seq  # before, reads were answered from states up to here
         self._handlers: dict[type, Callable[..., None]] = {
             Request: self._on_request,
@@ -179,7 +177,7 @@ class Replica:
     # --- one event: `step`; many events at once: `absorb` for each, then `settle`
 
     def step(self, event: Event, now: Instant) -> list[Effect]:
-        """Consume one event; returns its effects, in order."""
+        """Consume an event; returns the effects, in order."""
         out = self._context.begin(now)
         if not self._repair.must_stop:
             self._consume(event)
@@ -187,17 +185,17 @@ class Replica:
         return out
 
     def absorb(self, event: Event, now: Instant) -> list[Effect]:
-        """As ``step``, for one of several events that came together: only executes what committed.
+        """As ``step``, for an event that came together with other events: only executes the committed batches.
 
-        ``settle`` must follow the last one.  It changes the view if there is a reason, proposes the requests of all
-        these events as one batch, and arms the timers.
+        ``settle`` must follow the last event.  ``settle`` changes the view if there is a reason, proposes the requests
+        of all the events as one batch, and arms the timers.
         """
         out = self._context.begin(now)
         if not self._repair.must_stop:
             self._consume(event)
             while out and self._execute_next():  # without an effect, nothing committed
                 self._is_settled = False
-            # A vote makes nothing possible unless it lets a batch execute or proves that a replica is faulty.
+            # A vote makes nothing possible, except to execute a batch or to prove that a replica is faulty.
             if self._context.guilty.replicas or not _is_vote(event):
                 self._is_settled = False
         return out
@@ -261,8 +259,8 @@ class Replica:
     # --- the normal case: request, pre-prepare, prepare, commit (OSDI'99 §4.2)
 
     def _on_request(self, origin: ClientKey | ReplicaId, request: Authenticated[Request]) -> None:
-        """A request, from its client or relayed by a backup."""
-        # While our state is wrong, so are the sessions in it.
+        """Handle a request, from the client or relayed by a backup."""
+        # While the state is wrong, so are the sessions in the state.
         verdict = Disposition.FRESH if self._repair.under_way else self._executor.judge(request.message)
         if verdict is Disposition.EXECUTED:
             self._reply_again(origin, request)
@@ -287,7 +285,7 @@ class Replica:
     def _reply_again(self, origin: ClientKey | ReplicaId, request: Authenticated[Request]) -> None:
         """Answer the client's retransmission from the cache.
 
-        A copy that a peer relays gets no answer: the client asks every replica itself, and a result may be large.
+        A copy that a peer relays gets no answer: the client asks every replica directly, and a result may be large.
         """
         self._context.reject(origin, request, Rejection.ALREADY_EXECUTED)
         if isinstance(origin, bytes):
@@ -295,9 +293,9 @@ class Replica:
             send_replies(self._context, (outcome,), view=self.view, seq=outcome.seq)
 
     def _propose_next(self) -> bool:
-        """As primary, propose all that is pending as soon as it is worth a batch; False: there is nothing to propose.
+        """As primary, propose the pending requests once they are worth a batch; False: there is nothing to propose.
 
-        Proofs of guilt go on record with a batch.  A batch may also be empty (``_needs_empty_batch``).
+        Evidence goes on record with a batch.  A batch may also be empty (``_needs_empty_batch``).
         """
         can_propose = (
             self.active
@@ -331,16 +329,16 @@ class Replica:
     def _needs_empty_batch(self) -> bool:
         """Whether an empty batch is due: something expires, or a checkpoint is needed.
 
-        A replica that lost its disk needs one, and so does a primary that is about to resign.  Few are in flight at a
-        time, so that there is always room for requests.
+        An amnesiac needs a checkpoint, and so does a primary that is about to transfer leadership.  Few empty batches
+        are in flight at a time, so that the pipeline always has capacity for requests.
         """
         following = self._ordering.next_seq
-        if self._execution.wants_batch(following):  # many at once, because everybody waits for the end
+        if self._execution.wants_batch(following):  # many at once, because all replicas wait for the end
             return True
         in_flight = following - 1 - self.last_executed
         several = max(1, self._context.parameters.pipeline_depth // 2)
         if in_flight < several and self._leadership_transfer.wants_batch(following):
-            return True  # one after the other would take a busy cluster too long
+            return True  # a single batch at a time would take a busy cluster too long
         if in_flight:
             return False
         is_due = self._executor.is_due(self._clock.read_ns())  # a quorum may have measured less time
@@ -349,7 +347,7 @@ class Replica:
         )
 
     def _on_proposal(self, sender: ReplicaId, proposal: Proposal) -> None:
-        """The primary's PRE-PREPARE with its batch."""
+        """Handle the primary's PRE-PREPARE and batch."""
         header = proposal.header.message
         if sender != header.replica or sender != self._context.quorums.primary(header.view):
             self._context.reject(sender, proposal, Rejection.NOT_PRIMARY)
@@ -358,7 +356,7 @@ class Replica:
             return
         batch = proposal.batch
         lacks_earlier = self._ordering.follows_missing_body(header.seq, last_executed=self.last_executed)
-        # This replica may refuse an upgrade only because the replica is behind.
+        # The replica may be refusing an upgrade only because the replica is behind.
         is_refused = not all(self._executor.can_be_proposed(request.message) for request in batch.requests)
         if lacks_earlier or self._clock.is_soon(batch) or is_refused:
             self._ahead.keep(sender, proposal)
@@ -399,7 +397,7 @@ class Replica:
         return self._is_current(sender, vote, view=vote.message.view, seq=vote.message.seq)
 
     def _is_current(self, sender: ReplicaId, message: PeerMessage, *, view: View, seq: Seq) -> bool:
-        """For this view and between the watermarks; an early message is kept for later, a late one rejected."""
+        """In the current view and between the watermarks; an early message is kept, a late message rejected."""
         current, log = self._current, self._ordering.log
         if view < current.view or seq <= log.low:
             self._context.reject(sender, message, Rejection.STALE)
@@ -423,7 +421,7 @@ class Replica:
     # --- execution and checkpoints (OSDI'99 §4.2, §4.3)
 
     def _execute_next(self) -> bool:
-        """Execute the next batch if it committed here."""
+        """Execute the next batch if the batch committed here."""
         certified = self._ordering.certified(self._execution.last_executed + 1)
         if certified is None or self._repair.under_way or self._execution.is_over:
             return False
@@ -436,7 +434,7 @@ class Replica:
         self._clock.on_executed(certified.batch)
 
     def _execute(self, certified: CertifiedBatch) -> None:
-        """Execute a batch, answer its clients, and take the checkpoint if one is due."""
+        """Execute a batch, answer the clients, and take a checkpoint when due."""
         executed = self._execution.execute(certified)
         seq, requests = certified.seq, certified.batch.requests
         waited_ns = self._pending.longest_wait_ns(requests) if self._suspicion.is_doubled else None
@@ -446,8 +444,8 @@ class Replica:
         self._context.note(effects.Executed(seq, certified.view, certified.batch, executed.operations))
         for accused in executed.convicted:
             self._context.note(effects.Convicted(accused, seq))
-        # Requests that were waiting before the view began count first.  Otherwise a faulty primary could leave them
-        # out, have others executed, and so shrink the timeouts to less than the correct primaries after it need.
+        # Requests that were waiting before the view began count first.  Otherwise a faulty primary could leave the old
+        # requests out, execute newer requests, and so shrink the timeouts to less than later correct primaries need.
         if executed.outcomes and self.active and not self._pending.owes_earlier_views:
             self._suspicion.on_progress(waited_ns)
         if seq % self._context.parameters.checkpoint_interval == 0:
@@ -475,7 +473,7 @@ class Replica:
             self._on_stable(certificate)
 
     def _on_stable_checkpoint(self, sender: ReplicaId, message: StableCheckpoint) -> None:
-        """A peer shows a certificate that we seem to lack."""
+        """A peer shows a certificate that the replica seems to lack."""
         certificate = message.certificate
         if certificate.seq <= self.stable.seq:
             self._context.reject(sender, message, Rejection.STALE)
@@ -494,7 +492,7 @@ class Replica:
         self._release_early()
 
     def _adopt_stable(self, certificate: CheckpointCertificate) -> None:
-        """Move the watermarks, whether or not we have executed that far; catch-up brings the rest."""
+        """Move the watermarks, even before the replica has executed that far; catch-up brings the missing batches."""
         if not self._checkpoints.adopt(certificate):
             return
         passed = self._ordering.advance(certificate.seq, last_executed=self.last_executed)
@@ -534,9 +532,9 @@ class Replica:
             self._leave_view(ViewChangeCause.PRIMARY_LEFT, after=self._view_changes.skipped_by(primary_vote.message))
 
     def _leave_view(self, cause: ViewChangeCause, *, after: View) -> None:
-        """Send the VIEW-CHANGE for the next view above ``after`` whose primary is not proven faulty.
+        """Send the VIEW-CHANGE for the next view above ``after`` with a primary that is not proven faulty.
 
-        A recovering replica follows the others instead, unless nothing that it ever said can lie in that view.
+        A recovering replica follows the peers instead, unless no earlier statement of the replica can lie in that view.
         """
         view = self._view_changes.next_view(after)
         if self._context.recovering:
@@ -551,7 +549,7 @@ class Replica:
         self._ordering.leave_view()
 
     def _change_view(self) -> None:
-        """Leave the view if there is a reason; as primary of the next one, begin it once the VIEW-CHANGEs are there."""
+        """Leave the view if there is a reason; as the next primary, begin the view once the VIEW-CHANGEs are there."""
         if self._context.recovering and self._amnesia.may_sign(view=self.view, active=self.active):
             self._resume_signing()
         self._leave_view_if_due()
@@ -575,9 +573,9 @@ class Replica:
             self._enter_view(new_view)
 
     def _enter_view(self, new_view: Authenticated[NewView]) -> None:
-        """Begin the view of a valid NEW-VIEW: its headers first, then the early messages."""
+        """Begin the view of a valid NEW-VIEW: the headers first, then the early messages."""
         message = new_view.message
-        # First on disk too: in a replay it moves the watermarks to where this view's headers are.
+        # First in the WAL too: in a replay the certificate moves the watermarks to the new view's headers.
         self._adopt_stable(starting_checkpoint([v.message for v in message.view_changes]))
         self._amnesia.leave_view()
         self._suspicion.enter_view()
@@ -604,7 +602,7 @@ class Replica:
         self._release_early()
 
     def _add_unfinished(self) -> None:
-        """Requests that are accepted in this view and not executed are owed."""
+        """Make the pool wait for the requests that are accepted in the current view and not executed."""
         for slot in self._ordering.unfinished(last_executed=self.last_executed):
             if slot.batch is not None:
                 self._pending.add_proposed(self._unexecuted(slot.batch, slot.seq))
@@ -614,7 +612,7 @@ class Replica:
         return self._ordering.has_body(seq, digest) or (executed is not None and executed.batch.digest == digest)
 
     def _on_bodies(self, sender: ReplicaId, message: Bodies) -> None:
-        """Batches that the view re-proposes and that we asked for; while answers bring something, ask on at once."""
+        """Handle the fetched bodies of re-proposals; while answers bring something, ask for more at once."""
         wanted = False
         for batch in message.batches:
             seqs = self._ordering.on_body(batch)
@@ -640,10 +638,10 @@ class Replica:
     # --- restart
 
     def recover(self, records: Iterable[Record], snapshot: CheckpointCertificate) -> None:
-        """Before ``Start``: continue from a snapshot, which the state holds, and the log written since.
+        """Before ``Start``: continue from a snapshot, which the state holds, and the WAL written since.
 
-        A snapshot from before this epoch is of no use but to be brought up to date.  Raises InvariantViolated when the
-        two cannot belong together.
+        A snapshot from an earlier epoch serves only as a base for state transfer.  Raises InvariantViolated when the
+        snapshot and the WAL cannot belong together.
         """
         records = list(records)
         is_earlier = snapshot.seq < self.stable.seq
@@ -668,14 +666,14 @@ class Replica:
     def _on_start(self) -> None:
         self._clock.on_state()
         self._add_unfinished()
-        for seq, root in self._passed_in_replay:  # the vote may have been lost with the log's torn tail
+        for seq, root in self._passed_in_replay:  # the vote may have been lost with the WAL's torn tail
             self._checkpoints.take(seq, root)
             self._check_stable(seq)
         self._repair_if_diverged()
         self._on_status_timeout()
 
     def _resume_signing(self) -> None:
-        """No longer recovering: say what was left unsaid, and be patient with a primary that may have waited for us."""
+        """End the recovery: cast the withheld votes, and give a primary that may have waited for them more time."""
         self._amnesia.resume_signing()
         self._suspicion.restart_wait()
         self._returning_until_ns = self._context.now_ns + self._context.parameters.straggler_wait_ns
@@ -684,12 +682,12 @@ class Replica:
             self._ordering.resume_signing()
 
     def _on_query_stable(self, sender: ReplicaId, query: QueryStable) -> None:
-        """A restarted peer asks what it said before; one that lost its disk also needs batches and a later view."""
+        """A restarted peer asks for its earlier statements; an amnesiac also needs batches and a later view."""
         if not self._amnesia.answer(sender, query) or self._context.recovering:
             return
         if query.nonce:
             self._retransmission.on_restart(sender)
-            # The peer has not measured the time while it was down, and may be the primary.
+            # The peer has not measured its downtime, and may be the primary.
             self._context.send(sender, self._status())
         self._amnesiac_helper.on_query(sender, query, stable=self.stable.seq)
         self._requested_view_change = self._amnesiac_helper.view_wanted(
@@ -697,7 +695,7 @@ class Replica:
         )
 
     def _on_reply_stable(self, sender: ReplicaId, reply: ReplyStable) -> None:
-        """A peer tells what we said before our restart."""
+        """A peer returns the statements that the replica signed before the restart."""
         if not self._proves_stable(reply.stable):
             self._context.reject(sender, reply, Rejection.BAD_CERTIFICATE)
         elif self._amnesia.on_reply(sender, reply):
@@ -706,7 +704,7 @@ class Replica:
     # --- catch-up, and repair of a wrong state
 
     def _catch_up_now(self) -> None:
-        """Ask for certified batches if a peer has them, otherwise for the state at the stable checkpoint."""
+        """Ask for certified batches if a peer has the batches, otherwise for the state at the stable checkpoint."""
         asked = self._catch_up.ask_batches(self.last_executed, state_at=self.stable.seq)
         if not asked and self.stable.seq > self.last_executed:
             self._catch_up.begin(self.stable)
@@ -734,11 +732,11 @@ class Replica:
         self._finish_transfer()
 
     def _finish_transfer(self) -> None:
-        """Adopt the state that state transfer completed, if it did."""
+        """Adopt the fetched state if the state transfer is complete."""
         target = self._catch_up.finished()
         if target is None:
             return
-        if target.seq > self.last_executed:  # otherwise our log leads there
+        if target.seq > self.last_executed:  # otherwise the WAL leads there
             self._checkpoints.fetched(target.seq)
         again: list[CertifiedBatch] = []
         if self._repair.under_way:
@@ -755,25 +753,26 @@ class Replica:
             self._execute(certified)
 
     def _forget_settled(self) -> None:
-        """Drop the pending requests that no batch will execute here, so that no timer waits for them.
+        """Drop the pending requests that no batch will execute here, so that no timer waits for such a request.
 
-        State transfer passed over their batch, or the client gave them up (``acked``) or registered twice with one
-        nonce.  Or we accepted them before we knew their session, and their numbers lie outside its window.
+        State transfer passed over the request's batch, or the client gave the request up (``acked``) or registered
+        twice with one nonce.  Or the replica accepted the request before knowing the session, and the number lies
+        outside the session's window.
         """
         for request in self._pending.requests():
             if self._executor.judge(request.message) in (Disposition.EXECUTED, Disposition.OUTSIDE_WINDOW):
                 self._pending.remove(request.message.id)
 
     def _repair_if_diverged(self) -> None:
-        """Our state at a certified checkpoint is not what a quorum computed: we must not go on from it."""
+        """Begin a repair if the local state at a certified checkpoint differs from the quorum's state."""
         if (roots := self._checkpoints.diverged()) is not None:
             self._begin_repair(roots[0])
 
     def _begin_repair(self, ours: Digest) -> None:
-        """Replace our state by that of the stable checkpoint; stop for good if that did not help a short time ago.
+        """Replace the local state by the stable checkpoint's; stop for good if a recent repair did not help.
 
-        Until the state is here we vote on the order as ever, which takes no state, and execute, answer and certify
-        nothing.
+        Until the state is here the replica still votes on the order of batches, which takes no state, but executes,
+        answers and certifies nothing.
         """
         if self._repair.under_way:
             return
@@ -787,11 +786,11 @@ class Replica:
         self._finish_transfer()
 
     def _replace_state(self, seq: Seq) -> list[CertifiedBatch]:
-        """The repaired state takes the place of ours; what we executed after it is to be executed again."""
+        """The repaired state replaces the local state; returns the later batches, which must be executed again."""
         self._readable_from = max(self._readable_from, self.last_executed)
         again = self._execution.replace(seq)
         found = self._state.differences(_DIFFERENCES_REPORTED)
-        # At another checkpoint, what was executed in between would differ as well.
+        # At another checkpoint, the writes of the batches in between would differ as well.
         differences = tuple(effects.Difference(*each) for each in found) if seq == self._repair.seq else ()
         self._context.note(effects.Repaired(seq, differences))
         self._repair.done(seq)
@@ -800,7 +799,7 @@ class Replica:
     # --- timers
 
     def _discount_pause(self) -> None:
-        """If a timer is long overdue, this process did not run for a while, and that is nobody else's fault."""
+        """If a timer is long overdue, the process did not run for a while, and no peer is at fault."""
         due_ns = self._deadlines.earliest_ns
         overdue_ns = 0 if due_ns is None else self._context.now_ns - due_ns
         is_pause = overdue_ns > 2 * self._context.parameters.status_interval_ns
@@ -823,8 +822,8 @@ class Replica:
         now_ns = self._context.now_ns
         if self._deadlines.due(Timer.REQUEST, now_ns):
             self._forget_settled()
-            # A replica that restarted while all are busy may need long for a few batches.  If it left the view, it
-            # would be alone there for as long.  Later, a faulty primary may be what keeps it behind.
+            # A replica that restarted in a busy cluster may need long for a few batches.  Leaving the view would
+            # isolate the replica for as long.  Later, a faulty primary may be the reason why the replica is behind.
             is_returning = now_ns < self._returning_until_ns
             margin = 0 if is_returning else self._context.parameters.checkpoint_interval
             if self._catch_up.far_behind(self.last_executed, margin=margin):
@@ -838,7 +837,7 @@ class Replica:
             self._on_status_timeout()
 
     def _on_status_timeout(self) -> None:
-        """Say where we stand; if nothing moved since the last time, repeat ourselves and ask for what we lack."""
+        """Broadcast STATUS; if nothing was executed since the last STATUS, retransmit and ask for missing data."""
         now_ns, parameters = self._context.now_ns, self._context.parameters
         executed = self.last_executed
         behind = self._catch_up.behind(executed) or self.stable.seq > executed
@@ -863,7 +862,7 @@ class Replica:
         return self._retransmission.status(clock_ns=self._clock.report_ns())
 
     def _on_status(self, sender: ReplicaId, status: Status) -> None:
-        """A peer says where it stands."""
+        """A peer reports its position."""
         self._clock.on_status(sender, status)
         self._catch_up.on_status(sender, status)
         self._state_server.on_status(status)
@@ -871,11 +870,11 @@ class Replica:
         self._leadership_transfer.on_status(sender, status)
         self._retransmission.on_status(sender, status)
 
-    # --- what the shell and observers may read
+    # --- properties for the shell and observers
 
     @property
     def shares(self) -> FairShare:
-        """How much of this replica's time each client takes; the shell charges them."""
+        """How much of the replica's time each client takes; the shell charges the clients."""
         return self._pending.shares
 
     @property
@@ -905,7 +904,7 @@ class Replica:
 
     @property
     def blocks_shutdown(self) -> bool:
-        """Whether clients would wait if this replica stopped now, because no other one leads yet."""
+        """Whether clients would wait if the replica stopped now, because no other replica leads yet."""
         return self._leadership_transfer.blocks_shutdown
 
     @property
@@ -914,9 +913,9 @@ class Replica:
 
     @property
     def last_prepared(self) -> Seq:
-        """The highest sequence number that this replica has prepared, in any view, or executed.
+        """The highest sequence number that the replica has prepared, in any view, or executed.
 
-        The watermarks may have moved beyond what it prepared and has not executed: then the stable checkpoint counts.
+        The watermarks may have moved beyond a prepared batch that is not executed: then the stable checkpoint counts.
         """
         executed = self.last_executed
         prepared = [slot.seq for slot in self._ordering.log.beyond(executed) if slot.prepared is not None]
@@ -929,17 +928,17 @@ class Replica:
 
     @property
     def state_root(self) -> Digest:
-        """Merkle root of the state after ``last_executed``; costs what changed since it was last computed."""
+        """Merkle root of the state after ``last_executed``; the cost grows with the changes since the last call."""
         return self._executor.root()
 
     @property
     def transferring(self) -> bool:
-        """State transfer is under way, or the state that it brought is not on disk yet."""
+        """State transfer is under way, or the fetched state is not on disk yet."""
         return self._catch_up.transferring or self._checkpoints.waits_for_disk
 
     @property
     def repairing(self) -> bool:
-        """Our state is wrong and is being fetched from peers: nothing may be read from it."""
+        """The local state is wrong and is being fetched from peers: no read may be answered."""
         return self._repair.under_way
 
     @property
@@ -948,7 +947,7 @@ class Replica:
 
         The state has to be right, and no older than any that a read was answered from before: fast reads need that a
         replica's answers never go back, not even over a restart (docs/reads.md).  A recovering replica may have lost
-        its disk and does not know yet how far it was.  After the last batch of an epoch, the next epoch may have
+        its disk and does not know its earlier position yet.  After the last batch of an epoch, the next epoch may have
         written since.
         """
         if self._execution.is_over:
@@ -962,21 +961,21 @@ class Replica:
 
     @property
     def recovery_state(self) -> str:
-        """Why the replica signs nothing, for people; empty while it speaks."""
+        """Why the replica signs nothing, for operators; empty while the replica may sign."""
         return self._amnesia.state
 
     @property
     def is_amnesiac(self) -> bool:
-        """Whether the replica may have said what it does not know any more."""
+        """Whether the replica may have signed statements that are now lost."""
         return self._amnesia.amnesiac
 
     def asked_before(self, seq: Seq) -> bool:
-        """Whether this process certainly asked what it had said before the batch at ``seq`` committed."""
+        """Whether the process certainly sent QUERY-STABLE before the batch at ``seq`` committed."""
         return self._amnesia.asked_before(seq)
 
     @property
     def is_over(self) -> bool:
-        """Whether the last batch of this epoch is executed, and the replicas go on in the next one."""
+        """Whether the last batch of the epoch is executed, and the replicas go on in the next epoch."""
         return self._execution.is_over
 
     @property
@@ -989,14 +988,15 @@ class Replica:
         return dict(self._executor.convictions)
 
     def is_redundant(self, vote: Prepare | Commit) -> bool:
-        """Whether a vote, not yet verified, could change nothing here, so that its signature need not be checked.
+        """Whether a vote, not yet verified, could change nothing here, so that the signature need not be checked.
 
-        A vote that contradicts what we accepted, or an earlier one of its sender, never is: it may be evidence.
+        A vote that contradicts the accepted header, or an earlier vote of the sender, is never redundant: such a vote
+        may be evidence.
         """
         slot = self._ordering.log.get(vote.seq)
         if slot is None or slot.header is None:
             return False
-        # A batch that committed in an earlier view is prepared again: others may need our COMMIT in this one.
+        # A batch that committed in an earlier view is prepared again: peers may need the COMMIT in the current view.
         useless = self.id in slot.commits if isinstance(vote, Prepare) else slot.certified is not None
         if not useless or vote.view != self.view or slot.header.message.digest != vote.digest:
             return False
@@ -1004,15 +1004,15 @@ class Replica:
 
     @property
     def is_counted(self) -> bool:
-        """Whether the message absorbed last is one of a bounded number that a replica may send at our cost.
+        """Whether the message absorbed last is among the bounded number that a peer may send uncharged.
 
-        That is a proposal or vote that its slot holds, at most two a replica in each slot and view, or the first copy
-        of a pending request on its connection: a backup relays a large one though the primary may have it.
+        Such a message is a proposal or vote that a slot holds, at most two a replica in each slot and view, or the
+        first copy of a pending request on a connection: a backup relays a large request though the primary may have it.
         """
         return self._context.is_counted
 
     def expects(self, sender: ReplicaId, answer: type) -> bool:
-        """Whether an answer of this type (Batches, Bodies, StateChunk, ReplyStable) from this peer was asked for."""
+        """Whether the replica asked ``sender`` for an answer of type Batches, Bodies, StateChunk or ReplyStable."""
         if answer is ReplyStable:
             return self._amnesia.expects(sender)
         if answer is Batches:
@@ -1023,7 +1023,7 @@ class Replica:
 
     @property
     def sizes(self) -> dict[str, int]:
-        """The size of everything that others can make grow, for metrics and invariants."""
+        """The size of everything that peers and clients can make grow, for metrics and invariants."""
         return {
             "slots": len(self._ordering.log),
             "bodies": self._ordering.log.bodies,

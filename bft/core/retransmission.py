@@ -1,6 +1,6 @@
-"""STATUS, and repeating what may have been lost (TOCS'02 §4.6).
+"""STATUS, and the retransmission of messages that may have been lost (TOCS'02 §4.6).
 
-This alone heals lost messages, idle laggards and restarted replicas.
+Retransmission alone heals lost messages, lagging replicas in an idle cluster, and restarted replicas.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import SECOND
 from bft.scheduling.request_pool import RequestPool
 
-_RESENT_SLOTS = 16  # how many unfinished slots a stalled replica repeats itself about
+_RESENT_SLOTS = 16  # for how many unfinished slots a stalled replica retransmits
 _RESENT_PROPOSALS = 4
 _RELAYED_REQUESTS = 64  # to the primary, each time
-_FEW_REQUESTS = 8  # so few waiting requests are shown to the primary with every STATUS: one may be lost
+_FEW_REQUESTS = 8  # so few waiting requests are relayed to the primary with every STATUS: a copy may be lost
 _FETCHED_BODIES = 16  # in one FETCH-BODIES
-_DOUBLINGS = 4  # of the time between two reminders, beginning with one status interval
-# A batch or request of more bytes is not repeated while its first copy may still be on its way, at 8 Mbit/s.
+_DOUBLINGS = 4  # of the time between two retransmissions, beginning with one status interval
+# A batch or request of more bytes is not repeated while the first copy may still be in transit, at 8 Mbit/s.
 _LARGE_BYTES = 1 << 16
 _NS_FOR_A_BYTE = 1_000
 _COPY_WAIT_MAX_NS = 30 * SECOND
@@ -57,7 +57,7 @@ class LastResend:
 
 @dataclass(slots=True)
 class PeerPosition:
-    """Where a peer said last that it stands."""
+    """The position that a peer reported last."""
 
     view: View
     active: bool
@@ -65,10 +65,10 @@ class PeerPosition:
 
 
 class ViewChangeBackoff:
-    """When to repeat a VIEW-CHANGE or NEW-VIEW to a peer that seems to lack it: soon at first, then ever more rarely.
+    """When to repeat a VIEW-CHANGE or NEW-VIEW to a peer that seems to lack the message: exponential backoff.
 
-    Nobody acknowledges these messages, and a peer that holds ours may have good reason to stay where it is.  A peer
-    that restarted, moved, or is heard again after a silence may have lost the message, so it gets the message at once.
+    No replica acknowledges such messages, and a peer that holds the message may have good reason to stay in its view. A
+    peer that restarted, moved, or is heard again after a silence may have lost the message, and gets a copy at once.
     """
 
     def __init__(self, context: ReplicaContext) -> None:
@@ -79,7 +79,7 @@ class ViewChangeBackoff:
         self._positions: dict[ReplicaId, PeerPosition] = {}
 
     def is_due(self, peer: ReplicaId, message: object) -> bool:
-        """Whether to send it now; if so, it counts as sent."""
+        """Whether to send the message now; if so, the message counts as sent."""
         now_ns = self._context.now_ns
         last = self._last.get(peer)
         if last is None or last.message is not message:
@@ -101,15 +101,15 @@ class ViewChangeBackoff:
             self.forget(peer)
 
     def forget(self, peer: ReplicaId) -> None:
-        """The peer restarted, and may have lost what we sent."""
+        """The peer restarted, and may have lost the messages sent so far."""
         self._last.pop(peer, None)
 
 
 class LargeMessageBackoff:
     """When a large batch or request may be repeated to a peer.
 
-    On a full connection a copy comes later than the first one and delays everything behind it, the votes included.  So
-    a copy waits for as long as a slow connection needs for the message, and the next one twice as long.
+    On a full connection a copy comes later than the original and delays all later messages, the votes included.  So a
+    copy waits for as long as a slow connection needs for the message, and the next copy twice as long.
     """
 
     def __init__(self, context: ReplicaContext) -> None:
@@ -117,7 +117,7 @@ class LargeMessageBackoff:
         self._waits: OrderedDict[tuple[ReplicaId, Digest], tuple[int, int]] = OrderedDict()  # (until, how long)
 
     def may_resend(self, peer: ReplicaId, digest: Digest, size: int) -> bool:
-        """Whether to repeat the message now; if so, it counts as repeated.  A small one may always go."""
+        """Whether to repeat the message now; if so, the message counts as repeated. Small messages never wait."""
         if size <= _LARGE_BYTES:
             return True
         self.expect(peer, digest, size)
@@ -129,7 +129,7 @@ class LargeMessageBackoff:
         return True
 
     def forget(self, peer: ReplicaId) -> None:
-        """The peer restarted, and lost what was on its way."""
+        """The peer restarted, and lost the messages in transit."""
         for waiting in [waiting for waiting in self._waits if waiting[0] == peer]:
             del self._waits[waiting]
 
@@ -143,7 +143,7 @@ class LargeMessageBackoff:
 
 
 class Retransmission:
-    """Reads the other parts and sends; of these parts it changes only which requests were shown to the primary."""
+    """Reads the other parts and sends; the only change to another part is to mark requests as relayed."""
 
     def __init__(
         self,
@@ -168,13 +168,13 @@ class Retransmission:
         self._backoff = ViewChangeBackoff(context)
         self._large_backoff = LargeMessageBackoff(context)
         self._answered_ns: dict[ReplicaId, int] = {}  # when each peer's STATUS was last answered, monotonic
-        self._relayed_at: tuple[View, Seq] | None = None  # where we were when we last relayed waiting requests,
+        self._relayed_at: tuple[View, Seq] | None = None  # the position at the last relay of waiting requests,
         self._relayed_ns = 0  # and when, monotonic
 
     # --- STATUS
 
     def status(self, *, clock_ns: int) -> Status:
-        """Where we stand."""
+        """The replica's position."""
         return Status(
             self._current.view,
             self._current.active,
@@ -186,7 +186,7 @@ class Retransmission:
         )
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
-        """Give a peer what it evidently lacks, at most twice in a status interval; the peer asks for the rest."""
+        """Send a peer evidently missing messages, at most twice in a status interval; the peer fetches the batches."""
         self._backoff.on_status(sender, status)
         now_ns, half_ns = self._context.now_ns, self._context.parameters.status_interval_ns // 2
         answered_ns = self._answered_ns.get(sender)
@@ -200,30 +200,29 @@ class Retransmission:
             self._context.send(sender, known)
         if status.stable < self._checkpoints.stable.seq:
             self._context.send(sender, StableCheckpoint(self._checkpoints.stable))
-        # One proof at a time: a proof may be large, and a liar may claim to lack all of them.
+        # A single proof at a time: a proof may be large, and a liar may claim to lack all proofs.
         if (proof := self._context.guilty.first_besides(status.accused)) is not None:
             self._context.send(sender, proof)
 
     def on_restart(self, peer: ReplicaId) -> None:
-        """A peer asks what it said before it restarted."""
+        """A restarted peer asks for its earlier statements."""
         self._backoff.forget(peer)
         self._large_backoff.forget(peer)
 
-    # --- repeating ourselves
+    # --- retransmitting
 
     def unfinished(self) -> list[Slot]:
-        """Slots of this view that are not executed."""
+        """Slots of the current view that are not executed."""
         return self._ordering.unfinished(last_executed=self._execution.last_executed)
 
     def has_unfinished(self) -> bool:
-        """A peer may be waiting for a message of ours that was lost."""
+        """A peer may be waiting for a lost message of the replica."""
         return bool(self.unfinished() or self._checkpoints.own_unstable() or self._view_changes.own)
 
     def retransmit(self) -> None:
-        """Nothing moves: repeat what we said about the oldest unfinished slots, and ask for what we lack.
+        """Nothing moves: repeat the replica's messages for the oldest unfinished slots, and ask for missing bodies.
 
-        A batch may be large, so it goes only to peers that it may not have reached: a peer that voted on it has it on
-        disk.
+        A batch may be large, and so goes only to peers that have not voted: a peer that voted has the batch on disk.
         """
         peers = [peer for peer in range(self._context.quorums.n) if peer != self._context.id]
         for index, slot in enumerate(self.unfinished()[:_RESENT_SLOTS]):
@@ -242,13 +241,14 @@ class Retransmission:
                     self._context.send(peer, own)
         self.fetch_bodies()
 
-    # --- showing requests to the primary
+    # --- relaying requests to the primary
 
     def relay(self, request: Authenticated[Request]) -> None:
-        """As backup, show the primary a request that its client just sent us.
+        """As backup, relay to the primary a request that just came from the client.
 
-        Under a flood only the oldest go, with our STATUS: our timer waits for these, and they must not queue at the
-        primary behind all the others that we relayed.  A large one waits too: the primary has it from the client.
+        Under a flood only the oldest requests go, with the STATUS: the request timer waits for the oldest requests, so
+        they must not queue at the primary behind all other relayed requests.  A large request waits too: the primary
+        has a copy from the client.
         """
         may = self._current.active and not self._ordering.is_primary and len(request.payload) <= _LARGE_BYTES
         if may and self._pending.unproposed_count <= _RELAYED_REQUESTS:
@@ -259,11 +259,12 @@ class Retransmission:
         self._context.send(self._context.quorums.primary(self._current.view), request)
 
     def relay_requests(self, *, heard_before_ns: int) -> None:
-        """As backup, show the primary the requests that it should have proposed by now: it may have missed them.
+        """As backup, relay the requests that the primary should have proposed by now and may have missed.
 
-        On a slow network a backlog that is repeated each time would leave room for little else.  So it is repeated once
-        something was executed, because only then a full primary has room again, and otherwise twice in a timeout, in
-        case it was lost.  The requests go in order, so that the one that our timer waits for stays ahead of the others.
+        On a slow network a backlog that is repeated each time would use most of the bandwidth.  So the backlog is
+        repeated once something was executed, because only then a full primary has capacity again, and otherwise twice
+        in a timeout, in case of loss.  The requests go in order, so that the request that the timer waits for stays
+        first.
         """
         if self._ordering.is_primary or not self._current.active:
             return
@@ -276,16 +277,16 @@ class Retransmission:
         requests = self._pending.unproposed(_RELAYED_REQUESTS, heard_before_ns=heard_before_ns)
         for place, request in enumerate(requests):
             size = len(request.payload)
-            if place and size > _LARGE_BYTES:  # our timer waits for the oldest only, and these would delay our votes
+            if place and size > _LARGE_BYTES:  # the timer waits for the oldest only; later copies would delay votes
                 self._large_backoff.expect(primary, request.digest, size)
             elif self._large_backoff.may_resend(primary, request.digest, size):
                 self._relayed_at, self._relayed_ns = at, now_ns
                 self._relay(request)
 
-    # --- batches, for peers and for us
+    # --- fetching and serving batches
 
     def fetch_bodies(self) -> None:
-        """Ask for batches that the view re-proposes, or would as we begin it, and that we do not hold."""
+        """Ask for missing batches that the view re-proposes, or that the new primary needs to begin the view."""
         if missing := (*self._ordering.missing_bodies(), *self._view_changes.missing):
             self._context.broadcast(FetchBodies(missing[:_FETCHED_BODIES]))
 
@@ -295,7 +296,7 @@ class Retransmission:
         self._context.send(sender, Batches(found))
 
     def on_fetch_bodies(self, sender: ReplicaId, message: FetchBodies) -> None:
-        """Serve bodies from the log or the archive."""
+        """Serve bodies from the message log or the archive."""
         found: list[Batch] = []
         size = 0
         held = self._ordering.bodies()

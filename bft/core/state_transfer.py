@@ -1,8 +1,8 @@
-"""Catch-up of a replica that is behind: certified batches from one peer, otherwise the state behind a certified root.
+"""Catch-up of a replica that is behind: certified batches from a peer, otherwise the state behind a certified root.
 
-Nothing that a peer claims is believed.  STATUS only says whom to ask, batches carry a quorum of COMMITs, and the nodes
-of the state's tree are bound by hashes up to a root that a quorum of CHECKPOINTs certifies.  Catch-up needs no new
-requests: the status timer drives it.
+Nothing that a peer claims is believed.  STATUS only selects the peers to ask, batches carry a quorum of COMMITs, and
+the nodes of the state's tree are bound by hashes up to a root that a quorum of CHECKPOINTs certifies.  Catch-up needs
+no new requests, because the status timer drives catch-up.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import SECOND, Parameters
 
-_SERVE_LEASE_NS = 30 * SECOND  # a checkpoint that a peer is reading is kept this long after its last question
-_BACKUP = -1  # stands for all administrators who read a backup, in the place of a replica's id
+_SERVE_LEASE_NS = 30 * SECOND  # a checkpoint that a peer is reading is kept so long after the peer's last query
+_BACKUP = -1  # stands for all administrators that read a backup, in the place of a replica's id
 
-# Checkpoints whose number is a multiple of so many intervals are milestones.  While a replica is behind, its peers keep
-# the last milestone, too.  A replica that needs longer for a state than checkpoints are apart would otherwise find none
-# to fetch.
+# A checkpoint at a multiple of so many intervals is a milestone.  While a replica is behind, the peers keep the last
+# milestone, too.  A replica that needs longer for a state than checkpoints are apart would otherwise find no state to
+# fetch.
 _MILESTONE_INTERVALS = 16
-_TARGETS_GONE_MAX = 2  # so many targets in a row that the peers no longer held make a milestone the next one
+_TARGETS_GONE_MAX = 2  # after so many targets in a row that the peers no longer held, the target is a milestone
 _SOON_INTERVALS = 16  # a state that goes wrong again within so many checkpoint intervals will do so for ever
 
 
@@ -44,19 +44,19 @@ class StateQuery:
 
     paths: tuple[bytes, ...]
     asked_ns: int  # monotonic
-    is_late: bool = False  # its time is over and others were asked; the answer is still taken
-    is_overtaken: bool = False  # others sent some of the nodes meanwhile, so the answer may bring nothing new
+    is_late: bool = False  # the query timed out and other peers were asked; the answer is still taken
+    is_overtaken: bool = False  # other peers sent some of the nodes meanwhile, so the answer may bring nothing new
 
 
 @dataclass(slots=True)
 class TransferSource:
-    """A peer that may help this replica to catch up."""
+    """A peer that may help the replica to catch up."""
 
-    status: Status | None = None  # its last one
-    batches_requested: bool = False  # it was asked for batches and has not answered yet
-    compared: Seq = 0  # the last checkpoint about which it was asked why its state differs
-    is_slow: bool = False  # it let a question's time pass; it is spared while more than f others are left
-    is_excluded: bool = False  # it lied about the present target, or does not hold it
+    status: Status | None = None  # the peer's last STATUS
+    batches_requested: bool = False  # the peer was asked for batches and has not answered yet
+    compared: Seq = 0  # the last checkpoint at which the peer was asked why the states differ
+    is_slow: bool = False  # a query to the peer timed out; the peer is spared while more than f other peers are left
+    is_excluded: bool = False  # the peer lied about the present target, or does not hold the target
 
 
 class CatchUp:
@@ -68,16 +68,16 @@ class CatchUp:
         others = [peer for peer in range(context.quorums.n) if peer != context.id]
         # The peer that was asked about the state longest ago comes first.
         self._sources = {peer: TransferSource() for peer in others}
-        self._queries: dict[ReplicaId, StateQuery] = {}  # the last one about the state to each, until it is answered
-        self._unanswered = 0  # questions for batches in a row that brought nothing
+        self._queries: dict[ReplicaId, StateQuery] = {}  # by peer: the last query, until the answer comes
+        self._unanswered = 0  # queries for batches in a row that brought nothing
         self._turn = 0  # rotates among the peers that hold batches
-        self._target: CheckpointCertificate | None = None  # state transfer to it is under way
-        self._target_ns = 0  # when it became the target, monotonic
-        self._asked_ns = 0  # when its nodes were last asked for anew, monotonic
-        self._timeouts = 0  # in a row, without a node between them: each doubles the time of a question
+        self._target: CheckpointCertificate | None = None  # of the state transfer that is under way
+        self._target_ns = 0  # when the target was set, monotonic
+        self._asked_ns = 0  # when the target's nodes were last asked for anew, monotonic
+        self._timeouts = 0  # in a row, without a node in between: each doubles the timeout of a query
         self._targets_gone = 0  # targets in a row that the peers no longer held
-        self._milestone = CheckpointCertificate((), context.parameters.begins)  # the last one that became stable
-        self._since_ns = 0  # when the transfer began, to whatever target, monotonic
+        self._milestone = CheckpointCertificate((), context.parameters.begins)  # the last stable milestone
+        self._since_ns = 0  # when the transfer began, across all targets, monotonic
         self._nodes_received = 0  # since then
         self._bytes_received = 0
 
@@ -91,19 +91,19 @@ class CatchUp:
     def expects_state(self, sender: ReplicaId) -> bool:
         return sender in self._queries
 
-    # --- how far the others are
+    # --- how far the peers are
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
         self._sources[sender].status = status
 
     def _claims(self) -> list[Seq]:
-        """How far the peers say that they have executed, the highest first."""
+        """How far the peers claim to have executed, the highest claim first."""
         statuses = [source.status for source in self._sources.values()]
         return sorted((status.last_executed for status in statuses if status is not None), reverse=True)
 
     @property
     def executed_by_all(self) -> Seq:
-        """How far every peer says that it has executed; 0 while one was not heard."""
+        """How far every peer claims to have executed; 0 while some peer was not heard."""
         claims = self._claims()
         return claims[-1] if claims and len(claims) == len(self._sources) else 0
 
@@ -112,18 +112,18 @@ class CatchUp:
         return any(claim > last_executed for claim in self._claims())
 
     def far_behind(self, last_executed: Seq, *, margin: int) -> bool:
-        """Whether a correct peer is more than so many batches ahead: then a delay here is our own fault."""
+        """Whether a correct peer is more than so many batches ahead: then a delay here is not the primary's fault."""
         claims, weak = self._claims(), self._context.quorums.weak
         return self.transferring or (len(claims) >= weak and claims[weak - 1] > last_executed + margin)
 
     # --- certified batches
 
     def ask_batches(self, last_executed: Seq, *, state_at: Seq) -> bool:
-        """Ask one peer that claims to hold the next batch, another one each time.
+        """Ask a peer that claims to hold the next batch, another peer each time.
 
-        False if no peer claims so, or if every other replica was asked in vain.  ``state_at`` is our stable
-        checkpoint.  If it is ahead of us, we can transfer the state instead, so f + 1 peers must claim to hold the
-        batch.  Otherwise a liar could keep us from the state by sending one batch at a time.
+        False if no peer claims so, or if every other replica was asked in vain.  ``state_at`` is the stable checkpoint.
+        If the checkpoint is ahead of the replica, the replica can transfer the state instead, so f + 1 peers must claim
+        to hold the batch.  Otherwise a liar could prevent the state transfer by sending a single batch at a time.
         """
         able = [
             peer
@@ -142,11 +142,10 @@ class CatchUp:
         return True
 
     def compare_batches(self, peer: ReplicaId, checkpoint: Seq) -> None:
-        """Ask a peer whose state at this checkpoint differs from ours for the COMMITs behind it, once a checkpoint.
+        """Ask a peer with a different state at ``checkpoint`` for the COMMITs behind the state, once a checkpoint.
 
         If two correct replicas have different histories, more than f replicas are faulty and nothing is safe any more.
-        The COMMITs then show which replicas committed both, and convict them (``EquivocationDetector`` reads the
-        answer).
+        The COMMITs then convict the replicas that committed both histories (``EquivocationDetector`` reads the answer).
         """
         if checkpoint > self._sources[peer].compared:
             self._sources[peer].compared = checkpoint
@@ -157,7 +156,7 @@ class CatchUp:
         self._context.send(peer, FetchBatches(after))
 
     def on_batches(self, sender: ReplicaId, message: Batches, last_executed: Seq) -> list[CertifiedBatch]:
-        """The proven batches that continue our history."""
+        """The proven batches that continue the replica's history."""
         source = self._sources[sender]
         if not source.batches_requested:
             self._context.reject(sender, message, Rejection.NOT_WANTED)
@@ -176,7 +175,7 @@ class CatchUp:
             self._context.reject(sender, message, Rejection.STALE)
         return wanted
 
-    # --- the state: its target
+    # --- state transfer: the target
 
     def begin(self, target: CheckpointCertificate) -> None:
         """Collect the state behind a stable checkpoint; nodes that were collected for an earlier target are kept."""
@@ -184,7 +183,7 @@ class CatchUp:
         self._set_target(target)
 
     def begin_repair(self, target: CheckpointCertificate) -> Digest:
-        """Collect the state that replaces our own wrong one; returns the root of what our own really holds."""
+        """Collect the state that replaces the wrong local state; returns the true root of the local state."""
         root = self._state.begin_repair(target.seq, target.root)
         self._set_target(target)
         return root
@@ -206,11 +205,12 @@ class CatchUp:
             self._milestone = certificate
 
     def retarget(self, newest: CheckpointCertificate, *, executed: Seq) -> None:
-        """Go for a newer checkpoint once so few useful sources are left that all of them may be faulty.
+        """Switch to a newer checkpoint once so few useful sources are left that all may be faulty.
 
-        Correct peers that moved on answer without nodes, and then a liar that sends node after node could hold us at
-        the old target for ever.  But f liars that answer without nodes must not drive us from one target to the next
-        either.  So we first wait for the other peers' answers, though not longer than a timeout.
+        Correct peers that moved on answer without nodes, and then a liar that sends node after node could hold the
+        replica at the old target for ever.  But f liars that answer without nodes must not drive the replica from
+        target to target either.  So the replica first waits for the other peers' answers, though not longer than a
+        timeout.
         """
         if self._target is None or newest.seq <= self._target.seq or not self._left_may_be_faulty:
             return
@@ -219,14 +219,14 @@ class CatchUp:
             self._next_target(newest, executed=executed)
 
     def _next_target(self, newest: CheckpointCertificate, *, executed: Seq) -> None:
-        """Aim at the newest checkpoint or, if the peers let go of one target after another, at the last milestone."""
+        """Target the newest checkpoint or, if the peers release target after target, the last milestone."""
         tried = None if self._target is None else self._target.seq
         self._targets_gone += 1
         use_milestone = self._targets_gone >= _TARGETS_GONE_MAX and executed < self._milestone.seq != tried
         self.begin(self._milestone if use_milestone else newest)
 
     def finished(self) -> CheckpointCertificate | None:
-        """The certificate whose state the executor's state has adopted just now; once."""
+        """The certificate of the state that was adopted just now; returned once."""
         if self._target is None or not self._state.sync_complete():
             return None
         target = self._target
@@ -240,10 +240,10 @@ class CatchUp:
         self._queries = {}
         return target
 
-    # --- the state: its nodes
+    # --- state transfer: the nodes
 
     def on_state_chunk(self, sender: ReplicaId, chunk: StateChunk) -> None:
-        """Nodes from one source; a source whose prompt answer holds no true and wanted node is not asked again."""
+        """Nodes from a source; a source that promptly answers without a true and wanted node is not asked again."""
         target, source = self._target, self._sources[sender]
         query = self._queries.get(sender)
         if target is None or query is None or chunk.seq != target.seq:
@@ -251,7 +251,7 @@ class CatchUp:
             return
         answers_earlier = bool(chunk.nodes) and set(query.paths).isdisjoint(path for path, _ in chunk.nodes)
         accepted = {path: len(code) for path, code in chunk.nodes if self._state.accept_node(path, code)}
-        if answers_earlier and not accepted:  # a copy of an earlier answer: that to this question may still come
+        if answers_earlier and not accepted:  # a copy of an earlier answer: the current answer may still come
             self._context.reject(sender, chunk, Rejection.NOT_WANTED)
             return
         if not answers_earlier:
@@ -280,7 +280,7 @@ class CatchUp:
 
     @property
     def deadline_ns(self) -> int | None:
-        """When the next question will be overdue; monotonic."""
+        """When the next query will be overdue; monotonic."""
         if self._target is None:
             return None
         asked_ns = min((q.asked_ns for q in self._queries.values() if not q.is_late), default=self._asked_ns)
@@ -292,7 +292,7 @@ class CatchUp:
         return parameters.transfer_timeout_ns << min(self._timeouts, parameters.timeout_doublings_max)
 
     def on_timeout(self, newest: CheckpointCertificate, *, executed: Seq) -> None:
-        """Some sources did not answer in time: ask others; if too few are left, begin again at a newer checkpoint."""
+        """Some sources timed out: ask other sources; if too few are left, begin again at a newer checkpoint."""
         if self._target is None:
             return
         now_ns, timeout_ns = self._context.now_ns, self._timeout_ns
@@ -309,21 +309,21 @@ class CatchUp:
 
     @property
     def _left_may_be_faulty(self) -> bool:
-        """All sources that may still help with this target may be faulty."""
+        """All sources that may still help with the target may be faulty."""
         return sum(not source.is_excluded for source in self._sources.values()) <= self._context.quorums.f
 
     def _ask_nodes(self) -> None:
-        """Have one question outstanding with each useful peer, each for other nodes, in equal shares.
+        """Keep a query outstanding with each useful peer, each for other nodes, in equal shares.
 
-        If we asked the first peer for all that fits in a question, that peer could be a liar that answers slowly, and
-        nothing would be left to ask the others for.
+        If the first peer were asked for all nodes that fit in a query, that peer could be a liar that answers slowly,
+        and nothing would be left to ask the other peers for.
         """
         target = self._target
         if target is None:
             return
         useful = [peer for peer, source in self._sources.items() if not source.is_excluded]
         prompt = [peer for peer in useful if not self._sources[peer].is_slow]
-        able = prompt if len(prompt) > self._context.quorums.f else useful  # all prompt ones may be faulty
+        able = prompt if len(prompt) > self._context.quorums.f else useful  # all prompt peers may be faulty
         idle = [peer for peer in able if (q := self._queries.get(peer)) is None or q.is_late]
         missing = self._state.missing_nodes(self._context.parameters.transfer_nodes_max * len(idle))
         for index, peer in enumerate(idle[: len(missing)]):
@@ -339,9 +339,9 @@ class StateServer:
     def __init__(self, context: ReplicaContext, state: TransferableState) -> None:
         self._context = context
         self._state = state
-        # By reader, with one entry for all backups: the checkpoint that is read, and until when it is kept, monotonic.
+        # By reader, with one entry for all backups: the checkpoint that is read, and the lease's end, monotonic.
         self._leases: dict[int, tuple[Seq, int]] = {}
-        self._behind_until_ns = 0  # a peer that says it is behind is thought to be so until then, monotonic
+        self._behind_until_ns = 0  # a peer that claims to be behind counts as behind until then, monotonic
 
     def on_status(self, status: Status) -> None:
         """A peer that has not executed as far as its stable checkpoint will have to fetch a state."""
@@ -363,7 +363,7 @@ class StateServer:
         return StateChunk(message.seq, tuple(nodes or ()))
 
     def release(self, stable: Seq) -> None:
-        """Let go of checkpoints below the stable one, except one for each reader and one for peers that are behind."""
+        """Release checkpoints below the stable checkpoint, except each reader's and a milestone for lagging peers."""
         now_ns = self._context.now_ns
         self._leases = {reader: lease for reader, lease in self._leases.items() if lease[1] > now_ns}
         keep = {seq for seq, _ in self._leases.values()}
@@ -378,7 +378,7 @@ def milestones(parameters: Parameters) -> int:
 
 
 class Repair:
-    """The repair of our own wrong state; it is given up if the state goes wrong again soon."""
+    """The repair of a wrong local state; the replica gives up if the state goes wrong again soon."""
 
     def __init__(self, parameters: Parameters) -> None:
         self._soon = _SOON_INTERVALS * parameters.checkpoint_interval
@@ -388,13 +388,13 @@ class Repair:
         self.last: Seq | None = None  # the checkpoint of the last repair that was done
 
     def begin(self, stable: Seq) -> bool:
-        """Our state is wrong; False if the replica has to stop, because no other state is there or would help."""
+        """The local state is wrong; False if the replica has to stop, because no other state is there or would help."""
         self.under_way = True
         self.seq = stable
         self.must_stop = stable == 0 or (self.last is not None and stable - self.last <= self._soon)
         return not self.must_stop
 
     def done(self, seq: Seq) -> None:
-        """The state of this certified checkpoint is ours now."""
+        """The replica has adopted the state of certified checkpoint ``seq``."""
         self.under_way = False
         self.last = seq

@@ -1,4 +1,4 @@
-"""Every signed statement that a message or a record of the log contains, nested ones included."""
+"""Every signed statement that a message or a WAL record contains, nested statements included."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _Statements = Sequence[Authenticated[Any]]
 
 
 def statements_in(container: PeerMessage | Record) -> _Statements:
-    """The PRE-PREPAREs, PREPAREs, COMMITs, CHECKPOINTs and VIEW-CHANGEs in it, whoever signed them."""
+    """The PRE-PREPAREs, PREPAREs, COMMITs, CHECKPOINTs and VIEW-CHANGEs in a message or record, of all signers."""
     match container:
         case Authenticated():
             return _with_nested(container)
@@ -44,7 +44,7 @@ def statements_in(container: PeerMessage | Record) -> _Statements:
             return certificate.checkpoints
         case Evidence() as evidence:
             return _in_evidence((evidence,))
-        case ReplyStable(stable=certificate):  # the rest is our own
+        case ReplyStable(stable=certificate):  # the other statements are the receiver's own
             return certificate.checkpoints
     return _in_record(container)
 
@@ -75,7 +75,7 @@ def _with_nested(statement: Authenticated[Any]) -> _Statements:
         case ViewChange(stable=stable, prepared=certificates):
             prepared = [found for certificate in certificates for found in _in_prepared(certificate)]
             return [*stable.checkpoints, *prepared, statement]
-        case NewView() as new_view:  # two NEW-VIEWs for one view are no proof, but their headers may be
+        case NewView() as new_view:  # two NEW-VIEWs for a view are no proof, but the headers may be
             return [*new_view.pre_prepares, *_all_nested(new_view.view_changes)]
     return ()
 

@@ -1,11 +1,11 @@
 """When a backup stops waiting for the primary (OSDI'99 §4.4).
 
-Two timers judge the primary, one at a time.  In normal operation the oldest pending request has to be executed in
-time. During a view change the NEW-VIEW has to come in time, counted from the moment at which a quorum sent
+Two timers judge the primary, never both at once.  In normal operation the oldest pending request has to be executed in
+time.  During a view change the NEW-VIEW has to come in time, counted from the moment at which a quorum sent
 VIEW-CHANGEs.  Both timeouts double with every view that fails, and shrink again with progress.
 
-A delay of our own is not the primary's fault: a pause of this process, messages that waited here unread, a state that
-is still being fetched.
+A local delay is not the primary's fault: a pause of the process, messages that waited here unread, a state that is
+still being fetched.
 """
 
 from __future__ import annotations
@@ -15,29 +15,29 @@ from bft.core.effects import ViewChangeCause
 from bft.protocol.messages import RequestId, Seq, View
 from bft.scheduling.request_pool import RequestPool
 
-_ARRIVAL_TIMEOUTS = 4  # so many more the primary gets while what it sends is still coming in
-_THROTTLED_TIMEOUTS = 4  # for a request of a client that the primary may let wait for others
-_BACKLOG_TIMEOUTS = 16  # a request may wait this many timeouts in all, whatever stands before it
+_ARRIVAL_TIMEOUTS = 4  # so many more the primary gets while a message of the primary is still coming in
+_THROTTLED_TIMEOUTS = 4  # for a request of a client that the primary may throttle
+_BACKLOG_TIMEOUTS = 16  # a request may wait so many timeouts in all, however long the backlog is
 _BATCHES_PER_SHRINK = 32  # executed in a row before a doubled timeout is halved again
-_TIMES_A_REQUEST = 8  # a doubled timeout is halved at once if it is this many times what a request took
-_BATCHES_OF_A_GOOD_VIEW = 8  # executed in a view before its end says nothing about the timeouts
+_TIMES_A_REQUEST = 8  # a doubled timeout that is so many times a request's latency is halved at once
+_BATCHES_OF_A_GOOD_VIEW = 8  # after so many executed batches, the end of a view says nothing about the timeouts
 
 
 class Suspicion:
-    """The timeouts and what this replica forgives; all times monotonic, in nanoseconds."""
+    """The timeouts, and the delays that do not count against the primary; all times monotonic, in nanoseconds."""
 
     def __init__(self, context: ReplicaContext, current: CurrentView, pending: RequestPool) -> None:
         self._context = context
         self._current = current
         self._pending = pending
         self._doublings = 0
-        self._executed_in_row = 0  # batches with requests, since this replica last left a view
+        self._executed_in_row = 0  # batches with requests, since the replica last left a view
         self._new_view_due_ns: int | None = None
-        self._discounted_at: tuple[View, RequestId | Seq] | None = None  # where we were when a pause was last forgiven
+        self._discounted_at: tuple[View, RequestId | Seq] | None = None  # the position at the last discounted pause
         self._delay_ns = 0  # how long the primary's latest message had waited here
-        self._delay_seen_ns = 0  # when we took that message up
+        self._delay_seen_ns = 0  # when the replica handled that message
         self._arriving_until_ns = 0  # while a message of the primary is coming in, no timeout is over
-        self.arrived_ns = 0  # when the message at hand was read from its connection
+        self.arrived_ns = 0  # when the current message was read from the connection
         self.wait_from_ns = 0  # waiting counts from here at the earliest
         self.timed_out: ViewChangeCause | None = None  # the timeout that the latest tick found to be over
 
@@ -57,9 +57,9 @@ class Suspicion:
     def on_progress(self, waited_ns: int | None) -> None:
         """A batch with requests was executed in normal operation: shrink the timeouts, step by step.
 
-        ``waited_ns``: how long this replica had known of the requests; None if it had not.  Quick requests shrink the
-        timeouts at once.  Otherwise a replica that causes a timeout now and then keeps them long in a cluster that
-        has little to do.
+        ``waited_ns``: how long the replica had known of the requests; None for unknown requests.  Quick requests shrink
+        the timeouts at once.  Otherwise a replica that causes a timeout now and then keeps the timeouts long in a
+        cluster that has little to do.
         """
         self._executed_in_row += 1
         was_quick = waited_ns is not None and waited_ns < self.request_timeout_ns // _TIMES_A_REQUEST
@@ -67,11 +67,11 @@ class Suspicion:
             self._doublings = max(0, self._doublings - 1)
 
     def leave_view(self) -> None:
-        """The current view is about to be left: the timeouts double if it failed.
+        """The current view is about to be left: the timeouts double if the view failed.
 
-        A view failed if it never began, or if a request was overdue before the view had executed much.  An idle view
-        that ends has not failed.  Otherwise a faulty replica could make an idle cluster change views until every
-        timeout is at its maximum, and then become primary.
+        A view failed if the view never began, or if a request was overdue before the view had executed much.  An idle
+        view that ends has not failed.  Otherwise a faulty replica could make an idle cluster change views until every
+        timeout is at the maximum, and then become primary.
         """
         if not self._current.active or (self.is_overdue and self._executed_in_row < _BATCHES_OF_A_GOOD_VIEW):
             self._doublings = min(self._doublings + 1, self._context.parameters.timeout_doublings_max)
@@ -81,10 +81,10 @@ class Suspicion:
     def enter_view(self) -> None:
         self._new_view_due_ns = None
 
-    # --- what is not the primary's fault
+    # --- delays that are not the primary's fault
 
     def on_message(self, arrived_ns: int | None, *, from_primary: bool) -> None:
-        """A message is taken up that was read from its connection at ``arrived_ns`` (None: just now)."""
+        """The replica handles a message that was read from the connection at ``arrived_ns`` (None: just now)."""
         now_ns = self._context.now_ns
         self.arrived_ns = now_ns if arrived_ns is None else min(arrived_ns, now_ns)
         if from_primary:
@@ -92,10 +92,10 @@ class Suspicion:
             self._delay_seen_ns = now_ns
 
     def discount_pause(self, overdue_ns: int, *, last_executed: Seq) -> bool:
-        """Our process did not run for a while (SIGSTOP, suspend): all get that time again.  False: not this time.
+        """The process did not run for a while (SIGSTOP, suspend): extend the timers. False: the pause is ignored.
 
-        A pause is forgiven once in a view while the same request is the oldest, or, if there is none, until something
-        is executed.  Otherwise a peer that keeps this replica busy could keep it from suspecting the primary.
+        A pause is discounted once in a view while the same request is the oldest, or, if there is none, until something
+        is executed.  Otherwise a peer that keeps the replica busy could keep the replica from suspecting the primary.
         """
         position = (self._current.view, self._pending.oldest or last_executed)
         if position == self._discounted_at:
@@ -113,7 +113,7 @@ class Suspicion:
     # --- the timers
 
     def expect_new_view(self) -> None:
-        """A quorum sent VIEW-CHANGEs, so the NEW-VIEW is due; before that, others may still wait for a request."""
+        """A quorum sent VIEW-CHANGEs, so the NEW-VIEW is due; before that, peers may still wait for a request."""
         if self._new_view_due_ns is None and not self._context.recovering:
             timeout_ns = self._doubled(self._context.parameters.view_change_timeout_ns)
             self._new_view_due_ns = self._context.now_ns + timeout_ns
@@ -131,11 +131,11 @@ class Suspicion:
 
     @property
     def request_due_ns(self) -> int | None:
-        """When the oldest pending request has to be executed; None while this replica waits for no primary.
+        """When the oldest pending request has to be executed; None while the replica waits for no primary.
 
-        The time begins anew when another request becomes the oldest.  A backlog therefore deposes no primary that
-        works it off, but a request that the primary leaves out becomes the oldest and stays it.  A second, absolute
-        bound finds a primary that makes a request wait behind ever new ones.
+        The time begins anew when another request becomes the oldest.  A backlog therefore deposes no primary that makes
+        progress, but a request that the primary leaves out becomes and stays the oldest.  A second, absolute bound
+        finds a primary that makes a request wait behind ever new requests.
         """
         if not self._current.active or self._context.recovering or not self._pending:
             return None
@@ -144,21 +144,21 @@ class Suspicion:
         return self._request_due_ns(delay_ns=self._delay_ns)
 
     def _request_due_ns(self, *, delay_ns: int = 0) -> int:
-        # A primary lets a client wait that asks for more than its part, after each of its requests.  Those of its
-        # connection and those that backups relayed have turns, so the one that we wait for may be the fourth.
+        # A primary throttles a client that exceeds its fair share, after each request.  Requests from the client's
+        # connection and requests that backups relayed take turns, so the awaited request may be the fourth.
         timeout_ns = self.request_timeout_ns * (_THROTTLED_TIMEOUTS if self._pending.oldest_may_wait else 1)
         relative_ns = max(self._pending.oldest_since_ns, self.wait_from_ns) + timeout_ns
-        # While the primary's messages wait here unread, so does what we wait for: but only half a timeout long,
-        # because a primary must not earn time by sending much.
+        # While the primary's messages wait here unread, so does the awaited proposal.  The extension is at most half a
+        # timeout, because a primary must not earn time by sending much.
         delayed_ns = min(relative_ns + delay_ns, self._delay_seen_ns + timeout_ns // 2)
         absolute_ns = max(self._pending.oldest_heard_ns, self.wait_from_ns) + _BACKLOG_TIMEOUTS * timeout_ns
         return min(max(self._while_arriving(relative_ns), delayed_ns), absolute_ns)
 
     @property
     def is_overdue(self) -> bool:
-        """The oldest request has waited for half its time.
+        """The oldest request has waited for half the timeout.
 
-        Replicas time out one after the other: one whose own time is not quite over judges the view as the others do.
+        Replicas time out at different moments: a replica shortly before its timeout judges the view as the peers do.
         """
         return bool(self._pending) and self._context.now_ns >= self._request_due_ns() - self.request_timeout_ns // 2
 

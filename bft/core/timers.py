@@ -10,13 +10,13 @@ class Timer(IntEnum):
 
     REQUEST = 0  # the oldest pending request must be executed
     NEW_VIEW = 1  # the NEW-VIEW must come
-    STATUS = 2  # tell the others where we stand, retransmit
+    STATUS = 2  # broadcast STATUS, retransmit
     TRANSFER = 3  # a peer must have answered a FetchState
-    PROPOSE = 4  # a client that rested may be served again
+    PROPOSE = 4  # a throttled client may be served again
 
 
 class Deadlines:
-    """One deadline a timer, in monotonic nanoseconds."""
+    """A deadline for each timer, in monotonic nanoseconds."""
 
     def __init__(self) -> None:
         self._at: tuple[int | None, ...] = (None,) * len(Timer)  # by timer

@@ -28,17 +28,17 @@ class ViewChanges:
     def __init__(self, context: ReplicaContext, current: CurrentView) -> None:
         self._context = context
         self._current = current
-        self._votes: dict[ReplicaId, Authenticated[ViewChange]] = {}  # of each sender that for the highest view
-        self.own: Authenticated[ViewChange] | None = None  # resent verbatim while we wait
-        self.entered: Authenticated[NewView] | None = None  # by which we entered the current view, if not view 0
-        self.missing: tuple[Digest, ...] = ()  # bodies that we need, as primary, before we can begin the view
-        self._fetched: dict[Digest, Batch] = {}  # those that came
-        self._undecided = True  # something came since we last chose VIEW-CHANGEs in vain
+        self._votes: dict[ReplicaId, Authenticated[ViewChange]] = {}  # by sender: the vote for the highest view
+        self.own: Authenticated[ViewChange] | None = None  # resent verbatim until the NEW-VIEW comes
+        self.entered: Authenticated[NewView] | None = None  # began the current view; None in view 0
+        self.missing: tuple[Digest, ...] = ()  # bodies that the primary needs before beginning the view
+        self._fetched: dict[Digest, Batch] = {}  # the missing bodies that came
+        self._undecided = True  # something came since the last failed choice of VIEW-CHANGEs
 
     # --- leaving
 
     def next_view(self, after: View) -> View:
-        """The next view whose primary is not proven faulty."""
+        """The next view with a primary that is not proven faulty."""
         view = after + 1
         while self._context.quorums.primary(view) in self._context.guilty and view <= after + self._context.quorums.n:
             view += 1
@@ -51,7 +51,7 @@ class ViewChanges:
         stable: CheckpointCertificate,
         prepared: tuple[PreparedCertificate, ...],
     ) -> None:
-        """Send the VIEW-CHANGE for ``view``: from here on this replica says nothing in any lower view."""
+        """Send the VIEW-CHANGE for ``view``: from here on the replica signs nothing in any lower view."""
         self._current.view, self._current.active = view, False
         self.entered = None
         self._forget_bodies()
@@ -74,7 +74,7 @@ class ViewChanges:
             self._undecided = True
 
     def _reject_reason(self, message: ViewChange, known: Authenticated[ViewChange] | None) -> Rejection | None:
-        """Why this VIEW-CHANGE does not count, when ``known`` is the latest of the same replica."""
+        """Why the VIEW-CHANGE does not count, when ``known`` is the latest of the same replica."""
         if message.replica == self._context.id:
             return Rejection.OWN_STATEMENT
         if self._is_over(message.view) or (known is not None and message.view < known.message.view):
@@ -86,26 +86,27 @@ class ViewChanges:
         return None
 
     def _is_over(self, view: View) -> bool:
-        """Whether this replica is beyond the change to this view."""
+        """Whether the replica is beyond the change to ``view``."""
         return view < self._current.view or (view == self._current.view and self._current.active)
 
     def view_to_join(self) -> View | None:
-        """The smallest view above ours once f + 1 replicas are above ours, because one of them is correct."""
+        """The smallest higher view once f + 1 replicas are in higher views, because f + 1 include a correct replica."""
         higher = [v.message.view for v in self._votes.values() if v.message.view > self._current.view]
         return min(higher) if len(higher) >= self._context.quorums.weak else None
 
     def vote_of(self, replica: ReplicaId) -> Authenticated[ViewChange] | None:
-        """The replica's valid VIEW-CHANGE for its highest view, if that is above the view that we entered last."""
+        """The highest valid VIEW-CHANGE of ``replica``, if that is above the view that was entered last."""
         return self._votes.get(replica)
 
     def highest_besides(self, replica: ReplicaId) -> View:
-        """The highest view above ours for which a peer other than this one sent its VIEW-CHANGE; 0: none did."""
+        """The highest later view for which a replica other than ``replica`` sent a VIEW-CHANGE; 0: none did."""
         return max((v.message.view for sender, v in self._votes.items() if sender != replica), default=0)
 
     def primary_left(self) -> Authenticated[ViewChange] | None:
-        """The VIEW-CHANGE with which the primary left the view that we are in: there is nothing to wait for.
+        """The VIEW-CHANGE with which the primary left the current view: there is nothing to wait for.
 
-        A faulty primary can end its own view with it, as it can by silence.  Passed on, it ends the view for all.
+        A faulty primary can end its own view that way, as by sending nothing.  Once relayed, the VIEW-CHANGE ends the
+        view for all replicas.
         """
         if not self._current.active or self._context.recovering:
             return None
@@ -113,24 +114,25 @@ class ViewChanges:
         return vote if vote is not None and vote.message.view > self._current.view else None
 
     def skipped_by(self, primary_vote: ViewChange) -> View:
-        """When the primary left, the view after which to go on: ours, or the next one if the primary skipped that.
+        """When the primary left, the view to go on after: the current view, or the next if the primary skipped that.
 
-        A primary skips the view of a silent replica for which it leaves, because that view could only time out
-        (``AmnesiacHelper``).  More is not allowed, whatever the primary names: ``amnesia`` counts on it.
+        A primary that leaves for an amnesiac skips the amnesiac's view, because that view could only time out
+        (``AmnesiacHelper``).  No further skip is allowed, regardless of the view that the primary names: the bound V in
+        ``amnesia`` depends on that.
         """
         following = self.next_view(self._current.view)
         return following if primary_vote.view == self.next_view(following) else self._current.view
 
     @property
     def has_quorum(self) -> bool:
-        """A quorum left for this view, or for a higher one."""
+        """A quorum left for the current view, or for a higher view."""
         supporters = sum(v.message.view >= self._current.view for v in self._votes.values())
         return supporters >= self._context.quorums.quorum
 
     # --- entering
 
     def make_new_view(self, has_body: Callable[[Seq, Digest], bool]) -> Authenticated[NewView] | None:
-        """As primary of the next view, its NEW-VIEW once a quorum of VIEW-CHANGEs and their bodies are there.
+        """As primary of the next view, the NEW-VIEW once a quorum of VIEW-CHANGEs and the bodies are there.
 
         Bodies that are lacking are then in ``missing``.
         """
@@ -155,7 +157,7 @@ class ViewChanges:
         return self._context.sign(NewView(view, chosen, pre_prepares, self._context.id))
 
     def on_body(self, batch: Batch) -> bool:
-        """A fetched body; False if no re-proposal of ours waits for it."""
+        """Take a fetched body; False if no re-proposal of the new primary waits for the body."""
         if batch.digest not in self.missing or batch.digest in self._fetched:
             return False
         self._fetched[batch.digest] = batch
@@ -177,7 +179,7 @@ class ViewChanges:
         self.missing, self._fetched, self._undecided = (), {}, True
 
     def accepts_new_view(self, sender: ReplicaId, received: Authenticated[NewView]) -> bool:
-        """Whether this NEW-VIEW begins a view for us; the first accepted for a view binds."""
+        """Whether the NEW-VIEW begins a view here; the first NEW-VIEW accepted for a view binds."""
         if self._is_over(received.message.view):
             self._context.reject(sender, received, Rejection.STALE)
         elif not new_view.valid_new_view(received.message, self._context.quorums, self._context.parameters):
@@ -198,7 +200,7 @@ class ViewChanges:
         self._context.note(effects.ViewEntered(view, self._context.quorums.primary(view)))
 
     def restore(self, record: effects.LeftView | effects.EnteredView) -> None:
-        """Replay after a restart: where we were."""
+        """Replay after a restart: restore the view."""
         if isinstance(record, effects.LeftView):
             vote = record.view_change
             self._current.view, self._current.active = vote.message.view, False

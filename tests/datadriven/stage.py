@@ -1,4 +1,4 @@
-"""What a script drives: one real replica core, and handles to sign as anybody else."""
+"""The stage of a script: a real replica core, and handles to sign as any other replica or client."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class Stage:
         self._sessions: dict[str, SessionId] = {}
 
     def run(self, line: str) -> list[str]:
-        """Carry out one command; the lines that it prints."""
+        """Run a command; returns the printed lines."""
         name, *rest = line.split()
         flags = [word for word in rest if "=" not in word]
         arguments = Arguments(dict(word.split("=", 1) for word in rest if "=" in word))
@@ -122,9 +122,9 @@ class Stage:
         return self._step(Start())
 
     def do_restart(self, a: Arguments) -> list[str]:
-        """A new process with the records that were persisted, and no snapshot; `lost=1`: without them.
+        """A new process with the records that were persisted, and no snapshot; `lost=1`: without the records.
 
-        With `nonce=` it asks its peers what it said before.
+        With `nonce=` the replica asks the peers for its earlier statements.
         """
         if lost := bool(a.number("lost", 0)):
             self._records.clear()
@@ -237,7 +237,7 @@ class Stage:
         return self._batch_named(a.text("batch"))
 
     def _batch_named(self, name: str) -> Batch:
-        """One that nobody described holds one request of a client of its own, who never registered."""
+        """A batch that the script did not describe holds a request of a new client that never registered."""
         if name not in self._batches:
             key = self.words.client(f"client-of-{name}")
             request = Request(key, 1, 1, 0, RequestKind.APPLICATION, (name.encode(),))
@@ -278,7 +278,7 @@ class Stage:
         return self._signers[signer].sign(Commit(view, seq, self._batch_named(name).digest, signer))
 
     def do_order(self, a: Arguments) -> list[str]:
-        """All of the others take the batch through the three phases; prints what is not the phases themselves."""
+        """All peers take the batch through the three phases; prints only the effects outside the phases."""
         view, seq, name = a.number("view", 0), a.number("seq"), a.text("batch")
         header = self._header(view, seq, name)
         primary = self._quorums.primary(view)
@@ -315,7 +315,7 @@ class Stage:
     # --- view changes
 
     def do_view_change(self, a: Arguments) -> list[str]:
-        """`prepared=1@0:x` is batch x prepared at 1 in view 0; `by=` names its voters."""
+        """`prepared=1@0:x` is batch x prepared at 1 in view 0; `by=` names the voters."""
         signer = a.number("signer", a.number("from"))
         certificates = tuple(self._prepared(item, a) for item in a.items("prepared"))
         message = ViewChange(a.number("view"), self._stable(a), certificates, signer)
@@ -332,7 +332,7 @@ class Stage:
         return PreparedCertificate(header, tuple(self._signers[v].sign(Prepare(header, v)) for v in voters))
 
     def do_new_view(self, a: Arguments) -> list[str]:
-        """From the VIEW-CHANGEs of `view-changes=`; `pre-prepares=1:x` replaces what follows from them."""
+        """From the VIEW-CHANGEs of `view-changes=`; `pre-prepares=1:x` replaces the computed PRE-PREPAREs."""
         view = a.number("view")
         primary = self._quorums.primary(view)
         known = self._view_changes.get(view, {})
@@ -357,7 +357,7 @@ class Stage:
         )
 
     def do_reply_stable(self, a: Arguments) -> list[str]:
-        """`commits=1@0:x` returns our COMMIT for batch x at 1 in view 0."""
+        """`commits=1@0:x` returns the replica's COMMIT for batch x at 1 in view 0."""
         votes = []
         for item in a.items("commits"):
             where, name = item.split(":")

@@ -1,7 +1,7 @@
-"""Scripts that drive one replica and say what it does: `tests/datadriven/*.txt`.
+"""Scripts that drive a replica and state the expected effects: `tests/datadriven/*.txt`.
 
-A block is commands, `----`, and what they print.  `BFT_REWRITE=1 pytest tests/datadriven` writes what they print now;
-read the difference before you commit it.
+A block is commands, `----`, and the output.  `BFT_REWRITE=1 pytest tests/datadriven` writes the current output; read
+the difference before you commit.
 """
 
 import os
@@ -15,7 +15,7 @@ _SCRIPTS = sorted(Path(__file__).parent.glob("*.txt"))
 
 
 def played(text: str) -> str:
-    """The script with what its commands print now."""
+    """The script with the current output of the commands."""
     stage = Stage()
     blocks = []
     for block in text.strip("\n").split("\n\n"):

@@ -37,7 +37,7 @@ from bft.protocol.messages import (
 
 
 class Words:
-    """Knows which name stands for which client, request and batch."""
+    """Knows the names of clients, requests and batches."""
 
     def __init__(self) -> None:
         self.requests: dict[Digest, str] = {}
@@ -53,7 +53,7 @@ class Words:
         return self._clients[key]
 
     def name_own(self, batch: Batch) -> str:
-        """A batch that the replica proposed itself is called after its requests."""
+        """A batch that the replica under test proposed is named after the requests."""
         names = [self.requests.get(request.digest, "?") for request in batch.requests]
         names += [f"proof-against-{evidence.accused}" for evidence in batch.evidence]
         return self.batches.setdefault(batch.digest, "+".join(names) or "empty")

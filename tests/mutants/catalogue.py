@@ -97,7 +97,7 @@ MUTANTS = (
         "        elif slot.seen_header is not None"
         " and (proof := evidence_of(slot.seen_header, prepare.header)):\n"
         "            self._context.accuse(sender, vote, proof)"
-        "  # two headers by one primary: the vote itself may be honest\n",
+        "  # two headers by the primary: the voter may be correct\n",
         "",
     ),
     Mutant(
@@ -975,8 +975,8 @@ MUTANTS = (
     Mutant(
         "a primary transfers leadership to a replica that is gone",
         _LEADERSHIP_TRANSFER,
-        "return claimed_ns is not None and self._context.now_ns - claimed_ns <= self._context.parameters.silence_max_ns",
-        "return claimed_ns is not None",
+        "return heard_ns is not None and self._context.now_ns - heard_ns <= self._context.parameters.silence_max_ns",
+        "return heard_ns is not None",
     ),
     Mutant(
         "a primary resigns far from the last checkpoint",

@@ -1,4 +1,4 @@
-"""Replicas to play the others to."""
+"""Replicas under test; the tests play the peers."""
 
 import pytest
 

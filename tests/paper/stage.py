@@ -1,4 +1,4 @@
-"""A hand-driven replica: the test plays all the others, who sign with their own handles."""
+"""A hand-driven replica: the test plays all peers, and signs with a handle for each peer."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def executor_of(replica: Replica) -> BatchExecutor:
 
 
 class Stage:
-    """One real replica core and handles to sign as anybody else."""
+    """A real replica core, and handles to sign as any other replica or client."""
 
     def __init__(
         self, *, n: int, me: int, checkpoint_interval: int = 4, service: StateMachine | None = None, **overrides: Any
@@ -94,7 +94,7 @@ class Stage:
         return new
 
     def restart(self, *, nonce: int | None = None) -> None:
-        """Crash and recover from everything that was persisted; with a nonce it asks first what it said."""
+        """Crash and recover from all persisted records; with a nonce the replica first sends QUERY-STABLE."""
         records = [e.record for e in self.effects if isinstance(e, effects.Persist)]
         self.replica = self._new_replica()
         self.replica.recover(records, CheckpointCertificate(()))
@@ -160,7 +160,7 @@ class Stage:
     def order(
         self, seq: int, *requests: Authenticated[Request], evidence: tuple[Evidence, ...] = (), view: int = 0
     ) -> list[Any]:
-        """The primary proposes a batch of these to this backup, and all others vote for it; what happens."""
+        """The primary proposes the requests to the backup, and all peers vote for the batch; returns the effects."""
         batch = Batch(self.now.wall_ns, requests, evidence)
         happened = self.receive(view % self.n, self.proposal(view=view, seq=seq, batch=batch))
         return happened + self._vote(seq, batch.digest, view)

@@ -1,4 +1,4 @@
-"""Castro & Liskov, OSDI'99 §4.1-4.2: what each sentence of the normal case asks of one replica."""
+"""Castro & Liskov, OSDI'99 §4.1-4.2: the demands of each sentence of the normal case on a replica."""
 
 import pytest
 
@@ -12,14 +12,14 @@ from tests.paper.stage import Stage, executed, rejections, sent
 
 
 def test_the_primary_proposes_a_request_at_once(primary: Stage) -> None:
-    """§4.2: the primary starts the three-phase protocol when it receives a request."""
+    """§4.2: the primary starts the three-phase protocol on receiving a request."""
     happened = primary.step(ClientRequest(primary.request(7)))
     (proposal,) = sent(happened, Proposal)
     assert (proposal.header.message.view, proposal.header.message.seq) == (0, 1)
 
 
 def test_a_backup_relays_a_request_to_the_primary_and_does_not_propose(backup: Stage) -> None:
-    """§4.1, §4.4: a backup that gets a request sends it to the primary."""
+    """§4.1, §4.4: a backup that gets a request relays the request to the primary."""
     request = backup.request(7)
     happened = backup.step(ClientRequest(request))
     assert effects.Send(0, request) in happened
@@ -47,7 +47,7 @@ def test_a_pre_prepare_of_another_view_is_not_accepted(backup: Stage) -> None:
 
 
 def test_a_second_digest_for_one_view_and_sequence_number_is_proof_against_the_primary(backup: Stage) -> None:
-    """§4.2: it has not accepted a pre-prepare for v and n containing a different digest."""
+    """§4.2: the backup has not accepted a pre-prepare for v and n containing a different digest."""
     backup.receive(0, backup.proposal(seq=1, batch=backup.batch(1)))
     happened = backup.receive(0, backup.proposal(seq=1, batch=backup.batch(2)))
     assert not sent(happened, Prepare)
@@ -83,7 +83,7 @@ def test_a_proposal_far_from_the_local_clock_is_not_prepared(backup: Stage) -> N
 
 
 def test_prepared_needs_the_header_and_a_quorum_of_votes_in_all(backup: Stage) -> None:
-    """§4.2: the pre-prepare and 2f prepares from different backups that match it."""
+    """§4.2: the pre-prepare and 2f matching prepares from different backups."""
     batch = backup.batch()
     early = backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest))
     early += backup.receive(3, backup.prepare(3, seq=1, digest=batch.digest))
@@ -103,7 +103,7 @@ def test_one_backups_prepare_counts_once() -> None:
 
 
 def test_the_primary_sends_no_prepare_and_none_of_it_counts(backup: Stage) -> None:
-    """§4.2: the pre-prepare is the primary's vote; it must not vote twice."""
+    """§4.2: the pre-prepare is the primary's vote; the primary must not vote twice."""
     batch = backup.batch()
     happened = backup.receive(0, backup.proposal(seq=1, batch=batch))
     happened = backup.receive(0, backup.prepare(0, seq=1, digest=batch.digest))
@@ -112,16 +112,16 @@ def test_the_primary_sends_no_prepare_and_none_of_it_counts(backup: Stage) -> No
 
 
 def test_a_vote_relayed_in_anothers_name_does_not_count(backup: Stage) -> None:
-    """A link speaks for its own replica only."""
+    """A connection authenticates only the replica at the other end."""
     happened = backup.receive(2, backup.prepare(3, seq=1, digest=backup.batch().digest))
     assert rejections(happened) == [Rejection.WRONG_SIGNER]
 
 
 def test_committed_local_needs_a_quorum_of_commits(backup: Stage) -> None:
-    """§4.2: 2f+1 commits, possibly its own included."""
+    """§4.2: 2f+1 commits, possibly including the replica's own."""
     batch = backup.batch()
     backup.receive(0, backup.proposal(seq=1, batch=batch))
-    backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest))  # now our own COMMIT is out
+    backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest))  # now the backup's own COMMIT is out
     assert executed(backup.receive(0, backup.commit(0, seq=1, digest=batch.digest))) == []
     assert executed(backup.receive(2, backup.commit(2, seq=1, digest=batch.digest))) == [1]
 
@@ -177,7 +177,7 @@ def test_a_retransmitted_request_is_answered_from_the_cache(backup: Stage) -> No
 
 
 def test_the_pipeline_is_bounded() -> None:
-    """§5.1.4 (TOCS): the primary does not run ahead of what commits."""
+    """§5.1.4 (TOCS): the primary does not run ahead of the committed batches."""
     primary = Stage(n=4, me=0, batch_requests_max=1)
     for number in range(1, 2 * primary.parameters.pipeline_depth):
         primary.step(ClientRequest(primary.request(number)))
@@ -189,7 +189,7 @@ def batch_sizes(stage: Stage) -> list[int]:
 
 
 def commit_proposed(primary: Stage) -> None:
-    """Whatever it proposed so far."""
+    """Commit every batch that the primary proposed so far."""
     for proposal in sent(primary.effects, Proposal):
         seq, digest = proposal.header.message.seq, proposal.header.message.digest
         for voter in (1, 2):
@@ -199,7 +199,7 @@ def commit_proposed(primary: Stage) -> None:
 
 
 def test_requests_that_come_while_fewer_are_in_flight_go_out_at_once_in_a_batch_of_their_own(primary: Stage) -> None:
-    """§5.1.4 (TOCS): a batch costs the same votes whatever it holds, so it is to hold as much as is in flight."""
+    """§5.1.4 (TOCS): a batch of any size costs the same votes, so a batch should hold as much as is in flight."""
     for number in range(1, 9):
         primary.step(ClientRequest(primary.request(number)))
     assert batch_sizes(primary) == [1, 1, 2, 4]
@@ -216,7 +216,7 @@ def test_what_is_not_worth_a_batch_yet_is_proposed_when_what_is_in_flight_execut
 
 
 def test_after_a_large_batch_the_next_ones_do_not_begin_small_again() -> None:
-    """§5.1.4 (TOCS): clients ask again as they are answered; the first goes out at once, half as many after it."""
+    """§5.1.4 (TOCS): clients ask again after each answer; the first request goes out at once, then half as many."""
     primary = Stage(n=4, me=0)
     for number in range(1, 17):
         primary.step(ClientRequest(primary.request(number)))
@@ -247,7 +247,7 @@ class Clock(StateMachine):
 
 
 def test_the_agreed_time_never_runs_backwards() -> None:
-    """TOCS'02 §2.4: the value comes from the primary, whose clock may be set back, or who may lie within the bound."""
+    """TOCS'02 §2.4: the value comes from the primary, which may lie within the bound or have a clock set back."""
     clock = Clock()
     stage = Stage(n=4, me=1, service=clock)
     stage.commit_batch(1)

@@ -25,14 +25,14 @@ from tests.paper.stage import Stage, rejections, sent
 
 
 def test_a_backup_with_a_request_unexecuted_in_time_starts_a_view_change(backup: Stage) -> None:
-    """§4.4: if the timer of backup i expires in view v, it moves to view v + 1."""
+    """§4.4: if the timer of backup i expires in view v, the backup moves to view v + 1."""
     backup.step(ClientRequest(backup.request(1)))
     (vote,) = {v.view for v in sent(backup.wait(3 * SECOND), ViewChange)}
     assert vote == 1
 
 
 def test_the_timer_runs_until_execution_not_until_the_pre_prepare(backup: Stage) -> None:
-    """§4.4: waiting for a request means it was received *and not executed*."""
+    """§4.4: waiting for a request means that the request was received *and not executed*."""
     batch = backup.batch()
     backup.step(ClientRequest(batch.requests[0]))
     backup.receive(0, backup.proposal(seq=1, batch=batch))
@@ -40,7 +40,7 @@ def test_the_timer_runs_until_execution_not_until_the_pre_prepare(backup: Stage)
 
 
 def test_no_timer_runs_when_all_requests_are_executed(backup: Stage) -> None:
-    """§4.4: the timer stops when it is no longer waiting to execute."""
+    """§4.4: the timer stops when the backup is no longer waiting to execute."""
     backup.commit_batch(1)
     assert not sent(backup.wait(60 * SECOND), ViewChange)
 
@@ -52,7 +52,7 @@ def test_the_primary_does_not_suspect_itself(primary: Stage) -> None:
 
 
 def test_in_a_view_change_nothing_but_checkpoints_and_view_changes_is_accepted(backup: Stage) -> None:
-    """§4.4: it stops accepting messages other than checkpoint, view-change and new-view."""
+    """§4.4: the backup stops accepting messages other than checkpoint, view-change and new-view."""
     backup.step(ClientRequest(backup.request(1)))
     backup.wait(3 * SECOND)
     assert not backup.replica.active
@@ -70,21 +70,21 @@ def test_the_view_change_carries_what_was_prepared(backup: Stage) -> None:
 
 
 def test_a_weak_quorum_of_higher_views_is_joined_at_the_smallest(backup: Stage) -> None:
-    """§4.5.2: f+1 view-changes for views above ours: send one for the smallest, even before our timer expires."""
+    """§4.5.2: on f+1 view-changes for higher views, join the smallest view, even before the timer expires."""
     assert not sent(backup.receive(2, backup.view_change(2, view=5)), ViewChange)
     happened = backup.receive(3, backup.view_change(3, view=2))
     assert [v.view for v in sent(happened, ViewChange)] == [2]
 
 
 def test_one_replicas_view_changes_move_nobody(backup: Stage) -> None:
-    """§4.5.2: a faulty replica cannot cause a view change by itself."""
+    """§4.5.2: a faulty replica alone cannot cause a view change."""
     for view in range(1, 50):
         assert not sent(backup.receive(3, backup.view_change(3, view=view)), ViewChange)
     assert backup.replica.view == 0
 
 
 def test_the_new_primary_sends_a_new_view_at_a_quorum(backup: Stage) -> None:
-    """§4.4: 2f valid view-changes from other replicas (and its own)."""
+    """§4.4: 2f valid view-changes from other replicas (and the primary's own)."""
     assert not sent(backup.receive(2, backup.view_change(2, view=1)), NewView)
     happened = backup.receive(3, backup.view_change(3, view=1))  # joins: three in all
     (message,) = sent(happened, NewView)
@@ -93,7 +93,7 @@ def test_the_new_primary_sends_a_new_view_at_a_quorum(backup: Stage) -> None:
 
 
 def test_the_new_view_reproposes_what_any_of_its_view_changes_prepared() -> None:
-    """§4.4: some message in P with sequence number n: pre-prepare it with its digest."""
+    """§4.4: some message in P with sequence number n: pre-prepare n with that message's digest."""
     stage = Stage(n=4, me=1)
     batch = stage.batch()
     stage.receive(2, stage.view_change(2, view=1, prepared=(stage.prepared(view=0, seq=1, digest=batch.digest),)))
@@ -127,7 +127,7 @@ def test_of_two_prepared_certificates_that_of_the_higher_view_wins() -> None:
 
 
 def test_a_missing_body_is_fetched_and_never_taken_for_null() -> None:
-    """§4.4: the request may have to be obtained from another replica; no PREPARE without it."""
+    """§4.4: the request may have to be obtained from another replica; no PREPARE without the request."""
     stage = Stage(n=4, me=3)
     batch = stage.batch()
     certificate = stage.prepared(view=0, seq=1, digest=batch.digest)
@@ -182,7 +182,7 @@ def test_the_wait_for_a_new_view_doubles_with_each_failed_attempt(backup: Stage)
 
 
 def test_proof_of_equivocation_ends_the_view_without_a_timeout(backup: Stage) -> None:
-    """Two headers of one primary, one of them shown by a PREPARE, cost one message round."""
+    """Two headers of the primary, the second shown by a PREPARE, cost one message round."""
     backup.receive(0, backup.proposal(seq=1, batch=backup.batch(1)))
     happened = backup.receive(2, backup.prepare(2, seq=1, digest=backup.batch(2).digest))
     causes = [e.cause for e in happened if isinstance(e, effects.ViewChangeStarted)]
@@ -209,7 +209,7 @@ def test_a_checkpoint_is_stable_at_a_quorum_of_equal_roots(backup: Stage) -> Non
 
 
 def test_a_stable_checkpoint_moves_the_watermarks(backup: Stage) -> None:
-    """§4.3: h is the last stable checkpoint; what was held beyond the old H is now accepted."""
+    """§4.3: h is the last stable checkpoint; messages held beyond the old H are now accepted."""
     for seq in range(1, 5):
         backup.commit_batch(seq)
     (own,) = sent(backup.effects, Checkpoint)
@@ -220,7 +220,7 @@ def test_a_stable_checkpoint_moves_the_watermarks(backup: Stage) -> None:
 
 
 def test_the_wal_is_truncated_only_after_certificate_and_durable_snapshot(backup: Stage) -> None:
-    """§4.3: discard up to a stable checkpoint, when our own copy of it is safe."""
+    """§4.3: discard up to a stable checkpoint, when the local copy of the checkpoint is safe."""
     for seq in range(1, 5):
         backup.commit_batch(seq)
     (own,) = sent(backup.effects, Checkpoint)
@@ -240,7 +240,7 @@ def test_after_a_crash_the_first_accepted_header_still_binds(backup: Stage) -> N
 
 
 def test_after_a_crash_in_a_view_change_it_stays_out_of_the_old_view(backup: Stage) -> None:
-    """Never contradict after a restart what was signed before it."""
+    """After a restart, never contradict an earlier statement."""
     backup.step(ClientRequest(backup.request(1)))
     backup.wait(3 * SECOND)
     backup.restart()
@@ -268,7 +268,7 @@ def test_after_a_crash_executed_batches_execute_again_without_a_peer(backup: Sta
 
 
 def test_a_restarted_primary_does_not_use_a_sequence_number_twice(primary: Stage) -> None:
-    """A correct replica is never accused: the header it signed before the crash is remembered."""
+    """A correct replica is never accused: the header signed before the crash is remembered."""
     primary.step(ClientRequest(primary.request(1)))
     primary.restart()
     happened = primary.step(ClientRequest(primary.request(2)))
@@ -276,7 +276,7 @@ def test_a_restarted_primary_does_not_use_a_sequence_number_twice(primary: Stage
 
 
 def test_batches_above_the_stable_checkpoint_are_served_whatever_the_archive_limit() -> None:
-    """Found by simulation (liveness): a laggard above the stable checkpoint has nowhere else to get them from."""
+    """Found by simulation (liveness): a lagging replica above the stable checkpoint has no other source for batches."""
     stage = Stage(n=4, me=1, archive_batches_max=1)
     for seq in range(1, 8):
         stage.commit_batch(seq)
@@ -285,7 +285,7 @@ def test_batches_above_the_stable_checkpoint_are_served_whatever_the_archive_lim
 
 
 def test_nothing_is_prepared_in_a_view_before_its_new_view(backup: Stage) -> None:
-    """§4.4: the new primary multicasts pre-prepares only after the NEW-VIEW, and backups accept none before it."""
+    """§4.4: the new primary multicasts pre-prepares only after the NEW-VIEW, and backups accept none earlier."""
     for replica in (2, 3):
         backup.receive(replica, backup.view_change(replica, view=2))
     assert (backup.replica.view, backup.replica.active) == (2, False)

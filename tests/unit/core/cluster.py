@@ -10,12 +10,12 @@ from tests.paper.stage import Stage
 
 
 class Cluster:
-    """``n`` replicas, of which those in ``dead`` hear and say nothing."""
+    """``n`` replicas; the replicas in ``dead`` receive and send nothing."""
 
     def __init__(self, n: int, *, dead: tuple[int, ...] = ()) -> None:
         self.stages = [Stage(n=n, me=replica) for replica in range(n)]
         self.dead = set(dead)
-        self.signed = [0] * n  # how many statements of its own each sent since it lost its disk
+        self.signed = [0] * n  # how many own statements each replica sent since losing the disk
 
     @property
     def alive(self) -> dict[int, Stage]:
@@ -43,7 +43,7 @@ class Cluster:
                 self._deliver([(replica, effect) for effect in stage.wait(100 * MS)])
 
     def lose_disk(self, *replicas: int) -> None:
-        """These restart at the same time with nothing on disk."""
+        """The given replicas restart at the same time with nothing on disk."""
         started = []
         for replica in replicas:
             stage = self.stages[replica]

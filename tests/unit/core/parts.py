@@ -20,6 +20,6 @@ def set_time(context: ReplicaContext, now_ns: int) -> None:
 
 
 def last_rejection(context: ReplicaContext) -> Rejection | None:
-    """Why the part rejected a message in the event at hand, if it did."""
+    """Why the part rejected a message in the current event; None if no message was rejected."""
     reasons = [effect.reason for effect in context.effects if isinstance(effect, Rejected)]
     return reasons[-1] if reasons else None

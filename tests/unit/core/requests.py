@@ -1,4 +1,4 @@
-"""Signed requests of clients, and what came of them."""
+"""Signed requests of clients, and the outcomes of the requests."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ SESSION = 1 << 16  # the one that the first request of batch 1 opens
 
 
 def register(nonce: int = 1, *, client: ClientKey = CLIENT, session: int = 0) -> Authenticated[Request]:
-    """A client asks for a session; whatever it says in ``session`` does not count."""
+    """A client asks for a session; the value of ``session`` does not count."""
     return operation(nonce, symbolic_certificate(client), kind=RequestKind.REGISTER, client=client, session=session)
 
 
@@ -23,7 +23,7 @@ def operation(
     session: int = SESSION,
     acked: int = 0,
 ) -> Authenticated[Request]:
-    """A client's request in its session."""
+    """A client's request in a session."""
     request = Request(client, session, number, acked, kind, operations or (b"operation",))
     return ClientSigner(Registry(4), client).sign(request)
 

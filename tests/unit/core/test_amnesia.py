@@ -1,4 +1,4 @@
-"""A restarted replica asks what it said before, and is silent until nothing that it says can contradict that."""
+"""A restarted replica asks for its earlier statements, and signs nothing while a contradiction is possible."""
 
 from typing import Any
 
@@ -31,7 +31,7 @@ WAITED = 500 * MS  # longer than the grace
 
 
 class Restarted(Stage):
-    """A replica that can restart from its records, from some of them, or from none."""
+    """A replica that can restart from all records, from some records, or from none."""
 
     def again(self, *, nonce: int = NONCE, records: list[Any] | None = None, amnesiac: bool = False) -> list[Any]:
         if records is None:
@@ -72,7 +72,7 @@ def asked(new: list[Any]) -> dict[int, QueryStable]:
 
 
 def test_the_highest_view_that_a_liar_can_claim_is_a_bound_that_can_be_written_down():
-    """Otherwise the process fails to write that record at every start, and one liar keeps an amnesiac out for ever."""
+    """Otherwise writing that record fails at every start, and a single liar keeps an amnesiac out for ever."""
     stage = Restarted(n=7, me=6)
     new = stage.again(records=[], amnesiac=True)
     for replica in range(5):
@@ -136,7 +136,7 @@ class TestAsking:
         assert stage.replica.recovery_state != ""
 
     def test_an_answer_with_votes_of_others_is_rejected(self, stage):
-        """Otherwise a liar could pass its own votes off as ours."""
+        """Otherwise a liar could pass its own votes off as the replica's."""
         stage.again()
         foreign = stage.commit(0, seq=1, digest=NULL_DIGEST)
         assert fx.Rejected(0, "ReplyStable", Rejection.WRONG_SIGNER) in stage.answer(0, votes=[foreign])
@@ -165,7 +165,7 @@ class TestAsking:
         assert fx.Send(2, ReplyStable(9, 0, GENESIS, (vote,), (change,))) in new
 
     def test_all_votes_are_returned_though_another_replica_showed_them_first(self, stage):
-        """Otherwise a liar that relays the votes before their signer makes each count twice, and half are left out."""
+        """Otherwise a liar that relays the votes before the signer makes each count twice, and half are left out."""
         votes = [stage.prepare(2, seq=seq, digest=NULL_DIGEST) for seq in range(1, L + 1)]
         votes += [stage.commit(2, seq=seq, digest=NULL_DIGEST) for seq in range(1, L + 1)]
         for sender in (3, 2):
@@ -184,7 +184,7 @@ class TestAsking:
 
 
 class TestWhatCommittedBeforeTheStart:
-    """An earlier process of the replica can have spoken in the next epoch only if the last batch of this one had."""
+    """An earlier process can have signed in the next epoch only if the last batch of the epoch had committed."""
 
     def test_a_quorum_of_peers_shows_what_had_not_committed(self, stage):
         stage.again()
@@ -220,7 +220,7 @@ class TestAmnesia:
         assert "lost its disk" in stage.replica.recovery_state
 
     def test_a_lost_vote_shows_amnesia_even_below_a_newer_stable_checkpoint(self, stage):
-        """Peers send their stable checkpoint at once, and it says nothing about other statements that the log lacks."""
+        """Peers send the stable checkpoint at once, which says nothing about other statements that the WAL lacks."""
         stage.again()
         stage.receive(0, StableCheckpoint(stage.certificate(8)))
         stage.answer(0, stable=8, votes=[stage.commit(1, seq=3, digest=NULL_DIGEST)])
@@ -236,14 +236,14 @@ class TestAmnesia:
         assert stage.replica.recovery_state == ""
 
     def test_a_vote_in_a_view_that_began_after_the_end_of_the_wal_shows_amnesia(self, stage):
-        """The log ends between our VIEW-CHANGE and the NEW-VIEW."""
+        """The WAL ends between the replica's VIEW-CHANGE and the NEW-VIEW."""
         left = fx.LeftView(stage.view_change(1, view=1))
         stage.again(records=[left])
         stage.answer(0, votes=[stage.commit(1, view=1, seq=1, digest=NULL_DIGEST)], view=1)
         assert "lost its disk" in stage.replica.recovery_state
 
     def test_a_lost_statement_that_is_returned_late_makes_the_replica_recover_again(self, stage):
-        """The peer that holds the statement was cut off when the others answered."""
+        """The peer that holds the statement was cut off when the other peers answered."""
         stage.again()
         stage.answer(0)
         stage.answer(2)
@@ -314,7 +314,7 @@ class TestAmnesia:
         assert fx.Persist(fx.Amnesia(2 * L, 8)) in stage.answer(3, view=5)
 
     def test_a_recovering_replica_that_restarts_asks_again_before_it_signs(self, stage):
-        """It is past H and above V, but its disk may be a copy, so that H and V are too low."""
+        """The replica is past H and above V, but the disk may be a copy, so that H and V are too low."""
         stage.again(records=[fx.Amnesia(4, 3)])
         changes = [stage.view_change(replica, view=4) for replica in (0, 2, 3)]
         stage.receive(0, stage.new_view(4, changes))
@@ -338,7 +338,7 @@ class TestAmnesia:
         assert not [e for e in stage.answer(0, votes=votes, changes=changes) if isinstance(e, fx.Persist)]
 
     def test_an_amnesiac_answers_no_question(self, stage):
-        """It does not know what it saw, so its answer must not count in a quorum."""
+        """An amnesiac has lost the statements of the peers, so an amnesiac's answer must not count in a quorum."""
         stage.again(amnesiac=True)
         new = stage.receive(2, QueryStable(9, 0, 0))
         assert fx.Rejected(2, "QueryStable", Rejection.UNANSWERABLE) in new
@@ -372,7 +372,10 @@ def test_after_all_answers_a_replica_asks_no_more(stage):
 
 
 def test_a_second_restart_before_the_answers_does_not_hide_that_the_wal_was_rolled_back(stage):
-    """It entered view 2 while recovering, and its log says so after the second crash.  Its lost vote is of view 0."""
+    """The replica entered view 2 while recovering, as the WAL shows after the second crash.
+
+    The lost vote is of view 0.
+    """
     prepared(stage)
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
     before = len(stage.records)
@@ -386,7 +389,10 @@ def test_a_second_restart_before_the_answers_does_not_hide_that_the_wal_was_roll
 
 @pytest.mark.parametrize("moved", [False, True])
 def test_a_late_answer_makes_the_replica_recover_again_even_after_a_view_change(stage, moved):
-    """Its log was rolled back, and it spoke after two answers.  The third peer, which was cut off, has its vote."""
+    """The WAL was rolled back, and the replica signed after two answers.
+
+    The third peer was cut off, and has the lost vote.
+    """
     prepared(stage)
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
     stage.again(records=[])
@@ -413,7 +419,7 @@ def test_a_late_answer_with_votes_from_after_the_restart_is_no_sign_of_amnesia(s
 
 
 def test_an_amnesiac_that_rejoined_keeps_signing_after_a_late_answer(stage):
-    """The last peer may keep its answer back until the others have helped the replica."""
+    """The last peer may keep an answer back until the other peers have helped the replica."""
     prepared(stage)
     votes = [e.message for e in stage.effects if isinstance(e, fx.Broadcast) and said([e]) == ["Prepare"]]
     stage.again(records=[])
@@ -423,7 +429,7 @@ def test_an_amnesiac_that_rejoined_keeps_signing_after_a_late_answer(stage):
     guard = stage.replica._amnesia
     guard.resume_signing()
     guard.leave_view()
-    guard.amnesiac = stage.replica._context.recovering = True  # silenced after it spoke
+    guard.amnesiac = stage.replica._context.recovering = True  # recovering again after signing
     guard.resume_signing()
     stage.receive(2, stage.new_view(2, [stage.view_change(replica, view=2) for replica in (0, 2, 3)]))
     stage.answer(3, votes=votes)
@@ -433,7 +439,7 @@ def test_an_amnesiac_that_rejoined_keeps_signing_after_a_late_answer(stage):
 def test_an_amnesiac_that_rejoins_with_a_view_change_certifies_the_states_of_its_recovery():
     """Otherwise, with one replica faulty from now on, no checkpoint of a full window would ever become stable.
 
-    Replica 3 stops when everything up to the high watermark is executed, before anybody has its CHECKPOINTs.
+    Replica 3 stops when everything up to the high watermark is executed, before any peer has replica 3's CHECKPOINTs.
     """
     stage = Restarted(n=4, me=1)
     stage.again(records=[fx.Amnesia(4, 3)])

@@ -1,4 +1,4 @@
-"""Two replicas lose their disks at once: with f = 2 both speak again; with f = 1 both stay silent for ever."""
+"""Two replicas lose their disks at once: with f = 2 both sign again; with f = 1 both stay recovering for ever."""
 
 from typing import Any
 
@@ -46,7 +46,7 @@ def test_of_seven_the_others_go_on_while_the_two_are_recovering(struck):
 
 
 def test_of_four_both_stay_recovering_and_nothing_more_is_ordered() -> None:
-    """More than f are faulty.  Nothing bounds what the two may have said, and the other two are no quorum."""
+    """More than f are faulty. Nothing bounds the earlier statements of the two, and the other two are no quorum."""
     cluster = Cluster(4)
     for number in range(1, 7):
         cluster.order(number)
@@ -61,7 +61,7 @@ def test_of_four_both_stay_recovering_and_nothing_more_is_ordered() -> None:
 
 
 def test_of_four_an_answer_of_one_amnesiac_does_not_count_for_the_other() -> None:
-    """A quorum of others must tell what a replica may have said, and an amnesiac does not know."""
+    """A quorum of peers must bound a replica's earlier statements, and an amnesiac cannot answer."""
     cluster = Cluster(4)
     cluster.order(1)
     cluster.lose_disk(1, 2)

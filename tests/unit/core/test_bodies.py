@@ -1,7 +1,8 @@
-"""Bodies of batches: a Byzantine replica may prove much later that one was prepared (OSDI'99 §4.4).
+"""Bodies of batches: a Byzantine replica may prove much later that a batch was prepared (OSDI'99 §4.4).
 
-Faulty primaries can fill the log in each of their views with large batches that no correct replica sees prepared: each
-is accepted, and superseded in the next view.  A faulty replica may hold a prepared certificate for any of them.
+Faulty primaries can fill the message log in each view with large batches that no correct replica sees prepared: each
+batch is accepted, and superseded in the next view.  A faulty replica may hold a prepared certificate for any such
+batch.
 """
 
 from typing import Any
@@ -35,7 +36,7 @@ def fill_view(stage: Stage, view: int, *, slots: int) -> list[Batch]:
 
 
 def leave(stage: Stage, view: int, shown: dict[int, tuple[PreparedCertificate, ...]], by: tuple[int, ...]) -> list[Any]:
-    """These replicas leave for this view, whose primary is replica 1; the effects of the last VIEW-CHANGE."""
+    """The given replicas leave for a view with replica 1 as primary; returns the effects of the last VIEW-CHANGE."""
     happened: list[Any] = []
     for replica in by:
         happened = stage.receive(replica, stage.view_change(replica, view=view, prepared=shown.get(replica, ())))
@@ -62,7 +63,7 @@ def test_a_slot_keeps_at_most_three_bodies_after_a_crash() -> None:
 
 @pytest.mark.parametrize("crash", [False, True])
 def test_the_body_of_a_batch_that_prepared_is_served_whatever_later_views_propose_there(crash: bool) -> None:
-    """Our VIEW-CHANGEs show the certificate, so we owe the body to a primary that begins a view with it."""
+    """The replica's VIEW-CHANGEs show the certificate, so a primary that begins a view may need the body."""
     stage = Stage(n=4, me=1)
     first = stage.batch(1)
     stage.receive(0, stage.proposal(seq=1, batch=first))
@@ -77,7 +78,7 @@ def test_the_body_of_a_batch_that_prepared_is_served_whatever_later_views_propos
 
 
 def forgotten(stage: Stage) -> tuple[Batch, PreparedCertificate]:
-    """A batch that replica 1 accepted in view 0 and no longer holds, and the certificate that replica 3 has for it."""
+    """A batch that replica 1 accepted in view 0 and no longer holds, and replica 3's certificate for the batch."""
     (first,) = fill_view(stage, 0, slots=1)
     for view in (2, 3):
         fill_view(stage, view, slots=1)
@@ -85,7 +86,7 @@ def forgotten(stage: Stage) -> tuple[Batch, PreparedCertificate]:
 
 
 def test_a_certificate_whose_body_no_correct_replica_holds_does_not_stop_a_view() -> None:
-    """Its faulty holder shows it to every new primary, so the view begins with the VIEW-CHANGEs of the others."""
+    """A faulty replica shows the certificate to every new primary, so the view begins with the other VIEW-CHANGEs."""
     stage = Stage(n=4, me=1)
     first, proof = forgotten(stage)
     asked = leave(stage, 5, {3: (proof,)}, by=(2, 3))
@@ -107,7 +108,7 @@ def test_a_primary_fetches_the_body_that_a_correct_replica_shows_prepared_and_th
 
 
 def test_bodies_are_asked_for_until_all_are_here() -> None:
-    """An answer holds as many as fit.  The rest is asked for at once, not a status interval later."""
+    """An answer holds as many bodies as fit. The remainder is asked for at once, not a status interval later."""
     stage = Stage(n=4, me=1, checkpoint_interval=16)
     batches = [stage.batch(seq) for seq in range(1, 21)]
     proofs = tuple(stage.prepared(view=0, seq=seq, digest=b.digest) for seq, b in enumerate(batches, start=1))

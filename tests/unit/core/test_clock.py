@@ -27,19 +27,19 @@ class Backup(Stage):
         self.reading_ns += nanoseconds
 
     def accepts(self, reading_ns: int) -> bool:
-        """Whether this replica would vote for a batch with this reading."""
+        """Whether the backup would vote for a batch with the given reading."""
         self.replica._context.begin(self.now)
         batch = Batch(self.now.wall_ns, (), (), reading_ns)
         return self.replica._clock.accepts(batch, self.seq + 1, self.replica._ordering.log)
 
     def propose(self, reading_ns: int, *, ahead: int = 1) -> bool:
-        """The primary proposes so many sequence numbers ahead; whether this replica votes for it."""
+        """The primary proposes so many sequence numbers ahead; whether the backup votes for the batch."""
         seq = self.seq + ahead
         batch = Batch(self.now.wall_ns, (self.request(seq),), (), reading_ns)
         return not rejections(self.receive(0, self.proposal(seq=seq, batch=batch)))
 
     def catch_up(self, *, ahead_ns: int) -> None:
-        """The others agreed on a batch whose reading is ahead of this replica's, which fetches the batch."""
+        """The peers agreed on a batch with a reading ahead of the backup's, and the backup fetches the batch."""
         self.seq += 1
         for replica in (0, 2, 3):
             self.status(replica, ahead_ns=-HOUR)
@@ -68,7 +68,7 @@ class Backup(Stage):
         return self.replica._executor.time_ns
 
     def status(self, replica: int, *, ahead_ns: int) -> None:
-        """A peer that has executed as far says how late it is."""
+        """A peer that has executed as far reports a reading."""
         self.receive(replica, Status(0, True, self.seq, 0, 1, (), self.reading_ns + ahead_ns))
 
 
@@ -109,7 +109,7 @@ def test_a_clock_that_is_held_back_cannot_jump_forward_afterwards(backup: Backup
 
 
 def test_a_clock_that_is_held_back_cannot_jump_forward_while_the_batch_is_in_flight(backup: Backup) -> None:
-    """Both batches were accepted before either was executed, and a lease of 15 s ended as soon as it began."""
+    """Both batches were accepted before either was executed, and a lease of 15 s ended at once."""
     backup.pass_time(20 * SECOND)
     assert backup.propose(backup.reading_ns - 15 * SECOND, ahead=1)
     assert not backup.propose(backup.reading_ns, ahead=2)
@@ -167,7 +167,7 @@ def test_a_batch_that_took_long_makes_the_clock_run_slow(backup: Backup) -> None
 
 def test_a_replica_that_was_cut_off_learns_from_f_plus_1_others_how_late_it_is(backup: Backup) -> None:
     backup.pass_time(5 * SECOND)
-    backup.execute(backup.reading_ns - 5 * SECOND)  # came late, over a link that was down
+    backup.execute(backup.reading_ns - 5 * SECOND)  # came late, over a connection that was down
     backup.status(2, ahead_ns=0)
     assert not backup.accepts(backup.reading_ns)  # one may be a liar
     backup.status(3, ahead_ns=0)
@@ -181,7 +181,7 @@ def test_f_liars_cannot_advance_the_clock_with_their_status(backup: Backup) -> N
 
 
 def test_an_outage_of_the_cluster_does_not_count(backup: Backup) -> None:
-    """The holders of leases could not renew them."""
+    """The clients could not renew their leases."""
     agreed_ns = backup.agreed_ns
     backup.now = Instant(0, backup.now.wall_ns + HOUR)  # another boot
     backup.restart()
@@ -190,7 +190,7 @@ def test_an_outage_of_the_cluster_does_not_count(backup: Backup) -> None:
 
 
 def test_a_primary_gains_no_time_when_backups_restart(backup: Backup) -> None:
-    """A restarted backup knows the last reading only, and that one may have been ahead already."""
+    """A restarted backup knows the last reading only, and that reading may have been ahead already."""
     agreed_ns = backup.agreed_ns
     backup.execute(backup.reading_ns + SECOND)
     backup.restart()
@@ -212,7 +212,7 @@ def test_a_liar_cannot_make_a_restarted_replica_tell_too_early_a_time(backup: Ba
     """The liar and the restarted replica would be enough for a correct primary to propose that time."""
     backup.pass_time(HOUR)
     backup.restart()
-    backup.step(ClientRequest(backup.request(2)))  # while it waits, a replica sends STATUS often
+    backup.step(ClientRequest(backup.request(2)))  # a waiting replica sends STATUS often
     backup.status(3, ahead_ns=-HOUR)
     backup.status(0, ahead_ns=0)
     assert {status.clock_ns for status in sent(backup.wait(SECOND // 4), Status)} == {0}
@@ -246,7 +246,7 @@ def test_a_restarted_primary_does_not_wait_for_ever_for_a_dead_replica_to_tell_t
 
 @pytest.mark.parametrize(("executed", "passed_ns"), [(0, SECOND // 2), (1, 2 * SECOND)])
 def test_a_new_primary_proposes_a_time_that_backups_accept_at_once(executed: int, passed_ns: int) -> None:
-    """Those that execute a batch only in the new view count the time from then on, and refused the next batch twice."""
+    """Backups that execute a batch only in the new view count the time from then, and refused the next batch twice."""
     primary = Stage(n=4, me=1)
     first = primary.commit_batch(1)
     proof = primary.prepared(view=0, seq=1, digest=first.digest)
@@ -260,7 +260,7 @@ def test_a_new_primary_proposes_a_time_that_backups_accept_at_once(executed: int
 
 
 def test_after_a_long_outage_the_first_new_primary_can_lead() -> None:
-    """It took back the time since the last batch, which not all had executed, and those that had did not follow it."""
+    """The primary took back the time since a batch that only some backups had executed, and those backups refused."""
     cluster = Cluster(4)
     cluster.order(1)
     cluster.pass_time(2 * SECOND)
@@ -277,7 +277,7 @@ def test_after_a_long_outage_the_first_new_primary_can_lead() -> None:
 
 
 def restart(cluster: Cluster, replica: int) -> None:
-    """It crashes and starts again, and hears the others."""
+    """The replica crashes, starts again, and hears the peers."""
     stage = cluster.stages[replica]
     before = len(stage.effects)
     cluster.dead.discard(replica)
@@ -321,7 +321,7 @@ def test_a_cluster_whose_hosts_boot_one_after_the_other_keeps_its_primary() -> N
 
 
 class Leases(StateMachine):
-    """One lease that ends by itself."""
+    """A single lease that expires."""
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         ctx.store.put(b"ends", (ctx.time_ns + 20 * SECOND).to_bytes(8, "big"))
@@ -352,7 +352,7 @@ def test_a_lease_ends_in_an_idle_cluster_because_the_primary_proposes_an_empty_b
 
 
 def test_a_batch_that_a_new_view_withholds_cannot_hide_a_jump() -> None:
-    """Otherwise a lease in it, which correct replicas have forgotten by now, would end as soon as it begins."""
+    """Otherwise a lease in the batch, which correct replicas have forgotten by now, would end at once."""
     stage = Stage(n=4, me=1)
     first, second = stage.commit_batch(1), Batch(stage.now.wall_ns, (stage.request(2),))
     proofs = tuple(stage.prepared(view=0, seq=seq, digest=b.digest) for seq, b in enumerate((first, second), start=1))

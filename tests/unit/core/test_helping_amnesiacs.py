@@ -1,4 +1,4 @@
-"""Replicas help a peer that says it lost its disk, and a liar gets little out of that."""
+"""Replicas help a peer that claims a lost disk, and a liar gains little by the claim."""
 
 from collections.abc import Callable
 
@@ -94,7 +94,7 @@ def test_a_backup_accepts_an_empty_batch_because_a_peer_may_have_asked_the_prima
 
 
 def test_a_primary_that_proposes_empty_batches_for_ever_is_refused_unless_an_amnesiac_waits_for_one() -> None:
-    """Otherwise a faulty primary could make all replicas write their logs for nothing."""
+    """Otherwise a faulty primary could make all replicas write to the WAL for nothing."""
     stage = Stage(n=4, me=1)
     for _ in range(4 * 4 * L):
         stage.replica._amnesiac_helper.note_unasked(0)
@@ -137,7 +137,7 @@ def test_the_next_primary_is_not_the_one_that_asks(primary: Replica0) -> None:
 
 
 def test_a_v_that_counts_from_the_view_of_a_straggler_can_be_true(primary: Replica0) -> None:
-    """Found by seeds 703293 and 706450: V was f + 2 above the straggler's view, which was above all the others'."""
+    """Found by seeds 703293 and 706450: V was f + 2 above the straggler's view, which was above all other views."""
     primary.is_asked(0, above=4)
     assert primary.grants(0, above=4) is None
     assert primary.grants(0, above=4, others_in=1) == lost_disk(after=0)
@@ -150,7 +150,7 @@ def test_a_v_far_away_brings_nothing(primary: Replica0) -> None:
 
 
 def test_a_liar_gets_no_further_than_to_the_first_view_that_it_named() -> None:
-    """The primary of each view changes it; replica 2, which asks, is passed over."""
+    """The primary of each view changes the view; replica 2, which asks, is passed over."""
     current = CurrentView(0)
     helpers = [AmnesiacHelper(a_context(me), current) for me in (0, 1, 3)]
     for helper in helpers:
@@ -168,7 +168,7 @@ def test_a_liar_gets_no_further_than_to_the_first_view_that_it_named() -> None:
 
 @pytest.mark.parametrize(("n", "alone"), [(4, 0), (7, 2), (10, 4)])
 def test_a_backup_changes_the_view_only_where_a_faulty_primary_can_have_refused(n: int, alone: int) -> None:
-    """Otherwise a liar could have one backup after the other leave alone, and the rest wait for a timeout."""
+    """Otherwise a liar could make backup after backup leave alone, while the other backups wait for a timeout."""
     me, liar = n - 2, n - 1
     context, current = a_context(me, n=n), CurrentView(0)
     helper, f, wait_ns = AmnesiacHelper(context, current), context.quorums.f, context.parameters.straggler_wait_ns
@@ -188,11 +188,11 @@ def test_a_backup_changes_the_view_only_where_a_faulty_primary_can_have_refused(
 # --- a liar that tells only some replicas that it lost its disk
 
 LIAR = 3
-TOO_FAR = 99  # a view for which nobody changes the view, so that the liar gets batches alone
+TOO_FAR = 99  # a V for which no replica changes the view, so that the liar gets batches alone
 
 
 def three_and_a_liar() -> Cluster:
-    """The correct replicas of n = 4; replica 3 says only what the test has it say."""
+    """The correct replicas of n = 4; the test plays replica 3."""
     return Cluster(4, dead=(LIAR,))
 
 
@@ -242,7 +242,7 @@ def test_a_liar_that_asks_only_backups_for_views_gets_none() -> None:
 
 
 def test_all_replicas_pass_over_the_amnesiac_as_primary_together() -> None:
-    """Otherwise the primary before it skips its view while the others wait there for a timeout."""
+    """Otherwise the previous primary skips the amnesiac's view while the backups wait there for a timeout."""
     cluster = three_and_a_liar()
     for number in range(1, 6):
         cluster.order(number)

@@ -36,7 +36,7 @@ class Replica0:
         self.view_changes.on_view_change(replica, signed)
 
     def hear(self, seconds: int, *, view: View = 0, active: bool, every: int = 1) -> list[int]:
-        """The seconds at which it would change the view for replica 3."""
+        """The seconds at which the primary would change the view for replica 3."""
         granted = []
         for _ in range(0, seconds, every):
             self.now_s += every
@@ -132,7 +132,7 @@ def test_a_replica_in_normal_operation_gets_nothing(primary: Replica0) -> None:
 
 
 def test_a_replica_that_is_rarely_heard_gets_nothing(primary: Replica0) -> None:
-    """It would not get the NEW-VIEW either."""
+    """The peer would not get the NEW-VIEW either."""
     assert primary.ask(HOUR, every=10) == []
 
 
@@ -149,7 +149,7 @@ def test_a_replica_that_is_proven_faulty_gets_nothing(primary: Replica0) -> None
 
 
 def test_a_view_change_counts_at_a_replica_that_left_the_view_before_it_heard_the_reason(primary: Replica0) -> None:
-    """The primary's own VIEW-CHANGE may overtake the one that it passes on."""
+    """The primary's own VIEW-CHANGE may overtake the relayed VIEW-CHANGE."""
     primary.current.view = 1
     primary.ask(29)
     primary.current.view, primary.current.active = 2, False
@@ -160,7 +160,7 @@ def test_a_view_change_counts_at_a_replica_that_left_the_view_before_it_heard_th
 
 
 def test_a_deposed_primary_lengthens_no_wait(primary: Replica0) -> None:
-    """After a timeout ends its view, a VIEW-CHANGE that it passes on is not the reason for the view change."""
+    """After a timeout ends the view, a VIEW-CHANGE that the primary relays is not the reason for the view change."""
     for view in range(1, 30, 4):
         primary.current.view, primary.current.active = view + 1, False
         primary.vote(3, view + 1)

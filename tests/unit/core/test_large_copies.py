@@ -1,4 +1,4 @@
-"""A large batch or request is not repeated while its first copy may still be on its way."""
+"""A large batch or request is not repeated while the first copy may still be in transit."""
 
 import pytest
 
@@ -66,7 +66,7 @@ def test_of_many_large_requests_a_backup_shows_the_primary_only_the_oldest():
 
 
 def test_clients_that_send_large_requests_to_backups_only_cannot_depose_the_primary():
-    """The primary has to hear of the oldest one in time, however many there are."""
+    """The primary has to hear of the oldest request in time, however many there are."""
     stage = Stage(n=4, me=1, request_timeout_ns=2 * SECOND)
     requests = [
         operation(number, bytes(1_040_000), client=client)

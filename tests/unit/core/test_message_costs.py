@@ -1,4 +1,4 @@
-"""How little a Byzantine replica can make others compute: few signatures are verified, and useless messages count."""
+"""A Byzantine replica can cost the peers little CPU time: few signatures are verified, and useless messages count."""
 
 from copy import copy
 
@@ -58,19 +58,19 @@ def verifications(message: Bodies | Batches, monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_bodies_cost_no_verification(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its digest, which a quorum prepared, proves a body.  To verify 54 000 client signatures in a frame takes 5 s."""
+    """The digest that a quorum prepared proves a body. To verify 54 000 client signatures in a frame takes 5 s."""
     assert verifications(Bodies((Batch(1, requests(50)),)), monkeypatch) == 0
 
 
 def test_certified_batches_cost_their_commits_only(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The quorum of COMMITs proves the batch with its requests."""
+    """The quorum of COMMITs proves the batch, the requests included."""
     batch = Batch(1, requests(50))
     commits = tuple(KeySigner(REPLICAS[i], DOMAIN).sign(Commit(0, 1, batch.digest, i)) for i in range(3))
     assert verifications(Batches((CertifiedBatch(batch, commits),)), monkeypatch) == 3
 
 
 def test_prepares_of_a_new_view_are_verified_until_it_commits_though_the_batch_committed_before():
-    """The others may not have seen the batch commit, and need the COMMIT that only these PREPAREs allow."""
+    """The peers may not have seen the batch commit, and need the COMMIT that only the late PREPAREs allow."""
     stage = Stage(n=4, me=2)
     digest = stage.commit_batch(1).digest
     late = stage.prepare(3, view=0, seq=1, digest=digest)
@@ -107,7 +107,7 @@ def counted(stage: Stage, sender: int, *messages: PeerMessage) -> list[bool]:
 
 
 def test_a_vote_counts_once_and_not_while_it_is_early():
-    """A message that does not count is charged to its sender, because far and repeated COMMITs only cost time."""
+    """A message that does not count is charged to the sender, because far and repeated COMMITs only cost time."""
     stage = Stage(n=4, me=2)
     digest = stage.commit_batch(1).digest
     vote = stage.prepare(3, view=0, seq=2, digest=digest)

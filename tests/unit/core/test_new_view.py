@@ -13,13 +13,13 @@ from tests.paper.stage import Stage
 
 @pytest.mark.parametrize("n", [4, 5, 6, 7])
 def test_a_batch_that_a_quorum_prepared_is_reproposed_by_every_quorum_of_view_changes(n: int) -> None:
-    """A batch that committed was prepared by a quorum; every quorum that changes the view must keep it."""
+    """A batch that committed was prepared by a quorum; every quorum that changes the view must keep the batch."""
     stage = Stage(n=n, me=n - 1)
     digest = stage.batch().digest
     certificate = stage.prepared(view=0, seq=3, digest=digest)
     for prepared_by in combinations(range(n), stage.quorum):
         for changing in combinations(range(n), stage.quorum):
-            # up to f of those in both quorums lie and hide it
+            # up to f replicas in both quorums lie and hide the batch
             liars = set(changing[: stage.replica.quorums.f])
             votes = [
                 stage.view_change(r, view=1, prepared=(certificate,) if r in prepared_by and r not in liars else ())

@@ -1,4 +1,4 @@
-"""Quorum arithmetic: the two properties that everything else stands on."""
+"""Quorum arithmetic: the two properties that the whole protocol depends on."""
 
 import pytest
 

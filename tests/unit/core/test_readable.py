@@ -1,4 +1,4 @@
-"""When a replica may answer a read: its answers never go back, not even over a crash (docs/reads.md)."""
+"""When a replica may answer a read: the answers never go back, not even over a crash (docs/reads.md)."""
 
 from bft.core import effects
 from bft.core.events import Start
@@ -16,7 +16,7 @@ def test_a_replica_that_recovered_all_that_it_had_executed_may_be_read_from():
 
 
 def test_a_replica_that_is_not_as_far_as_before_its_crash_may_not_be_read_from():
-    """Its log lacks the body of a batch that it executed, as after following as a learner."""
+    """The WAL lacks the body of an executed batch, as after following as a learner."""
     stage = Stage(n=4, me=1)
     first, second = stage.commit_batch(1), stage.batch(2)
     commits = tuple(stage.commit(replica, seq=2, digest=second.digest) for replica in (0, 2, 3))
@@ -54,7 +54,7 @@ def test_a_replica_under_repair_is_not_read_from():
 
 
 def test_a_replica_behind_the_stable_checkpoint_has_to_execute_up_to_there_before_it_answers():
-    """It forgot what it had prepared below.  So a quorum of answers could miss a write that was completed."""
+    """The replica forgot the batches prepared below. So a quorum of answers could miss a completed write."""
     stage = Stage(n=4, me=1)
     batch = stage.batch(1)
     stage.receive(0, stage.proposal(seq=1, batch=batch))

@@ -1,4 +1,4 @@
-"""A crash makes a replica forget nothing that binds it, and the log is truncated only where a snapshot replaces it."""
+"""A replica forgets no binding statement in a crash, and the WAL is truncated only up to a snapshot."""
 
 from bft.core import effects
 from bft.core.events import ClientRequest, SnapshotSaved, Start
@@ -8,7 +8,7 @@ from tests.paper.stage import Stage, sent
 
 
 def test_headers_of_a_new_view_beyond_our_old_window_bind_after_a_crash() -> None:
-    """The checkpoint of the NEW-VIEW moved the window, and without bodies only the NEW-VIEW holds these headers."""
+    """The checkpoint of the NEW-VIEW moved the window, and without bodies only the NEW-VIEW holds the headers."""
     backup = Stage(n=4, me=1)
     stable = CheckpointCertificate(tuple(backup.checkpoint(r, seq=4, root=bytes(32)) for r in (0, 2, 3)))
     prepared = tuple(backup.prepared(view=0, seq=seq, digest=backup.batch(seq).digest) for seq in range(5, 13))
@@ -21,7 +21,7 @@ def test_headers_of_a_new_view_beyond_our_old_window_bind_after_a_crash() -> Non
 
 
 def test_a_checkpoint_passed_in_recovery_gets_its_vote() -> None:
-    """The torn end of a log may hold the COMMITs of the checkpoint's batch and not our CHECKPOINT."""
+    """A WAL with a torn tail may hold the COMMITs of the checkpoint's batch and not the replica's CHECKPOINT."""
     backup = Stage(n=4, me=1)
     for seq in range(1, 5):
         backup.commit_batch(seq)
@@ -35,7 +35,7 @@ def test_a_checkpoint_passed_in_recovery_gets_its_vote() -> None:
 
 
 def test_a_primary_that_recovers_from_a_snapshot_alone_proposes_behind_it() -> None:
-    """Its log was truncated up to there, so no record says which sequence numbers it has used."""
+    """The WAL was truncated up to there, so no record says which sequence numbers the primary has used."""
     primary = Stage(n=4, me=0)
     for seq in range(1, 5):
         primary.commit_batch(seq)
@@ -61,7 +61,7 @@ def _is_vote(record: effects.Record) -> bool:
 
 
 def test_a_snapshot_without_its_own_certificate_does_not_allow_truncation() -> None:
-    """Recovery would refuse it.  The votes for 4 were lost, and 8 became stable by its certificate."""
+    """Recovery would refuse the snapshot. The votes for 4 were lost, and 8 became stable by a certificate."""
     backup = Stage(n=4, me=1)
     for seq in range(1, 9):
         backup.commit_batch(seq)

@@ -1,4 +1,4 @@
-"""How often a replica repeats a VIEW-CHANGE or NEW-VIEW, and how often it shows waiting requests to the primary."""
+"""How often a replica repeats a VIEW-CHANGE or NEW-VIEW, and relays waiting requests to the primary."""
 
 from itertools import pairwise
 from typing import Any
@@ -17,7 +17,7 @@ PEER = 2
 
 
 class Replica0:
-    """Has a message for a peer that seems to lack it."""
+    """Has a message that a peer seems to lack."""
 
     def __init__(self) -> None:
         self._context = new_context()
@@ -32,7 +32,7 @@ class Replica0:
         self.reminders.on_status(PEER, status)
 
     def sent_ms(self, what: object, seconds: int, *, status: Status | None = None) -> list[int]:
-        """When it sends the message, asked every 100 ms; with a STATUS of the peer each time."""
+        """When the replica sends the message, asked every 100 ms; with a STATUS of the peer each time."""
         times = []
         for now_ms in range(0, seconds * 1000, 100):
             if status is not None:
@@ -97,7 +97,7 @@ def backup() -> Stage:
 
 
 def test_a_request_that_came_during_a_view_change_reaches_the_new_primary_under_load(backup: Stage) -> None:
-    """Otherwise a client that sends to the backups alone could make them suspect every new primary."""
+    """Otherwise a client that sends to the backups alone could make the backups suspect every new primary."""
     registered = Batch(backup.now.wall_ns, (register(),))
     prepared = (backup.prepared(view=0, seq=1, digest=registered.digest),)
     changes = [backup.view_change(r, view=2, prepared=prepared) for r in (0, 2, 3)]
@@ -106,14 +106,14 @@ def test_a_request_that_came_during_a_view_change_reaches_the_new_primary_under_
     request = operation(1)
     backup.step(ClientRequest(request))
     happened = backup.receive(2, backup.new_view(2, changes))
-    for seq in range(2, 20):  # others' requests keep being executed
+    for seq in range(2, 20):  # other clients' requests keep being executed
         happened += backup.order(seq, operation(100 + seq), view=2)
         happened += backup.wait(100 * MS)
     assert request.message in sent(happened, Request)
 
 
 def test_a_relayed_request_that_was_lost_is_relayed_again_under_load(backup: Stage) -> None:
-    """The link may drop it, or the primary be overloaded for a moment, which is no reason to suspect the primary."""
+    """The network may drop the request, or the primary be overloaded for a moment: no reason to suspect the primary."""
     request = operation(1)
     backup.step(ClientRequest(request))
     happened: list[Any] = []
@@ -124,7 +124,7 @@ def test_a_relayed_request_that_was_lost_is_relayed_again_under_load(backup: Sta
 
 
 def test_a_backlog_is_relayed_again_only_when_the_primary_may_have_capacity_for_it(backup: Stage) -> None:
-    """Otherwise a flooded primary on a slow network receives little else than the same requests."""
+    """Otherwise a flooded primary on a slow network receives almost nothing but the same requests."""
     requests = [operation(number) for number in range(1, 81)]
     for request in requests:
         backup.step(ClientRequest(request))
@@ -132,12 +132,12 @@ def test_a_backlog_is_relayed_again_only_when_the_primary_may_have_capacity_for_
     first = sent(backup.wait(400 * MS), Request)
     assert first == oldest
     assert sent(backup.wait(600 * MS), Request) == []  # nothing moves, and half a timeout is a second
-    assert sent(backup.wait(300 * MS), Request) == oldest  # it may have lost them
+    assert sent(backup.wait(300 * MS), Request) == oldest  # the primary may have lost the requests
     backup.order(2, requests[0])
     assert sent(backup.wait(600 * MS), Request) == [request.message for request in requests[1:65]]
 
 
 def test_a_few_waiting_requests_are_relayed_with_every_status(backup: Stage) -> None:
-    """The primary may have restarted or the link lost them, and then it would be suspected in vain."""
+    """A restart or the network may have lost the requests, and then the primary would be suspected in vain."""
     backup.step(ClientRequest(operation(1)))
     assert sent(backup.wait(1900 * MS), Request).count(operation(1).message) >= 8

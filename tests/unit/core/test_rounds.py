@@ -1,4 +1,4 @@
-"""A round: the node absorbs every event in its inbox, then settles once."""
+"""A round: the node absorbs every event in the inbox, then settles once."""
 
 from bft.core.effects import Broadcast, Effect, Executed
 from bft.core.events import ClientRequest, Received

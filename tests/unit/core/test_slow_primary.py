@@ -14,7 +14,7 @@ CLIENT = bytes(32)
 
 
 class Backup:
-    """Feeds a detector: the primary proposes a request `gap_ms` after it was relayed, then the batch commits."""
+    """Feeds a detector: the primary proposes a request `gap_ms` after the relay, then the batch commits."""
 
     def __init__(self, batch_requests_max: int = 256) -> None:
         self._context = new_context(request_timeout_ns=SECOND, batch_requests_max=batch_requests_max)
@@ -108,7 +108,7 @@ def test_a_request_that_was_not_relayed_says_nothing_about_the_primary(backup: B
 
 
 def test_a_primary_that_serves_its_friends_at_once_and_others_late_is_slow(backup: Backup) -> None:
-    """A batch that leaves out a late request is not prompt, however fast its own requests came."""
+    """A batch that leaves out a late request is not prompt, however fast the included requests came."""
     victims = [backup.relay()]
     for _ in range(300):
         if backup.now_ns % (100 * MS) < 10 * MS:
@@ -121,7 +121,7 @@ def test_a_primary_that_serves_its_friends_at_once_and_others_late_is_slow(backu
 
 
 def test_one_request_that_waits_long_counts_once(backup: Backup) -> None:
-    """It may have been lost on its way, or the primary may rightly refuse it."""
+    """The request may have been lost in transit, or the primary may rightly refuse the request."""
     backup.relay()
     for _ in range(100):
         backup.round(gap_ms=30, commit_ms=4)
@@ -163,7 +163,7 @@ def test_a_batch_that_waits_for_an_earlier_one_times_no_commit(backup: Backup) -
 
 
 def test_after_a_lost_proposal_prompt_ones_count_again_though_the_pipeline_never_drains(backup: Backup) -> None:
-    """Otherwise the few late ones add up, and this backup alone leaves a correct primary."""
+    """Otherwise the few late proposals add up, and the backup alone leaves a correct primary."""
     in_flight = []
 
     def propose(gap_ms: int, *, lost: bool = False) -> None:
@@ -185,7 +185,7 @@ def test_after_a_lost_proposal_prompt_ones_count_again_though_the_pipeline_never
 
 
 def test_proposals_that_a_state_transfer_passed_over_are_forgotten(backup: Backup) -> None:
-    """Otherwise they pile up at a slow replica for as long as the view lasts."""
+    """Otherwise the entries pile up at a slow replica for as long as the view lasts."""
     for _ in range(100):
         backup.propose()
     backup.execute(backup.propose())

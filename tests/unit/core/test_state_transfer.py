@@ -44,7 +44,7 @@ def certificate(stage: Stage) -> CheckpointCertificate:
 
 
 def test_a_peer_that_sends_node_after_node_does_not_keep_a_laggard_from_asking_the_others_again(donor: Stage) -> None:
-    """The first answers of the others were lost, and each node of the liar comes just before the timeout."""
+    """The first answers of the correct peers were lost, and each node of the liar comes just before the timeout."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
     peers: list[int] = []
@@ -90,7 +90,7 @@ def test_a_laggard_goes_for_a_newer_checkpoint_though_a_liar_still_serves_the_ol
 
 
 def test_a_peer_that_sends_batch_after_batch_does_not_keep_a_laggard_from_the_state(donor: Stage) -> None:
-    """It alone claims to hold the old batches, and each one that it sends is progress."""
+    """The liar alone claims to hold the old batches, and each batch that the liar sends is progress."""
     laggard = Stage(n=4, me=1)
     newer = CheckpointCertificate(tuple(laggard.checkpoint(r, seq=400, root=bytes(32)) for r in (0, 2, 3)))
     for peer in (0, 2):
@@ -105,7 +105,7 @@ def test_a_peer_that_sends_batch_after_batch_does_not_keep_a_laggard_from_the_st
 
 
 def next_batch(stage: Stage) -> Batches:
-    """The next batch that the replica lacks, with its proof."""
+    """The next batch that the replica lacks, with the COMMITs."""
     seq = stage.replica.last_executed + 1
     batch = stage.batch(seq)
     commits = tuple(stage.commit(r, seq=seq, digest=batch.digest) for r in (0, 2, 3))
@@ -113,7 +113,7 @@ def next_batch(stage: Stage) -> Batches:
 
 
 def test_correct_peers_that_answered_without_nodes_are_asked_again(donor: Stage) -> None:
-    """Found by seed 57, n = 4: they did not hold the checkpoint yet, and only the silent liar was left."""
+    """Found by seed 57, n = 4: the correct peers did not hold the checkpoint yet, and only the silent liar was left."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
     laggard.wait(1 * SECOND)
@@ -137,11 +137,11 @@ def test_a_late_answer_to_an_earlier_question_does_not_count_against_its_sender(
 
 
 def test_batches_that_come_later_than_the_next_status_are_taken() -> None:
-    """On a link with a round trip of 700 ms each answer comes when the next peer has been asked."""
+    """With a round trip of 700 ms each answer comes when the next peer has been asked."""
     laggard = Stage(n=4, me=1)
     for peer in (0, 2, 3):
         laggard.receive(peer, Status(0, True, 3, 0, 1))
-    answers: list[tuple[int, int]] = []  # when, by whom
+    answers: list[tuple[int, int]] = []  # the time, the peer
     for _ in range(100):
         happened = laggard.wait(50 * MS)
         now = laggard.now.monotonic_ns
@@ -153,10 +153,10 @@ def test_batches_that_come_later_than_the_next_status_are_taken() -> None:
 
 
 def test_state_that_comes_later_than_the_transfer_timeout_is_taken(donor: Stage) -> None:
-    """Every answer takes 1.5 s.  After the timeout others are asked too, but a true node is taken."""
+    """Every answer takes 1.5 s. After the timeout other peers are asked too, but a true node is taken."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
-    answers: list[tuple[int, int, FetchState]] = []  # when, by whom, to what
+    answers: list[tuple[int, int, FetchState]] = []  # the time, the peer, the query
     for _ in range(600):
         happened = laggard.wait(50 * MS)
         for _, peer, question in [answer for answer in answers if answer[0] <= laggard.now.monotonic_ns]:
@@ -188,7 +188,7 @@ def test_a_copy_of_an_answer_does_not_count_as_the_answer_to_the_next_question(d
 
 
 def test_every_peer_is_asked_though_most_are_silent(donor: Stage) -> None:
-    """Found by seed 15, n = 7: two dead peers were asked in turn for ever, and two others never."""
+    """Found by seed 15, n = 7: two dead peers were asked in turn for ever, and two other peers never."""
     laggard = Stage(n=4, me=1)
     happened = laggard.receive(3, StableCheckpoint(certificate(donor))) + laggard.wait(1 * SECOND)
     peers = asked(happened)
@@ -200,13 +200,13 @@ def test_every_peer_is_asked_though_most_are_silent(donor: Stage) -> None:
 
 
 def test_a_laggard_that_asks_again_is_answered_at_once(donor: Stage) -> None:
-    """The answer may have been lost, and a peer that waits before it repeats one costs the laggard seconds."""
+    """The answer may have been lost, and a peer that delays the repetition costs the lagging replica seconds."""
     for after in (0, 2, 0, 0):
         assert [e for e in donor.receive(1, FetchBatches(after)) if isinstance(e, effects.Send)]
 
 
 def test_a_laggard_vouches_for_no_later_state_before_the_one_that_it_fetched_is_on_disk(donor: Stage) -> None:
-    """Two such replicas made a checkpoint stable with a third that was lost.  After a crash nobody had its state."""
+    """Two such replicas made a checkpoint stable with a third that was lost. After a crash no replica had the state."""
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
     while laggard.replica.last_executed < 4:

@@ -28,7 +28,7 @@ class Donor(Stage):
     def __init__(self) -> None:
         super().__init__(n=4, me=2)
         self.stable = CheckpointCertificate(())
-        self.leased: set[int] = set()  # the peers that the laggard reads from, which keep the checkpoint for it
+        self.leased: set[int] = set()  # the peers that keep the checkpoint for the lagging replica
         self.order(1, register())
         for seq in (2, 3, 4):
             self._put(seq, 100)
@@ -40,10 +40,10 @@ class Donor(Stage):
         self._certify()
 
     def answer(self, peer: int, question: FetchState) -> StateChunk:
-        """The answer of a correct peer, which drops an old checkpoint unless the laggard already reads it."""
+        """The answer of a correct peer, which drops an old checkpoint unless the lagging replica is reading there."""
         if question.seq < self.stable.seq and peer not in self.leased:
             return StateChunk(question.seq, ())
-        reader = LAGGARD if peer == self.me else peer  # each peer has its own lease for the laggard
+        reader = LAGGARD if peer == self.me else peer  # each peer has a separate lease for the lagging replica
         chunk: StateChunk = sent(self.receive(reader, question), StateChunk)[0]
         self.leased.add(peer)
         return chunk
@@ -62,7 +62,7 @@ class Donor(Stage):
 def catches_up(faulty: int, behaviour: str, *, round_trip: int, every: int = NEVER, nodes: int) -> bool:
     """Whether the laggard gets a state within a minute; ``every`` so many nanoseconds a checkpoint becomes stable."""
     donor, laggard = Donor(), Stage(n=4, me=LAGGARD, transfer_nodes_max=nodes)
-    on_the_way: list[tuple[int, int, Any]] = []  # when it arrives, the peer, the message
+    on_the_way: list[tuple[int, int, Any]] = []  # the time of arrival, the peer, the message
 
     def sends(happened: list[Any]) -> None:
         for effect in happened:
@@ -98,7 +98,7 @@ def catches_up(faulty: int, behaviour: str, *, round_trip: int, every: int = NEV
 
 @pytest.mark.parametrize("liar", [0, 3])
 def test_a_peer_that_sends_single_nodes_is_not_asked_for_all_that_is_missing(liar: int) -> None:
-    """Otherwise the first peer is asked for everything that fits in a question, again after each of its answers."""
+    """Otherwise the first peer is asked for everything that fits in a query, again after each answer."""
     assert catches_up(liar, "sends single nodes", round_trip=100 * MS, every=800 * MS, nodes=64)
 
 
@@ -124,7 +124,7 @@ CHECKPOINT_INTERVAL_NS = 200 * MS
 def caught_up_by(round_trip: int, *, liar: str = "", seconds: int = 60) -> int:
     """How far the laggard is after some time of load; all peers but a liar answer as a correct replica does."""
     donor, laggard = Donor(), Stage(n=4, me=LAGGARD)
-    on_the_way: list[tuple[int, int, Any]] = []  # when it arrives, the peer, the message
+    on_the_way: list[tuple[int, int, Any]] = []  # the time of arrival, the peer, the message
 
     def sends(happened: list[Any]) -> None:
         arrives = laggard.now.monotonic_ns + round_trip // 2

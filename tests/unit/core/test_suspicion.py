@@ -1,4 +1,4 @@
-"""When a backup stops waiting for the primary, and how long it waits for the next one."""
+"""When a backup stops waiting for the primary, and how long the backup waits for the next primary."""
 
 from typing import Any
 
@@ -33,7 +33,7 @@ def left(happened: list[Any]) -> list[int]:
 
 
 def begin_view(stage: Stage, view: int, *prepared: PreparedCertificate) -> None:
-    """The others leave for this view, in which these batches are proposed again, and it begins."""
+    """The peers leave for the given view, which begins by proposing the given batches again."""
     changes = [stage.view_change(replica, view=view, prepared=prepared) for replica in (0, 1, 2)]
     for change in changes:
         stage.receive(change.message.replica, change)
@@ -41,35 +41,35 @@ def begin_view(stage: Stage, view: int, *prepared: PreparedCertificate) -> None:
 
 
 def test_a_backup_does_not_wait_for_a_request_that_its_client_gave_up(backup: Stage) -> None:
-    """``acked`` of a later request covers it, so the primary refuses the relayed one as already executed."""
+    """``acked`` of a later request covers the relayed request, which the primary refuses as already executed."""
     backup.step(ClientRequest(operation(1)))
     backup.order(2, operation(2, acked=1))
     assert left(backup.wait(3 * SECOND)) == []
 
 
 def test_a_backup_does_not_wait_for_a_second_registration_with_the_same_nonce(backup: Stage) -> None:
-    """Client and nonce name a registration, whatever it says in ``session``, so the primary refuses the second."""
+    """Client and nonce name a registration, regardless of ``session``, so the primary refuses the second."""
     backup.step(ClientRequest(register(2, session=7)))
     backup.order(2, register(2, session=8))
     assert left(backup.wait(3 * SECOND)) == []
 
 
 def test_a_replica_that_was_paused_does_not_suspect_the_primary(backup: Stage) -> None:
-    """After SIGSTOP or a suspended machine it was the replica itself that did not listen."""
+    """After SIGSTOP or a suspended machine the replica was not listening, and the primary is not at fault."""
     backup.step(ClientRequest(operation(1)))
     backup.now = Instant(backup.now.monotonic_ns + 60 * SECOND, backup.now.wall_ns + 60 * SECOND)
     assert left(backup.step(Tick())) == []
 
 
 def test_a_restarted_replica_that_is_still_behind_does_not_leave_the_view_alone(backup: Stage) -> None:
-    """It happened on a busy machine: the others needed no other view, and it waited half a minute for them."""
+    """Seen on a busy machine: the peers needed no other view, and the replica waited half a minute for the peers."""
     backup.restart(nonce=7)
     for peer in (0, 2, 3):
         backup.receive(peer, ReplyStable(7, 0, CheckpointCertificate(()), (), ()))
         backup.receive(peer, Status(0, True, 3, 0, 1))
     backup.step(ClientRequest(operation(1)))
     assert left(backup.wait(29 * SECOND)) == []
-    assert left(backup.wait(4 * SECOND)) == [1]  # now a faulty primary may keep it behind
+    assert left(backup.wait(4 * SECOND)) == [1]  # now a faulty primary may keep the replica behind
 
 
 @pytest.mark.parametrize(("batches", "timeout_s"), [(1, 4), (7, 4), (8, 2)])
@@ -89,7 +89,7 @@ def test_a_view_that_times_out_before_it_executed_much_doubles_the_timeout(batch
 
 
 def test_a_request_that_took_little_of_a_doubled_timeout_halves_it() -> None:
-    """A cluster with little to do needs hours for 32 batches, and a timeout now and then would keep it at 128 s."""
+    """A cluster with little to do needs hours for 32 batches, and a timeout now and then would keep waits at 128 s."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     stage.step(ClientRequest(register()))
     assert left(stage.wait(2100 * MS)) == [1]
@@ -100,7 +100,7 @@ def test_a_request_that_took_little_of_a_doubled_timeout_halves_it() -> None:
 
 
 def test_a_primary_that_leaves_a_request_out_cannot_make_the_timeouts_shorter() -> None:
-    """Otherwise a faulty primary resets the timeouts that slow links need, and the request waits for ever."""
+    """Otherwise a faulty primary resets the timeouts that a slow network needs, and the request waits for ever."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     stage.step(ClientRequest(operation(1)))
     assert left(stage.wait(2100 * MS)) == [1]
@@ -113,7 +113,7 @@ def test_a_primary_that_leaves_a_request_out_cannot_make_the_timeouts_shorter() 
 
 
 def test_an_idle_view_that_ends_doubles_no_timeout() -> None:
-    """A liar that asks for view changes (``rejoin_help``) could make it 64 times as long before its own view."""
+    """A liar that asks for view changes (``rejoin_help``) could make the timeout 64 times as long for its own view."""
     stage = Stage(n=4, me=3)
     for view in (1, 2):
         begin_view(stage, view)
@@ -155,7 +155,7 @@ def test_a_replica_that_is_always_late_still_suspects_a_silent_primary_in_the_en
 
 
 def test_a_primary_that_leaves_a_request_out_is_suspected_though_each_batch_takes_long(backup: Stage) -> None:
-    """A client whose batches take a second each must not help it: such a batch looks like a pause of this replica."""
+    """Batches that take a second each must not help the primary, though each looks like a pause of the backup."""
     backup.step(ClientRequest(operation(1)))
     happened: list[Any] = []
     for seq in range(2, 60):
@@ -208,7 +208,7 @@ def test_a_primary_that_executes_one_request_a_timeout_is_suspected_in_the_end(b
 
 
 def test_a_laggard_does_not_wait_for_requests_below_the_stable_checkpoint() -> None:
-    """Found by seed 3011: it voted in window after window while it fetched the state, and executed none of them."""
+    """Found by seed 3011: the replica voted in window after window while fetching the state, and executed no batch."""
     laggard = Stage(n=4, me=1, checkpoint_interval=4)
     for seq in range(2, 41):
         batch = Batch(laggard.now.wall_ns, (operation(seq),))
@@ -236,7 +236,7 @@ def slow_backup() -> Stage:
 
 
 def turn_round(stage: Stage, seq: int, *, waits_here_ns: int, after_ns: int = SLOW_NS) -> None:
-    """A client's request comes, and ``after_ns`` later its proposal, which had been read ``waits_here_ns`` before."""
+    """A client's request comes, and ``after_ns`` later the proposal, which had been read ``waits_here_ns`` before."""
     batch = stage.batch(seq)
     stage.step(ClientRequest(batch.requests[0]))
     stage.wait(after_ns)
@@ -255,14 +255,14 @@ def test_a_proposal_that_waits_at_this_replica_does_not_make_the_primary_slow(sl
 
 
 def test_a_slow_primary_that_also_keeps_this_replica_busy_is_left(slow_backup):
-    """Its other messages delay the proposals here, which must not make commits seem slow and its own delay normal."""
+    """The primary's other messages delay proposals here, which must not make commits seem slow and delays normal."""
     for seq in range(17, 49):
         turn_round(slow_backup, seq, waits_here_ns=SLOW_NS // 2, after_ns=3 * SLOW_NS // 2)
     assert not slow_backup.replica.active
 
 
 def wait_for_request(stage: Stage, waits_ns: int, *, behind_ns: int) -> None:
-    """A request is never executed; each message of the primary was read from its link ``behind_ns`` ago."""
+    """A request is never executed; each message of the primary was read from the connection ``behind_ns`` ago."""
     stage.step(ClientRequest(stage.request(100)))
     end_ns = stage.now.monotonic_ns + waits_ns
     seq = 17
@@ -278,7 +278,7 @@ def test_a_backlog_at_this_replica_gives_the_primary_more_time(slow_backup):
 
 
 def test_a_replica_that_is_slow_itself_doubles_its_timeouts_when_the_others_do():
-    """Otherwise it would leave the next view alone, while the others still wait there."""
+    """Otherwise the replica would leave the next view alone, while the peers still wait there."""
     stage = Stage(n=4, me=3, checkpoint_interval=128, request_timeout_ns=2 * SECOND)
     wait_for_request(stage, 2 * SECOND, behind_ns=3 * SECOND)
     votes = [stage.view_change(replica, view=1) for replica in (1, 2, 3)]
@@ -307,7 +307,7 @@ def test_a_primary_that_only_keeps_this_replica_busy_is_left_in_the_end(slow_bac
 
 @pytest.mark.parametrize(("waits_s", "is_patient"), [(8, True), (11, False)])
 def test_no_timeout_ends_while_a_proposal_is_coming_in_but_not_for_ever(slow_backup, waits_s, is_patient):
-    """A megabyte takes longer than a timeout on a slow link, and a faulty primary may send as slowly as it can."""
+    """A megabyte takes longer than a timeout on a slow network, and a faulty primary may send as slowly as possible."""
     slow_backup.step(ClientRequest(slow_backup.request(100)))
     for _ in range(10 * waits_s):
         slow_backup.wait(100 * MS)

@@ -1,4 +1,4 @@
-"""A replica whose state is wrong says nothing about it, fetches the certified one, and goes on from there."""
+"""A replica with a wrong state reveals nothing of that state, fetches the certified state, and goes on from there."""
 
 from typing import Any
 
@@ -28,7 +28,7 @@ HONEST, WRONG = 1, 2
 
 
 class Register(StateMachine):
-    """Stores a key for each operation; with ``wrong`` it computes another state than the others."""
+    """Stores a key for each operation; with ``wrong`` the service computes another state than the peers."""
 
     def __init__(self) -> None:
         self.wrong = False
@@ -39,7 +39,7 @@ class Register(StateMachine):
 
 
 class Pair:
-    """An honest backup and one whose service is wrong at some batches; the test plays the other two replicas."""
+    """A correct backup, and a backup with a service that is wrong at some batches; the test plays the other two."""
 
     def __init__(self, **parameters: int) -> None:
         self.service = Register()
@@ -64,7 +64,7 @@ class Pair:
         self.service.wrong = False
 
     def catch_up(self, first: int, last: int) -> None:
-        """Both fetch these batches from replica 0, with their proofs, and execute them."""
+        """Both fetch the certified batches from replica 0, and execute the batches."""
         for stage in (self.honest, self.wrong):
             batches = [Batch(10**18, (stage.request(s, session=self._session(stage)),)) for s in range(first, last + 1)]
             certified = tuple(
@@ -154,7 +154,7 @@ def test_a_replica_that_reaches_a_checkpoint_after_it_became_stable_compares_its
 
 
 def test_a_repaired_replica_never_votes_for_a_second_root_of_one_checkpoint():
-    """Its first vote is out already, so a second one would be evidence against it."""
+    """The first vote is out already, so a second vote would be evidence against the replica."""
     pair = Pair()
     pair.order(2, 8, wrong_at=4)
     said = [c.seq for c in sent(pair.wrong.effects, Checkpoint)]
@@ -170,7 +170,7 @@ def test_a_repaired_replica_never_votes_for_a_second_root_of_one_checkpoint():
 
 
 def test_batches_that_the_archive_dropped_during_a_repair_are_not_executed_again():
-    """A later checkpoint became stable meanwhile, and the archive does not keep all batches up to it."""
+    """A later checkpoint became stable meanwhile, and the archive does not keep all batches up to that checkpoint."""
     pair = Pair(archive_batches_max=2)
     pair.order(2, 8, wrong_at=4)
     pair.honest.receive(0, pair.certificate(4))
@@ -185,7 +185,7 @@ def test_batches_that_the_archive_dropped_during_a_repair_are_not_executed_again
 
 
 def test_a_replica_that_is_not_as_far_after_a_repair_as_before_is_not_read_from():
-    """It answered clients from the later state, and fast reads need that its answers never go back."""
+    """The replica answered clients from the later state, and fast reads need that the answers never go back."""
     pair = Pair(archive_batches_max=2)
     pair.order(2, 8, wrong_at=4)
     pair.honest.receive(0, pair.certificate(4))
@@ -197,7 +197,7 @@ def test_a_replica_that_is_not_as_far_after_a_repair_as_before_is_not_read_from(
 
 
 def test_an_old_vote_is_not_cast_again_for_another_root():
-    """Catch-up can execute far beyond our stable checkpoint, so that later votes push this one out of memory."""
+    """Catch-up can execute far beyond the stable checkpoint, so that later votes evict the first vote from memory."""
     pair = Pair()
     pair.order(2, 4)
     pair.honest.receive(0, pair.certificate(4))
@@ -237,7 +237,7 @@ def test_a_damaged_state_is_repaired_as_a_diverged_one_is():
 
 
 def test_checkpoint_votes_that_a_repair_confirmed_are_repeated():
-    """They were withdrawn when the state was found damaged, and the others may wait for one that was lost."""
+    """The votes were withdrawn when the state was found damaged, and the peers may wait for a vote that was lost."""
     pair = Pair()
     pair.order(2, 8)
     pair.honest.receive(0, pair.certificate(4))

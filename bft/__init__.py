@@ -1,10 +1,10 @@
-"""A PBFT replicated state machine service and its SDK.
+"""A PBFT replicated state machine service, with an SDK.
 
-    async with bft.connect("demo") as client:
+async with bft.connect("demo") as client:
         await client.put(b"greeting", b"hello")
 
-`bft.client.__all__` is the one list of the names that `bft` offers.  Importing `bft` is light: the client is imported
-when one of these names is first used.  `__init__.pyi` has the types.
+`bft.client.__all__` is the only list of the names that `bft` offers.  Importing `bft` is light: the client is imported
+when a public name is first used.  `__init__.pyi` has the types.
 """
 
 from importlib import import_module

@@ -1,8 +1,8 @@
-"""Errors, and the exit codes that tell scripts about them.
+"""Errors, and the exit codes that report errors to scripts.
 
 There are four kinds, which are never mixed.  A peer's fault (`InvalidMessage` here, `Rejection` in the core) is counted
-and never reaches a user.  A user's mistake is a `BftError`.  A failure of the machine is a `BftError` too, with an exit
-code of its own.  Our own bug raises through `bft.invariants` and stops the replica.
+and never reaches a user.  A user's mistake is a `BftError`.  A failure of the machine is a `BftError` too, with a
+separate exit code.  A bug in the product raises through `bft.invariants` and stops the replica.
 """
 
 import errno
@@ -17,25 +17,25 @@ class ExitCode(IntEnum):
     """Exit codes of every command of this project."""
 
     OK = 0
-    FAILED = 1  # the operation was carried out and failed
+    FAILED = 1  # the operation was executed and failed
     USAGE = 2  # the command line makes no sense
     CONFIGURATION = 3  # a configuration file or variable is wrong
     ENVIRONMENT = 4  # port in use, file missing, no permission
-    STORAGE = 5  # the disk failed or is full; a replica stops rather than lose what it promised
+    STORAGE = 5  # the disk failed or is full; a replica stops rather than break a promise
     DATA_DIRECTORY = 6  # a data directory is damaged, or belongs to another replica or cluster
-    UNAVAILABLE = 7  # the cluster did not answer, or not enough of it
+    UNAVAILABLE = 7  # too few replicas answered
     VERIFICATION = 8  # a receipt, a proof or a piece of evidence does not hold
-    DIVERGED = 9  # a replica computes another state than the quorum does, also after it was repaired
+    DIVERGED = 9  # a replica computes another state than the quorum does, also after a repair
     OUTDATED = (
-        10  # a replica does not know the version of execution that the cluster has agreed on: install a newer one
+        10  # a replica does not know the execution version that the cluster has agreed on: upgrade the replica
     )
-    REMOVED = 11  # a replica is no part of its cluster any more
+    REMOVED = 11  # a replica is no longer a member of the cluster
 
 
 class InvalidMessage(Exception):
     """A peer or client sent an unacceptable message; `args[0]` says why, in one line.
 
-    Close its link: a correct peer of this version never sends such bytes.
+    Close the sender's connection: a correct peer of this version never sends such bytes.
     """
 
 
@@ -46,11 +46,11 @@ class BftError(Exception):
 
     @classmethod
     def of_file(cls, path: Path, error: OSError) -> Self:
-        """The error for `error`, which names its own file or is about the one at `path`."""
+        """The error for `error`, about the file that `error` names or otherwise about `path`."""
         return cls(f"{error.filename or path}: {error.strerror}")
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle without calling the constructor, whose parameters are not `args`: worker processes raise these."""
+        """Pickle without calling the constructor, which does not take `args`: worker processes raise such errors."""
         return _unpickled, (type(self), self.args), self.__dict__
 
 
@@ -59,13 +59,13 @@ def _unpickled(kind: type[BftError], args: tuple[Any, ...]) -> BftError:
 
 
 class InvalidArgument(BftError):
-    """The caller asked for something that makes no sense; the text says what to ask for instead."""
+    """The caller passed an invalid argument; the text names a valid alternative."""
 
     exit_code = ExitCode.USAGE
 
 
 class ConfigurationError(BftError):
-    """A setting is unknown, missing or makes no sense; the text names it and says what to do."""
+    """A setting is unknown, missing or invalid; the text names the setting and the remedy."""
 
     exit_code = ExitCode.CONFIGURATION
 
@@ -77,10 +77,10 @@ class EnvironmentFailure(BftError):
 
 
 _REMEDIES: Final[Mapping[int | None, str]] = {
-    errno.ENOSPC: "free room on the disk",
-    errno.EDQUOT: "free room, or raise the quota",
+    errno.ENOSPC: "free disk space",
+    errno.EDQUOT: "free disk space, or raise the quota",
     errno.EMFILE: "allow it more open files (`ulimit -n`, LimitNOFILE)",
-    errno.ENFILE: "the system has too many open files: end what holds them",
+    errno.ENFILE: "the system has too many open files: stop the processes that hold them",
     errno.EACCES: "let its user read and write there",
     errno.EPERM: "let its user read and write there",
     errno.EROFS: "mount the file system for writing",
@@ -88,14 +88,14 @@ _REMEDIES: Final[Mapping[int | None, str]] = {
 
 
 class StorageFailure(BftError):
-    """A write or fsync failed: what was promised may not be on disk, so the replica stops and never retries."""
+    """A write or fsync failed: promised data may not be on disk, so the replica stops and never retries."""
 
     exit_code = ExitCode.STORAGE
 
     @classmethod
     def of_file(cls, path: Path, error: OSError) -> Self:
-        """The error for `error`, with what to do about it: the disk is not always the cause."""
-        remedy = _REMEDIES.get(error.errno, "see to the disk")
+        """The error for `error`, with a remedy: the disk is not always the cause."""
+        remedy = _REMEDIES.get(error.errno, "check the disk")
         return cls(f"{error.filename or path}: {error.strerror}: the replica stops; {remedy}, then start it again")
 
 
@@ -106,17 +106,17 @@ class DataDirectoryError(BftError):
 
 
 class ForeignDataError(DataDirectoryError):
-    """A data directory is sound, but of another replica, cluster or version: nothing of it is to be thrown away."""
+    """A data directory is sound, but of another replica, cluster or version: no file may be thrown away."""
 
 
 class DivergedError(BftError):
-    """The replica's state is not the certified one, and repairing it does not help."""
+    """The replica's state differs from the certified state, and a repair does not help."""
 
     exit_code = ExitCode.DIVERGED
 
 
 class Outdated(BftError):
-    """The cluster executes by rules that this replica's code does not know; newer code goes on where it stopped."""
+    """The replica's code does not know the cluster's execution version; newer code resumes at the same point."""
 
     exit_code = ExitCode.OUTDATED
 
@@ -128,7 +128,7 @@ class Removed(BftError):
 
 
 class NoQuorum(BftError):
-    """Too few replicas, `replies` of them, could be reached; the operation was not sent and did not happen."""
+    """Too few replicas (`replies`) could be reached; the operation was not sent and did not execute."""
 
     exit_code = ExitCode.UNAVAILABLE
 
@@ -140,8 +140,8 @@ class NoQuorum(BftError):
 class Timeout(BftError):
     """No result in time.
 
-    With `ambiguous` the operation was sent: it may have executed, or may do so later, at most once.  Otherwise it
-    did not execute and never will.
+    With `ambiguous` the operation was sent, and may have executed or may execute later, at most once.  Otherwise the
+    operation did not execute and never will.
     """
 
     exit_code = ExitCode.UNAVAILABLE
@@ -152,7 +152,7 @@ class Timeout(BftError):
 
 
 class Overloaded(BftError):
-    """There was no room for it, in this client or at more replicas than can be faulty: it did not happen.
+    """The client, or more replicas than can be faulty, had no capacity: the operation did not execute.
 
     Trying again is of no use for the next `retry_after` seconds.
     """
@@ -173,28 +173,28 @@ class ApplicationError(BftError):
 
 
 class Compacted(BftError):
-    """The history no longer reaches back so far: `revision` is the first whose events are still all known.
+    """The history no longer reaches back so far: all events are known only from `revision` on.
 
-    Read what there is now, and watch from the revision of what was read.
+    Read the current entries, and watch from the revision of that read.
     """
 
     def __init__(self, revision: int) -> None:
         super().__init__(
-            f"the history was compacted: it begins with revision {revision}; read anew and go on from there"
+            f"the history was compacted: it begins with revision {revision}; read anew and resume from there"
         )
         self.revision = revision
 
 
 class SessionLost(BftError):
-    """The replicas forgot the session: whether operations in flight executed can no longer be known.
+    """The replicas evicted the session: whether operations in flight executed can no longer be known.
 
-    The client opens a new session by itself; only the caller can decide whether to submit those operations again.
+    The client opens a new session automatically; only the caller can decide whether to submit the operations again.
     """
 
     ambiguous = True  # as a Timeout's
 
 
 class VerificationFailed(BftError):
-    """A receipt, a proof or a piece of evidence does not prove what it claims."""
+    """A receipt, a proof or a piece of evidence failed verification."""
 
     exit_code = ExitCode.VERIFICATION

@@ -1,9 +1,9 @@
-"""The SDK for code without an event loop: `bft.sync.connect`, the blocking twin of `bft.connect`.
+"""The SDK for code without an event loop: `bft.sync.connect`, the blocking form of `bft.connect`.
 
-    with bft.sync.connect("demo") as client:
+with bft.sync.connect("demo") as client:
         client.put(b"greeting", b"hello")
 
-A client runs on a thread of its own.  Many threads may use it at once.
+Each client runs on a dedicated thread.  Many threads may use a client at once.
 """
 
 import asyncio
@@ -53,12 +53,12 @@ def connect(
     settings: ClientSettings | None = None,
     session: bool = True,
 ) -> "SyncClient":
-    """A blocking client; the arguments and errors are those of `bft.connect`.  Open it with ``with``."""
+    """A blocking client, to be opened with ``with``; the arguments and errors are as for `bft.connect`."""
     return SyncClient(connect_async(path, identity=identity, timeout=timeout, settings=settings, session=session))
 
 
 class SyncClient:
-    """Every method calls the `Client` method of the same name and waits for its result."""
+    """Every method calls the `Client` method of the same name and waits for the result."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -72,7 +72,7 @@ class SyncClient:
         if self._thread is not None:
             raise RuntimeError("a client is opened once")
         self._loop = loop = asyncio.new_event_loop()
-        # A daemon, so that a program that forgets to close its client still ends.
+        # A daemon, so that a program that forgets to close the client still ends.
         self._thread = threading.Thread(target=_serve, args=(loop,), name="bft client", daemon=True)
         self._thread.start()
         try:
@@ -86,7 +86,7 @@ class SyncClient:
         self.close()
 
     def close(self) -> None:
-        """Fail the calls under way with ClientClosed and end the thread; idempotent."""
+        """Fail the outstanding calls with ClientClosed and end the thread; idempotent."""
         if not self._is_served:
             return
         with self._submitting:
@@ -106,13 +106,13 @@ class SyncClient:
         return self._run(self._status())
 
     def lease(self, ttl: float = 10) -> AbstractContextManager[Lease]:
-        """As `Client.lease`.  The block is not cancelled: call the lease's ``check`` before what depends on it."""
+        """As `Client.lease`. The block is not cancelled: call ``check`` before each step that needs the lease."""
         return self._entered(self._client.lease(ttl))
 
     def lock(
         self, name: bytes, *, value: bytes = b"", ttl: float = 10, wait: float | None = None
     ) -> AbstractContextManager[Lock]:
-        """As `Client.lock`.  The block is not cancelled: call the lock's ``check`` before what depends on it."""
+        """As `Client.lock`. The block is not cancelled: call ``check`` before each step that needs the lock."""
         return self._entered(self._client.lock(name, value=value, ttl=ttl, wait=wait))
 
     def holder(self, name: bytes) -> Entry | None:
@@ -230,7 +230,7 @@ class SyncClient:
 
     @property
     def _is_served(self) -> bool:
-        """Whether the client's thread runs.  It does not in a forked process, which gets only the thread that forks."""
+        """Whether the client's thread runs. A forked process has only the thread that forked."""
         return self._thread is not None and self._thread.is_alive()
 
     async def _shut(self) -> None:
@@ -238,14 +238,14 @@ class SyncClient:
         await asyncio.get_running_loop().shutdown_asyncgens()
         failing = asyncio.all_tasks() - {asyncio.current_task()}
         if failing:
-            await asyncio.wait(failing)  # calls of other threads: each must learn that it failed
+            await asyncio.wait(failing)  # calls of other threads: each caller must learn of the failure
 
     async def _status(self) -> ClientStatus:
         return self._client.status()
 
     def _submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Start ``coroutine`` on the client's thread."""
-        if self._is_served:  # otherwise the lock may be held for ever, by a thread of the process that forked this one
+        if self._is_served:  # otherwise a thread of the parent process may hold the lock for ever
             with self._submitting:
                 if self._loop is not None:
                     return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
@@ -260,7 +260,7 @@ class SyncClient:
         try:
             return future.result()
         except BaseException:
-            future.cancel()  # interrupted (Ctrl-C): nobody waits for it any more
+            future.cancel()  # interrupted (Ctrl-C): the caller no longer waits
             raise
 
 

@@ -1,7 +1,7 @@
-"""The SDK: `connect` gives a `Client`; `bft.sync` has its blocking twin, `bft.client.admin` the administrators' calls.
+"""The SDK: `connect` gives a `Client`; `bft.sync` has the blocking client, `bft.client.admin` the admin calls.
 
 `__all__` is the public API, which applications reach as `bft.NAME`: everything that an application meets in a signature
-or must catch.  A module whose name begins with an underscore is private to this package.
+or must catch.  A module with a leading underscore is private to this package.
 """
 
 from bft.client._client import Client, connect

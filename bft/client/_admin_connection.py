@@ -1,4 +1,4 @@
-"""An administrator's questions to a single replica, at its port for clients."""
+"""An administrator's requests to a single replica, at the replica's client port."""
 
 import asyncio
 import json
@@ -19,11 +19,11 @@ _READ_BYTES: Final = 1 << 16
 
 
 class UselessAnswer(Exception):
-    """A replica that does not answer what was asked; the text says what it did instead."""
+    """A replica did not answer the request; the text says how the replica responded instead."""
 
 
 class AdminConnection:
-    """One connection; a question at a time."""
+    """A connection that carries one request at a time."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, limits: Limits) -> None:
         self._reader = reader
@@ -54,9 +54,9 @@ class AdminConnection:
 
 @asynccontextmanager
 async def connected(config: ClusterConfig, replica: int, identity: ClientIdentity) -> AsyncIterator[AdminConnection]:
-    """A connection to this very replica: its certificate has the key pinned in the configuration.
+    """A connection to exactly this replica: the peer's certificate has the key pinned in the configuration.
 
-    Raises UselessAnswer or OSError.
+    Raises BadResponse or OSError.
     """
     entry = config.replicas[replica]
     async with asyncio.timeout(ANSWER_S):
@@ -72,13 +72,13 @@ async def connected(config: ClusterConfig, replica: int, identity: ClientIdentit
         writer.write(encode_frame(Hello(config.cluster, config.epoch, subject.role, subject.name)))
         yield AdminConnection(reader, writer, Limits.of(config.parameters))
     finally:
-        writer.transport.abort()  # an answer may be on its way, which nobody waits for
+        writer.transport.abort()  # a response may be in flight that no caller awaits
         with suppress(OSError):
             await writer.wait_closed()
 
 
 async def inspect(config: ClusterConfig, replica: int, identity: ClientIdentity) -> Any:
-    """The status of a replica, as JSON says it.  Raises UselessAnswer, InvalidMessage, ValueError or OSError."""
+    """The status of a replica, as parsed JSON. Raises BadResponse, InvalidMessage, ValueError or OSError."""
     async with connected(config, replica, identity) as connection:
         kind, body = await connection.ask(Inspect(0))
     if kind != MessageType.INSPECTION:

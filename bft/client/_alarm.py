@@ -1,4 +1,4 @@
-"""One timer for a deadline that moves, because most deadlines are put off before they come."""
+"""A single timer for a moving deadline, because most deadlines are postponed before expiry."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,15 +6,15 @@ from typing import Final
 
 
 class Alarm:
-    """Calls `ring` at the earliest deadline that it was set to.  It may ring too early, which does no harm."""
+    """Calls `callback` at the earliest deadline that was set. The timer may fire too early, which does no harm."""
 
     def __init__(self, ring: Callable[[], None]) -> None:
         self._ring: Final = ring
         self._timer: asyncio.TimerHandle | None = None
-        self._at = 0.0  # loop time; kept here because a uvloop handle that is due cannot tell its own
+        self._at = 0.0  # loop time; kept here because a uvloop handle that is due cannot report the time
 
     def set(self, deadline: float, loop: asyncio.AbstractEventLoop) -> None:
-        """Ring at ``deadline``, in the loop's time, or before; infinity means never."""
+        """Fire at ``deadline``, in the loop's time, or before; infinity means never."""
         if self._timer is not None:
             if self._at <= deadline:
                 return

@@ -28,7 +28,7 @@ class Waiter(Protocol):
 
 
 class PendingCall(Struct, eq=False):
-    """One operation, and the waiter that is told its result or why there is none."""
+    """An operation, and the waiter that receives the result or the error."""
 
     operation: bytes
     deadline: float  # seconds of the event loop's clock
@@ -41,10 +41,10 @@ class Bundler:
 
     def __init__(self, *, operations_max: int, bundle_bytes_max: int) -> None:
         self._operations_max = operations_max
-        self._few = operations_max  # operations that the next bundle may have; fewer after one that was too much work
+        self._few = operations_max  # for the next bundle; fewer after a bundle was too much work
         self._bytes_max = bundle_bytes_max
         self._queue: deque[PendingCall] = deque()
-        self._crowded_at = _CROWD  # at this length, drop the calls that nobody awaits any more
+        self._crowded_at = _CROWD  # at this length, drop the cancelled calls
         self.earliest_deadline = math.inf  # a lower bound
 
     def __len__(self) -> int:
@@ -54,12 +54,12 @@ class Bundler:
         if len(self._queue) >= self._crowded_at:
             # In an outage callers may cancel and try again long before a call's deadline.
             self._queue = deque([waiting for waiting in self._queue if not waiting.waiter.done()])
-            self._crowded_at = max(_CROWD, 2 * len(self._queue))  # doubles, so that the search costs little a call
+            self._crowded_at = max(_CROWD, 2 * len(self._queue))  # doubles, to amortise the search
         self._queue.append(call)
         self.earliest_deadline = min(self.earliest_deadline, call.deadline)
 
     def put_back(self, calls: Sequence[PendingCall], *, executed: int) -> None:
-        """Return the calls of a bundle that did not execute to the front, in their order; `executed` others did.
+        """Return a bundle's unexecuted calls to the front of the queue, in order; `executed` other calls did execute.
 
         The next bundles are smaller, so that the same calls are not sent again and again.
         """
@@ -89,7 +89,7 @@ class Bundler:
         return bundle
 
     def expired(self, now: float) -> Iterator[PendingCall]:
-        """Remove and yield the calls whose deadline has passed.  None of them was sent."""
+        """Remove and yield the calls that are past the deadline. No such call was sent."""
         if now < self.earliest_deadline:
             return
         calls, self._queue = self._queue, deque()

@@ -42,18 +42,17 @@ def connect(
     settings: ClientSettings | None = None,
     session: bool = True,
 ) -> "Client":
-    """A client of the cluster at ``path`` (its directory or its cluster.toml); open it with ``async with``.
+    """A client of the cluster at ``path`` (a cluster directory or a cluster.toml), to be opened with ``async with``.
 
-        async with bft.connect("demo") as client:
+    async with bft.connect("demo") as client:
             await client.put(b"greeting", b"hello")
 
     ``identity`` is a name in the cluster's ``clients`` directory, or a directory with client.crt and client.key.
-    ``timeout``, in seconds, is for opening and for every call without a timeout of its own.
+    ``timeout``, in seconds, is for opening, and is the default for every call.
 
-    Opening waits for a session, which needs a working cluster.  With ``session=False`` it waits for one replica only.
-    That is enough for stale reads and proofs, also while the other replicas are down; other calls wait for a session.
-
-    Raises ConfigurationError or EnvironmentFailure.
+    Opening waits for a session, which needs a working cluster.  With ``session=False`` opening waits for one replica
+    only.  That is enough for stale reads and proofs, also while the other replicas are down; other calls wait for a
+    session.  Raises ConfigurationError or EnvironmentFailure.
     """
     place = Path(path)
     epochs = load_epochs(place)
@@ -65,8 +64,8 @@ def connect(
 class Client(KeyValueClient):
     """A session with a cluster, for one event loop.
 
-    Make many calls at once: those that wait together go out as one signed request.  Each call executes at most once,
-    however often it is sent.  You may cancel a call at any time; if it was sent, it still executes.
+    Make many calls at once: calls that wait together go out as one signed request.  Each call executes at most once,
+    despite retransmissions.  You may cancel a call at any time; a call that was already sent still executes.
     """
 
     def __init__(
@@ -101,8 +100,8 @@ class Client(KeyValueClient):
     async def __aenter__(self) -> Self:
         """Connect and open a session; waits for replicas that are not up yet.
 
-        Raises NoQuorum when too few replicas could be reached in time, Timeout when they did not open a session,
-        NotAuthorised when they refuse to.
+        Raises NoQuorum when too few replicas could be reached in time, Timeout when the replicas did not open a
+        session, NotAuthorised when the replicas refuse to.
         """
         if self._loop is not None:
             raise RuntimeError("a client is opened once")
@@ -114,7 +113,7 @@ class Client(KeyValueClient):
         await self.close()
 
     async def close(self) -> None:
-        """Fail the calls under way with ClientClosed; idempotent."""
+        """Fail the outstanding calls with ClientClosed; idempotent."""
         await self._connection.close()
 
     # --- calls
@@ -128,7 +127,7 @@ class Client(KeyValueClient):
         (True, True)
 
         Raises ApplicationError when the service refused the operation; Timeout, SessionLost or ClientClosed when the
-        result is not known (see their `ambiguous`); Overloaded when it was not sent; ResultLost or NotAuthorised.
+        result is not known (see `ambiguous`); Overloaded when the call was not sent; ResultLost or NotAuthorised.
         """
         loop, deadline = self._checked(operation, timeout)
         call = partial(self._call, loop, operation, deadline, RequestKind.APPLICATION)
@@ -142,11 +141,11 @@ class Client(KeyValueClient):
         if type(operation) is not bytes:
             raise TypeError(f"an operation is bytes, not {type(operation).__name__}")
         if len(operation) > self._operation_bytes_max:
-            raise ValueError(f"an operation has {len(operation)} bytes; at most {self._operation_bytes_max} are taken")
+            raise ValueError(f"an operation has {len(operation)} bytes; at most {self._operation_bytes_max} are allowed")
         return loop, loop.time() + (self._timeout if timeout is None else _positive(timeout))
 
     def _own_loop(self) -> asyncio.AbstractEventLoop:
-        """The loop that opened the client.  Raises on any other loop, which no result would reach, or if closed."""
+        """The loop that opened the client. Raises on any other loop, which no result would reach, or if closed."""
         loop = self._loop
         if loop is None:
             raise RuntimeError("open the client first: async with bft.connect(...) as client")
@@ -162,16 +161,16 @@ class Client(KeyValueClient):
 
     @property
     def cluster(self) -> ClusterConfig:
-        """The cluster as it is now, as far as this client knows: its epoch and replicas may change."""
+        """The latest configuration that the client knows: the cluster's epoch and replicas may change."""
         return self._connection.cluster
 
     async def query(
         self, operation: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> Read:
-        """Carry out a read of the service.
+        """Execute a read of the service.
 
-        ``"ordered"`` reads are ordered like any other operation.  ``"linearizable"`` ones are not, if the cluster has
-        ``fast_reads`` and a quorum agrees in time; the result's ``consistency`` says which it was.  So the service must
+        ``"ordered"`` reads are ordered like any other operation.  ``"linearizable"`` reads are not, if the cluster has
+        ``fast_reads`` and a quorum agrees in time; the result's ``consistency`` says how the read was served.  So the service must
         accept the operation both in ``apply`` and in ``query``.
 
         >>> from bft import kv
@@ -180,7 +179,7 @@ class Client(KeyValueClient):
         >>> kv.decode_get(read.value).value, read.consistency
         (b'hello', 'ordered')
 
-        Raises what `call` raises.
+        Raises the errors of `call`.
         """
         if consistency not in ("linearizable", "ordered"):
             raise ValueError(f"consistency of a query is 'linearizable' or 'ordered', not {consistency!r}")
@@ -193,9 +192,9 @@ class Client(KeyValueClient):
         return Read(result.value, result.seq, "ordered", result)
 
     async def store_status(self, *, timeout: float | None = None) -> StoreStatus:
-        """The revision of the last write, and the oldest one that `watch` can still begin with.
+        """The revision of the last write, and the oldest revision that `watch` can still begin with.
 
-        It is not ordered, if a quorum agrees in time.
+        The read is not ordered if a quorum agrees in time.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> (await client.store_status()).revision == revision
@@ -224,7 +223,7 @@ class Client(KeyValueClient):
     async def prove_stored(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> Stored:
         """The value that the service stored under ``key`` at a stable checkpoint, with a proof.
 
-        One replica answers, and another one if the proof does not hold, is older than ``max_age`` seconds or does not
+        One replica answers, and another replica if the proof does not hold, is older than ``max_age`` seconds or does not
         come.  Raises NoProof when no replica helps, as before the first checkpoint.
 
         >>> from bft import kv
@@ -256,7 +255,7 @@ class Client(KeyValueClient):
         waiter: asyncio.Future[Result] = loop.create_future()
         self._connection.dispatcher.submit(PendingCall(operation, deadline, waiter, kind))
         if not self._flush_due:
-            # Later, so that all calls of this turn of the loop go out in one request.
+            # Later, so that all calls of the same turn of the loop go out in one request.
             self._flush_due = True
             loop.call_soon(self._flush)
         return waiter
@@ -264,14 +263,14 @@ class Client(KeyValueClient):
     async def watch(
         self, prefix: bytes = b"", *, key: bytes | None = None, since: int | None = None, previous: bool = False
     ) -> AsyncGenerator[Change, None]:
-        """Every change of keys that begin with ``prefix`` (or of this one ``key``), in order, until you stop.
+        """Every change of keys that begin with ``prefix`` (or of the single ``key``), in order, until you stop.
 
-        A change has all events of one revision, so you see a transaction as a whole.  It begins with revision
-        ``since``, or with what happens from now on.  At least one correct replica vouches for each change, and none is
+        A change has all events of one revision, so you see a transaction as a whole.  The watch begins with revision
+        ``since``, or with the next change.  At least one correct replica vouches for each change, and none is
         left out; the watch survives lost connections and view changes.  With ``previous`` each event has the entry
-        that it replaced, unless that was very large.
+        that the event replaced, unless that entry was very large.
 
-        To miss nothing and repeat nothing, go on after the revision that you read or handled last:
+        To miss nothing and repeat nothing, resume after the revision that you read or handled last:
 
         >>> page = await client.range(prefix=b"job/")
         >>> done = await client.txn(then=[bft.Put(b"job/1", b""), bft.Put(b"job/2", b"")])
@@ -281,7 +280,7 @@ class Client(KeyValueClient):
         True [b'job/1', b'job/2']
 
         Raises Compacted when the replicas no longer know all events since then, Overloaded when this client or the
-        replicas have too many watches, ClientClosed; without ``since`` also what `call` raises.
+        replicas have too many watches, ClientClosed; without ``since`` also the errors of `call`.
         """
         self._own_loop()
         if since is None:
@@ -299,8 +298,8 @@ class Client(KeyValueClient):
     def lease(self, ttl: float = 10) -> AbstractAsyncContextManager[Lease]:
         """A lease of ``ttl`` seconds for an ``async with`` block, kept alive until the block ends.
 
-        Keys written with it are gone when the block ends, or soon after this process does.  If the cluster cannot be
-        reached for so long that the lease may be over, the block is cancelled and ends with LeaseLost.
+        Keys written with the lease are deleted when the block ends, or soon after the process ends.  If the cluster is
+        unreachable for so long that the lease may have expired, the block is cancelled and ends with LeaseLost.
 
         >>> async with client.lease() as lease:
         ...     revision = await client.put(b"worker/7", b"ready", lease=lease.id)
@@ -312,28 +311,28 @@ class Client(KeyValueClient):
     def lock(
         self, name: bytes, *, value: bytes = b"", ttl: float = 10, wait: float | None = None
     ) -> AbstractAsyncContextManager[Lock]:
-        """The lock ``name`` for an ``async with`` block; those that wait get it in their order.
+        """The lock ``name`` for an ``async with`` block; waiters get the lock first come, first served.
 
-        Also an election: the holder leads, and `holder` tells everybody its ``value``.
+        Also an election: the holder leads, and `holder` returns the leader's ``value``.
 
-        The holder has a lease of ``ttl`` seconds.  If that may be over, the block is cancelled and ends with LeaseLost,
-        before somebody else gets the lock.  But a process that is paused at the wrong moment notices late: so put the
-        lock's ``guard`` into transactions, and give its ``token``, which grows from holder to holder, to whatever else
-        the lock guards.
+        The holder has a lease of ``ttl`` seconds.  If the lease may have expired, the block is cancelled and ends with
+        LeaseLost, before another client gets the lock.  But a process that is paused at the wrong moment notices late:
+        so put the lock's ``guard`` into transactions, and give the fencing ``token``, which grows from holder to
+        holder, to every other resource that the lock guards.
 
         >>> async with client.lock(b"cleaning", value=b"worker 7") as lock:
         ...     cleaned = await client.txn(compare=[lock.guard], then=[bft.Put(b"clean", b"yes")])
         ...     print(cleaned.succeeded, (await client.holder(b"cleaning")).value)
         True b'worker 7'
 
-        Raises LockHeld if the lock was not free within ``wait`` seconds, and what `call` and `watch` raise.
+        Raises LockHeld if the lock was not free within ``wait`` seconds, and the errors of `call` and `watch`.
         """
         return held_lock(
             self, lambda key, since: self.watch(key=key, since=since), name, value=value, ttl=ttl, wait=wait
         )
 
     async def holder(self, name: bytes) -> Entry | None:
-        """What the holder of the lock ``name`` wrote, or None.  ``create_revision`` is its token.
+        """The entry that the holder of the lock ``name`` wrote, or None. ``create_revision`` is the fencing token.
 
         >>> await client.holder(b"cleaning") is None
         True
@@ -341,7 +340,7 @@ class Client(KeyValueClient):
         return await holder(self, name)
 
     def status(self) -> ClientStatus:
-        """The client's view of its session and of the replicas.
+        """The client's view of the session and of the replicas.
 
         >>> status = client.status()
         >>> status.view, status.primary, len(status.replicas)
@@ -369,7 +368,10 @@ class Client(KeyValueClient):
 
 
 def _answered(result: bytes) -> bytes | None:
-    """The service's answer; None if it answers only ordered operations.  Raises ApplicationError if it refused."""
+    """The service's answer; None if the service answers only ordered operations.
+
+    Raises ApplicationError if the service refused the read.
+    """
     try:
         decoded = decode_result(result)
     except ValueError:

@@ -1,4 +1,4 @@
-"""The client's connections to the replicas, its event loop, and the parts that speak over the connections."""
+"""The client's connections to the replicas, the event loop, and the components that use the connections."""
 
 import asyncio
 import logging
@@ -27,11 +27,11 @@ from bft.errors import BftError, InvalidMessage, NoQuorum, Timeout, Verification
 from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, ConnectionSettings
 from bft.proofs.epochs import Epochs
 
-# Reasons of a replica that has no room for this connection, and advice for the user.
+# The reasons that a replica gives at a connection limit, and advice for the user.
 _FULL: Final = {
     CLIENT_HAS_TOO_MANY: "this identity has as many connections as one may have: close some, let threads share one "
     "client, or use several identities (`bft ca issue`)",
-    ALL_HAVE_TOO_MANY: "it has as many connections as it can have: try again later",
+    ALL_HAVE_TOO_MANY: "the replica is at its connection limit: try again later",
 }
 _CHECK_S: Final = 0.1  # how often `open` checks whether enough replicas can still be reached
 _SLOW_OPEN_S: Final = 3.0  # a cluster that can be reached and takes longer is slow
@@ -39,7 +39,7 @@ _log = logging.getLogger("bft.client")
 
 
 class ClusterConnection:
-    """One client's connections, on one event loop.  Hands every frame of a replica to the part that it is for."""
+    """A client's connections, on one event loop. Routes every frame from a replica to the right component."""
 
     def __init__(
         self, epochs: Epochs, identity: ClientIdentity, settings: ClientSettings, *, store: Path | None = None
@@ -100,7 +100,7 @@ class ClusterConnection:
             raise
 
     async def _log_if_slow(self, opened: asyncio.Future[Result], timeout: float, *, session: bool) -> None:
-        """Log once what the client waits for: as soon as too many replicas failed, or when opening takes long."""
+        """Log once why the client waits: as soon as too many replicas failed, or when opening takes long."""
         slow_at = self._now() + _SLOW_OPEN_S
         while True:
             await asyncio.wait((opened,), timeout=_CHECK_S)
@@ -134,7 +134,7 @@ class ClusterConnection:
         self._running.add_done_callback(self._on_stopped)
 
     async def close(self) -> None:
-        """Fail the calls under way with ClientClosed and close the connections; idempotent."""
+        """Fail the outstanding calls with ClientClosed and close the connections; idempotent."""
         self._fail_all()
         self._send_queued()
         self._alarm.stop()
@@ -145,7 +145,7 @@ class ClusterConnection:
 
     @property
     def cluster(self) -> ClusterConfig:
-        """The present epoch's."""
+        """The configuration of the current epoch."""
         return self._cluster
 
     def check_open(self) -> None:
@@ -163,14 +163,14 @@ class ClusterConnection:
             for entry, connection in zip(self._cluster.replicas, self._connections, strict=False)
         )
 
-    # --- the `Connections` of the parts
+    # --- the `Connections` of the components
 
     def send(self, replica: int, frame: bytes) -> None:
-        if replica >= len(self._connections):  # it was asked for something, and left meanwhile
+        if replica >= len(self._connections):  # the replica was removed after the client chose to ask it
             return
         self._connections[replica].send(frame)
         if not self._send_due and self._loop is not None:
-            # Later, so that all frames of this turn of the loop go out in one write for each connection.
+            # Later, so that all frames of the same turn of the loop go out in one write for each connection.
             self._send_due = True
             self._loop.call_soon(self._send_queued)
 
@@ -185,7 +185,7 @@ class ClusterConnection:
             {at: connection.trouble for at, connection in enumerate(self._connections) if connection.trouble}
         )
 
-    # --- what the connections report
+    # --- events of the connections
 
     def on_up(self, replica: int) -> None:
         self.dispatcher.on_connected(replica, self._now())
@@ -200,16 +200,16 @@ class ClusterConnection:
         self._arm()
 
     def follow(self, proofs: bytes) -> None:
-        """Follow a replica to its later epoch.  Raises InvalidMessage if the epoch-change proofs do not lead there."""
+        """Follow a replica to a later epoch. Raises InvalidMessage if the epoch-change proofs do not lead there."""
         try:
             epochs = self._epochs.follow(proofs)
         except VerificationFailed as error:
             raise InvalidMessage(str(error)) from error
         if self._loop is not None:
-            self._loop.call_soon(self._enter_epoch, epochs)  # not while a connection of this epoch calls us
+            self._loop.call_soon(self._enter_epoch, epochs)  # not inside a callback of an old connection
 
     def _enter_epoch(self, epochs: Epochs) -> None:
-        """Go on with the present replicas; no call fails."""
+        """Continue with the replicas of the new epoch; no call fails."""
         left = self._running
         if epochs.current.epoch <= self._cluster.epoch or left is None or left.done():
             return
@@ -253,7 +253,7 @@ class ClusterConnection:
         finally:
             self._arm()
             if self.dispatcher.failure is not None and self._running is not None:
-                self._running.cancel()  # the replicas refuse this client; `_on_stopped` fails what still waits
+                self._running.cancel()  # the replicas refuse the client; `_on_stopped` fails the remaining calls
 
     # --- the event loop
 
@@ -313,7 +313,7 @@ class ClusterConnection:
 
 
 def _remember(epochs: Epochs, store: Path) -> None:
-    """Keep the way to the present replicas for others, unless this user may not write there."""
+    """Save the epoch-change proofs for other clients, unless the user may not write the file."""
     with suppress(OSError):
         epochs.save(store)
 

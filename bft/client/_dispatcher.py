@@ -41,15 +41,15 @@ from bft.protocol.messages import (
 from bft.service.results import Ok, decode_result
 
 _SESSION_ID_BYTES: Final = 8
-_TO_ALL: Final = 2  # the second sending goes to every replica
+_TO_ALL: Final = 2  # the second transmission goes to every replica
 IDLE_S: Final = 60.0  # after this time without an outcome, ask whether the session is still there
 
 
 class Dispatcher:
-    """One client's requests, from submission to outcome.
+    """A client's requests, from submission to outcome.
 
-    Sends nothing while fewer replicas are connected than must report an outcome.  So a call that times out in an outage
-    was never sent, and its caller learns that it did not happen.
+    The dispatcher sends nothing while fewer replicas are connected than must report an outcome.  So a call that times
+    out in an outage was never sent, and the caller learns that the operation did not execute.
     """
 
     def __init__(
@@ -86,18 +86,18 @@ class Dispatcher:
         self._round_trip = RoundTrip()
         self._probe = PrimaryProbe(chance)
         self._window: SessionWindow | None = None
-        self._sure_until = 0.0  # the session has been used so lately that the replicas will not have forgotten it
+        self._sure_until = 0.0  # until then the replicas will not have evicted the session as idle
         self._registration: Exchange | None = None
         self._exchanges: dict[int, Exchange] = {}  # of the current session, by number: at most `bundles_max`
-        self._due = math.inf  # no exchange needs anything before; answers do not move it, so it may be early
-        # By session and number, of answered requests whose result somebody still holds: late replies are added.
+        self._due = math.inf  # no exchange is due earlier; replies do not move the time, so it may be early
+        # By session and number, for answered requests while a caller still holds a result: late replies are added.
         self._vouchers: WeakValueDictionary[tuple[int, int], Vouchers] = WeakValueDictionary()
-        # Makes the error that every call gets from now on: a new one each time, because an error keeps its traceback.
+        # Makes the error for every call from now on: a new instance each time, because an error keeps its traceback.
         self._failure: Callable[[bool], BftError] | None = None
         self._on_registered: list[Waiter] = []
         self._revoked_by: dict[str, set[ReplicaId]] = {reason: set() for reason in _REVOKED}
 
-    # --- what can be seen
+    # --- observable state
 
     @property
     def session(self) -> int | None:
@@ -148,7 +148,7 @@ class Dispatcher:
             self._on_registered.append(waiter)
 
     def submit(self, call: PendingCall) -> None:
-        """Take a call, which ``flush`` sends."""
+        """Queue a call for `flush`."""
         if self._failure is not None:
             call.waiter.set_exception(self._failure(False))
         else:
@@ -166,19 +166,19 @@ class Dispatcher:
                 self._register(now)
             return
         if now > self._sure_until:
-            # The replicas may have forgotten the idle session.  An operation that does nothing finds out, so that no
-            # call fails with "may have executed".
+            # The replicas may have evicted the idle session.  A no-op request finds out, so that no call fails with
+            # "may have executed".
             if len(self._bundler) and not self._exchanges:
                 self._send_first(self._begin(window, RequestKind.REVOKE, (b"",), []), now)
             return
         begun = []
         while len(self._exchanges) < self._bundles_max and window.is_open and (calls := self._bundler.take()):
             begun.append(self._begin(window, calls[0].kind, tuple([call.operation for call in calls]), calls))
-        for exchange in begun:  # only now, because `PrimaryProbe` has to know how many are under way together
+        for exchange in begun:  # only now: `PrimaryProbe` has to know how many requests are outstanding
             self._send_first(exchange, now)
 
     def enter_epoch(self, cluster: ClusterConfig, signer: Signer) -> None:
-        """Other replicas took over, with the sessions: sign what is under way for them, to be sent once connected."""
+        """New replicas took over the sessions: sign the outstanding requests for the new epoch, to be sent later."""
         self._cluster, self._signer = cluster, signer
         self._quorums = Quorums.of(cluster.parameters.n)
         self._views = ViewTracker(self._quorums, cluster.parameters.begins.view)
@@ -192,7 +192,7 @@ class Dispatcher:
             exchange.sign_again(signed, encode_frame(signed), collector)
 
     def close(self, error: Callable[[bool], BftError]) -> None:
-        """Fail every call, also later ones, with ``error(whether it was sent)``."""
+        """Fail every call, also future calls, with ``error(whether the call was sent)``."""
         if self._failure is None:
             self._failure = error
         for call in self._bundler.drain():
@@ -216,10 +216,10 @@ class Dispatcher:
         self.flush(now)
 
     def on_disconnected(self, replica: ReplicaId, now: float) -> None:
-        """If it was the primary, ask the others at once: they wait for the primary from when they hear of a request."""
+        """If the primary disconnected, send to the backups at once, because a request starts a backup's timer."""
         if replica == self.primary:
             for exchange in self._under_way():
-                if exchange.attempts == 1:  # only once, so that a flapping connection does not make us flood the others
+                if exchange.attempts == 1:  # only once, so that a flapping connection does not flood the backups
                     self._send_again(exchange, now)
 
     def on_replies(self, sender: ReplicaId, replies: Sequence[Reply], now: float) -> None:
@@ -238,7 +238,7 @@ class Dispatcher:
             self.flush(now)
 
     def _on_reply(self, sender: ReplicaId, reply: Reply, answered: Exchange, now: float) -> bool:
-        """Whether this reply makes an outcome accepted."""
+        """Whether the reply completes the votes for an outcome."""
         accepted = answered.collector.add(sender, reply)
         if accepted is None and answered.in_place_of is not None:
             answered = answered.in_place_of
@@ -252,14 +252,14 @@ class Dispatcher:
         return True
 
     def on_refusal(self, sender: ReplicaId, refusal: Refusal, now: float) -> None:
-        """Believe f+1 replicas that they have no room for a request, do not know it yet, or serve this client no more.
+        """Act on refusals by f+1 replicas: no capacity for a request, a request that is too new, or a revoked client.
 
-        If there is no room the client waits longer before it sends again.  A replica counts once for each sending, so a
-        liar that keeps refusing does not put off the next sending for ever.
+        If there is no capacity, the client backs off.  A replica counts once for each transmission, so a faulty replica
+        that keeps refusing does not postpone the retransmission for ever.
         """
         if (said_so := self._revoked_by.get(refusal.reason)) is not None:
             said_so.add(sender)
-            # A replica that is behind, or has just joined, does not know yet whom the administrators admitted.
+            # A replica that is behind, or has just joined, may not know yet that the client was admitted.
             may_change = refusal.reason == Rejection.NOT_ADMITTED
             if len(said_so) == (self._quorums.quorum if may_change else self._quorums.weak):
                 self.close(_REVOKED[refusal.reason])
@@ -335,10 +335,10 @@ class Dispatcher:
             self._send_to_all(exchange)
 
     def _send_again(self, exchange: Exchange, now: float) -> None:
-        """Send to all, so that the backups relay the request and watch the primary.  OSDI'99 §4.1
+        """Send to all, so that the backups relay the request and watch the primary. OSDI'99 §4.1
 
-        From the third sending on, leave out a replica whose answer is just arriving, unless it refused the request: a
-        large result on a slow connection would otherwise begin again each time.
+        From the third transmission on, skip a replica while an answer from that replica is arriving, unless the replica
+        refused the request.  Otherwise a large result on a slow connection would begin again each time.
         """
         exchange.attempts += 1
         exchange.resend_at = now + exchange.backoff.next()
@@ -370,7 +370,7 @@ class Dispatcher:
             self._vouchers[outcome.session, outcome.number] = vouchers
             _answer(exchange.calls, outcome, vouchers)
             executed = len(outcome.results)
-            # The rest was too much work for one request, and goes out again.
+            # The remaining operations were too much work for one request, and go out again.
             self._bundler.put_back(exchange.calls[executed:], executed=executed)
         elif outcome.status is ReplyStatus.EXECUTED:
             self._finish(exchange, now)
@@ -380,7 +380,7 @@ class Dispatcher:
             self._lose_session(now)
         elif outcome.status is ReplyStatus.RESULT_DISCARDED:
             self._finish(exchange, now)
-            # Only the first surely executed: how many more did was part of the lost result.
+            # Only the first operation surely executed: how many more did was part of the lost result.
             surely = 1 if exchange.in_place_of is None else 0
             for call in exchange.calls[:surely]:
                 _fail(call.waiter, ResultLost("the operation executed, but its result is no longer held"))
@@ -400,10 +400,10 @@ class Dispatcher:
             self._window.accept(exchange.number)
 
     def _withdraw(self, exchange: Exchange, now: float) -> None:
-        """Send an operation that does nothing in place of a request that replicas cannot order yet.
+        """Send a no-op in place of a request that the replicas cannot order yet.
 
-        Those that refused it may only be behind, and the others may order it.  The replicas execute one of the two,
-        because they have the same number.  Only then the calls have a result, or surely none.
+        The replicas that refused may only be behind, and the other replicas may order the request.  Either the request
+        or the no-op executes, because both have the same number.  Only then is it certain whether the calls executed.
         """
         nothing = replace(exchange.request.message, kind=RequestKind.REVOKE, operations=(b"",))
         instead = self._exchanges[exchange.number] = self._exchange(nothing, exchange.calls)
@@ -411,7 +411,7 @@ class Dispatcher:
         self._send_first(instead, now)
 
     def _lose_session(self, now: float) -> None:
-        """Open another session.  The requests under way may have executed before the replicas forgot this one."""
+        """Open another session. The outstanding requests may have executed before the old session was evicted."""
         exchanges, self._exchanges = self._exchanges, {}
         self._window = None
         for exchange in exchanges.values():
@@ -434,7 +434,7 @@ class Dispatcher:
             reason = outcome.results[0].decode("utf-8", "replace") if outcome.results else "no reason given"
             self.close(lambda _: NotAuthorised(f"the replicas refuse to open a session: {reason}"))
         else:
-            self._register(now)  # the session was opened and closed again before its result reached us
+            self._register(now)  # the session was opened and closed again before the result arrived
 
     def _settle_registered(self, failure: BftError | None) -> None:
         waiters, self._on_registered = self._on_registered, []
@@ -455,23 +455,23 @@ class Dispatcher:
             again_at = min((e.resend_at for e in self._under_way() if e.refusal), default=now)
             return Overloaded(text, retry_after=max(again_at - now, self._round_trip.timeout))
         trouble = self._connections.trouble()
-        why = trouble if trouble and not self._can_be_heard() else "no answer to what was sent before"
+        why = trouble if trouble and not self._can_be_heard() else "no answer to earlier requests"
         return Timeout(f"the operation could not be sent in time: {why}", ambiguous=False)
 
 
 def _not_authorised(text: str) -> Callable[[bool], BftError]:
-    """What `Dispatcher.close` calls when the replicas shut this client out."""
+    """The error factory for `Dispatcher.close` when the replicas refuse the client."""
     return lambda ambiguous: NotAuthorised(
         f"{text}; the operation may have executed" if ambiguous else text, ambiguous=ambiguous
     )
 
 
-# Reasons of a refusal after which the request may be taken later, in words for the caller.
+# Reasons of a refusal after which the request may be accepted later, in words for the caller.
 _NO_ROOM: Final[dict[str, str]] = {
     Rejection.OVERLOADED: "the replicas are overloaded",
     Rejection.DISK_FULL: "the replicas have no room on disk for large requests",
 }
-# Reasons of a refusal that end the client when f+1 replicas give them.
+# Reasons of a refusal that close the client when f+1 replicas agree.
 _REVOKED: Final[dict[str, Callable[[bool], BftError]]] = {
     Rejection.REVOKED: _not_authorised("this client's certificate is revoked"),
     Rejection.NOT_ADMITTED: _not_authorised(f"{Rejection.NOT_ADMITTED}: `bft propose admit`"),

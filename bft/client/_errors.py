@@ -1,4 +1,4 @@
-"""Errors that only clients raise; the others are in `bft.errors`."""
+"""Errors that only clients raise; all other errors are in `bft.errors`."""
 
 from collections.abc import Mapping
 
@@ -6,7 +6,7 @@ from bft.errors import BftError, ExitCode, VerificationFailed
 
 
 class NotAuthorised(BftError):
-    """The replicas refuse this client's certificate: it expired, was revoked or not admitted, or is of another CA.
+    """The replicas refuse the client's certificate as expired, revoked, not admitted, or issued by another CA.
 
     With `ambiguous` the operation was sent and may have executed.
     """
@@ -26,30 +26,30 @@ class UpgradeRefused(BftError):
 
 
 class ResultLost(BftError):
-    """The operation executed, but the replicas no longer have its result.  Do not submit it again."""
+    """The operation executed, but the replicas no longer have the result. Do not submit the operation again."""
 
 
 class LeaseLost(BftError):
-    """The lease was not renewed in time, or was revoked: its keys are gone, or soon will be.
+    """The lease was not renewed in time, or was revoked: the attached keys are gone, or soon will be.
 
-    A lock that was held with it is lost too.
+    A lock that was held with the lease is lost too.
     """
 
 
 class LockHeld(BftError):
-    """Somebody else held the lock for as long as the caller wanted to wait."""
+    """Another client held the lock for as long as the caller wanted to wait."""
 
 
 class NoReceipt(VerificationFailed):
-    """The result is right, but too few of the replies received so far prove it to others."""
+    """The result is right, but too few of the replies received so far prove the result to a third party."""
 
 
 class NoProof(VerificationFailed):
-    """No replica proves the stored value, or only an older one than was asked for.  Use an ordered read."""
+    """No replica proves the stored value, or every proof is older than the caller allows. Use an ordered read."""
 
 
 class ClientClosed(BftError):
-    """The client was closed.  With `ambiguous` the operation was sent: it may have executed, or still will."""
+    """The client was closed. With `ambiguous` the operation was sent, and may have executed or still execute."""
 
     def __init__(self, text: str, *, ambiguous: bool = False) -> None:
         super().__init__(text)
@@ -57,7 +57,7 @@ class ClientClosed(BftError):
 
 
 def by_reason(reasons: Mapping[int, str]) -> str:
-    """Why replicas did not help, in one line: each reason once, with its replicas."""
+    """Why replicas did not help, in one line: each reason once, with the replicas concerned."""
     who: dict[str, list[int]] = {}
     for replica, reason in sorted(reasons.items()):
         who.setdefault(reason, []).append(replica)

@@ -1,4 +1,4 @@
-"""Which changes a watch may report: the next one is what f+1 replicas say comes next."""
+"""Decides the changes that a watch may report: f+1 replicas must name the same next change."""
 
 from collections import deque
 from collections.abc import Iterable
@@ -11,7 +11,7 @@ from bft.protocol.messages import ReplicaId
 
 
 class Change(NamedTuple):
-    """All events of one revision, which happened in one step.  To go on after it, watch since ``revision + 1``."""
+    """All events of one revision, applied atomically. To resume after the change, watch since ``revision + 1``."""
 
     revision: int
     events: tuple[Event, ...]
@@ -20,25 +20,24 @@ class Change(NamedTuple):
 class EventMerger:
     """The changes of one range of keys, in order, without a gap, each vouched for by f+1 replicas.
 
-    A replica's answer covers everything from the revision that it was asked for up to the answer's `next`.  The
-    histories of correct replicas differ only in length, so all of them name the same next change.  Of f+1 replicas that
-    agree on it, one is correct; and f liars cannot hide it, because f+1 correct replicas name it.
-
-    Holds at most one answer of each replica.
+    A replica's answer covers everything from the requested revision up to the answer's `next`.  The histories of
+    correct replicas differ only in length, so all correct replicas name the same next change.  Of f+1 replicas that
+    agree on a change, one is correct; and f faulty replicas cannot hide a change that f+1 correct replicas name.  The
+    merger holds at most one answer of each replica.
     """
 
     def __init__(self, quorums: Quorums, since: int) -> None:
         self._quorums = quorums
         self.position = since  # all changes before this revision were handed out
-        self._next = [since] * quorums.n  # by replica: its answers cover everything before this revision
+        self._next = [since] * quorums.n  # by replica: the answers cover everything before this revision
         self._claims: list[deque[Change]] = [deque() for _ in range(quorums.n)]
-        self._compacted: dict[ReplicaId, int] = {}  # replicas that lost events from `position` on: their first revision
+        self._compacted: dict[ReplicaId, int] = {}  # oldest revision of each replica that compacted `position`
 
     @property
     def compacted(self) -> int | None:
-        """The first revision that the replicas still know, if `position` is before it."""
+        """The first revision that the replicas still know, if `position` is before that revision."""
         votes = sorted(self._compacted.values())
-        # The middle one of 2f+1 comes from a correct replica, or lies between those of two correct ones.
+        # The median of 2f+1 values comes from a correct replica, or lies between the values of two correct replicas.
         f = self._quorums.f
         return votes[f] if len(votes) > 2 * f else None
 
@@ -51,18 +50,18 @@ class EventMerger:
         return self.position if self._is_being_forgotten else max(self._next[replica], self.position)
 
     def forgotten(self, replica: ReplicaId, since: int, oldest: int) -> None:
-        """Note that the replica, asked for events since `since`, has none before revision `oldest`."""
+        """Note that the replica, asked for events since `since`, has no event before revision `oldest`."""
         if since == self.position:
             self._compacted[replica] = oldest
         if self._is_being_forgotten:
-            # Ask all of them again, until f+1 still know what comes next or enough of them say that it is gone.
+            # Ask all replicas again, until f+1 still know the next change or enough replicas report the compaction.
             for other, claims in enumerate(self._claims):
                 claims.clear()
                 self._next[other] = self.position
 
     @property
     def _is_being_forgotten(self) -> bool:
-        """Whether a correct replica has lost events from `position` on.  In time all of them will."""
+        """Whether a correct replica has compacted events from `position` on. In time all correct replicas will."""
         return len(self._compacted) >= self._quorums.weak
 
     def add(self, replica: ReplicaId, since: int, answer: Events) -> list[Change]:

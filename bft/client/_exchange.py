@@ -1,4 +1,4 @@
-"""One request under way, from its first sending to its outcome."""
+"""An outstanding request, from the first transmission to the outcome."""
 
 import math
 
@@ -9,10 +9,10 @@ from bft.protocol.messages import Authenticated, ReplicaId, Request
 
 
 class Exchange:
-    """A signed request, its calls, and the answers so far.
+    """A signed request, the calls in the request, and the answers so far.
 
-    It is sent again until it has an outcome or its session ends, even when nobody awaits its calls any more, because
-    the replicas need every number of a session.
+    The client retransmits the request until there is an outcome or the session ends, even when all calls are cancelled,
+    because the replicas need every number of a session.
     """
 
     __slots__ = (
@@ -49,21 +49,21 @@ class Exchange:
         self.in_place_of: Exchange | None = None  # an earlier request with the same number, which may execute instead
         self.attempts = 0
         self.sent_at = 0.0  # the first time
-        self.to_all = False  # whether the first sending went to all replicas
+        self.to_all = False  # whether the first transmission went to all replicas
         self.resend_at = math.inf
-        self.refused_by: dict[ReplicaId, str] = {}  # replicas that had no room for the latest sending, and why
-        self.refusal = ""  # why f+1 replicas had no room, and so at least one correct replica
+        self.refused_by: dict[ReplicaId, str] = {}  # replicas that refused the latest transmission, and why
+        self.refusal = ""  # why f+1 replicas, and so at least one correct replica, had no capacity
         self.earliest_deadline = min((call.deadline for call in calls), default=math.inf)
 
     def sign_again(self, request: Authenticated[Request], frame: bytes, collector: ReplyCollector) -> None:
-        """The same request for the replicas of another epoch; each gets it as soon as its connection is there."""
+        """Take the same request, signed for another epoch; each new replica gets the request once connected."""
         self.request, self.frame, self.collector = request, frame, collector
         self.refused_by = {}
         self.refusal = ""
-        self.attempts += 1  # so that it goes to all
+        self.attempts += 1  # so that the request goes to all replicas
 
     def expired(self, now: float) -> list[PendingCall]:
-        """The late calls.  The request itself stays under way."""
+        """The calls that are past the deadline. The request stays outstanding."""
         if now < self.earliest_deadline:
             return []
         waiting = [call for call in self.calls if not call.waiter.done()]

@@ -1,9 +1,9 @@
 """Fast reads: all replicas answer, nothing is ordered, and still the read is linearizable.
 
 Equal results of a quorum are not enough.  Say a key was written and then written back: a replica that executed neither
-write agrees with one that executed both, and the read misses the first write although it was completed.  So an answer
-counts only if its state is at least as new as the states of *some* quorum of replicas.  docs/reads.md has the proof,
-after Berger et al., SRDS 2021.
+write agrees with a replica that executed both, and the read misses the completed first write.  So an answer counts only
+if the answer's state is at least as new as the states of *some* quorum of replicas.  docs/reads.md has the proof, after
+Berger et al., SRDS 2021.
 """
 
 import asyncio
@@ -17,10 +17,10 @@ from bft.codec import Query, QueryAnswer, encode_frame
 from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId, Seq
 
-ROUNDS_MAX: Final = 4  # questions to one replica for one read
-PATIENCE_MIN_S: Final = 0.1  # after `patience` a read is ordered instead
+ROUNDS_MAX: Final = 4  # queries to each replica for a read
+PATIENCE_MIN_S: Final = 0.1  # after `fast_read_timeout` a read is ordered instead
 PATIENCE_MAX_S: Final = 1.0
-_ROUND_TRIPS: Final = 4  # patience, in round trips of ordered operations
+_ROUND_TRIPS: Final = 4  # the timeout, in round trips of ordered operations
 _PAUSE_S: Final = 0.002  # until replicas that are behind are asked again
 
 
@@ -39,7 +39,7 @@ class ReadCollector:
         self._answers: dict[ReplicaId, tuple[Seq, bytes]] = {}
 
     def add(self, sender: ReplicaId, seq: Seq, result: bytes) -> Agreed | None:
-        """Take an answer that the replica gave after the read began; return the agreed one if a quorum now agrees."""
+        """Take an answer that the replica gave after the read began; return the result if a quorum now agrees."""
         self._answers[sender] = seq, result
         floor = self._floor
         if floor is None:
@@ -50,9 +50,9 @@ class ReadCollector:
 
     @property
     def _floor(self) -> Seq | None:
-        """The newest state of the least advanced quorum.  Faulty replicas cannot raise it by claiming high numbers.
+        """The newest state of the least advanced quorum. Faulty replicas cannot raise the floor with high numbers.
 
-        It is at least as new as every result that a client knew before the read began (docs/reads.md).
+        The floor is at least as new as every result that a client knew before the read began (docs/reads.md).
         """
         seqs = sorted([seq for seq, _ in self._answers.values()])
         return seqs[self._quorums.quorum - 1] if len(seqs) >= self._quorums.quorum else None
@@ -70,7 +70,7 @@ class ReadCollector:
 
 
 class _PendingRead:
-    """A read under way."""
+    """An outstanding read."""
 
     __slots__ = ("agreed", "asked", "awaited", "collector", "frame")
 
@@ -92,10 +92,10 @@ class FastReader:
     def __init__(self, quorums: Quorums, connections: Connections, nonces: "count[int]") -> None:
         self._quorums = quorums
         self._connections = connections
-        self._nonces = nonces  # shared with the watches, because their answers have the same type
+        self._nonces = nonces  # shared with the watches, because both get the same type of answer
         self._readings: dict[int, _PendingRead] = {}  # by nonce
         self.accepted = 0
-        self.given_up = 0  # these reads were ordered instead
+        self.given_up = 0  # reads that were ordered instead
 
     async def read(self, operation: bytes, *, patience_s: float) -> Agreed | None:
         """The answer of a quorum; None if no quorum agrees in time, and the read must be ordered."""
@@ -118,14 +118,14 @@ class FastReader:
         return agreed
 
     def enter_epoch(self, quorums: Quorums) -> None:
-        """Go on with other replicas; the reads under way are ordered instead."""
+        """Continue with other replicas; the outstanding reads are ordered instead."""
         self._quorums = quorums
         for reading in self._readings.values():
             if not reading.agreed.done():
                 reading.agreed.set_result(None)
 
     def on_answer(self, replica: ReplicaId, answer: QueryAnswer) -> None:
-        """Take an answer that came on `replica`'s connection, if somebody waits for it."""
+        """Take an answer that came on `replica`'s connection, if a read awaits the answer."""
         reading = self._readings.get(answer.nonce)
         if reading is None or reading.agreed.done() or replica not in reading.awaited:
             return

@@ -1,4 +1,4 @@
-"""Bounds the calls that one client has under way."""
+"""Bounds the calls that a client has in flight."""
 
 import asyncio
 from collections import OrderedDict
@@ -7,9 +7,9 @@ from bft.errors import Timeout
 
 
 class InflightLimit:
-    """Places for calls, given out in the order of asking.
+    """Slots for calls, granted first come, first served.
 
-    `asyncio.Semaphore` searches its whole queue for each waiter that is cancelled, and thousands of calls may wait.
+    `asyncio.Semaphore` searches the whole queue for each waiter that is cancelled, and thousands of calls may wait.
     """
 
     __slots__ = ("_free", "_places", "_waiting")
@@ -20,14 +20,14 @@ class InflightLimit:
         self._waiting: OrderedDict[asyncio.Future[None], None] = OrderedDict()
 
     def try_acquire(self) -> bool:
-        """Take a place if one is free."""
+        """Take a free slot, if there is any."""
         if not self._free:
             return False
         self._free -= 1
         return True
 
     async def acquire(self, deadline: float) -> None:
-        """Take a place by `deadline`, in seconds of the event loop's clock.  Raises Timeout."""
+        """Take a slot by `deadline`, in seconds of the event loop's clock. Raises Timeout."""
         if self.try_acquire():
             return
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -36,11 +36,11 @@ class InflightLimit:
             async with asyncio.timeout_at(deadline):
                 await self._wait_for(turn)
         except TimeoutError:
-            text = f"{self._places} calls were under way all the time; the operation was not sent"
+            text = f"{self._places} calls were in flight all the time; the operation was not sent"
             raise Timeout(text, ambiguous=False) from None
 
     def release(self) -> None:
-        """Give a place back; the call that has waited longest gets it."""
+        """Pass a slot on to the call that has waited longest, or free the slot."""
         while self._waiting:
             turn, _ = self._waiting.popitem(last=False)
             if not turn.cancelled():
@@ -53,6 +53,6 @@ class InflightLimit:
             await turn
         except asyncio.CancelledError:
             self._waiting.pop(turn, None)
-            if not turn.cancelled():  # the place came at the same moment
+            if not turn.cancelled():  # the slot was granted at the same moment
                 self.release()
             raise

@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class ProvenEntry(NamedTuple):
-    """An entry as it was at checkpoint `seq`, `age_s` seconds ago."""
+    """An entry as of checkpoint `seq`, `age_s` seconds ago."""
 
     entry: Entry | None
     seq: int
@@ -34,18 +34,18 @@ class ProvenEntry(NamedTuple):
 
 
 def entry_of(stored: ProvenState) -> Entry | None:
-    """The entry that a proof shows.  Raises VerificationFailed if it shows something else."""
+    """The entry that a proof shows. Raises VerificationFailed if the proven value is no entry."""
     try:
         return None if stored.value is None else kv.decode_entry(stored.value)
     except ValueError as error:
-        raise VerificationFailed("what is stored there is no entry of the key-value service") from error
+        raise VerificationFailed("the stored value is no entry of the key-value service") from error
 
 
 class KeyValueClient(ABC):
     """The operations of a cluster with ``service = "bft.kv:KeyValue"``.
 
-    All are ordered and therefore linearizable, reads too, unless you choose another ``consistency``.  They raise the
-    errors of `call`.  Keys have 1 to 2048 bytes, values up to 1.5 MiB.
+    All operations are ordered and therefore linearizable, reads too, unless you choose another ``consistency``.  Every
+    operation raises the errors of `call`.  Keys have 1 to 2048 bytes, values up to 1.5 MiB.
     """
 
     __slots__ = ()
@@ -58,17 +58,17 @@ class KeyValueClient(ABC):
     async def query(
         self, operation: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> Read:
-        """Have a read of the service carried out, ordered or not."""
+        """Execute a read of the service, ordered or not."""
 
     @abstractmethod
     async def prove_stored(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> Stored:
-        """The value that the service stores under its key ``key``, with a proof."""
+        """The value that the service stores under the store key ``key``, with a proof."""
 
     async def prove(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> ProvenEntry:
-        """The entry of ``key`` at a stable checkpoint, with a proof that also others can verify.
+        """The entry of ``key`` at a stable checkpoint, with a proof that third parties can verify too.
 
-        One replica answers, and another one if the proof does not hold.  A faulty replica may choose an old checkpoint:
-        ``max_age`` limits its age in seconds, by this machine's clock.  Raises NoProof when no replica has such a
+        One replica answers, and another replica if the proof does not hold.  A faulty replica may choose an old checkpoint:
+        ``max_age`` limits the age in seconds, by the local clock.  Raises NoProof when no replica has such a
         proof, as before the first checkpoint.
 
         >>> for _ in range(20):  # a checkpoint is taken every 4 batches here
@@ -85,8 +85,8 @@ class KeyValueClient(ABC):
     ) -> int:
         """Write ``value`` and return the revision, which is higher than that of every earlier write.
 
-        With ``ttl`` the key is removed after so many seconds, unless it is written again.  It never goes early, but it
-        may stay longer, after an outage for example.  With ``lease`` it is removed when that lease is over.
+        With ``ttl`` the key is removed after so many seconds, unless written again.  The key never expires early, but
+        may stay longer, after an outage for example.  With ``lease`` the key is removed when that lease ends.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> await client.put(b"lease", b"worker 7", ttl=30) > revision
@@ -99,8 +99,8 @@ class KeyValueClient(ABC):
     ) -> Entry | None:
         """The entry of ``key``, or None.
 
-        ``"linearizable"`` avoids ordering where the cluster allows it, see `query`.  ``"stale"`` asks one replica and
-        verifies its proof of a checkpoint, which may be old: `prove` tells how old.
+        ``"linearizable"`` avoids ordering where the cluster allows, see `query`.  ``"stale"`` asks one replica and
+        verifies a proof from a checkpoint that may be old: `prove` tells how old.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> entry = await client.get(b"greeting")
@@ -113,7 +113,7 @@ class KeyValueClient(ABC):
         return read(kv.decode_get, await self.query(operation, consistency=consistency, timeout=timeout))
 
     async def delete(self, key: bytes, *, timeout: float | None = None) -> DeleteResult:
-        """Remove ``key``; return whether it was there, and the revision of the deletion.
+        """Remove ``key``; return whether the key existed, and the revision of the deletion.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> (await client.delete(b"greeting")).deleted, (await client.delete(b"greeting")).deleted
@@ -129,7 +129,7 @@ class KeyValueClient(ABC):
         prefix: bytes | None = None,
         timeout: float | None = None,
     ) -> DeleteRangeResult:
-        """Remove the keys with start <= key < end (None: to the last key); with ``prefix``, only those that begin so.
+        """Remove the keys with start <= key < end (None: to the last key); with ``prefix``, only keys with the prefix.
 
         One operation removes some thousand keys.  If there are more, go on from the result's ``next``.
 
@@ -155,11 +155,11 @@ class KeyValueClient(ABC):
     ) -> RangeResult:
         """Entries with start <= key < end (None: to the last key) in key order, at most ``limit`` (1..1000).
 
-        With ``prefix``, only keys that begin with it.  If there are more entries, the result's ``next`` is the next
+        With ``prefix``, only keys with that prefix.  If there are more entries, the result's ``next`` is the next
         page's ``start``; `scan` reads all pages.
 
-        ``consistency`` is ``"ordered"`` or ``"linearizable"``.  The result holds the store's revision, so while others
-        write, replicas agree less often on a range than on a `get`, and it is ordered after all.
+        ``consistency`` is ``"ordered"`` or ``"linearizable"``.  The result holds the store's revision, so under
+        concurrent writes replicas agree less often on a range than on a `get`, and the read is ordered after all.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
@@ -183,7 +183,7 @@ class KeyValueClient(ABC):
     ) -> AsyncGenerator[tuple[bytes, Entry], None]:
         """All entries of a range, read in pages of at most ``limit`` entries.
 
-        Each page shows a later moment than the one before.  ``timeout`` is for one page.
+        Each page shows a later moment than the page before.  ``timeout`` is for one page.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
@@ -224,7 +224,7 @@ class KeyValueClient(ABC):
         *,
         timeout: float | None = None,
     ) -> TxnResult:
-        """Carry out ``then`` if all conditions in ``compare`` hold, and ``otherwise`` if not, in one step.
+        """Execute ``then`` if all conditions in ``compare`` hold, and ``otherwise`` if not, in one step.
 
         ``results`` has one result for each operation of the branch that was taken.  At most 128 conditions, and 128
         operations in each branch.
@@ -244,7 +244,7 @@ class KeyValueClient(ABC):
         return read(lambda value: kv.decode_txn(value, then, otherwise), result)
 
     async def store_status(self, *, timeout: float | None = None) -> StoreStatus:
-        """The revision of the last write, and the oldest one that `watch` can still begin with.
+        """The revision of the last write, and the oldest revision that `watch` can still begin with.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> (await client.store_status()).revision == revision
@@ -254,14 +254,14 @@ class KeyValueClient(ABC):
 
 
 def within_prefix(prefix: bytes, start: bytes, end: bytes | None) -> tuple[bytes, bytes | None]:
-    """The part of the range whose keys begin with ``prefix``."""
+    """The part of the range where keys begin with ``prefix``."""
     last = kv.prefix_end(prefix)
     ends = [bound for bound in (end, last) if bound is not None]
     return max(start, prefix), min(ends, default=None)
 
 
 def read(decode: Callable[[bytes], T], result: Result | Read) -> T:
-    """Decode the service's answer.  Raises ApplicationError if it is another service."""
+    """Decode the service's answer. Raises ApplicationError if the cluster runs another service."""
     try:
         return decode(result.value)
     except ValueError as error:

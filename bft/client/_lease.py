@@ -1,4 +1,4 @@
-"""A lease that is kept alive, and that its holder knows to be over before the cluster ends it."""
+"""A lease that is kept alive. The holder learns of the expiry before the cluster ends the lease."""
 
 import asyncio
 import secrets
@@ -12,17 +12,18 @@ from bft.client._errors import LeaseLost
 from bft.client._kv import KeyValueClient
 from bft.errors import ApplicationError, BftError
 
-RENEWALS: Final = 3  # in the time of a lease
+RENEWALS: Final = 3  # in each TTL
 RETRY_S: Final = 0.1  # after a renewal that failed
 RATE_ERROR: Final = 0.01  # how much faster a clock of the cluster may run than this machine's
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # goes on while the machine sleeps
 
 
 class Lease:
-    """A lease of the cluster.  Write keys with ``lease=lease.id``: they are gone when it is over.
+    """A lease of the cluster. Keys written with ``lease=lease.id`` are deleted when the lease expires.
 
-    For its holder it lasts `ttl` seconds from when the last successful renewal was *sent*, by this machine's clock.
-    The cluster counts from when it executed that renewal, by a clock that never runs ahead: so it ends the lease later.
+    For the holder the lease lasts `ttl` seconds from when the last successful renewal was *sent*, by the local clock.
+    The cluster counts from the execution of that renewal, by a clock that never runs ahead, and so ends the lease
+    later.
     """
 
     def __init__(self, client: KeyValueClient, ttl: float) -> None:
@@ -34,16 +35,16 @@ class Lease:
 
     @property
     def remaining(self) -> float:
-        """For how many seconds the lease is sure to last if nothing renews it; 0 if it is lost."""
+        """For how many seconds the lease is sure to last without a renewal; 0 if the lease is lost."""
         return max(self._until - _now(), 0.0)
 
     def check(self) -> None:
-        """Raise LeaseLost if the lease may be over.  Reads the clock, so it tells the truth also after a pause."""
+        """Raise LeaseLost if the lease may have expired. Reads the clock, and so is right also after a pause."""
         if not self.remaining:
             raise LeaseLost(f"lease {self.id} was not renewed in time, or was revoked")
 
     async def begin(self) -> None:
-        """Get the lease, and keep it alive until `end`.  Raises what `Client.call` raises."""
+        """Get the lease, and renew the lease until `end`. Raises the errors of `Client.call`."""
         sent = _now()
         await self._client.call(kv.encode_lease_grant(self.id, self.ttl))
         self._until = self._lasts_until(sent)
@@ -55,7 +56,7 @@ class Lease:
             await asyncio.wait([self._keeping])
 
     async def end(self) -> None:
-        """Revoke the lease, and with it its keys.  If the cluster does not answer in time, they end by themselves."""
+        """Revoke the lease and delete the attached keys. If the cluster does not answer in time, both expire."""
         if self._keeping is not None:
             self._keeping.cancel()
         left, self._until = self.remaining, 0.0
@@ -64,7 +65,7 @@ class Lease:
                 await self._client.call(kv.encode_lease_revoke(self.id), timeout=left)
 
     async def _keep_alive(self) -> None:
-        """Renew the lease until it is lost.  Once lost it stays so, even if a late renewal succeeds."""
+        """Keep renewing until the lease is lost. A lost lease stays lost, even if a late renewal succeeds."""
         operation = kv.encode_lease_keep_alive(self.id)
         pause_s = self.ttl / RENEWALS
         while left := self.remaining:
@@ -89,7 +90,7 @@ class Lease:
 
 @asynccontextmanager
 async def held_lease(client: KeyValueClient, ttl: float) -> AsyncIterator[Lease]:
-    """A lease for a block, which is cancelled and ends with LeaseLost when the lease is lost."""
+    """A lease for a block. When the lease is lost, the block is cancelled and ends with LeaseLost."""
     lease = Lease(client, ttl)
     block = asyncio.timeout(None)
     try:

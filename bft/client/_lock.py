@@ -1,8 +1,8 @@
-"""A lock for which clients wait in order, made of keys with leases.
+"""A fair lock, made of keys with leases.
 
 Each client that wants the lock writes a key below the lock's name.  The lowest `create_revision` holds the lock, and
-each of the others waits until the key before its own is gone.  etcd's own clients do the same with the same keys, so
-through `bft etcd` they can wait for the same locks.
+every other client waits until the preceding key is gone.  etcd's own clients do the same with the same keys, and so can
+wait for the same locks through `bft etcd`.
 """
 
 import asyncio
@@ -24,9 +24,9 @@ WatchKey = Callable[[bytes, int], AsyncGenerator[Change, None]]  # the changes o
 class Lock:
     """A lock that is held.
 
-    A holder may be paused until somebody else holds the lock, and then go on before it notices.  No lock can prevent
-    that.  So let what the lock guards refuse it: a transaction of this cluster with `guard`, anything else with
-    `token`, which grows from holder to holder.
+    A holder may be paused until another client holds the lock, and then continue unaware.  No lock can prevent that.
+    So let the guarded resource refuse the stale holder: a transaction of this cluster with `guard`, any other resource
+    with the fencing `token`, which grows from holder to holder.
     """
 
     key: bytes
@@ -47,13 +47,13 @@ class Lock:
 async def held_lock(
     client: KeyValueClient, watch: WatchKey, name: bytes, *, value: bytes, ttl: float, wait: float | None
 ) -> AsyncIterator[Lock]:
-    """The lock for a block, which is cancelled and ends with LeaseLost when the lock is lost."""
+    """The lock for a block. When the lock is lost, the block is cancelled and ends with LeaseLost."""
     async with held_lease(client, ttl) as lease:
         try:
             async with asyncio.timeout(wait):
                 lock = await _acquire(client, watch, lease, name, value)
         except TimeoutError:
-            raise LockHeld(f"somebody else held the lock for {wait} s") from None
+            raise LockHeld(f"another client held the lock for {wait} s") from None
         yield lock
 
 
@@ -71,13 +71,13 @@ async def _acquire(client: KeyValueClient, watch: WatchKey, lease: Lease, name: 
 
 
 async def holder(client: KeyValueClient, name: bytes) -> Entry | None:
-    """The entry of the one that holds the lock."""
+    """The entry of the lock's holder."""
     waiting, _ = await _waiting(client, name)
     return min(waiting.values(), key=lambda entry: entry.create_revision, default=None)
 
 
 async def _waiting(client: KeyValueClient, name: bytes) -> tuple[dict[bytes, Entry], int]:
-    """Everybody who holds the lock or waits for it, and a revision after which changes may be missing."""
+    """The entries of the holder and all waiters, and a revision after which changes may be missing."""
     page = await client.range(prefix=name + b"/")
     found, revision = dict(page.items), page.revision
     while page.next is not None:

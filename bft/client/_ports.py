@@ -1,4 +1,4 @@
-"""The interface through which the parts of a client reach the replicas."""
+"""The interface through which the components of a client reach the replicas."""
 
 from typing import Protocol
 
@@ -6,7 +6,7 @@ from bft.protocol.messages import ReplicaId
 
 
 class Connections(Protocol):
-    """The way to the replicas."""
+    """A client's connections to all replicas."""
 
     def send(self, replica: ReplicaId, frame: bytes) -> None:
         """Send soon.  A missing or full connection loses the frame, so the sender must be able to repeat the frame."""
@@ -19,5 +19,5 @@ class Connections(Protocol):
         ...
 
     def trouble(self) -> str:
-        """Which replicas are not connected, and why, in one line; empty if all are."""
+        """The disconnected replicas and the reasons, in one line; empty if all replicas are connected."""
         ...

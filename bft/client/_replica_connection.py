@@ -1,4 +1,4 @@
-"""The client's connection to each replica, dialled again whenever it ends."""
+"""The client's connection to each replica, dialled again after every disconnect."""
 
 import asyncio
 import math
@@ -18,31 +18,31 @@ PAUSE_MIN_S: Final = 0.05
 PAUSE_MAX_S: Final = 2.0
 WAITING_BYTES_MAX: Final = 8 << 20  # queued for a replica that does not read
 TURN_FRAMES: Final = 256  # more than a correct replica sends at once
-TURN_BYTES: Final = 128 << 10  # likewise; a longer frame has a turn of its own
-NOT_CONNECTED_YET: Final = "not connected yet"  # the trouble until the first attempt ends
+TURN_BYTES: Final = 128 << 10  # likewise; a longer frame takes a whole turn
+NOT_CONNECTED_YET: Final = "not connected yet"  # `last_error` until the first attempt ends
 Frames = list[tuple[int, bytes]]
 
 
 class ConnectionOwner(Protocol):
-    """Is told of everything that happens on the connections."""
+    """Receives the events of all connections."""
 
     def on_up(self, replica: int) -> None: ...
 
     def on_down(self, replica: int) -> None: ...
 
     def follow(self, proofs: bytes) -> None:
-        """Follow a replica to its later epoch.  Raises InvalidMessage if the epoch-change proofs do not lead there."""
+        """Follow a replica to a later epoch. Raises InvalidMessage if the epoch-change proofs do not lead there."""
         ...
 
     def on_frames(self, replica: int, frames: Frames) -> None:
-        """Raises InvalidMessage for what no correct replica sends: the connection is then closed."""
+        """Raises InvalidMessage for a frame that no correct replica sends: the connection is then closed."""
         ...
 
 
 class FairReader:
-    """Handles the frames of one connection in turns, so that a replica that floods does not drown the others.
+    """Handles the frames of a connection in turns, so that a flooding replica does not starve the other replicas.
 
-    If frames are left after a turn, the connection is not read until every other one could have had as much time.
+    If frames are left after a turn, reading pauses until every other connection could have had as much time.
     """
 
     def __init__(self, connection: Connection, handle: Callable[[Frames], None], *, senders: int) -> None:
@@ -68,7 +68,7 @@ class FairReader:
             self._connection.close(str(error))
 
     def _take_turn(self) -> None:
-        if not self._connection.is_open:  # its last frames are lost, like those that were still on their way
+        if not self._connection.is_open:  # the last frames are lost, like the frames still in transit
             return
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -93,8 +93,8 @@ class FairReader:
 class ReplicaConnection:
     """The connection to one replica.
 
-    Only the holder of the key that cluster.toml pins for the replica is admitted.  So every frame on the connection
-    is the replica's own word, also without a signature.
+    Only the holder of the key that cluster.toml pins for the replica is admitted.  So every frame on the connection is
+    authenticated as the replica's, also without a signature.
     """
 
     def __init__(
@@ -120,7 +120,7 @@ class ReplicaConnection:
         return self._open is not None and self._open.is_receiving
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame for `flush`, or drop it if there is no connection."""
+        """Queue a frame for `flush`, or drop the frame if there is no connection."""
         if self._open is not None:
             self._open.send(frame)
 
@@ -130,7 +130,7 @@ class ReplicaConnection:
             self._open.close(reason)
 
     def abandon(self) -> None:
-        """Tell the owner nothing any more, because it has other connections."""
+        """Report no further events, because the owner has other connections."""
         self._is_abandoned = True
         self.close("")
 
@@ -149,7 +149,7 @@ class ReplicaConnection:
             await asyncio.sleep(self._backoff.next())
 
     async def _dial_once(self) -> str:
-        """Open one connection and wait for its end; return why it ended."""
+        """Open a connection and wait until the connection ends; return the reason."""
         connection = Connection(self, self._settings, follow=self._owner.follow)
         try:
             transport = await dial(connection, self._entry.client, self._context)

@@ -15,11 +15,11 @@ class Result(NamedTuple):
     value: bytes  # returned by the service
     seq: int  # the sequence number at which the operation executed, the same at every replica
     vouchers: Vouchers | None = None  # the replies to the operation's request
-    position: int = 0  # of the operation in its request
+    position: int = 0  # of the operation in the request
 
     @property
     def receipt(self) -> Receipt:
-        """A proof of this result for third parties.  Each access makes it anew and verifies the signatures.
+        """A proof of the result for third parties. Each access builds the receipt and verifies the signatures.
 
         Raises NoReceipt when too few replies are well signed, because a faulty replica may sign badly.  Late replies
         count, so try again a moment later.
@@ -32,13 +32,13 @@ class Result(NamedTuple):
         return f"Result(value={self.value!r}, seq={self.seq})"
 
 
-NOTHING: Final = Result(b"", 0)  # for a waiter that is only told when
+NOTHING: Final = Result(b"", 0)  # for a waiter that needs only a signal
 
 
 class Read(NamedTuple):
-    """The answer to a read, and how it was read."""
+    """The answer to a read, and the consistency with which the read was served."""
 
     value: bytes  # returned by the service
-    seq: int  # the value is of this sequence number, or for a fast read of a later one
+    seq: int  # the value is as of this sequence number; for a fast read, perhaps later
     consistency: Consistency  # "ordered" also when no quorum agreed on a fast read
-    result: Result | None = None  # of the ordered operation, for its receipt
+    result: Result | None = None  # of the ordered operation, for the receipt

@@ -13,7 +13,7 @@ _CEILING_S = 4.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryPolicy:
-    """When to send an unanswered request again, to all replicas.  It executes once however often it is sent.
+    """When to retransmit an unanswered request to all replicas. A retransmitted request still executes only once.
 
     The pauses double from `first_s` (None: as measured round trips suggest) to `ceiling_s`.  A `jitter` of 0.25 makes
     each pause 75 % to 125 % as long, so that clients that failed together do not return together.  Raises ValueError
@@ -43,7 +43,7 @@ class RoundTrip:
         self._variation = 0.0
 
     def observe(self, sample: float) -> None:
-        """Take the round trip of a request that was sent only once: a repeated one does not tell which was answered."""
+        """Take the round trip of a request that was sent only once; after a retransmission a sample is ambiguous."""
         if self.smoothed is None:
             self.smoothed = sample
             self._variation = sample / 2

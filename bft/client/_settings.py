@@ -10,11 +10,11 @@ WATCHES_PER_CONNECTION_MAX: Final = 128  # a replica holds no more
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientSettings:
-    """Limits and times of one client; times in seconds.  Raises ValueError when they cannot work."""
+    """Limits and timeouts of a client; times in seconds. Raises ValueError for values that cannot work."""
 
-    timeout_s: float = 30.0  # of opening the client, and of calls without a timeout of their own
-    calls_max: int = 8_192  # calls under way; further callers wait
-    bundles_max: int = 4  # requests under way; further calls gather for the next one
+    timeout_s: float = 30.0  # for opening the client, and the default for calls
+    calls_max: int = 8_192  # calls in flight; further calls wait
+    bundles_max: int = 4  # requests in flight; further calls gather for the next request
     bundle_operations_max: int = 256
     bundle_bytes_max: int = 256 << 10
     retry: RetryPolicy = field(default_factory=RetryPolicy)

@@ -1,4 +1,4 @@
-"""Proofs of what is stored: one replica at a time is asked for one, and each is verified."""
+"""State proofs: the client asks one replica at a time, and verifies each proof."""
 
 import asyncio
 import time
@@ -18,10 +18,10 @@ ANSWER_S: Final = 1.0  # after that the next replica is asked; likewise for a co
 
 
 class Stored(NamedTuple):
-    """A verified proof of what was stored under a key at a stable checkpoint."""
+    """A verified proof of the value stored under a key at a stable checkpoint."""
 
     proven: ProvenState
-    proof: StateProof  # for others
+    proof: StateProof  # for third parties
     age_s: float  # of the checkpoint, by this machine's clock
 
 
@@ -41,7 +41,7 @@ class StaleReader:
         self._turns = count(next(nonces))  # chooses the replica that a read asks first
         self._wall_ns = wall_ns
         self._waiting: dict[tuple[ReplicaId, int], asyncio.Future[bytes]] = {}
-        self._failed: set[ReplicaId] = set()  # replicas whose latest proof was useless or did not come: asked last
+        self._failed: set[ReplicaId] = set()  # replicas that last sent a bad proof or none: asked last
         self._connection_came_up = asyncio.Event()
 
     async def prove(self, key: bytes, *, max_age: float | None, deadline: float) -> Stored:
@@ -79,7 +79,7 @@ class StaleReader:
             return False
 
     def enter_epoch(self, cluster: ClusterConfig) -> None:
-        """Go on with other replicas."""
+        """Continue with the replicas of a new epoch."""
         self._cluster = cluster
         self._failed.clear()
         for answer in self._waiting.values():
@@ -104,7 +104,7 @@ class StaleReader:
         if not encoded:
             raise VerificationFailed(
                 "has no stable checkpoint yet (`bft backup take --fresh` has one taken), or the service does not let "
-                "this key be proven, or rights are on and this client may not read all keys"
+                "this key be proven, or access control is enabled and this client may not read all keys"
             )
         proof = StateProof.decode(encoded)
         proven = proof.verify(self._cluster)

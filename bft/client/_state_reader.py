@@ -1,4 +1,4 @@
-"""Reads the certified state of a cluster for a backup, from one replica at a time, and verifies all of it."""
+"""Reads the certified state of a cluster for a backup, from one replica at a time, and verifies every node."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,8 +15,8 @@ from bft.protocol.messages import CheckpointCertificate, FetchState, Seq, Stable
 from bft.state.transfer import StateSync
 from bft.state.trie import MerkleTrie
 
-_SHARE_S: Final = 30.0  # after that the next replica takes over, so that one that sends little cannot delay the backup
-_TRIES: Final = 3  # failures of one replica until it is given up
+_SHARE_S: Final = 30.0  # then the next replica takes over, so that a slow replica cannot delay the backup
+_TRIES: Final = 3  # failures after which a replica is no longer asked
 _LOOKS: Final = 50  # questions for a checkpoint that is about to become stable
 _LOOK_AGAIN_S: Final = 0.2
 _NONE_YET: Final = "has no stable checkpoint yet"
@@ -38,14 +38,14 @@ class StateReader:
         self._bytes = 0
 
     async def read(self, *, at_least: Seq = 0) -> tuple[bytes, MerkleTrie]:
-        """The state at checkpoint ``at_least`` or a later one, and its certificate, as the body of its frame.
+        """The state at checkpoint ``at_least`` or later, and the checkpoint's certificate as a frame body.
 
         Raises NoQuorum when no replica helps.
         """
         reasons: dict[int, str] = {}
         everybody = range(len(self._config.replicas))
         for _ in range(_LOOKS):
-            # Ask all replicas first, so that a single liar cannot pass an old checkpoint off as the newest.
+            # Ask all replicas first, so that one faulty replica cannot pass an old checkpoint off as the newest.
             await asyncio.gather(*(self._try(replica, reasons, nodes=False) for replica in everybody))
             if self._newest >= at_least:
                 break
@@ -87,7 +87,7 @@ class StateReader:
             raise UselessAnswer("too slow") from None
 
     async def _learn(self, connection: AdminConnection) -> None:
-        """Read towards this replica's checkpoint if it is the newest so far."""
+        """Make the replica's checkpoint the target if no newer checkpoint is known."""
         kind, body = await connection.ask(FetchState(0, (b"",)))
         if kind != MessageType.STABLE_CHECKPOINT:
             raise UselessAnswer(_NONE_YET)
@@ -98,7 +98,7 @@ class StateReader:
             self._target = certificate
 
     async def _read_nodes(self, replica: int, connection: AdminConnection) -> tuple[bytes, MerkleTrie] | None:
-        """The state; None if this replica did not complete it within its share of the time."""
+        """The state; None if the replica did not complete the transfer within a time slice."""
         loop = asyncio.get_running_loop()
         until = loop.time() + _SHARE_S
         sync, target = self._sync, self._target
@@ -115,10 +115,10 @@ class StateReader:
                 chunk = decode_body(MessageType.STATE_CHUNK, body, self._limits).unverified
                 accepted = {path for path, node in chunk.nodes if path in paths and sync.accept(path, node)}
             finally:
-                sync.requeue(paths)  # only those that were not accepted are asked for again
+                sync.requeue(paths)  # only nodes that were not accepted are requested again
             if not accepted or len(accepted) < len(chunk.nodes):
                 raise UselessAnswer(
-                    "sent none of the nodes asked for" if not chunk.nodes else "sent nodes that are not true"
+                    "sent none of the nodes asked for" if not chunk.nodes else "sent nodes that fail verification"
                 )
             self._bytes += len(body)
             self._progress(replica, *sync.progress, self._bytes)

@@ -1,24 +1,24 @@
-"""A client's view of its session and of the replicas."""
+"""A client's view of the session and of the replicas."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaStatus:
-    """One replica as this client sees it."""
+    """A replica, as seen by the client."""
 
     id: int
     address: str
     connected: bool
-    trouble: str  # why it is not connected; empty if it is connected
+    trouble: str  # why the replica is not connected; empty while connected
 
 
 @dataclass(frozen=True, slots=True)
 class ClientStatus:
-    """The state of a client, as far as it knows."""
+    """The state of a client, and the client's knowledge of the cluster."""
 
     cluster: str
-    client: str  # name in its certificate
+    client: str  # name in the client's certificate
     session: int | None  # None: no session is open
     view: int  # the highest that f+1 replicas report
     primary: int
@@ -26,5 +26,5 @@ class ClientStatus:
     in_flight: int  # requests sent and not yet answered
     round_trip_s: float | None  # smoothed
     fast_reads: int  # reads on which a quorum agreed
-    fast_reads_given_up: int  # reads on which no quorum agreed in time; they were ordered instead
+    fast_reads_given_up: int  # reads that were ordered instead, because no quorum agreed in time
     replicas: tuple[ReplicaStatus, ...]

@@ -1,4 +1,4 @@
-"""OpenTelemetry spans of a client's calls.  They cost nothing if its API (the extra `tracing`) is not installed."""
+"""OpenTelemetry spans of a client's calls. Spans cost nothing if the extra `tracing` is not installed."""
 
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
@@ -20,9 +20,9 @@ def tracer() -> "Tracer | None":
 
 
 def somebody_records() -> bool:
-    """Whether the program has set up a provider.  Without one, making spans would only cost time.
+    """Whether the program has set up a tracer provider. Without a provider, making spans would only cost time.
 
-    Call it only if `tracer` found OpenTelemetry.
+    Call only if `tracer` found OpenTelemetry.
     """
     from opentelemetry import trace  # noqa: PLC0415 (as above)
 

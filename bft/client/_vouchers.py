@@ -1,4 +1,4 @@
-"""Material for receipts: the replies to a request, kept as long as somebody holds one of its results."""
+"""Material for receipts: the replies to a request, kept as long as a caller holds a result of the request."""
 
 from bft.client._errors import NoReceipt
 from bft.client.protocol.collector import AcceptedOutcome
@@ -9,9 +9,9 @@ from bft.protocol.messages import Authenticated, ReplicaId, Reply, Request, Requ
 
 
 class Vouchers:
-    """The replies that agree on one request's outcome, at most one of each replica.  All its results share them.
+    """The replies that agree on a request's outcome, at most one of each replica, shared by the request's results.
 
-    Signatures are verified only when somebody asks for a receipt.  One thread may add while others ask.
+    Signatures are verified only when a caller asks for a receipt.  One thread may add while other threads ask.
     """
 
     __slots__ = ("__weakref__", "_cluster", "_outcome", "_request", "_vouched")
@@ -20,14 +20,14 @@ class Vouchers:
         self._cluster = cluster
         self._request = request
         self._outcome = accepted.outcome
-        # Without the outcome, because each reply holds a copy of it.
+        # Without the outcome, because each reply holds a copy.
         self._vouched: dict[ReplicaId, SignedPath] = {
             reply.result.message.replica: (reply.result, reply.index, reply.count, reply.path)
             for reply in accepted.replies
         }
 
     def add(self, sender: ReplicaId, reply: Reply) -> None:
-        """Add a late reply from ``sender``'s connection.  A receipt needs it if another reply is badly signed."""
+        """Add a late reply from ``sender``'s connection, in case another reply is badly signed."""
         if reply.result.message.replica == sender and reply.outcome == self._outcome:
             self._vouched[sender] = (reply.result, reply.index, reply.count, reply.path)
 

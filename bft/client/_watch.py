@@ -1,4 +1,4 @@
-"""The watches of one client: whom they ask for changes, and when."""
+"""The watches of a client: when to ask each replica for changes."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -69,7 +69,7 @@ class WatchStream:
         self._news.set()
 
     def enter_epoch(self, quorums: Quorums) -> None:
-        """Go on with other replicas."""
+        """Continue with the replicas of a new epoch."""
         self._quorums = quorums
         self._merger = EventMerger(quorums, self._merger.position)
         self._asked = [None] * quorums.n
@@ -77,7 +77,7 @@ class WatchStream:
         self._errors.clear()
 
     def on_connected(self, replica: ReplicaId) -> None:
-        """Ask again on a new connection, because the question on the old one is lost."""
+        """Ask again on a new connection, because the query on the old connection is lost."""
         self._asked[replica] = None
         self._again_at[replica] = 0.0
         self._ask(replica, asyncio.get_running_loop().time())
@@ -123,7 +123,7 @@ class WatchStream:
         if oldest is not None and not self._changes:
             raise Compacted(oldest)
         errors = list(self._errors.values())
-        # A replica that is full does no harm while f+1 others hold the watch.
+        # A replica that is full does no harm while f+1 other replicas hold the watch.
         if sum(error.code == _TOO_MANY for error in errors) >= self._quorums.n - self._quorums.f:
             raise Overloaded("the replicas hold as many watches as they can: try again later")
         for error in errors:
@@ -146,7 +146,7 @@ class WatchStream:
         self._hub.connections.send(replica, encode_frame(Watch(self.number, nonce, round(WAIT_S * 1000), operation)))
 
     def end(self) -> None:
-        """Tell the replicas that nobody waits any more."""
+        """Cancel the watch at the replicas."""
         for replica, asked in enumerate(self._asked):
             if asked is not None:
                 operation = self._question(asked[1])
@@ -183,7 +183,7 @@ class ClientWatches:
             stream.end()
 
     def enter_epoch(self, quorums: Quorums) -> None:
-        """Go on with other replicas."""
+        """Continue with the replicas of a new epoch."""
         self.quorums = quorums
         for stream in self._streams.values():
             stream.enter_epoch(quorums)

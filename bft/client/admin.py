@@ -1,6 +1,6 @@
-"""The calls of administrators, which the commands of `bft` are made of.  An application needs none of them.
+"""The admin calls behind the commands of `bft`. An application needs no admin call.
 
-    async with bft.connect("demo", identity="admin") as client:
+async with bft.connect("demo", identity="admin") as client:
         await Admin(client).rights(encode_access_command("enable"))
 
 The requests of `Admin` are ordered and executed by the cluster.  `inspect`, `connected` and `StateReader` ask a single
@@ -17,7 +17,7 @@ __all__ = ["Admin", "StateReader", "UselessAnswer", "connected", "inspect"]
 
 
 class Admin:
-    """Sends administrators' requests in the session of an open client.  The replicas check the client's rights."""
+    """Sends admin commands in the session of an open client. The replicas check the client's access rights."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -25,8 +25,7 @@ class Admin:
     async def revoke(self, revocations: bytes, *, timeout: float | None = None) -> bytes:
         """Send the replicas the CA's list of revoked certificates, as `bft ca revoke` does.
 
-        Any client may send it, because the CA's signature counts.  Returns the list that is valid now, which may be a
-        newer one.
+        Any client may send the list, because the CA's signature counts.  Returns the current list, which may be newer.
 
         >>> try:
         ...     await admin.revoke(b"not signed by the CA")
@@ -34,14 +33,14 @@ class Admin:
         ...     print(error.code)
         no_revocations
 
-        Raises what `Client.call` raises.
+        Raises the errors of `Client.call`.
         """
         return (await self._request(RequestKind.REVOKE, revocations, timeout)).value
 
-    async def change_replica(self, order: bytes, *, timeout: float | None = None) -> Result:
-        """Send the replicas the CA's order to change one of them, as `bft cluster reconfigure` does.
+    async def change_replica(self, command: bytes, *, timeout: float | None = None) -> Result:
+        """Send the CA's admin command to change one replica, as `bft cluster reconfigure` does.
 
-        The others go on at once, and the client with them; `Client.cluster` then has the next epoch.
+        The other replicas continue at once, and the client follows; `Client.cluster` then has the next epoch.
 
         >>> try:
         ...     await admin.change_replica(b"not signed by the CA")
@@ -49,12 +48,12 @@ class Admin:
         ...     print(error.code)
         no_change
 
-        Raises what `Client.call` raises.
+        Raises the errors of `Client.call`.
         """
-        return await self._request(RequestKind.CHANGE_REPLICA, order, timeout)
+        return await self._request(RequestKind.CHANGE_REPLICA, command, timeout)
 
-    async def appoint(self, order: bytes, *, timeout: float | None = None) -> None:
-        """Send the replicas the CA's order that several administrators decide, as `bft cluster administrators` does.
+    async def appoint(self, command: bytes, *, timeout: float | None = None) -> None:
+        """Send the CA's admin command that appoints several administrators, as `bft cluster administrators` does.
 
         >>> try:
         ...     await admin.appoint(b"not signed by the CA")
@@ -62,12 +61,12 @@ class Admin:
         ...     print(error.code)
         not_appointed
 
-        Raises what `Client.call` raises.
+        Raises the errors of `Client.call`.
         """
-        await self._request(RequestKind.ADMISSION, order, timeout)
+        await self._request(RequestKind.ADMISSION, command, timeout)
 
-    async def rights(self, order: bytes, *, timeout: float | None = None) -> bytes:
-        """Ask or change who may do what, as `bft rights` does; see docs/rights.md.
+    async def rights(self, command: bytes, *, timeout: float | None = None) -> bytes:
+        """Show or change the access rights, as `bft rights` does; see docs/rights.md.
 
         >>> from bft.governance.access_control import Rights, encode_access_command
         >>> Rights(await admin.rights(encode_access_command("show"))).enabled
@@ -78,12 +77,12 @@ class Admin:
         ...     print(error.code)
         permission_denied
 
-        Raises what `Client.call` raises.
+        Raises the errors of `Client.call`.
         """
-        return (await self._request(RequestKind.RIGHTS, order, timeout)).value
+        return (await self._request(RequestKind.RIGHTS, command, timeout)).value
 
     async def upgrade(self, versions: str, *, timeout: float | None = None) -> None:
-        """Order the replicas to execute by the next versions, as `bft cluster upgrade` does; see docs/operate.md.
+        """Switch the cluster to the next execution versions, as `bft cluster upgrade` does; see docs/operate.md.
 
         >>> try:
         ...     await admin.upgrade("9.9")
@@ -91,14 +90,14 @@ class Admin:
         ...     print(error)
         the replicas do not know that version of execution, or this client may not upgrade
 
-        Raises what `Client.call` raises.
+        Raises the errors of `Client.call`.
         """
         await self._request(RequestKind.UPGRADE, versions.encode(), timeout)
 
     async def audit(self, after: int = 0, *, timeout: float | None = None) -> Result:
-        """Ask who changed which right, quota or member, as `bft audit` does: the lines after this one.
+        """Read the audit log of access rights, quotas and members after line `after`, as `bft audit` does.
 
-        `bft.proofs.audit` reads the answer; its receipt is a proof for others.
+        `bft.proofs.audit` reads the answer; the result's receipt is a proof for third parties.
 
         >>> from bft.proofs.audit import Answer
         >>> try:
@@ -107,12 +106,12 @@ class Admin:
         ...     print(error.code)
         permission_denied
 
-        Raises what `Client.call` raises.
+        Raises the errors of `Client.call`.
         """
         return await self._request(RequestKind.AUDIT, after.to_bytes(8), timeout)
 
     async def decide(self, decision: bytes, *, timeout: float | None = None) -> bytes:
-        """Propose, approve or list orders where several administrators decide, as `bft propose` does.
+        """Propose, approve or list admin commands where several administrators decide, as `bft propose` does.
 
         See docs/rights.md, and `bft.governance.pending_commands` for the encoding.
 
@@ -123,7 +122,7 @@ class Admin:
         ...     print(error.code)
         one_administrator
 
-        Raises what `Client.call` raises.
+        Raises the errors of `Client.call`.
         """
         return (await self._request(RequestKind.PROPOSAL, decision, timeout)).value
 

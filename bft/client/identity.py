@@ -29,7 +29,7 @@ KEY_FILE: Final = "client.key"
 
 @dataclass(frozen=True, slots=True)
 class ClientIdentity:
-    """A client's key, and the certificate that admits it."""
+    """A client's key, and the certificate that admits the client."""
 
     key: PrivateKey
     subject: Subject
@@ -38,7 +38,7 @@ class ClientIdentity:
 
 
 def identity_directory(cluster_path: Path, identity: str | Path) -> Path:
-    """The directory of an identity, which is a name in the cluster's `clients` or a path."""
+    """The directory of an identity, given as a name in the cluster's `clients` or as a path."""
     if isinstance(identity, str) and is_name(identity):
         home = cluster_path if cluster_path.is_dir() else cluster_path.parent
         return home / CLIENTS / identity
@@ -82,7 +82,7 @@ def load_identity(directory: Path, cluster: ClusterConfig) -> ClientIdentity:
 
 
 def _others(directory: Path, cluster: ClusterConfig) -> str:
-    """Advice for a missing identity: use another one that exists, or have one made."""
+    """Advice for a missing identity: use an existing identity, or issue a new certificate."""
     names = sorted(path.parent.name for path in directory.parent.glob(f"*/{CERTIFICATE_FILE}"))
     there = f"the identities here are {', '.join(names)}, and " if names and directory.parent.name == CLIENTS else ""
     issue = join(["bft", "ca", "issue", str(cluster.ca.parent), directory.name])

@@ -26,8 +26,8 @@ from bft.etcd.messages import (
     TxnRequest,
 )
 
-OPERATIONS_MAX: Final = 128  # in a transaction, with those around it
-_ALL_OPERATIONS_MAX: Final = 1024  # with all that are nested, because each is compared with the others
+OPERATIONS_MAX: Final = 128  # in a transaction, counting the enclosing transactions
+_ALL_OPERATIONS_MAX: Final = 1024  # counting all nested operations, because every pair is compared
 _ORDERS: Final = frozenset(SortOrder)
 _TARGETS: Final = frozenset(SortTarget)
 _RESULTS: Final = frozenset(CompareResult)
@@ -39,7 +39,7 @@ Keys = tuple[bytes, bytes | None]  # start <= key < end; None: to the last key
 def keys_of(key: bytes, range_end: bytes) -> Keys:
     """The keys that a request names.
 
-    Without an end it is the one key, and an end of one zero byte is behind the last key.
+    Without an end the request names a single key.  An end of one zero byte is behind the last key.
     """
     if not range_end:
         return key, key + b"\0"
@@ -47,20 +47,20 @@ def keys_of(key: bytes, range_end: bytes) -> Keys:
 
 
 def holds(keys: Keys, key: bytes) -> bool:
-    """Whether `key` is one of the keys."""
+    """Whether `key` is in the range."""
     start, end = keys
     return start <= key and (end is None or key < end)
 
 
 def check_range(request: RangeRequest) -> None:
-    """Raise Refused unless the range makes sense."""
+    """Raise Refused unless the range is valid."""
     _check_key(request.key)
     if request.sort_order not in _ORDERS or request.sort_target not in _TARGETS:
         raise SORT_INVALID
 
 
 def check_put(request: PutRequest) -> None:
-    """Raise Refused unless the put makes sense."""
+    """Raise Refused unless the put is valid."""
     _check_key(request.key)
     if request.ignore_value and request.value:
         raise VALUE_GIVEN
@@ -69,12 +69,12 @@ def check_put(request: PutRequest) -> None:
 
 
 def check_delete(request: DeleteRangeRequest) -> None:
-    """Raise Refused unless the deletion makes sense."""
+    """Raise Refused unless the deletion is valid."""
     _check_key(request.key)
 
 
 def check_transaction(request: TxnRequest) -> None:
-    """Raise Refused unless the transaction makes sense, with all that is nested in it."""
+    """Raise Refused unless the transaction and all nested transactions are valid."""
     if _count_checked(request, OPERATIONS_MAX) > _ALL_OPERATIONS_MAX:
         raise TOO_MANY_OPERATIONS
     _check_overlaps(request.success)
@@ -87,7 +87,7 @@ def _check_key(key: bytes) -> None:
 
 
 def _count_checked(request: TxnRequest, room: int) -> int:
-    """Raise Refused unless each operation makes sense; return how many there are."""
+    """Raise Refused unless each operation is valid; return the number of operations."""
     most = max(len(request.compare), len(request.success), len(request.failure))
     if most > room:
         raise TOO_MANY_OPERATIONS
@@ -119,7 +119,7 @@ def _check_compare(compare: Compare) -> None:
 def _check_overlaps(operations: Iterable[RequestOp]) -> tuple[set[bytes], list[Keys]]:
     """Raise Refused if a key may be written twice in one revision; return the keys put and the ranges deleted.
 
-    As in etcd, a transaction may delete all keys from one on, and put some of these.
+    As in etcd, a transaction may delete an open-ended range and put keys in that range.
     """
     puts: set[bytes] = set()
     deletes = [
@@ -134,7 +134,7 @@ def _check_overlaps(operations: Iterable[RequestOp]) -> tuple[set[bytes], list[K
         puts.update(keys)
 
     for operation in operations:
-        if operation.HasField("request_txn"):  # either its success or its failure is carried out, so they may overlap
+        if operation.HasField("request_txn"):  # only one branch executes, so the branches may overlap
             branches = (operation.request_txn.success, operation.request_txn.failure)
             parts = [_check_overlaps(branch) for branch in branches]
             add(parts[0][0] | parts[1][0])

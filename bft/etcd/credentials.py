@@ -16,9 +16,9 @@ def server_credentials(directory: Path, certificate: Path, key: Path) -> grpc.Se
     """Mutual TLS: clients need a certificate of the cluster's CA too."""
     ca = load_cluster(directory).ca
     try:
-        tls.server_context(certificate=certificate, key=key, ca=ca)  # for its checks alone: gRPC has no words for them
+        tls.server_context(certificate=certificate, key=key, ca=ca)  # only to validate: gRPC gives no reasons
     except (InvalidCertificate, InvalidKey) as error:
         raise ConfigurationError(str(error)) from error
-    # Of a renewed CA's two certificates gRPC may take the expired one: findings/grpcio-renewed-ca.sh.
+    # Of a renewed CA's two certificates gRPC may take the expired certificate: findings/grpcio-renewed-ca.sh.
     authority = ssl.DER_cert_to_PEM_cert(authority_of_pem(ca.read_bytes())).encode()
     return grpc.ssl_server_credentials([(key.read_bytes(), certificate.read_bytes())], authority, True)

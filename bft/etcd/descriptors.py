@@ -1,6 +1,6 @@
 """Makes protobuf's message classes from typed declarations, so that no code is generated.
 
-A declaration is a class with one annotated attribute for each field, whose value is the field's number on the wire:
+A declaration is a class with one annotated attribute for each field, set to the field's number on the wire:
 
     class Event(Message):
         kind: Kind = number(1)
@@ -19,13 +19,13 @@ _SCALARS: Final = {
     bytes: _Field.TYPE_BYTES,
     str: _Field.TYPE_STRING,
     bool: _Field.TYPE_BOOL,
-    int: _Field.TYPE_INT64,  # on the wire and in JSON, what uint64 is below 2**63
+    int: _Field.TYPE_INT64,  # on the wire and in JSON, the same as uint64 below 2**63
 }
 
 
 @dataclass_transform(kw_only_default=True)
 class Message:
-    """What protobuf's messages can do, as far as we use it; a type checker reads this, and it never runs."""
+    """The methods of protobuf's messages that the gateway uses. The class is for the type checker and never runs."""
 
     @classmethod
     def FromString(cls, data: bytes) -> Self:  # noqa: N802  # protobuf's names
@@ -49,7 +49,7 @@ class Message:
 
 
 def added(messages: list[T]) -> T:
-    """Append a message to a repeated field and return it, to be filled in."""
+    """Append an empty message to a repeated field; return the new message, to be filled in."""
     message: T = messages.add()  # type: ignore[attr-defined]  # it is protobuf's own kind of list
     return message
 
@@ -60,11 +60,11 @@ def number(value: int, oneof: str = "") -> Any:
 
 
 def message_classes(package: str, declared: Iterable[type[Message]]) -> dict[str, Any]:
-    """Return the protobuf class of each declaration, by name.  An enum becomes part of each message that has it."""
+    """Return the protobuf class of each declaration, by name. An enum is nested in each message that uses the enum."""
     file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package, syntax="proto3")
     for declaration in declared:
         _describe(declaration, package, file.message_type.add(name=declaration.__name__))
-    pool = descriptor_pool.DescriptorPool()  # of our own, because a program may also load an etcd client's
+    pool = descriptor_pool.DescriptorPool()  # a private pool, because a program may also load an etcd client
     pool.AddSerializedFile(file.SerializeToString())
     return {
         message.name: message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{package}.{message.name}"))

@@ -54,7 +54,7 @@ _OF_SERVICE: Final = {
 
 
 def refusal_of(error: BftError) -> Refused:
-    """What a client is told when the cluster refused an operation, or did not answer.
+    """The error for an etcd client when the cluster refused an operation, or did not answer.
 
     Only a refusal of the service says that nothing was done.  In all other cases the client has to find out.
     """

@@ -1,4 +1,4 @@
-"""Keeps the mirror in step with the cluster, of whose replicas f + 1 vouch for each change."""
+"""Keeps the mirror in step with the cluster; f + 1 replicas vouch for each change."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -11,7 +11,7 @@ from bft.errors import ApplicationError, Compacted, EnvironmentFailure, NoQuorum
 from bft.etcd.mirror import INCOMPLETE, Mirror, Pair
 
 _PATIENCE_S: Final = 30.0  # as the SDK has for a call
-_CHANGES_UNASKED_MAX: Final = 1000  # then we ask what the store has forgotten, even if no client reads
+_CHANGES_UNASKED_MAX: Final = 1000  # then ask for the store's compaction, even if no client reads
 _CHANGE_BYTES: Final = 32 << 10  # a change with more counts as several
 _UNKNOWN: Final = (
     "the replicas do not know what this gateway asks them: install this version of bft there too (docs/operate.md, "
@@ -21,7 +21,7 @@ _PAUSE_S: Final = 1.0  # before a watch that the replicas refused is begun again
 
 
 class Cluster(Protocol):
-    """What the gateway needs of `bft.Client`."""
+    """The part of `bft.Client` that the gateway needs."""
 
     async def call(self, operation: bytes, *, timeout: float | None = None) -> Result: ...
 
@@ -35,19 +35,19 @@ class Cluster(Protocol):
 
 
 class Follower:
-    """Feeds the mirror, and says when it is as far as the store."""
+    """Feeds the mirror, and lets a caller wait until the mirror has caught up with the store."""
 
     def __init__(self, cluster: Cluster, mirror: Mirror) -> None:
         self._cluster = cluster
         self._mirror = mirror
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
-        self._questions: set[asyncio.Task[None]] = set()  # how far the store is
-        self._next: asyncio.Task[None] | None = None  # the one that is not sent yet
-        self._unasked = 0  # changes since the last one was sent
-        self.known = 0  # the latest revision that a client may have heard of
+        self._questions: set[asyncio.Task[None]] = set()  # queries for the store's revision
+        self._next: asyncio.Task[None] | None = None  # the query that is not sent yet
+        self._unasked = 0  # changes since the last query was sent
+        self.known = 0  # the latest revision that a client may have seen
 
     async def run(self) -> None:
-        """Load the mirror and follow the changes, until the cluster refuses: then it raises BftError."""
+        """Load the mirror and follow the changes. Raises BftError when the cluster refuses."""
         while True:
             try:
                 if self._mirror.revision == INCOMPLETE:
@@ -59,7 +59,7 @@ class Follower:
                     self._unasked += 1 + size // _CHANGE_BYTES
                     if self._unasked >= _CHANGES_UNASKED_MAX:
                         _ = self._ask_soon()
-            except Compacted:  # the mirror has not heard of changes for longer than the history reaches back
+            except Compacted:  # the mirror is further behind than the history reaches back
                 self._mirror.revision = INCOMPLETE
             except (NoQuorum, Overloaded, SessionLost, Timeout):
                 await asyncio.sleep(_PAUSE_S)
@@ -79,7 +79,7 @@ class Follower:
                 return
 
     async def _read_entries(self) -> list[Pair]:
-        """Read all entries.  Each page is of a later moment; `known` becomes the revision of the last one."""
+        """Read all entries. Each page is of a later moment; `known` becomes the revision of the last page."""
         entries: list[Pair] = []
         start: bytes | None = b""
         while start is not None:
@@ -90,7 +90,7 @@ class Follower:
         return entries
 
     async def _replay(self, since: int, needed: int) -> bool:
-        """Replay the changes up to `known`; False if the store has forgotten some from revision `needed` on."""
+        """Replay the changes up to `known`; False if the store has compacted changes from revision `needed` on."""
         while since <= self.known:
             try:
                 async with aclosing(self._cluster.watch(since=since, previous=True)) as changes:
@@ -99,7 +99,7 @@ class Follower:
                         since = change.revision + 1
                         if since > self.known:
                             break
-            except Compacted as error:  # older changes go while new ones come
+            except Compacted as error:  # the store compacts old changes while new changes come
                 if error.revision > needed:
                     return False
                 since = error.revision
@@ -107,7 +107,7 @@ class Follower:
         return True
 
     def heard_of(self, revision: int) -> None:
-        """Note that a client is told of this revision."""
+        """Note a revision that a client will see."""
         self.known = max(self.known, revision)
 
     async def reach(self, revision: int) -> None:
@@ -119,15 +119,15 @@ class Follower:
                     self._waiting.append((revision, reached))
                     await reached
         except TimeoutError:
-            raise Timeout("too few replicas tell of changes", ambiguous=False) from None
+            raise Timeout("too few replicas report changes", ambiguous=False) from None
 
     async def catch_up(self) -> None:
-        """Wait until the mirror has everything that was in the store when this was called."""
+        """Wait until the mirror has everything that was in the store when the call began."""
         await asyncio.shield(self._ask_soon())
-        await self.reach(0)  # it may be loaded anew since the answer came
+        await self.reach(0)  # the mirror may have begun a reload since the answer came
 
     def _ask_soon(self) -> asyncio.Task[None]:
-        """Ask how far the store is, once for all calls of this turn of the event loop."""
+        """Query the store's revision, once for all calls of the same turn of the event loop."""
         if self._next is None:
             self._next = asyncio.create_task(self._ask())
             self._questions.add(self._next)
@@ -145,7 +145,7 @@ class Follower:
     def _answered(self, question: asyncio.Task[None]) -> None:
         self._questions.remove(question)
         if not question.cancelled():
-            question.exception()  # its callers have heard of it, if there are any left
+            question.exception()  # any remaining caller has received the error
 
     def _wake(self) -> None:
         if self._waiting:

@@ -1,4 +1,4 @@
-"""What all of etcd's services share: the cluster, the mirror of its store, and the header of every answer."""
+"""The parts that all of etcd's services share: the cluster, the mirror of the store, and the response header."""
 
 from collections.abc import Awaitable, Callable
 from hashlib import sha256
@@ -11,11 +11,11 @@ from bft.etcd.messages import ResponseHeader
 from bft.etcd.mirror import Mirror
 
 Send = Callable[[Message], Awaitable[None]]  # the server's side of a stream
-RAFT_TERM: Final = 1  # nothing that a client does depends on it, as long as it is above 0
+RAFT_TERM: Final = 1  # any value above 0 will do for clients
 
 
 class Gateway:
-    """A client of the cluster on behalf of etcd's clients.  All that counts is in the cluster, so there may be many."""
+    """A client of the cluster on behalf of etcd's clients. All state is in the cluster, so many gateways may run."""
 
     def __init__(self, cluster: Cluster, *, name: str, address: str) -> None:
         """`name` is the cluster's, and `address` where clients reach this gateway."""
@@ -28,14 +28,14 @@ class Gateway:
         self._cluster = cluster
 
     async def ask(self, operation: bytes) -> bytes:
-        """Have the cluster execute an operation.  Raises Refused if it is too large, and BftError."""
+        """Have the cluster execute an operation. Raises Refused if the operation is too large, and BftError."""
         try:
             return (await self._cluster.call(operation)).value
         except ValueError:
             raise TOO_LARGE from None
 
     def sign(self, header: ResponseHeader, revision: int | None = None) -> None:
-        """Fill in a header; without a revision it gets the store's latest one that is known here."""
+        """Fill in a header; the default revision is the latest that the gateway knows."""
         header.cluster_id = self.cluster_id
         header.member_id = self.member_id
         header.raft_term = RAFT_TERM

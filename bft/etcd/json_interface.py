@@ -1,6 +1,6 @@
-"""etcd's interface in JSON over HTTP.  Each request becomes a call over gRPC, so both interfaces do the same.
+"""etcd's interface in JSON over HTTP. Each request becomes a call over gRPC, so both interfaces do the same.
 
-Bytes are base64, numbers of 64 bits strings, and what has its default value is left out.
+Bytes are base64, numbers of 64 bits are strings, and fields with the default value are left out.
 """
 
 import json
@@ -43,7 +43,7 @@ _STREAMS: Final[Mapping[str, tuple[str, type[Message], type[Message]]]] = {
     "watch": ("Watch/Watch", m.WatchRequest, m.WatchResponse),
     "lease/keepalive": ("Lease/LeaseKeepAlive", m.LeaseRequest, m.LeaseKeepAliveResponse),
 }
-_OLDER_PATHS: Final = ("lease/revoke", "lease/timetolive", "lease/leases")  # etcd has them below kv/, too
+_OLDER_PATHS: Final = ("lease/revoke", "lease/timetolive", "lease/leases")  # etcd also serves the paths below kv/
 _INVALID: Final = grpc.StatusCode.INVALID_ARGUMENT
 _HTTP_STATUS: Final = {
     _INVALID: HTTPStatus.BAD_REQUEST,
@@ -75,7 +75,7 @@ def application(channel: grpc.aio.Channel) -> web.Application:
 
 @web.middleware
 async def _plain_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Tell of unknown paths and methods in etcd's words."""
+    """Report unknown paths and methods in etcd's words."""
     try:
         return await handler(request)
     except web.HTTPClientError as error:
@@ -84,7 +84,7 @@ async def _plain_errors(request: web.Request, handler: Handler) -> web.StreamRes
 
 @web.middleware
 async def _refuse_web_pages(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Refuse what a browser sends for a page.  Otherwise any page that somebody opens here could use the store."""
+    """Refuse a browser's request for a web page. Otherwise any page opened on the machine could use the store."""
     if "Origin" in request.headers:
         raise web.HTTPForbidden(reason="web pages cannot use this store")
     return await handler(request)
@@ -172,9 +172,9 @@ def _parsed(body: bytes, kind: type[Message]) -> Message:
 
 
 def _known(document: Any, descriptor: Descriptor) -> dict[str, Any]:
-    """The document without fields that we do not know, as etcd ignores them.
+    """The document without unknown fields, which etcd ignores.
 
-    Protobuf's own way to ignore them would also ignore misspelt names of enums, and what is no base64 in bytes.
+    Protobuf's own option to ignore unknown fields would also ignore misspelt enum names, and invalid base64 in bytes.
     """
     if not isinstance(document, dict):
         raise ParseError(f"{descriptor.name} is an object")

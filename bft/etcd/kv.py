@@ -24,7 +24,7 @@ from bft.etcd.transactions import Outcome, Plan, fill_range, read
 
 
 class KV:
-    """Reads come from the mirror, once it has what was in the store when the call came.  Writes go to the cluster."""
+    """Reads come from the mirror, once the mirror has caught up with the store. Writes go to the cluster."""
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway: Final = gateway
@@ -34,8 +34,8 @@ class KV:
     async def range(self, request: RangeRequest) -> RangeResponse:
         """Read keys.
 
-        A serializable read does not ask the cluster: it may miss what other gateways wrote, but nothing that this one
-        has told a client.
+        A serializable read does not ask the cluster.  Such a read may miss writes through other gateways, but nothing
+        that this gateway has told a client.
         """
         check_range(request)
         if request.serializable:
@@ -80,12 +80,12 @@ class KV:
         return answer
 
     async def txn(self, request: TxnRequest) -> TxnResponse:
-        """Carry out one of two branches."""
+        """Execute the success branch or the failure branch."""
         check_transaction(request)
         return await self._carry_out(request)
 
     async def compact(self, request: CompactionRequest) -> HeaderOnly:
-        """Give up what was before a revision."""
+        """Discard the history before a revision."""
         await self._follower.catch_up()
         if request.revision <= self._mirror.oldest:
             raise COMPACTED
@@ -97,9 +97,9 @@ class KV:
         return answer
 
     async def _carry_out(self, request: TxnRequest) -> TxnResponse:
-        """Have the cluster carry out what the request writes, if what it rests on still holds.
+        """Have the cluster execute the request's writes, on condition that the keys that decided are unchanged.
 
-        The first time the mirror may be behind.  So only a write that succeeds counts then, and no read or refusal.
+        At the first attempt the mirror may be behind.  So only a successful write counts then, and no read or refusal.
         """
         answer = TxnResponse()
         is_fresh = False
@@ -124,10 +124,10 @@ class KV:
             is_fresh = True
 
     async def _commit(self, plan: Plan) -> int:
-        """Send the writes; return their revision, or 0 if a condition did not hold or there was nothing to remove."""
+        """Send the writes; return the new revision, or 0 if a condition failed or there was nothing to remove."""
         conditions, writes = plan.conditions, plan.writes
         match conditions, writes:
-            case [], [kv.Put(key, value, None, lease)]:  # the replicas carry out a plain put fastest
+            case [], [kv.Put(key, value, None, lease)]:  # a single put needs no transaction
                 revision = kv.decode_put(await self._gateway.ask(kv.encode_put(key, value, lease=lease)))
             case _:
                 try:
@@ -140,13 +140,13 @@ class KV:
         return revision
 
     async def _tell(self, plan: Plan, revision: int, request: TxnRequest, answer: TxnResponse) -> None:
-        """Write the answer to what was carried out in this revision."""
+        """Fill in the response to the transaction that executed in `revision`."""
         view, before = self._mirror.view(), revision
         if plan.tells:
             try:
                 await self._follower.reach(revision)
                 view, before = self._mirror.view_before(revision)
             except (Timeout, LookupError):
-                raise Timeout("it was carried out, but what it read is not known", ambiguous=True) from None
+                raise Timeout("the transaction executed, but the entries that it read are not known", ambiguous=True) from None
         Outcome(plan, view, before, revision).fill(request, answer)
         self._gateway.sign(answer.header, revision)

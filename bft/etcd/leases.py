@@ -1,4 +1,4 @@
-"""etcd's service Lease.  The leases are the store's, so every gateway knows all of them."""
+"""etcd's service Lease. The leases are in the store, so every gateway knows every lease."""
 
 import secrets
 from collections.abc import AsyncIterator
@@ -34,7 +34,7 @@ class Leases:
         self._gateway = gateway
 
     async def grant(self, request: LeaseGrantRequest) -> LeaseGrantResponse:
-        """Begin a lease, with a number of our choice if the client has none."""
+        """Grant a lease; the gateway chooses the ID if the client gives none."""
         if request.TTL > TTL_MAX_S:
             raise LEASE_TOO_LONG
         ttl = max(request.TTL, TTL_MIN_S)
@@ -45,7 +45,7 @@ class Leases:
         return answer
 
     async def revoke(self, request: LeaseRequest) -> HeaderOnly:
-        """End a lease and remove its keys."""
+        """End a lease and remove the attached keys."""
         if not _is_number(request.ID):
             raise LEASE_NOT_FOUND
         revoked = kv.decode_lease_revoke(await self._gateway.ask(kv.encode_lease_revoke(request.ID)))
@@ -55,7 +55,7 @@ class Leases:
         return answer
 
     async def keep_alive(self, requests: AsyncIterator[LeaseRequest], send: Send) -> None:
-        """Begin the time of each lease anew; 0 seconds say that there is no such lease."""
+        """Renew each lease; a TTL of 0 says that there is no such lease."""
         async for request in requests:
             answer = LeaseKeepAliveResponse(ID=request.ID)
             if _is_number(request.ID):
@@ -69,7 +69,7 @@ class Leases:
             await send(answer)
 
     async def time_to_live(self, request: LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse:
-        """How long a lease lasts, and its keys; -1 seconds say that there is no such lease."""
+        """The remaining TTL of a lease, and the attached keys; a TTL of -1 says that there is no such lease."""
         answer = LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
         following: bytes | None = b"" if _is_number(request.ID) else None
         try:

@@ -1,4 +1,4 @@
-"""What etcd's services Cluster, Maintenance and Auth tell about the server, as far as clients ask for it."""
+"""etcd's services Cluster, Maintenance and Auth, as far as clients use the services to learn about the server."""
 
 from typing import Final
 from zlib import crc32
@@ -19,11 +19,11 @@ from bft.etcd.messages import (
 )
 from bft.etcd.transactions import view_at
 
-VERSION: Final = "3.4.31"  # of etcd; from this one on Kubernetes relies on what a watch says about its progress
+VERSION: Final = "3.4.31"  # of etcd; from this version on Kubernetes relies on progress notifications
 
 
 class Maintenance:
-    """The gateway speaks as if it were the only member, and the leader."""
+    """The gateway answers as the only member, and as the leader."""
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
@@ -31,7 +31,7 @@ class Maintenance:
     # --- Maintenance --------------------------------------------------------------------------------------------------
 
     async def status(self, _: Empty) -> StatusResponse:
-        """Where the store stands."""
+        """The store's size and revision."""
         await self._gateway.follower.catch_up()
         mirror = self._gateway.mirror
         size = max(mirror.size, 1)
@@ -53,7 +53,7 @@ class Maintenance:
         return AlarmResponse()
 
     async def hash_kv(self, request: HashKVRequest) -> HashKVResponse:
-        """A checksum of what the store held at a revision, to compare gateways."""
+        """A checksum of the store at a revision, to compare gateways."""
         await self._gateway.follower.catch_up()
         mirror = self._gateway.mirror
         checksum = 0
@@ -65,13 +65,13 @@ class Maintenance:
         return answer
 
     async def hash(self, _: Empty) -> HashKVResponse:
-        """The same checksum, of what the store holds now."""
+        """The same checksum, at the current revision."""
         answer = await self.hash_kv(HashKVRequest())
         answer.compact_revision = 0
         return answer
 
     async def health(self, request: HealthRequest) -> HealthResponse:
-        """Say that we serve, if the cluster does."""
+        """Report SERVING if the cluster answers."""
         if request.service:
             raise SERVICE_NOT_FOUND
         await self._gateway.follower.catch_up()
@@ -84,7 +84,7 @@ class Maintenance:
     # --- Cluster ------------------------------------------------------------------------------------------------------
 
     async def member_list(self, _: Empty) -> MemberListResponse:
-        """Name this gateway alone: a client goes to the one beside it, and each can do everything."""
+        """List only this gateway: a client uses the local gateway, and every gateway serves every call."""
         answer = MemberListResponse()
         self._gateway.sign(answer.header, 0)
         member = added(answer.members)
@@ -93,7 +93,7 @@ class Maintenance:
         member.clientURLs.append(self._gateway.address)
         return answer
 
-    # --- Auth: certificates say who a client is, and there are no passwords -------------------------------------------
+    # --- Auth: certificates identify the client, and there are no passwords -------------------------------------------
 
     async def authenticate(self, _: Empty) -> HeaderOnly:
         """Refuse passwords, as etcd does while authentication is off."""

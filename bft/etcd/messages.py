@@ -1,6 +1,6 @@
-"""The messages of etcd's v3 interface: names, types and numbers of their fields are what its clients send and expect.
+"""The messages of etcd's v3 API, with the field names, types and numbers that etcd's clients send and expect.
 
-Left out are fields and messages of what this gateway does not offer.
+Fields and messages of features that the gateway does not offer are left out.
 """
 
 from enum import IntEnum, unique
@@ -21,7 +21,7 @@ class ResponseHeader(Message):
 
 
 class KeyValue(Message):
-    """A key with its entry."""
+    """A key and the key's entry."""
 
     key: bytes = number(1)
     create_revision: int = number(2)
@@ -42,7 +42,7 @@ class SortOrder(IntEnum):
 
 @unique
 class SortTarget(IntEnum):
-    """By what a range is sorted."""
+    """The field by which a range is sorted."""
 
     KEY = 0
     VERSION = 1
@@ -52,7 +52,7 @@ class SortTarget(IntEnum):
 
 
 class RangeRequest(Message):
-    """Keys to read: see `bft.etcd.ranges` for how `key` and `range_end` name them."""
+    """Keys to read: `bft.etcd.checks.keys_of` explains `key` and `range_end`."""
 
     key: bytes = number(1)
     range_end: bytes = number(2)
@@ -70,7 +70,7 @@ class RangeRequest(Message):
 
 
 class RangeResponse(Message):
-    """What was read."""
+    """The keys that were read."""
 
     header: ResponseHeader = number(1)
     kvs: list[KeyValue] = number(2)
@@ -122,7 +122,7 @@ class RequestOp(Message):
 
 
 class ResponseOp(Message):
-    """What an operation of a transaction did."""
+    """The result of an operation of a transaction."""
 
     response_range: RangeResponse = number(1, "response")
     response_put: PutResponse = number(2, "response")
@@ -166,7 +166,7 @@ class Compare(Message):
 
 
 class TxnRequest(Message):
-    """If all conditions hold, carry out `success`, otherwise `failure`."""
+    """If all conditions hold, execute `success`, otherwise `failure`."""
 
     compare: list[Compare] = number(1)
     success: list[RequestOp] = number(2)
@@ -174,7 +174,7 @@ class TxnRequest(Message):
 
 
 class TxnResponse(Message):
-    """What a transaction did."""
+    """The result of a transaction."""
 
     header: ResponseHeader = number(1)
     succeeded: bool = number(2)
@@ -182,20 +182,20 @@ class TxnResponse(Message):
 
 
 class CompactionRequest(Message):
-    """Forget what was before this revision."""
+    """Discard the history before `revision`."""
 
     revision: int = number(1)
     physical: bool = number(2)
 
 
 class HeaderOnly(Message):
-    """The answer of Compact, LeaseRevoke, Defragment and others."""
+    """The answer of Compact, LeaseRevoke, Defragment and similar calls."""
 
     header: ResponseHeader = number(1)
 
 
 class Empty(Message):
-    """A request without fields, or with none that we mind."""
+    """A request without fields that the gateway reads."""
 
 
 # --- watches ----------------------------------------------------------------------------------------------------------
@@ -203,7 +203,7 @@ class Empty(Message):
 
 @unique
 class EventType(IntEnum):
-    """What happened to a key."""
+    """The kind of an event."""
 
     PUT = 0
     DELETE = 1
@@ -331,7 +331,7 @@ class LeaseLeasesResponse(Message):
 
 
 class Member(Message):
-    """A server that clients may speak to."""
+    """A server that clients may connect to."""
 
     ID: int = number(1)
     name: str = number(2)
@@ -353,7 +353,7 @@ class AlarmResponse(Message):
 
 
 class StatusResponse(Message):
-    """Where the server stands."""
+    """The status of the server."""
 
     header: ResponseHeader = number(1)
     version: str = number(2)
@@ -367,13 +367,13 @@ class StatusResponse(Message):
 
 
 class HashKVRequest(Message):
-    """Ask for the hash of what there is at a revision."""
+    """Ask for the hash of the store at a revision."""
 
     revision: int = number(1)
 
 
 class HashKVResponse(Message):
-    """The hash of what there is at a revision."""
+    """The hash of the store at a revision."""
 
     header: ResponseHeader = number(1)
     hash: int = number(2)
@@ -381,7 +381,7 @@ class HashKVResponse(Message):
 
 
 class HealthRequest(Message):
-    """gRPC's own question whether a server serves; without a name it is about all services."""
+    """gRPC's own health check; a request without a name is about all services."""
 
     service: str = number(1)
 
@@ -392,6 +392,6 @@ class HealthResponse(Message):
     status: int = number(1)
 
 
-# From here on each name is protobuf's class, and the declaration above what a type checker knows of it.
+# From here on each name is protobuf's class; a type checker sees the declaration above instead.
 _DECLARED: Final = [kind for kind in Message.__subclasses__() if kind.__module__ == __name__]
 globals().update(message_classes("bft.etcd", _DECLARED))

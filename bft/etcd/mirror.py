@@ -1,7 +1,7 @@
-"""What the store holds, in memory, at every revision since the last compaction.
+"""The contents of the store, in memory, at every revision since the last compaction.
 
-The mirror keeps the current entries, and a log of the changes with what each one replaced.  An older revision is read
-by undoing the changes after it.
+The mirror keeps the current entries, and a history of the changes with the entries that each change replaced.  An older
+revision is read by undoing the later changes.
 """
 
 from bisect import bisect_left
@@ -18,11 +18,11 @@ from bft.kv import Entry, Event, EventKind
 Pair = tuple[bytes, Entry]
 INCOMPLETE: Final = -1  # in place of a revision; no condition of a transaction holds since then
 LATE_CHANGES: Final = 1000  # newest changes that are kept after a compaction, for watches that are a little late
-LATE_BYTES_MAX: Final = 32 << 20  # of the values that they replaced: a thousand may have more than a gigabyte
+LATE_BYTES_MAX: Final = 32 << 20  # of replaced values: a thousand changes may replace more than a gigabyte
 
 
 class KeyChange(NamedTuple):
-    """What happened to one key; None: there was no entry, or there is none any more."""
+    """The change of a single key; None: there was no entry, or there is none any more."""
 
     key: bytes
     entry: Entry | None
@@ -39,18 +39,18 @@ class Change:
 
     @property
     def size(self) -> int:
-        """How many bytes the values have that it replaced."""
+        """The bytes of the values that the change replaced."""
         return sum([len(key.replaced.value) for key in self.keys if key.replaced is not None])
 
 
 class View:
-    """The entries of one revision, and what a transaction has written since.
+    """The entries of one revision, plus the writes of a transaction.
 
-    It is right until the mirror changes, so use it before anything else runs.
+    A view is valid until the mirror changes, so use the view before any other task runs.
     """
 
     def __init__(self, entries: SortedDict, differing: dict[bytes, Entry | None]) -> None:
-        """`differing` says what is at keys where it is not what `entries` says."""
+        """`differing` overrides `entries`; None stands for a deleted key."""
         self._entries = entries
         self._differing = differing
 
@@ -81,7 +81,7 @@ class View:
 class Mirror:
     """The entries of the store at `revision`, and the changes that led there.
 
-    `oldest` is the first revision that can be read, and with which a watch can begin.
+    `oldest` is the first revision that a client can read or watch from.
     """
 
     def __init__(self) -> None:
@@ -95,16 +95,16 @@ class Mirror:
 
     @property
     def size(self) -> int:
-        """How many bytes the keys and their values have."""
+        """The bytes of all keys and values."""
         return sum([len(key) + len(entry.value) for key, entry in self._entries.items()])
 
     # --- beginning ----------------------------------------------------------------------------------------------------
 
     def begin(self, entries: Iterable[Pair], oldest: int) -> None:
-        """Forget everything, and take these entries.
+        """Discard everything, and load `entries`.
 
-        They may be of different moments.  So `replay` brings all changes that led to them, from revision `oldest` on.
-        The mirror is right after `complete`, and `INCOMPLETE` until then.
+        The entries may be of different revisions.  So `replay` brings all changes from revision `oldest` on.  The
+        mirror is right after `complete`, and `INCOMPLETE` until then.
         """
         self._entries.clear()
         self._entries.update(entries)
@@ -113,13 +113,13 @@ class Mirror:
         self.revision, self.oldest = INCOMPLETE, oldest
 
     def replay(self, revision: int, events: Iterable[Event]) -> None:
-        """Take a change that the entries may show already, together with later ones."""
+        """Take a change that the entries may show already, together with later changes."""
         keys = []
         for event in events:
             self._set(event.key, event.entry)
             keys.append(_key_change(event, event.previous))
             if event.previous is None and (event.entry is None or event.entry.version > 1):
-                self.oldest = revision  # one operation replaced more than the store tells
+                self.oldest = revision  # the operation replaced more than the store reports
         self._note(Change(revision, tuple(keys)))
 
     def complete(self, revision: int) -> None:
@@ -142,7 +142,7 @@ class Mirror:
         self._log_bytes += change.size
 
     def _set(self, key: bytes, entry: Entry | None) -> Entry | None:
-        """Put an entry in, or take it out; return what was there."""
+        """Write or remove an entry; return the previous entry."""
         held: Entry | None = self._entries.get(key)
         if entry is not None:
             self._entries[key] = entry
@@ -151,7 +151,7 @@ class Mirror:
         return held
 
     def compact(self, oldest: int) -> None:
-        """Forget what was before revision `oldest`."""
+        """Discard the history before revision `oldest`."""
         if oldest > self.oldest:
             self.oldest = oldest
             gone = 0
@@ -165,19 +165,19 @@ class Mirror:
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def view(self) -> View:
-        """What the store holds now."""
+        """The store at the current revision."""
         return View(self._entries, {})
 
     def view_at(self, revision: int) -> View:
-        """What the store held at a revision from `oldest` to now."""
-        later = reversed(self._log[self._place(revision + 1) :])  # so that what the earliest change replaced is left
+        """The store at a revision from `oldest` to now."""
+        later = reversed(self._log[self._place(revision + 1) :])  # so that the earliest change wins
         return View(self._entries, {change.key: change.replaced for each in later for change in reversed(each.keys)})
 
     def view_before(self, revision: int) -> tuple[View, int]:
-        """What the operation of this revision found, and the revision before it.
+        """The store as the operation of `revision` saw it, and the preceding revision.
 
-        The operation did not find what expired in the same revision, because that goes first.  Raises LookupError if
-        the change is not known any more.
+        The operation did not see keys that expired in the same revision, because expiry comes first.  Raises
+        LookupError if the change is not known any more.
         """
         view = self.view_at(revision - 1)
         place = self._place(revision)
@@ -189,7 +189,7 @@ class Mirror:
         return view, self._log[place - 1].revision if place else revision - 1
 
     def changes(self, since: int) -> Iterable[Change]:
-        """The changes from revision `since` on, as far as they are kept."""
+        """The retained changes from revision `since` on."""
         return self._log[self._place(since) :]
 
     def keeps(self, since: int) -> bool:

@@ -1,4 +1,4 @@
-"""One port for gRPC and for JSON over HTTP, as etcd has it: a connection's first bytes tell which it is."""
+"""A single port for gRPC and for JSON over HTTP, as in etcd: a connection's first bytes identify the protocol."""
 
 import asyncio
 import os
@@ -20,7 +20,7 @@ from bft.etcd.server import GRACE_S, serving
 
 _FIRST_KEPT: Final = 3  # the number of the first socket that systemd passes on
 _GRPC_BEGINS: Final = b"PRI"  # HTTP/2's preface; no method of HTTP/1.1 begins so
-_FRAME_HEADER_BYTES: Final = 9  # of HTTP/2; the first of them are the length of what follows
+_FRAME_HEADER_BYTES: Final = 9  # of HTTP/2; the header begins with the payload's length
 _LENGTH_BYTES: Final = 3
 # RFC 9113 §6.8: no more streams on this connection, please; all that the client has begun until now are served.
 _GOAWAY: Final = b"\0\0\x08\x07\0" + bytes(4) + b"\x7f\xff\xff\xff" + bytes(4)
@@ -28,10 +28,10 @@ _GOAWAY: Final = b"\0\0\x08\x07\0" + bytes(4) + b"\x7f\xff\xff\xff" + bytes(4)
 
 @asynccontextmanager
 async def listening(gateway: Gateway, address: str, credentials: grpc.ServerCredentials | None) -> AsyncIterator[None]:
-    """Serve etcd's clients at an address until the block ends.  Raises EnvironmentFailure if it cannot be had.
+    """Serve etcd's clients at an address until the block ends. Raises EnvironmentFailure if binding fails.
 
-    A port without TLS serves gRPC and JSON.  gRPC's library takes no connection that somebody else accepted.  So gRPC
-    is relayed to a unix socket, which costs a call 0.1 ms.  A client at a unix socket of its own does not pay that.
+    A port without TLS serves gRPC and JSON.  gRPC's library takes no connection that other code accepted.  So gRPC is
+    relayed to a unix socket, which costs a call 0.1 ms.  A client that connects to a unix socket does not pay that.
     """
     async with AsyncExitStack() as stack:
         try:
@@ -59,9 +59,9 @@ async def _serve_both(stack: AsyncExitStack, gateway: Gateway, address: Address)
     port = await asyncio.get_running_loop().create_server(lambda: _Newcomer(inner, http, relays), **place)
 
     async def end() -> None:
-        """Send the clients away, and serve what they ask until they have heard of it.
+        """Send GOAWAY to the clients, and keep serving until the clients have disconnected.
 
-        gRPC's library refuses each call that comes while it stops, even one that a client sent before it could know.
+        While stopping, gRPC's library refuses every new call, even a call that a client sent before the GOAWAY arrived.
         """
         port.close()
         streams.cut()
@@ -74,7 +74,7 @@ async def _serve_both(stack: AsyncExitStack, gateway: Gateway, address: Address)
 
 
 def _kept_socket() -> socket.socket | None:
-    """The socket that systemd keeps open for us, if there is one, so that clients wait while gateways are replaced.
+    """The socket that systemd keeps open for the gateway, if any, so that clients wait while gateways are replaced.
 
     sd_listen_fds(3)
     """
@@ -83,7 +83,7 @@ def _kept_socket() -> socket.socket | None:
 
 
 class _Newcomer(asyncio.Protocol):
-    """A connection that has not said what it speaks."""
+    """A new connection, until the first bytes identify the protocol."""
 
     def __init__(self, inner: Path, http: web.Server, relays: "set[_FromServer]") -> None:
         self._inner = inner
@@ -125,7 +125,7 @@ class _Newcomer(asyncio.Protocol):
 
 
 class _End(asyncio.Protocol):
-    """One end of a relayed connection: what comes in there goes out at the other."""
+    """An end of a relayed connection: bytes that come in here go out at the other end."""
 
     def __init__(self, other: asyncio.Transport) -> None:
         self._other = other
@@ -144,14 +144,14 @@ class _End(asyncio.Protocol):
 
 
 class _FromServer(_End):
-    """The end at gRPC's server.  It knows where frames begin, because only there it can say something itself."""
+    """The end at gRPC's server. Tracks frame boundaries, because a GOAWAY can be inserted only between frames."""
 
     def __init__(self, client: asyncio.Transport, relays: "set[_FromServer]") -> None:
         super().__init__(client)
         self._relays = relays
         self._relays.add(self)
-        self._length = b""  # of the next frame, as far as it came
-        self._rest = 0  # bytes until then
+        self._length = b""  # the bytes of the next frame's length that have arrived
+        self._rest = 0  # bytes until the next frame begins
         self._is_greeted = False  # the first frame must be the server's
         self._is_leaving = False
         self.ended = asyncio.get_running_loop().create_future()
@@ -169,7 +169,7 @@ class _FromServer(_End):
             self.say_goodbye()
 
     def say_goodbye(self) -> None:
-        """Ask the client to begin its next call on another connection, as soon as a frame ends."""
+        """Ask the client to begin the next call on another connection, as soon as a frame ends."""
         self._is_leaving = not self._is_greeted or bool(self._length or self._rest)
         if not self._is_leaving:
             self._other.write(_GOAWAY)

@@ -1,4 +1,4 @@
-"""Runs a gateway until it is told to stop."""
+"""Runs a gateway until a signal arrives."""
 
 import asyncio
 import logging
@@ -22,11 +22,11 @@ async def run(
     credentials: grpc.ServerCredentials | None = None,
     ready: Callable[[], object],
 ) -> None:
-    """Serve etcd's clients at `address` until SIGINT or SIGTERM; `ready` is called when the first one may come.
+    """Serve etcd's clients at `address` until SIGINT or SIGTERM; `ready` is called when clients may connect.
 
-    Raises BftError when the cluster does not answer, EnvironmentFailure when the address cannot be had.
+    Raises BftError when the cluster does not answer, EnvironmentFailure when the address cannot be bound.
     """
-    logging.basicConfig()  # gRPC logs what a bug of ours raises, and without this nobody would see it
+    logging.basicConfig()  # gRPC logs a handler's unexpected exception, which is invisible without a log handler
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
@@ -39,7 +39,7 @@ async def run(
             stopping = asyncio.create_task(stop.wait())
             await asyncio.wait([following, stopping], return_when=asyncio.FIRST_COMPLETED)
         if following.done():
-            following.result()  # it ends only with an error
+            following.result()  # the follower ends only with an error
         following.cancel()
 
 

@@ -32,13 +32,13 @@ from bft.etcd.messages import (
 )
 from bft.etcd.watches import Watches
 
-GRACE_S: Final = 10.0  # for single calls under way at the end
-REQUEST_BYTES_MAX: Final = 2 << 20  # as etcd has it: 1.5 MiB and what belongs to it
+GRACE_S: Final = 10.0  # for unary calls in flight at shutdown
+REQUEST_BYTES_MAX: Final = 2 << 20  # as in etcd: 1.5 MiB plus overhead
 _OPTIONS: Final = [
     ("grpc.max_receive_message_length", 2 * REQUEST_BYTES_MAX),  # beyond this not even the text is etcd's
     ("grpc.max_send_message_length", -1),
     ("grpc.so_reuseport", 0),  # a second gateway on the same port is a mistake
-    # Clients ping idle connections.  By default, gRPC takes that for an attack and closes them.
+    # Clients ping idle connections.  By default, gRPC takes the pings for an attack and closes the connections.
     ("grpc.http2.min_ping_interval_without_data_ms", 5000),
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_ping_strikes", 0),
@@ -52,28 +52,28 @@ Request = TypeVar("Request", bound=Message)
 
 
 class Streams:
-    """The streams that are open.  They are cut when the gateway ends, because clients open them again elsewhere."""
+    """The open streams. The gateway cancels the streams at shutdown, because clients reopen streams elsewhere."""
 
     def __init__(self) -> None:
         self._open: set[asyncio.Task[None]] = set()
         self._is_over = False
 
     def add(self, stream: asyncio.Task[None]) -> None:
-        """Note a stream until it ends."""
+        """Track a stream while the stream is open."""
         self._open.add(stream)
         stream.add_done_callback(self._open.discard)
         if self._is_over:
             stream.cancel()
 
     def cut(self) -> None:
-        """End all streams, also those to come."""
+        """End all streams, also future streams."""
         self._is_over = True
         for stream in self._open:
             stream.cancel()
 
 
 class Services(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no types
-    """Finds what serves a call by the call's path."""
+    """Routes a call to a handler by the call's path."""
 
     def __init__(self, gateway: Gateway) -> None:
         kv, leases, maintenance = KV(gateway), Leases(gateway), Maintenance(gateway)
@@ -122,7 +122,7 @@ class Services(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no t
         }
 
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
-        """What serves this call."""
+        """The handler of the call."""
         path: str = handler_call_details.method
         service, _, method = path.removeprefix("/").partition("/")
         methods = self._services.get(service)
@@ -135,10 +135,10 @@ class Services(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no t
 async def serving(
     gateway: Gateway, address: str, credentials: grpc.ServerCredentials | None = None
 ) -> AsyncIterator[Streams]:
-    """Serve at an address, as gRPC writes it, until the block ends.  Raises RuntimeError if it cannot be had.
+    """Serve at an address in gRPC's notation until the block ends. Raises RuntimeError if binding fails.
 
-    At the end streams are cut at once.  Single calls may finish: a client that hears nothing of a write does not know
-    whether it was carried out.
+    At shutdown streams are cancelled at once.  Unary calls may finish, because a client without a response does not
+    know whether a write executed.
     """
     server = grpc.aio.server(options=_OPTIONS)
     services = Services(gateway)
@@ -164,7 +164,7 @@ def _unary(kind: type[Request], function: Callable[[Request], Awaitable[Message]
             return (await function(_decoded(kind, data))).SerializeToString()
         except (Refused, BftError) as error:
             await _refuse(context, error)
-            raise AssertionError from error  # it was aborted
+            raise AssertionError from error  # `_refuse` aborted the call
 
     return grpc.unary_unary_rpc_method_handler(answer)
 

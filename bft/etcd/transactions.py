@@ -1,9 +1,9 @@
-"""Carries transactions out in two steps, because only the cluster knows what happens at the same time.
+"""Executes transactions in two steps, because only the cluster knows about concurrent writes.
 
-A `Plan` is worked out on the mirror: which branches are taken, what they write, and the conditions under which that is
-right.  Once the cluster has carried the writes out, the mirror knows what the store held just before.  From that, an
-`Outcome` tells what the transaction read, replaced and removed.  So only what decides needs a condition, and nothing
-that is merely told.
+A `TxnPlan` is evaluated on the mirror: the branches taken, the writes, and the conditions under which the plan is
+right.  Once the cluster has executed the writes, the mirror knows the state just before the writes.  From that state a
+`TxnResponseBuilder` reports the entries that the transaction read, replaced and removed.  So only a key that decides
+needs a condition, and a key that is merely reported does not.
 """
 
 from collections.abc import Callable
@@ -57,26 +57,26 @@ _MISSING: Final = Entry(b"", 0, 0, 0)
 
 
 class Plan:
-    """What a transaction does, as the mirror is now.  Raises Refused if it cannot be done."""
+    """The effect of a transaction on the current mirror. Raises Refused if the transaction cannot execute."""
 
     def __init__(self, mirror: Mirror, request: TxnRequest) -> None:
         self._mirror = mirror
         self._view = mirror.view()
-        self._seen: dict[bytes, int] = {}  # keys that decided something, with their revision
-        self._ranges: set[Keys] = set()  # ranges that did
-        self.choices: list[bool] = []  # whether the conditions hold, of each transaction before those nested in it
+        self._seen: dict[bytes, int] = {}  # keys that decided something, each with the revision
+        self._ranges: set[Keys] = set()  # ranges that decided something
+        self.choices: list[bool] = []  # whether the conditions hold, for each transaction in pre-order
         self._old: list[RangeRequest] = []  # ranges at an old revision
         self.writes: list[kv.TxnOperation] = []
         self.changes = False  # whether the writes change anything
-        self.tells = False  # whether the answer says what the store held
+        self.tells = False  # whether the response reports earlier entries
         self._take(request)
-        if any(each.revision < 0 for each in self._old):  # alone, such a range reads what is there now
+        if any(each.revision < 0 for each in self._old):  # outside a transaction, such a range reads the present
             raise COMPACTED
-        self.old = [read(mirror, each) for each in self._old]  # what they hold; as in etcd, puts are refused first
+        self.old = [read(mirror, each) for each in self._old]  # last: as in etcd, puts are refused first
 
     @property
     def conditions(self) -> list[kv.Compare]:
-        """What must still hold when the writes are carried out."""
+        """The conditions that must still hold when the writes execute."""
         if len(self._seen) + len(self._ranges) > kv.TXN_COMPARES_MAX:
             ranges = [*self._ranges, *(keys_of(key, b"") for key in self._seen)]
             ends = [end for _, end in ranges]
@@ -88,7 +88,7 @@ class Plan:
         ]
 
     def _take(self, request: TxnRequest) -> None:
-        """Choose a branch.  All conditions, nested ones too, are about the time before the first write."""
+        """Choose a branch. All conditions, nested conditions too, are about the time before the first write."""
         succeeded = all(self._holds(compare) for compare in request.compare)
         self.choices.append(succeeded)
         for operation in request.success if succeeded else request.failure:
@@ -116,7 +116,7 @@ class Plan:
                 raise KEY_NOT_FOUND
             value = held.value if request.ignore_value else value
             lease = held.lease if request.ignore_lease else lease
-        if lease < 0:  # ours have numbers above 0
+        if lease < 0:  # the store's leases have IDs above 0
             raise LEASE_NOT_FOUND
         self.writes.append(kv.Put(request.key, value, lease=lease))
         self.changes = True
@@ -131,7 +131,7 @@ class Plan:
             held = self._decisive(compare.key)
             found = [] if held is None else [held]
         if not found and compare.target == CompareTarget.VALUE:
-            return False  # a missing key has no value, not even an empty one
+            return False  # a missing key has no value, not even an empty value
         relation, field = _RELATIONS[compare.result], _COMPARED[compare.target]
         operand = getattr(compare, field)
         return all(relation(getattr(entry, field), operand) for entry in found or [_MISSING])
@@ -144,10 +144,10 @@ class Plan:
 
 
 class Outcome:
-    """What a transaction answers that was carried out in `revision`, or that wrote nothing and read `before`."""
+    """Builds the response of a transaction that executed in `revision`, or that wrote nothing and read `before`."""
 
     def __init__(self, plan: Plan, view: View, before: int, revision: int) -> None:
-        """`view` is what the store held in revision `before`, the last one before the transaction."""
+        """`view` is the store at `before`, the last revision before the transaction."""
         self._choices = iter(plan.choices)
         self._old = iter(plan.old)
         self._view = view
@@ -204,7 +204,7 @@ class Outcome:
 
 
 def view_at(mirror: Mirror, revision: int) -> View:
-    """What the store held at a revision; 0 and below mean now.  Raises Refused if that is not known."""
+    """The store at a revision; 0 and below mean now. Raises Refused if the revision is not known."""
     if revision > max(mirror.revision, 1):
         raise FUTURE
     if 0 < revision < min(mirror.oldest, mirror.revision):
@@ -213,12 +213,12 @@ def view_at(mirror: Mirror, revision: int) -> View:
 
 
 def read(mirror: Mirror, request: RangeRequest) -> list[Pair]:
-    """The keys that a request names, at the revision that it names.  Raises Refused."""
+    """The keys that a request names, at the requested revision. Raises Refused."""
     return view_at(mirror, request.revision).range(*keys_of(request.key, request.range_end))
 
 
 def fill_range(request: RangeRequest, found: list[Pair], answer: RangeResponse) -> None:
-    """Write what a range holds into its answer, as the request wants to see it."""
+    """Write the entries of a range into the response, filtered, sorted and limited as requested."""
     answer.count = len(found)
     if request.count_only:
         return
@@ -231,13 +231,13 @@ def fill_range(request: RangeRequest, found: list[Pair], answer: RangeResponse) 
 
 
 def _chosen(request: RangeRequest, found: list[Pair]) -> list[Pair]:
-    """Those of the pairs that the request wants to see, in its order."""
+    """The pairs that pass the request's filters, in the requested order."""
     bounds = (
         ("mod_revision", request.min_mod_revision, request.max_mod_revision),
         ("create_revision", request.min_create_revision, request.max_create_revision),
     )
     if request.limit > 0 and not request.sort_order and not any(least or most for _, least, most in bounds):
-        found = found[: request.limit + 1]  # as in etcd, a target without an order sorts no more than these
+        found = found[: request.limit + 1]  # as in etcd, a target without an order sorts only these pairs
     for field, least, most in bounds:
         if least:
             found = [pair for pair in found if getattr(pair[1], field) >= least]
@@ -250,7 +250,7 @@ def _chosen(request: RangeRequest, found: list[Pair]) -> list[Pair]:
 
 
 def fill(pair: KeyValue, key: bytes, entry: Entry, *, with_value: bool = True) -> None:
-    """Write a key and its entry into a message."""
+    """Write a key and an entry into a message."""
     pair.key = key
     pair.create_revision = entry.create_revision
     pair.mod_revision = entry.mod_revision

@@ -20,23 +20,23 @@ from bft.etcd.messages import (
 from bft.etcd.mirror import INCOMPLETE, Change, KeyChange
 from bft.etcd.transactions import fill
 
-PROGRESS_S: Final = 5.0  # how often an idle watch that asked for it hears how far it is
+PROGRESS_S: Final = 5.0  # between progress notifications of an idle watch
 FRAME_BYTES_MAX: Final = 2 << 20  # of a frame, if the watch takes fragments
 _ROUND_BYTES_MAX: Final = 8 << 20  # of one watch's events at a time; one revision's may go past it
 _FIRST_KEY: Final = b"\0"
-_NO_WATCH: Final = -1  # the watch of an answer that is about none, or about all of a stream
+_NO_WATCH: Final = -1  # the watch ID of a response that is about no watch, or about the whole stream
 
 
 @dataclass(slots=True, eq=False)
 class Watcher:
-    """One watch.  It has seen everything before revision `position`, and has news if it is in its stream's `late`."""
+    """A watch that has seen everything before revision `position`. A watcher in `Stream._late` has news."""
 
     number: int
     keys: Keys
     request: WatchCreateRequest
     position: int
-    begins: int  # the mirror's oldest revision when the watch began: what it replaced is not known
-    is_quiet: bool = True  # since the last word about its progress
+    begins: int  # the mirror's oldest revision when the watch began; the entries replaced then are not known
+    is_quiet: bool = True  # no events since the last progress notification
 
     def wants(self, change: KeyChange) -> bool:
         """Whether the watch is about this change."""
@@ -76,27 +76,27 @@ class Watches:
 
 
 class Stream:
-    """The watches of one stream, and what is to be sent on it."""
+    """The watches of one stream, and the responses that wait to be sent."""
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
         self._mirror = gateway.mirror
-        self._watchers: dict[int, Watcher] = {}  # until the client cancels them, even if the server has ended them
-        self._idle: set[Watcher] = set()  # they have everything that the mirror has
-        self._late: dict[Watcher, None] = {}  # the others, longest late first
-        self._answers: deque[WatchResponse] = deque()  # to requests; they go first
+        self._watchers: dict[int, Watcher] = {}  # until the client cancels, even if the server has ended the watch
+        self._idle: set[Watcher] = set()  # watchers that have caught up with the mirror
+        self._late: dict[Watcher, None] = {}  # watchers that are behind, longest late first
+        self._answers: deque[WatchResponse] = deque()  # responses to requests, sent before events
         self._is_progress_wanted = False
         self._numbers = count()
         self._wake = asyncio.Event()
 
-    # --- what the client asks -----------------------------------------------------------------------------------------
+    # --- the client's requests ----------------------------------------------------------------------------------------
 
     async def take(self, requests: AsyncIterator[WatchRequest]) -> None:
-        """Carry out the client's requests.  Watches go on when it has no more of them."""
+        """Handle the client's requests. Watches continue after the client's last request."""
         async for request in requests:
             match request.WhichOneof("request_union"):
                 case "create_request":
-                    await self._gateway.follower.catch_up()  # the watch must not show what was there before it
+                    await self._gateway.follower.catch_up()  # the watch must not show earlier changes
                     self._create(request.create_request)
                 case "cancel_request":
                     self._cancel(request.cancel_request.watch_id)
@@ -137,10 +137,10 @@ class Stream:
         self._gateway.sign(answer.header, max(self._mirror.revision, 1))
         self._answers.append(answer)
 
-    # --- what the client gets -----------------------------------------------------------------------------------------
+    # --- responses and events -----------------------------------------------------------------------------------------
 
     def on_change(self, change: Change) -> None:
-        """Note which watches the change is news for."""
+        """Mark the watches that the change concerns."""
         news = [
             watcher
             for watcher in self._idle
@@ -154,14 +154,14 @@ class Stream:
             self._wake.set()
 
     def on_gap(self) -> None:
-        """The mirror left changes out: end all watches, so that their clients read anew."""
+        """The mirror left changes out: end all watches, so that the clients read again."""
         self._answers.extend([self._compacted(watcher.number) for watcher in (*self._idle, *self._late)])
         self._idle.clear()
         self._late.clear()
         self._wake.set()
 
     async def tell_progress(self) -> None:
-        """Tell idle watches that asked for it, every few seconds, how far they are."""
+        """Every few seconds, send a progress notification to the idle watches that have `progress_notify`."""
         while True:
             await asyncio.sleep(PROGRESS_S)
             for watcher in self._idle if self._mirror.revision != INCOMPLETE else ():
@@ -180,9 +180,9 @@ class Stream:
                     await send(frame)
 
     def _frames(self) -> list[WatchResponse]:
-        """What is to be sent now.
+        """The frames to send now.
 
-        All of it is made at one moment.  So a word about progress holds for everything that was sent before it.
+        All frames are made at the same moment.  So a progress notification holds for everything that was sent earlier.
         """
         if self._mirror.revision == INCOMPLETE:
             return []  # `on_gap` follows
@@ -197,7 +197,7 @@ class Stream:
         return frames
 
     def _news(self, watcher: Watcher) -> Iterator[WatchResponse]:
-        """Yield the frames with the next events of a watch, and note how far it is."""
+        """Yield the frames with the next events of a watch, and advance the watch's position."""
         mirror = self._mirror
         if watcher.position < watcher.begins or not mirror.keeps(watcher.position):
             del self._late[watcher]

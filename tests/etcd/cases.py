@@ -1,4 +1,4 @@
-"""What an etcd v3 server answers, in small independent cases; what etcd said is in answers-3.4.23.json."""
+"""The responses of an etcd v3 server, in small independent cases; answers-3.4.23.json has etcd's own responses."""
 
 import time
 from collections.abc import Callable
@@ -582,7 +582,7 @@ def large_txn(c):
 
 @case
 def recipe_lock(c):
-    """The key with the lowest create_revision has the lock; the next one waits until the one before it is gone."""
+    """The key with the lowest create_revision has the lock; the next key waits until the preceding key is gone."""
     leases = [c.grant().ID for _ in range(3)]
 
     def enter(name, lease):
@@ -1353,7 +1353,7 @@ def watch_from_compacted_revision(c):
 
 
 def _shape(message):
-    """Which fields are there, and of what kind."""
+    """The names and kinds of the fields that are present."""
     if isinstance(message, Failure):
         return message
     found = {}

@@ -129,7 +129,7 @@ class Watch(Stream):
         return found
 
     def rest(self, sure=0):
-        """What comes until nothing has for a while; the first `sure` frames may take longer."""
+        """The frames that come until the stream is quiet for a while; the first `sure` frames may take longer."""
         frames = [self.next() for _ in range(sure)]
         while (frame := self.next(self._case.patience)) != "nothing":
             frames.append(frame)
@@ -140,7 +140,7 @@ class Watch(Stream):
 
 
 class Case:
-    """What a case works with: short forms of the calls, under its own key prefix."""
+    """The helpers of a case: short forms of the calls, under the case's key prefix."""
 
     patience = 0.4  # seconds without an answer that mean there is none
 

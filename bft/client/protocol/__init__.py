@@ -1,1 +1,1 @@
-"""The client's rules of the protocol, without I/O: the SDK and the simulator's clients both follow them."""
+"""The client's rules of the protocol, without I/O, shared by the SDK and the simulator's clients."""

@@ -1,7 +1,7 @@
-"""A client accepts an outcome that f+1 replicas report, each on its own authenticated connection.
+"""A client accepts an outcome that f+1 replicas report, each on an authenticated connection.
 
-On a cluster with fast reads it takes a quorum.  Then a majority of the correct replicas has executed every operation
-whose result a client knows, and every fast read meets one of these replicas (docs/reads.md; Berger et al., SRDS 2021).
+On a cluster with fast reads the client needs a quorum.  Then, once a client knows a result, a majority of the correct
+replicas has executed the operation, and every fast read meets that majority (docs/reads.md; Berger et al., SRDS 2021).
 """
 
 from collections.abc import Collection
@@ -16,18 +16,18 @@ class AcceptedOutcome(Struct, frozen=True):
     """An outcome that at least one correct replica reported."""
 
     outcome: Outcome
-    replies: tuple[Reply, ...]  # equal ones of at least f+1 replicas; receipts are made of them
+    replies: tuple[Reply, ...]  # equal replies of at least f+1 replicas: the material for receipts
 
 
 def replies_needed(quorums: Quorums, *, fast_reads: bool) -> int:
-    """How many replicas must report an ordered operation's outcome before a client accepts it."""
+    """How many replicas must report an ordered operation's outcome before a client accepts the outcome."""
     return quorums.quorum if fast_reads else quorums.weak
 
 
 class ReplyCollector:
     """The replies to one request, at most one of each replica.
 
-    The connection's pinned TLS key tells who sent a reply, so signatures are verified only for receipts.
+    The connection's pinned TLS key identifies the sender, so signatures are verified only for receipts.
     """
 
     def __init__(
@@ -38,7 +38,7 @@ class ReplyCollector:
         fast_reads: bool = False,
         earlier: Collection[Authenticated[Request]] = (),
     ) -> None:
-        """`earlier`: the same request as it was signed in earlier epochs, where it may have executed."""
+        """`earlier`: the same request as signed in earlier epochs, where the request may have executed."""
         self._request = request.message
         self.signed = {each.digest: each for each in earlier} if earlier else {}
         self.signed[request.digest] = request
@@ -47,9 +47,9 @@ class ReplyCollector:
         self._votes: dict[ReplicaId, Reply] = {}
 
     def add(self, sender: ReplicaId, reply: Reply) -> AcceptedOutcome | None:
-        """Take the reply that came on ``sender``'s connection; return the outcome once enough replicas report it.
+        """Take the reply that came on ``sender``'s connection; return the outcome once enough replicas agree.
 
-        A later reply of a replica replaces its earlier one, because a request that is ordered again after its session
+        A replica's later reply replaces the earlier reply, because a request that is ordered again after the session
         was evicted has two outcomes.  Every correct replica reports both in the same order.
         """
         if not 0 <= sender < self._n or reply.result.message.replica != sender:
@@ -73,7 +73,7 @@ class ReplyCollector:
 
 
 class ViewTracker:
-    """The highest view that f+1 replicas say they reached.  So f liars move the client neither forward nor back."""
+    """The highest view that f+1 replicas report. So f faulty replicas move the client neither forward nor back."""
 
     def __init__(self, quorums: Quorums, first: View = 0) -> None:
         self._quorums = quorums

@@ -1,14 +1,13 @@
-"""Which requests a client sends to all replicas at once, so that the backups can measure the primary.
+"""Chooses the requests that a client sends to all replicas at once, so that the backups can measure the primary.
 
-A primary may delay a request that it alone knows of, until the client's patience ends.  When the backups know the
-request too, they measure the delay, and replace a primary that is slow without a reason (`slow_primary` in `bft.core`).
+A primary may delay a request that no backup knows of, until the client retransmits.  When the backups know the request
+too, the backups measure the delay, and replace a primary that is slow without a reason (`slow_primary` in `bft.core`).
+A request to all costs n - 1 messages more each way, so only a random sample goes to all: few requests while all is
+well, more while requests take longer than before.  Of many concurrent requests, a few are enough.
 
-A request to all costs n - 1 messages more each way, so only some requests go to all, drawn at random: few while all is
-well, more while requests take longer than before.  Of many that are under way together, one or a few are enough.
-
-A primary that hurries only when the backups watch it gains nothing: requests to all are then much faster than the
-others, the client notices, and sends nearly every request to all.  After a request that had to be sent again the next
-few go to all as well, because the backups heard of the repeated one late and took the primary for prompt.
+A primary that is fast only while the backups watch gains nothing: requests to all are then much faster than other
+requests, so the client sends nearly every request to all.  After a retransmission the next few requests go to all as
+well, because the backups saw the retransmitted request late and took the primary for prompt.
 """
 
 import os
@@ -18,10 +17,10 @@ from typing import Final
 
 _USUAL: Final = 1 / 16
 _SLOW: Final = 1 / 4  # not more, because a slow cluster may be overloaded
-_FAVOURED: Final = 15 / 16  # not all, so that the client notices when the primary mends its ways
-_SLOW_FACTOR: Final = 4  # a request is slow if it takes this many times as long as others
-_FEW: Final = 16  # requests under way; of more, no more go to all
-_AFTER_RETRY: Final = 4  # requests that go to all after one that was sent again
+_FAVOURED: Final = 15 / 16  # not all, so that the client notices when the primary stops delaying
+_SLOW_FACTOR: Final = 4  # a slow request takes this many times as long as other requests
+_FEW: Final = 16  # outstanding requests; above this number, no more requests go to all
+_AFTER_RETRY: Final = 4  # requests that go to all after a retransmission
 _NEVER_SLOW_S: Final = 0.05
 
 
@@ -33,7 +32,7 @@ class PrimaryProbe:
         self._quickest: float | None = None  # of the recent requests
         self._latest = 0.0
         self._certain = 0  # how many of the next requests go to all in any case
-        self._smoothed: dict[bool, float] = {}  # time of requests that went to all, and of the others
+        self._smoothed: dict[bool, float] = {}  # latency, by whether the request went to all
 
     @property
     def fraction(self) -> float:
@@ -44,7 +43,7 @@ class PrimaryProbe:
         return _SLOW if self._quickest is not None and _is_longer(self._latest, self._quickest) else _USUAL
 
     def chooses(self, *, under_way: int = 1) -> bool:
-        """Whether the next request goes to all.  `under_way` counts it and those that have no answer yet."""
+        """Whether the next request goes to all. `outstanding` counts that request and all unanswered requests."""
         self._certain, certain = max(0, self._certain - 1), self._certain > 0
         fraction = self.fraction
         if fraction < _FAVOURED and under_way > _FEW:
@@ -52,7 +51,7 @@ class PrimaryProbe:
         return self._chance() < fraction or certain
 
     def observe(self, took: float, *, to_all: bool, retried: bool) -> None:
-        """Note how long a request took, from its first sending to its outcome."""
+        """Note the latency of a request, from the first transmission to the outcome."""
         if retried:
             self._certain = _AFTER_RETRY
         self._latest = took
@@ -65,7 +64,7 @@ class PrimaryProbe:
 
 
 def _chances() -> Iterator[float]:
-    """Uniform in [0, 1), in steps of 1/256.  No primary can foresee them, and one system call is enough for many."""
+    """Random numbers in [0, 1), in steps of 1/256, that no primary can foresee. One system call yields 256."""
     while True:
         for byte in os.urandom(256):
             yield byte / 256

@@ -1,4 +1,4 @@
-"""The client's half of a session: the request numbers that it used, and those with an outcome."""
+"""The client's half of a session: the request numbers in use, and the numbers with an outcome."""
 
 from bft.protocol.messages import SessionId
 
@@ -6,7 +6,7 @@ from bft.protocol.messages import SessionId
 class SessionWindow:
     """Request numbers 1, 2, 3, ... of one session.
 
-    Invariant: every number in use is at most ``acked + size``, so replicas never find one outside the session's window.
+    Invariant: every number in use is at most ``acked + size``, so replicas never see a number outside the window.
     """
 
     def __init__(self, session: SessionId, size: int) -> None:
@@ -23,7 +23,7 @@ class SessionWindow:
         return self._next <= self.acked + self._size
 
     def allocate(self) -> int:
-        """The next number.  It must be sent, because the replicas need every number of a session."""
+        """The next number. The caller must send the number, because the replicas need every number of a session."""
         if not self.is_open:
             raise RuntimeError("the session window is full")
         number = self._next

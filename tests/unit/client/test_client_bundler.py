@@ -26,7 +26,7 @@ def test_a_bundle_holds_calls_up_to_the_bytes_allowed():
 
 
 def test_after_a_bundle_that_was_too_much_work_the_next_ones_begin_small():
-    """Otherwise a thousand dear operations would be sent again for every few that execute."""
+    """Otherwise a thousand expensive operations would be sent again for every few that execute."""
     bundler, calls = bundler_of(*[0] * 300, operations_max=100)
     taken = bundler.take()
     bundler.put_back(taken[30:], executed=30)
@@ -59,7 +59,7 @@ def test_expired_calls_leave_and_the_others_stay_in_order():
 
 
 def test_calls_that_were_given_up_do_not_pile_up_until_their_deadline():
-    """As in an outage, when callers have shorter timeouts of their own."""
+    """As in an outage, when callers have shorter timeouts than the client."""
     bundler, calls = bundler_of(1)
     for _ in range(5000):
         waiter = Waiter()

@@ -1,4 +1,4 @@
-"""The client believes what f+1 replicas say, and nothing that f liars say."""
+"""The client accepts an outcome from f+1 replicas, and nothing from f faulty replicas."""
 
 import pytest
 from hypothesis import given

@@ -181,7 +181,7 @@ def test_a_result_that_the_replicas_discarded_is_reported_as_lost():
 
 
 def test_of_a_bundle_whose_results_are_lost_only_the_first_operation_is_said_to_have_executed():
-    """The replicas may have left the others out, as in the next test; nobody can tell any more."""
+    """The replicas may have left the other operations out, as in the next test; the client cannot tell any more."""
     world = World.registered()
     first, *others = world.submit(b"a", b"b", b"c")
     world.answer(world.take()[0], status=ReplyStatus.RESULT_DISCARDED, replicas=(0, 1))
@@ -234,7 +234,7 @@ def test_the_first_copy_goes_to_the_primary_alone_and_later_ones_to_all():
 
 
 def test_a_replica_whose_answer_is_arriving_gets_no_third_copy_of_the_request():
-    """Else it says each of several large results again and again, and a slow connection never carries them all."""
+    """Otherwise the replica resends several large results again and again, and a slow connection never delivers all."""
     world = World.registered()
     world.connections.speaking = {0, 2, 3}
     world.submit(b"a", timeout=100)
@@ -270,7 +270,7 @@ def test_retransmissions_become_rarer():
 
 
 def test_how_long_a_request_took_that_was_sent_again_tells_nothing_of_the_round_trip():
-    """Karn's rule: else the client, after an outage, waits its longest before it asks again."""
+    """Karn's rule: otherwise the client waits the maximum timeout after an outage."""
     world = World.registered()
     usual = world.dispatcher.round_trip_s
     world.submit(b"a", timeout=100)
@@ -480,7 +480,7 @@ def test_a_refused_request_is_sent_again_later_and_may_succeed():
 
 
 def test_a_liar_that_goes_on_refusing_does_not_keep_a_request_from_being_sent_again():
-    """One correct replica had no room for a moment; the other refusals are all of replica 3."""
+    """One correct replica had no capacity for a moment; the other refusals are all of replica 3."""
     world = World.registered()
     (waiter,) = world.submit(b"a", timeout=60.0)
     (request,) = world.take()
@@ -517,7 +517,7 @@ def test_closing_fails_every_call_and_says_which_may_have_executed():
 
 
 def test_each_call_that_is_refused_gets_an_error_of_its_own():
-    """One for all would keep the stack of every caller that it was raised in."""
+    """A shared error would keep the stack of every caller."""
     world = World.registered()
     world.dispatcher.close(lambda ambiguous: ClientClosed("closed", ambiguous=ambiguous))
     first, second = world.submit(b"a", b"b")
@@ -526,7 +526,7 @@ def test_each_call_that_is_refused_gets_an_error_of_its_own():
 
 
 def withdrawn(world: World) -> tuple[Waiter, Authenticated[Request], Authenticated[Request]]:
-    """A call whose request f+1 replicas do not know yet; the request, and the one in its place."""
+    """A call that f+1 replicas refuse as too new; the request, and the no-op that replaces the request."""
     (waiter,) = world.submit(b"a")
     request = world.connections.sent[-1][1]
     world.refuse(request, replicas=[3], reason=Rejection.UPGRADE_REFUSED)
@@ -548,7 +548,7 @@ def test_a_request_that_the_cluster_does_not_know_yet_fails_and_the_session_goes
 
 
 def test_a_request_that_only_replicas_behind_the_others_refused_has_its_result() -> None:
-    """The client said that it was not executed, and asked for its number for ever."""
+    """The client reported that the request had not executed, and retransmitted the number for ever."""
     world = World.registered()
     waiter, request, _ = withdrawn(world)
     world.answer(request, replicas=(0, 2))

@@ -1,4 +1,4 @@
-"""A client against replicas that lose messages and sessions, one of which lies: errors say truly what happened."""
+"""A client against replicas that lose messages and sessions, with one faulty replica: every error is truthful."""
 
 import random
 from collections import Counter
@@ -18,7 +18,7 @@ SECONDS = 200.0
 
 
 class Cluster:
-    """Orders what reaches a correct replica, perhaps twice, and forgets a session now and then."""
+    """Orders each request that reaches a correct replica, perhaps twice, and evicts a session now and then."""
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)

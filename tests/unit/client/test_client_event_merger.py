@@ -126,7 +126,7 @@ def test_votes_for_an_earlier_position_do_not_count_for_this_one():
 
 @pytest.mark.parametrize("early", [answer(put(5), following=9), answer(following=9)])
 def test_a_replica_that_answered_before_the_events_were_gone_is_asked_again(early):
-    """Else a watch waits for ever when one replica is silent, one answered early and two have forgotten since."""
+    """Otherwise a watch waits for ever when one replica is down, one answered early and two have compacted since."""
     merging = merger()
     merging.add(0, 1, early)
     for replica in (1, 2):

@@ -201,7 +201,7 @@ def test_how_long_a_read_waits_follows_the_round_trips_within_bounds(round_trip_
 
 
 class Asked:
-    """Connections that remember who was asked."""
+    """Connections that record the replicas that were asked."""
 
     def __init__(self) -> None:
         self.replicas: list[int] = []

@@ -1,4 +1,4 @@
-"""No place for a call is lost or given out twice, whenever callers give up."""
+"""No slot for a call is lost or granted twice, whenever callers give up."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A lease in its holder's hands: renewed in time, and known to be lost before the cluster ends it."""
+"""A lease at the holder: renewed in time, and known to be lost before the cluster ends the lease."""
 
 import asyncio
 from contextlib import suppress

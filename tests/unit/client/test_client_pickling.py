@@ -1,4 +1,4 @@
-"""Worker processes pickle what they give back: `multiprocessing`, `concurrent.futures` and task queues."""
+"""Worker processes pickle results and errors: `multiprocessing`, `concurrent.futures` and task queues."""
 
 import inspect
 import pickle

@@ -86,7 +86,7 @@ def test_a_result_made_by_hand_has_no_receipt():
 
 @pytest.mark.parametrize("kind", [RequestKind.REVOKE, RequestKind.RIGHTS])
 def test_of_what_was_no_operation_of_the_service_there_is_no_receipt(kind):
-    """One was given, and `Receipt.verify` refused it."""
+    """The client used to give a receipt that `Receipt.verify` refused."""
     world, waiter = World.registered(), Waiter()
     world.dispatcher.submit(PendingCall(b"signed by the CA", world.now + 10, waiter, kind))
     world.dispatcher.flush(world.now)

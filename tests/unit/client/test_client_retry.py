@@ -1,4 +1,4 @@
-"""How long the client waits before it asks again."""
+"""How long the client waits before a retransmission."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""A client that the replicas shut out learns it, and believes no single replica."""
+"""A revoked client learns of the revocation, and believes no single replica."""
 
 from bft.client._bundler import PendingCall
 from bft.client._errors import NotAuthorised

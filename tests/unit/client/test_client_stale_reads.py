@@ -1,4 +1,4 @@
-"""A stale read believes no replica: what does not hold, is too old or does not come is had of another."""
+"""A stale read trusts no replica: after an invalid, old or missing proof the client asks another replica."""
 
 import asyncio
 from dataclasses import replace

@@ -59,5 +59,5 @@ def test_without_opentelemetry_there_is_no_tracer(monkeypatch):
 
 def test_only_with_a_provider_a_call_needs_a_span(monkeypatch):
     assert not somebody_records()
-    monkeypatch.setattr(trace, "get_tracer_provider", trace.NoOpTracerProvider)  # any but the one that waits for one
+    monkeypatch.setattr(trace, "get_tracer_provider", trace.NoOpTracerProvider)  # any provider but the proxy
     assert somebody_records()

@@ -1,4 +1,4 @@
-"""The thread behind a blocking client: nothing that a program does, or forgets, makes it wait for ever."""
+"""The thread behind a blocking client: nothing that a program does, or forgets, blocks the thread for ever."""
 
 import gc
 import threading

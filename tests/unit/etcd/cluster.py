@@ -15,11 +15,11 @@ from bft.testing import ServiceHarness
 
 
 class DeskCluster:
-    """What a gateway needs of a client; tests hold events back."""
+    """The part of a client that a gateway needs; tests hold events back."""
 
     def __init__(self, **options: int) -> None:
         self.desk = ServiceHarness(kv.KeyValue(**options))
-        self.operations: list[bytes] = []  # that were carried out
+        self.operations: list[bytes] = []  # that were executed
         self.is_silent = False  # no events come
         self._seq = 0
         self._news = asyncio.Event()

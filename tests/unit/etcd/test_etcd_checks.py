@@ -1,4 +1,4 @@
-"""A request may hold anything: it is refused or carried out, and never ends the gateway."""
+"""A request may hold anything: the gateway refuses or executes the request, and never crashes."""
 
 import pytest
 from hypothesis import given

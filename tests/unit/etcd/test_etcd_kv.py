@@ -1,4 +1,4 @@
-"""Reads and writes through gateways: what decides is in the cluster."""
+"""Reads and writes through gateways: the cluster decides."""
 
 import asyncio
 
@@ -115,7 +115,7 @@ async def test_a_transaction_that_looks_at_more_keys_than_the_service_compares_h
 
 
 async def test_what_a_transaction_only_reads_never_makes_it_wait_for_others():
-    """As clients do that take a lock: put a key of my own, and tell me which one is the oldest."""
+    """As clients do that take a lock: put a key, and read the oldest key."""
     cluster = DeskCluster()
     async with gateway_on(cluster) as gateway:
         oldest = RangeRequest(key=b"lock/", range_end=b"lock0", sort_target=SortTarget.CREATE, limit=1)

@@ -61,7 +61,7 @@ def test_a_compaction_keeps_few_changes_of_large_values():
 
 
 class OldCluster(DeskCluster):
-    """Its replicas know fewer operations."""
+    """A cluster of replicas that know fewer operations."""
 
     async def call(self, operation, *, timeout=None):
         raise ApplicationError("bad_operation", "not an operation of the key-value service")

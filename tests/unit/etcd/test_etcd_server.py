@@ -17,7 +17,7 @@ from tests.unit.etcd.cluster import DeskCluster, gateway_on
 
 
 class SlowCluster(DeskCluster):
-    """It carries out a put when it is told to."""
+    """A cluster that executes a put when the test says so."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -53,7 +53,7 @@ async def test_a_unix_socket_serves(tmp_path: Path):
 
 
 async def test_at_the_end_a_write_is_finished_and_a_watch_is_cut(tmp_path: Path):
-    """A client that hears nothing of its write does not know whether to repeat it."""
+    """A client without a response does not know whether to repeat the write."""
     address, cluster = f"unix:{tmp_path}/etcd.sock", SlowCluster()
     async with gateway_on(cluster) as gateway, grpc.aio.insecure_channel(address) as channel:
         async with serving(gateway, address):

@@ -26,9 +26,7 @@ class ExitCode(IntEnum):
     UNAVAILABLE = 7  # too few replicas answered
     VERIFICATION = 8  # a receipt, a proof or a piece of evidence does not hold
     DIVERGED = 9  # a replica computes another state than the quorum does, also after a repair
-    OUTDATED = (
-        10  # a replica does not know the execution version that the cluster has agreed on: upgrade the replica
-    )
+    OUTDATED = 10  # a replica does not know the execution version that the cluster has agreed on: upgrade the replica
     REMOVED = 11  # a replica is no longer a member of the cluster
 
 

@@ -87,13 +87,13 @@ class SyncClient:
 
     def close(self) -> None:
         """Fail the outstanding calls with ClientClosed and end the thread; idempotent."""
-        if not self._is_served:
+        if not self._is_thread_alive:
             return
         with self._submitting:
             if self._loop is None:
                 return
             loop, self._loop = self._loop, None
-            shut = asyncio.run_coroutine_threadsafe(self._shut(), loop)
+            shut = asyncio.run_coroutine_threadsafe(self._shut_down(), loop)
         shut.add_done_callback(lambda _: loop.call_soon_threadsafe(loop.stop))
         if self._thread is not None and self._thread is not threading.current_thread():
             shut.result()
@@ -229,11 +229,11 @@ class SyncClient:
             self._run(block.__aexit__(None, None, None))
 
     @property
-    def _is_served(self) -> bool:
+    def _is_thread_alive(self) -> bool:
         """Whether the client's thread runs. A forked process has only the thread that forked."""
         return self._thread is not None and self._thread.is_alive()
 
-    async def _shut(self) -> None:
+    async def _shut_down(self) -> None:
         await self._client.close()
         await asyncio.get_running_loop().shutdown_asyncgens()
         failing = asyncio.all_tasks() - {asyncio.current_task()}
@@ -245,7 +245,7 @@ class SyncClient:
 
     def _submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Start ``coroutine`` on the client's thread."""
-        if self._is_served:  # otherwise a thread of the parent process may hold the lock for ever
+        if self._is_thread_alive:  # otherwise a thread of the parent process may hold the lock for ever
             with self._submitting:
                 if self._loop is not None:
                     return asyncio.run_coroutine_threadsafe(coroutine, self._loop)

@@ -18,7 +18,7 @@ ANSWER_S: Final = 10.0
 _READ_BYTES: Final = 1 << 16
 
 
-class UselessAnswer(Exception):
+class BadResponse(Exception):
     """A replica did not answer the request; the text says how the replica responded instead."""
 
 
@@ -33,22 +33,22 @@ class AdminConnection:
         self._frames: list[tuple[int, bytes]] = []
 
     async def ask(self, question: FrameMessage) -> tuple[int, bytes]:
-        """Type and body of the answer.  Raises UselessAnswer, InvalidMessage or OSError."""
+        """Type and body of the answer.  Raises BadResponse, InvalidMessage or OSError."""
         self._writer.write(encode_frame(question))
         async with asyncio.timeout(ANSWER_S):
             while True:
                 while self._frames:
                     kind, body = self._frames.pop(0)
                     if kind == MessageType.REFUSAL:
-                        raise UselessAnswer(decode_body(kind, body, self._limits).unverified.reason)
+                        raise BadResponse(decode_body(kind, body, self._limits).unverified.reason)
                     if kind != MessageType.HELLO:
                         return kind, body
                 try:
                     data = await self._reader.read(_READ_BYTES)
                 except ssl.SSLError as error:
-                    raise UselessAnswer(str(error)) from error
+                    raise BadResponse(str(error)) from error
                 if not data:
-                    raise UselessAnswer("closed the connection: is the identity an administrator's?")
+                    raise BadResponse("closed the connection: is the identity an administrator's?")
                 self._frames += self._splitter.feed(data)
 
 
@@ -65,9 +65,9 @@ async def connected(config: ClusterConfig, replica: int, identity: ClientIdentit
         try:
             certificate = peer_certificate(writer.get_extra_info("ssl_object"))
         except InvalidCertificate as error:
-            raise UselessAnswer(str(error)) from error
+            raise BadResponse(str(error)) from error
         if certificate.public_key.raw != entry.public_key:
-            raise UselessAnswer(f"{certificate.subject_identity.uri} answers there")
+            raise BadResponse(f"{certificate.subject_identity.uri} answers there")
         subject = identity.subject
         writer.write(encode_frame(Hello(config.cluster, config.epoch, subject.role, subject.name)))
         yield AdminConnection(reader, writer, Limits.of(config.parameters))
@@ -82,7 +82,7 @@ async def inspect(config: ClusterConfig, replica: int, identity: ClientIdentity)
     async with connected(config, replica, identity) as connection:
         kind, body = await connection.ask(Inspect(0))
     if kind != MessageType.INSPECTION:
-        raise UselessAnswer("answered something else")
+        raise BadResponse("answered something else")
     document = decode_body(kind, body, Limits.of(config.parameters)).unverified.status
     try:
         return json.loads(document)

@@ -13,8 +13,8 @@ from bft.protocol.messages import RequestKind
 # MessagePack's share of an operation, and of the rest of a request's payload.
 OPERATION_OVERHEAD_BYTES: Final = 5
 REQUEST_OVERHEAD_BYTES: Final = 128
-_CROWD: Final = 1024
-_FEW: Final = 16  # operations that cost little to send again
+_PRUNE_AT_MIN: Final = 1024
+_OPERATIONS_MIN: Final = 16  # operations that cost little to send again
 
 
 class Waiter(Protocol):
@@ -41,20 +41,20 @@ class Bundler:
 
     def __init__(self, *, operations_max: int, bundle_bytes_max: int) -> None:
         self._operations_max = operations_max
-        self._few = operations_max  # for the next bundle; fewer after a bundle was too much work
+        self._next_operations_max = operations_max  # for the next bundle; fewer after a bundle was too much work
         self._bytes_max = bundle_bytes_max
         self._queue: deque[PendingCall] = deque()
-        self._crowded_at = _CROWD  # at this length, drop the cancelled calls
+        self._prune_at = _PRUNE_AT_MIN  # at this length, drop the cancelled calls
         self.earliest_deadline = math.inf  # a lower bound
 
     def __len__(self) -> int:
         return len(self._queue)
 
     def add(self, call: PendingCall) -> None:
-        if len(self._queue) >= self._crowded_at:
+        if len(self._queue) >= self._prune_at:
             # In an outage callers may cancel and try again long before a call's deadline.
             self._queue = deque([waiting for waiting in self._queue if not waiting.waiter.done()])
-            self._crowded_at = max(_CROWD, 2 * len(self._queue))  # doubles, to amortise the search
+            self._prune_at = max(_PRUNE_AT_MIN, 2 * len(self._queue))  # doubles, to amortise the search
         self._queue.append(call)
         self.earliest_deadline = min(self.earliest_deadline, call.deadline)
 
@@ -64,7 +64,7 @@ class Bundler:
         The next bundles are smaller, so that the same calls are not sent again and again.
         """
         if calls:
-            self._few = max(_FEW, executed)
+            self._next_operations_max = max(_OPERATIONS_MIN, executed)
         for call in reversed(calls):
             self._queue.appendleft(call)
             self.earliest_deadline = min(self.earliest_deadline, call.deadline)
@@ -74,7 +74,7 @@ class Bundler:
         bundle: list[PendingCall] = []
         size = REQUEST_OVERHEAD_BYTES
         queue = self._queue
-        while queue and len(bundle) < self._few:
+        while queue and len(bundle) < self._next_operations_max:
             call = queue[0]
             if not call.waiter.done():
                 size += len(call.operation) + OPERATION_OVERHEAD_BYTES
@@ -83,7 +83,7 @@ class Bundler:
                 bundle.append(call)
             queue.popleft()
         if bundle:
-            self._few = min(2 * self._few, self._operations_max)
+            self._next_operations_max = min(2 * self._next_operations_max, self._operations_max)
         if not queue:
             self.earliest_deadline = math.inf
         return bundle

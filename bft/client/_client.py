@@ -11,7 +11,7 @@ from bft import kv
 from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
 from bft.client._cluster_connection import ClusterConnection
 from bft.client._event_merger import Change
-from bft.client._fast_reads import Agreed, patience
+from bft.client._fast_reads import Agreed, fast_read_timeout
 from bft.client._inflight_limit import InflightLimit
 from bft.client._kv import KeyValueClient
 from bft.client._lease import Lease, held_lease
@@ -20,7 +20,7 @@ from bft.client._result import Consistency, Read, Result
 from bft.client._settings import ClientSettings
 from bft.client._stale_reads import Stored
 from bft.client._status import ClientStatus
-from bft.client._tracing import somebody_records, traced, tracer
+from bft.client._tracing import has_provider, traced, tracer
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.config import ClusterConfig
 from bft.errors import ApplicationError
@@ -56,9 +56,9 @@ def connect(
     """
     place = Path(path)
     epochs = load_epochs(place)
-    who = load_identity(identity_directory(place, identity), epochs.current)
+    loaded = load_identity(identity_directory(place, identity), epochs.current)
     store = store_beside(place)
-    return Client(epochs, who, timeout=timeout, settings=settings, session=session, store=store)
+    return Client(epochs, loaded, timeout=timeout, settings=settings, session=session, store=store)
 
 
 class Client(KeyValueClient):
@@ -90,7 +90,7 @@ class Client(KeyValueClient):
         self._needs_session = session  # to be open
         self._connection = ClusterConnection(epochs, identity, self._settings, store=store)
         self._tracer = tracer() if self._settings.tracing else None
-        self._has_spans = self._tracer is not None and somebody_records()  # refreshed once for each request
+        self._has_spans = self._tracer is not None and has_provider()  # refreshed once for each request
         self._inflight = InflightLimit(self._settings.calls_max)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._flush_due = False
@@ -141,7 +141,9 @@ class Client(KeyValueClient):
         if type(operation) is not bytes:
             raise TypeError(f"an operation is bytes, not {type(operation).__name__}")
         if len(operation) > self._operation_bytes_max:
-            raise ValueError(f"an operation has {len(operation)} bytes; at most {self._operation_bytes_max} are allowed")
+            raise ValueError(
+                f"an operation has {len(operation)} bytes; at most {self._operation_bytes_max} are allowed"
+            )
         return loop, loop.time() + (self._timeout if timeout is None else _positive(timeout))
 
     def _own_loop(self) -> asyncio.AbstractEventLoop:
@@ -170,8 +172,8 @@ class Client(KeyValueClient):
         """Execute a read of the service.
 
         ``"ordered"`` reads are ordered like any other operation.  ``"linearizable"`` reads are not, if the cluster has
-        ``fast_reads`` and a quorum agrees in time; the result's ``consistency`` says how the read was served.  So the service must
-        accept the operation both in ``apply`` and in ``query``.
+        ``fast_reads`` and a quorum agrees in time; the result's ``consistency`` says how the read was served.  So the
+        service must accept the operation both in ``apply`` and in ``query``.
 
         >>> from bft import kv
         >>> revision = await client.put(b"greeting", b"hello")
@@ -215,16 +217,16 @@ class Client(KeyValueClient):
         """The answer of a quorum; None if no quorum agrees in time."""
         await self._inflight.acquire(deadline)
         try:
-            wait_s = min(patience(self._connection.dispatcher.round_trip_s), deadline - loop.time())
-            return await self._connection.fast_reads.read(operation, patience_s=wait_s) if wait_s > 0 else None
+            wait_s = min(fast_read_timeout(self._connection.dispatcher.round_trip_s), deadline - loop.time())
+            return await self._connection.fast_reads.read(operation, timeout_s=wait_s) if wait_s > 0 else None
         finally:
             self._inflight.release()
 
     async def prove_stored(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> Stored:
         """The value that the service stored under ``key`` at a stable checkpoint, with a proof.
 
-        One replica answers, and another replica if the proof does not hold, is older than ``max_age`` seconds or does not
-        come.  Raises NoProof when no replica helps, as before the first checkpoint.
+        One replica answers, and another replica if the proof does not hold, is older than ``max_age`` seconds or does
+        not come.  Raises NoProof when no replica helps, as before the first checkpoint.
 
         >>> from bft import kv
         >>> for _ in range(20):  # a checkpoint is taken every 4 batches here
@@ -357,14 +359,14 @@ class Client(KeyValueClient):
             in_flight=dispatcher.in_flight,
             round_trip_s=dispatcher.round_trip_s,
             fast_reads=reads.accepted,
-            fast_reads_given_up=reads.given_up,
+            fast_read_fallbacks=reads.fallbacks,
             replicas=self._connection.replicas,
         )
 
     def _flush(self) -> None:
         self._flush_due = False
         self._connection.flush()
-        self._has_spans = self._tracer is not None and somebody_records()
+        self._has_spans = self._tracer is not None and has_provider()
 
 
 def _answered(result: bytes) -> bytes | None:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from bft.client._alarm import Alarm
+from bft.client._deadline_timer import DeadlineTimer
 from bft.client._dispatcher import Dispatcher
 from bft.client._errors import ClientClosed, by_reason
 from bft.client._fast_reads import FastReader
@@ -47,7 +47,7 @@ class ClusterConnection:
         """`store`: the file in which to remember later epochs for other clients."""
         self._epochs = epochs
         self._store = store
-        self._remembering: asyncio.Future[None] | None = None
+        self._saving_epochs: asyncio.Future[None] | None = None
         self._cluster = cluster = epochs.current
         self._identity = identity
         self._limits = Limits.of(cluster.parameters)
@@ -62,7 +62,7 @@ class ClusterConnection:
             nonce=time.time_ns,
         )
         quorums = Quorums.of(cluster.parameters.n)
-        self.watches: Final = ClientWatches(quorums, self, most=settings.watches_max)
+        self.watches: Final = ClientWatches(quorums, self, watches_max=settings.watches_max)
         self.fast_reads: Final = FastReader(quorums, self, self.watches.nonces)
         self.stale_reads: Final = StaleReader(cluster, self, self.watches.nonces)
         self._connections: tuple[ReplicaConnection, ...] = ()
@@ -70,7 +70,7 @@ class ClusterConnection:
         self._running: asyncio.Task[None] | None = None
         self._when_connected: asyncio.Future[Result] | None = None  # waits for the first connection
         self._send_due = False
-        self._alarm = Alarm(self._on_alarm)
+        self._timer = DeadlineTimer(self._on_timeout)
 
     # --- opening and closing
 
@@ -106,12 +106,12 @@ class ClusterConnection:
             await asyncio.wait((opened,), timeout=_CHECK_S)
             if opened.done():
                 return
-            reachable = sum(connection.trouble in ("", NOT_CONNECTED_YET) for connection in self._connections)
+            reachable = sum(connection.last_error in ("", NOT_CONNECTED_YET) for connection in self._connections)
             if reachable < self._replicas_needed(session=session) or self._now() >= slow_at:
                 break
         addresses: dict[str, list[str]] = {}
         for replica in self.replicas:
-            addresses.setdefault(replica.trouble or "connected, no session yet", []).append(replica.address)
+            addresses.setdefault(replica.last_error or "connected, no session yet", []).append(replica.address)
         reasons = "; ".join(f"{', '.join(some)}: {reason}" for reason, some in addresses.items())
         _log.info("trying to reach cluster %s for up to %g s: %s", self._cluster.cluster, timeout, reasons)
 
@@ -137,7 +137,7 @@ class ClusterConnection:
         """Fail the outstanding calls with ClientClosed and close the connections; idempotent."""
         self._fail_all()
         self._send_queued()
-        self._alarm.stop()
+        self._timer.stop()
         running = self._running
         if running is not None:
             running.cancel()
@@ -159,7 +159,7 @@ class ClusterConnection:
     def replicas(self) -> tuple[ReplicaStatus, ...]:
         """By id; none before `open`."""
         return tuple(
-            ReplicaStatus(entry.id, str(entry.client), connection.is_up, connection.trouble)
+            ReplicaStatus(entry.id, str(entry.client), connection.is_up, connection.last_error)
             for entry, connection in zip(self._cluster.replicas, self._connections, strict=False)
         )
 
@@ -180,9 +180,9 @@ class ClusterConnection:
     def is_answering(self, replica: int) -> bool:
         return self._connections[replica].is_answering
 
-    def trouble(self) -> str:
+    def describe_errors(self) -> str:
         return by_reason(
-            {at: connection.trouble for at, connection in enumerate(self._connections) if connection.trouble}
+            {at: connection.last_error for at, connection in enumerate(self._connections) if connection.last_error}
         )
 
     # --- events of the connections
@@ -227,7 +227,7 @@ class ClusterConnection:
         self._dial()
         left.cancel()
         if self._store is not None and self._loop is not None:
-            self._remembering = self._loop.run_in_executor(None, _remember, epochs, self._store)
+            self._saving_epochs = self._loop.run_in_executor(None, _save_epochs, epochs, self._store)
 
     def on_frames(self, replica: int, frames: list[tuple[int, bytes]]) -> None:
         """Raises InvalidMessage."""
@@ -276,13 +276,13 @@ class ClusterConnection:
         for connection in self._connections:
             connection.flush()
 
-    def _on_alarm(self) -> None:
+    def _on_timeout(self) -> None:
         self.dispatcher.on_deadline(self._now())
         self._arm()
 
     def _arm(self) -> None:
         if self._loop is not None:
-            self._alarm.set(self.dispatcher.next_deadline, self._loop)
+            self._timer.set(self.dispatcher.next_deadline, self._loop)
 
     async def _run_connections(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -302,17 +302,17 @@ class ClusterConnection:
         self.watches.close(self.dispatcher.failure or _closed(False))
 
     def _not_opened(self, *, session: bool) -> BftError:
-        trouble = self.trouble()
+        errors = self.describe_errors()
         up = sum(connection.is_up for connection in self._connections)
         needed = self._replicas_needed(session=session)
         if up < needed:
-            text = f"connected to {up} of {len(self._connections)} replicas, needs {needed}: {trouble}"
+            text = f"connected to {up} of {len(self._connections)} replicas, needs {needed}: {errors}"
             return NoQuorum(text, replies=up)
         text = "no session was opened in time"
-        return Timeout(f"{text}: {trouble}" if trouble else text, ambiguous=False)
+        return Timeout(f"{text}: {errors}" if errors else text, ambiguous=False)
 
 
-def _remember(epochs: Epochs, store: Path) -> None:
+def _save_epochs(epochs: Epochs, store: Path) -> None:
     """Save the epoch-change proofs for other clients, unless the user may not write the file."""
     with suppress(OSError):
         epochs.save(store)

@@ -86,7 +86,7 @@ class Dispatcher:
         self._round_trip = RoundTrip()
         self._probe = PrimaryProbe(chance)
         self._window: SessionWindow | None = None
-        self._sure_until = 0.0  # until then the replicas will not have evicted the session as idle
+        self._session_fresh_until = 0.0  # until then the replicas will not have evicted the session as idle
         self._registration: Exchange | None = None
         self._exchanges: dict[int, Exchange] = {}  # of the current session, by number: at most `bundles_max`
         self._due = math.inf  # no exchange is due earlier; replies do not move the time, so it may be early
@@ -158,14 +158,14 @@ class Dispatcher:
         """Send the waiting calls in as few requests as possible, as far as the limits allow."""
         # First, because a busy event loop may come here late, when a call must not be sent any more.
         self._expire_unsent(now)
-        if self._failure is not None or not self._can_be_heard():
+        if self._failure is not None or not self._has_enough_connections():
             return
         window = self._window
         if window is None:
             if self._registration is None:
                 self._register(now)
             return
-        if now > self._sure_until:
+        if now > self._session_fresh_until:
             # The replicas may have evicted the idle session.  A no-op request finds out, so that no call fails with
             # "may have executed".
             if len(self._bundler) and not self._exchanges:
@@ -184,7 +184,7 @@ class Dispatcher:
         self._views = ViewTracker(self._quorums, cluster.parameters.begins.view)
         self._vouchers.clear()
         self._revoked_by = {reason: set() for reason in _REVOKED}
-        exchanges = list(self._under_way())
+        exchanges = list(self._outstanding())
         for exchange in (*exchanges, *[each.in_place_of for each in exchanges if each.in_place_of is not None]):
             signed = signer.sign(exchange.request.message)
             earlier = exchange.collector.signed.values()
@@ -208,9 +208,9 @@ class Dispatcher:
 
     def on_connected(self, replica: ReplicaId, now: float) -> None:
         """Send the requests that this replica may have missed."""
-        for said_so in self._revoked_by.values():
-            said_so.discard(replica)
-        for exchange in self._under_way():
+        for senders in self._revoked_by.values():
+            senders.discard(replica)
+        for exchange in self._outstanding():
             if exchange.attempts > 1 or replica == self.primary or not self._connections.is_up(self.primary):
                 self._connections.send(replica, exchange.frame)
         self.flush(now)
@@ -218,7 +218,7 @@ class Dispatcher:
     def on_disconnected(self, replica: ReplicaId, now: float) -> None:
         """If the primary disconnected, send to the backups at once, because a request starts a backup's timer."""
         if replica == self.primary:
-            for exchange in self._under_way():
+            for exchange in self._outstanding():
                 if exchange.attempts == 1:  # only once, so that a flapping connection does not flood the backups
                     self._send_again(exchange, now)
 
@@ -232,7 +232,7 @@ class Dispatcher:
             elif (vouchers := self._vouchers.get((outcome.session, outcome.number))) is not None:
                 vouchers.add(sender, reply)
         if self._views.report(sender, replies[0].result.message.view):
-            for exchange in self._under_way():
+            for exchange in self._outstanding():
                 self._connections.send(self.primary, exchange.frame)
         if is_news and (len(self._bundler) or self._window is None):
             self.flush(now)
@@ -257,18 +257,18 @@ class Dispatcher:
         If there is no capacity, the client backs off.  A replica counts once for each transmission, so a faulty replica
         that keeps refusing does not postpone the retransmission for ever.
         """
-        if (said_so := self._revoked_by.get(refusal.reason)) is not None:
-            said_so.add(sender)
+        if (senders := self._revoked_by.get(refusal.reason)) is not None:
+            senders.add(sender)
             # A replica that is behind, or has just joined, may not know yet that the client was admitted.
             may_change = refusal.reason == Rejection.NOT_ADMITTED
-            if len(said_so) == (self._quorums.quorum if may_change else self._quorums.weak):
+            if len(senders) == (self._quorums.quorum if may_change else self._quorums.weak):
                 self.close(_REVOKED[refusal.reason])
             return
         exchange = self._find(refusal.session, refusal.number)
         if exchange is None or sender in exchange.refused_by:
             return
         is_too_new = refusal.reason == Rejection.UPGRADE_REFUSED and exchange.in_place_of is None
-        if not is_too_new and refusal.reason not in _NO_ROOM:
+        if not is_too_new and refusal.reason not in _NO_CAPACITY:
             return
         exchange.refused_by[sender] = refusal.reason
         if len(exchange.refused_by) == self._quorums.weak:
@@ -281,28 +281,28 @@ class Dispatcher:
 
     def on_deadline(self, now: float) -> None:
         """Fail the late calls; send the unanswered requests again."""
-        for exchange in self._under_way():
+        for exchange in self._outstanding():
             for call in exchange.expired(now):
                 _fail(call.waiter, self._unanswered(exchange))
             if exchange.resend_at <= now:
                 self._send_again(exchange, now)
-        self._due = min([min(e.earliest_deadline, e.resend_at) for e in self._under_way()], default=math.inf)
+        self._due = min([min(e.earliest_deadline, e.resend_at) for e in self._outstanding()], default=math.inf)
         self.flush(now)
 
     # --- sending
 
-    def _under_way(self) -> Iterable[Exchange]:
+    def _outstanding(self) -> Iterable[Exchange]:
         exchanges = list(self._exchanges.values())
         return exchanges if self._registration is None else [self._registration, *exchanges]
 
-    def _can_be_heard(self) -> bool:
+    def _has_enough_connections(self) -> bool:
         needed = replies_needed(self._quorums, fast_reads=self._fast_reads)
         return sum(map(self._connections.is_up, range(self._quorums.n))) >= needed
 
     def _expire_unsent(self, now: float) -> None:
         if now < self._bundler.earliest_deadline:
             return
-        refusal = next((exchange.refusal for exchange in self._under_way() if exchange.refusal), "")
+        refusal = next((exchange.refusal for exchange in self._outstanding() if exchange.refusal), "")
         for call in self._bundler.expired(now):
             _fail(call.waiter, self._unsent(now, refusal))
 
@@ -327,7 +327,7 @@ class Dispatcher:
         exchange.resend_at = now + exchange.backoff.next()
         self._due = min(self._due, exchange.earliest_deadline, exchange.resend_at)
         exchange.to_all = not self._connections.is_up(self.primary) or self._probe.chooses(
-            under_way=len(self._exchanges)
+            outstanding=len(self._exchanges)
         )
         if not exchange.to_all:
             self._connections.send(self.primary, exchange.frame)
@@ -395,7 +395,7 @@ class Dispatcher:
         if exchange.attempts == 1:
             self._round_trip.observe(now - exchange.sent_at)
         del self._exchanges[exchange.number]
-        self._sure_until = now + IDLE_S
+        self._session_fresh_until = now + IDLE_S
         if self._window is not None:
             self._window.accept(exchange.number)
 
@@ -428,7 +428,7 @@ class Dispatcher:
         if outcome.status is ReplyStatus.EXECUTED and len(outcome.results[0]) == _SESSION_ID_BYTES:
             self._registration = None
             self._window = SessionWindow(int.from_bytes(outcome.results[0], "big"), self._session_window)
-            self._sure_until = now + IDLE_S
+            self._session_fresh_until = now + IDLE_S
             self._settle_registered(None)
         elif outcome.status is ReplyStatus.REFUSED:
             reason = outcome.results[0].decode("utf-8", "replace") if outcome.results else "no reason given"
@@ -445,17 +445,17 @@ class Dispatcher:
                 waiter.set_result(NOTHING)
 
     def _unanswered(self, exchange: Exchange) -> BftError:
-        why = _NO_ROOM[exchange.refusal] if exchange.refusal else self._connections.trouble()
+        why = _NO_CAPACITY[exchange.refusal] if exchange.refusal else self._connections.describe_errors()
         text = "no result in time, but the operation was sent and may execute"
         return Timeout(f"{text}: {why}" if why else text, ambiguous=True)
 
     def _unsent(self, now: float, refusal: str) -> BftError:
         if refusal:
-            text = f"{_NO_ROOM[refusal]}; the operation was not sent: try again later"
-            again_at = min((e.resend_at for e in self._under_way() if e.refusal), default=now)
+            text = f"{_NO_CAPACITY[refusal]}; the operation was not sent: try again later"
+            again_at = min((e.resend_at for e in self._outstanding() if e.refusal), default=now)
             return Overloaded(text, retry_after=max(again_at - now, self._round_trip.timeout))
-        trouble = self._connections.trouble()
-        why = trouble if trouble and not self._can_be_heard() else "no answer to earlier requests"
+        errors = self._connections.describe_errors()
+        why = errors if errors and not self._has_enough_connections() else "no answer to earlier requests"
         return Timeout(f"the operation could not be sent in time: {why}", ambiguous=False)
 
 
@@ -467,7 +467,7 @@ def _not_authorised(text: str) -> Callable[[bool], BftError]:
 
 
 # Reasons of a refusal after which the request may be accepted later, in words for the caller.
-_NO_ROOM: Final[dict[str, str]] = {
+_NO_CAPACITY: Final[dict[str, str]] = {
     Rejection.OVERLOADED: "the replicas are overloaded",
     Rejection.DISK_FULL: "the replicas have no room on disk for large requests",
 }

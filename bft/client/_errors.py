@@ -58,10 +58,10 @@ class ClientClosed(BftError):
 
 def by_reason(reasons: Mapping[int, str]) -> str:
     """Why replicas did not help, in one line: each reason once, with the replicas concerned."""
-    who: dict[str, list[int]] = {}
+    grouped: dict[str, list[int]] = {}
     for replica, reason in sorted(reasons.items()):
-        who.setdefault(reason, []).append(replica)
+        grouped.setdefault(reason, []).append(replica)
     return "; ".join(
         f"replica{'s' * (len(replicas) > 1)} {', '.join(map(str, replicas))}: {reason}"
-        for reason, replicas in who.items()
+        for reason, replicas in grouped.items()
     )

@@ -47,20 +47,20 @@ class EventMerger:
 
     def ask(self, replica: ReplicaId) -> int:
         """The revision since which to ask this replica."""
-        return self.position if self._is_being_forgotten else max(self._next[replica], self.position)
+        return self.position if self._is_being_compacted else max(self._next[replica], self.position)
 
-    def forgotten(self, replica: ReplicaId, since: int, oldest: int) -> None:
+    def on_compacted(self, replica: ReplicaId, since: int, oldest: int) -> None:
         """Note that the replica, asked for events since `since`, has no event before revision `oldest`."""
         if since == self.position:
             self._compacted[replica] = oldest
-        if self._is_being_forgotten:
+        if self._is_being_compacted:
             # Ask all replicas again, until f+1 still know the next change or enough replicas report the compaction.
             for other, claims in enumerate(self._claims):
                 claims.clear()
                 self._next[other] = self.position
 
     @property
-    def _is_being_forgotten(self) -> bool:
+    def _is_being_compacted(self) -> bool:
         """Whether a correct replica has compacted events from `position` on. In time all correct replicas will."""
         return len(self._compacted) >= self._quorums.weak
 

@@ -18,8 +18,8 @@ from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId, Seq
 
 ROUNDS_MAX: Final = 4  # queries to each replica for a read
-PATIENCE_MIN_S: Final = 0.1  # after `fast_read_timeout` a read is ordered instead
-PATIENCE_MAX_S: Final = 1.0
+TIMEOUT_MIN_S: Final = 0.1  # after `fast_read_timeout` a read is ordered instead
+TIMEOUT_MAX_S: Final = 1.0
 _ROUND_TRIPS: Final = 4  # the timeout, in round trips of ordered operations
 _PAUSE_S: Final = 0.002  # until replicas that are behind are asked again
 
@@ -64,7 +64,7 @@ class ReadCollector:
         return [] if floor is None else [replica for replica, (seq, _) in self._answers.items() if seq < floor]
 
     @property
-    def hopeless(self) -> bool:
+    def is_split(self) -> bool:
         """Whether all replicas answered, none is behind, and still no quorum agrees."""
         return len(self._answers) == self._quorums.n and not self.behind
 
@@ -93,26 +93,26 @@ class FastReader:
         self._quorums = quorums
         self._connections = connections
         self._nonces = nonces  # shared with the watches, because both get the same type of answer
-        self._readings: dict[int, _PendingRead] = {}  # by nonce
+        self._reads: dict[int, _PendingRead] = {}  # by nonce
         self.accepted = 0
-        self.given_up = 0  # reads that were ordered instead
+        self.fallbacks = 0  # reads that were ordered instead
 
-    async def read(self, operation: bytes, *, patience_s: float) -> Agreed | None:
+    async def read(self, operation: bytes, *, timeout_s: float) -> Agreed | None:
         """The answer of a quorum; None if no quorum agrees in time, and the read must be ordered."""
         nonce = next(self._nonces)
         loop = asyncio.get_running_loop()
         reading = _PendingRead(self._quorums, encode_frame(Query(nonce, operation)), loop.create_future())
-        self._readings[nonce] = reading
+        self._reads[nonce] = reading
         try:
             self._ask(reading, range(self._quorums.n))
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 agreed = await reading.agreed
         except TimeoutError:
             agreed = None
         finally:
-            del self._readings[nonce]
+            del self._reads[nonce]
         if agreed is None:
-            self.given_up += 1
+            self.fallbacks += 1
         else:
             self.accepted += 1
         return agreed
@@ -120,20 +120,20 @@ class FastReader:
     def enter_epoch(self, quorums: Quorums) -> None:
         """Continue with other replicas; the outstanding reads are ordered instead."""
         self._quorums = quorums
-        for reading in self._readings.values():
+        for reading in self._reads.values():
             if not reading.agreed.done():
                 reading.agreed.set_result(None)
 
     def on_answer(self, replica: ReplicaId, answer: QueryAnswer) -> None:
         """Take an answer that came on `replica`'s connection, if a read awaits the answer."""
-        reading = self._readings.get(answer.nonce)
+        reading = self._reads.get(answer.nonce)
         if reading is None or reading.agreed.done() or replica not in reading.awaited:
             return
         reading.awaited.remove(replica)
         agreed = reading.collector.add(replica, answer.seq, answer.result)
         if agreed is not None:
             reading.agreed.set_result(agreed)
-        elif reading.collector.hopeless:
+        elif reading.collector.is_split:
             reading.agreed.set_result(None)
         elif reading.to_ask_again:
             asyncio.get_running_loop().call_later(_PAUSE_S, self._ask_again, reading)
@@ -149,7 +149,7 @@ class FastReader:
             self._connections.send(replica, reading.frame)
 
 
-def patience(round_trip_s: float | None) -> float:
+def fast_read_timeout(round_trip_s: float | None) -> float:
     """Seconds to wait until a quorum agrees."""
-    expected = PATIENCE_MIN_S if round_trip_s is None else _ROUND_TRIPS * round_trip_s
-    return min(max(expected, PATIENCE_MIN_S), PATIENCE_MAX_S)
+    expected = TIMEOUT_MIN_S if round_trip_s is None else _ROUND_TRIPS * round_trip_s
+    return min(max(expected, TIMEOUT_MIN_S), TIMEOUT_MAX_S)

@@ -12,11 +12,11 @@ class InflightLimit:
     `asyncio.Semaphore` searches the whole queue for each waiter that is cancelled, and thousands of calls may wait.
     """
 
-    __slots__ = ("_free", "_places", "_waiting")
+    __slots__ = ("_free", "_slots", "_waiting")
 
-    def __init__(self, places: int) -> None:
-        self._places = places
-        self._free = places  # 0 while a call waits
+    def __init__(self, slots: int) -> None:
+        self._slots = slots
+        self._free = slots  # 0 while a call waits
         self._waiting: OrderedDict[asyncio.Future[None], None] = OrderedDict()
 
     def try_acquire(self) -> bool:
@@ -36,7 +36,7 @@ class InflightLimit:
             async with asyncio.timeout_at(deadline):
                 await self._wait_for(turn)
         except TimeoutError:
-            text = f"{self._places} calls were in flight all the time; the operation was not sent"
+            text = f"{self._slots} calls were in flight all the time; the operation was not sent"
             raise Timeout(text, ambiguous=False) from None
 
     def release(self) -> None:

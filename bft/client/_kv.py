@@ -67,9 +67,9 @@ class KeyValueClient(ABC):
     async def prove(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> ProvenEntry:
         """The entry of ``key`` at a stable checkpoint, with a proof that third parties can verify too.
 
-        One replica answers, and another replica if the proof does not hold.  A faulty replica may choose an old checkpoint:
-        ``max_age`` limits the age in seconds, by the local clock.  Raises NoProof when no replica has such a
-        proof, as before the first checkpoint.
+        One replica answers, and another replica if the proof does not hold.  A faulty replica may choose an old
+        checkpoint: ``max_age`` limits the age in seconds, by the local clock.  Raises NoProof when no replica has such
+        a proof, as before the first checkpoint.
 
         >>> for _ in range(20):  # a checkpoint is taken every 4 batches here
         ...     revision = await client.put(b"greeting", b"hello")

@@ -18,6 +18,6 @@ class Connections(Protocol):
         """Whether a frame from this replica is just arriving."""
         ...
 
-    def trouble(self) -> str:
+    def describe_errors(self) -> str:
         """The disconnected replicas and the reasons, in one line; empty if all replicas are connected."""
         ...

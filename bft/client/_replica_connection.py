@@ -109,7 +109,7 @@ class ReplicaConnection:
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
         self._opened_at = math.inf  # the latest connection, in the loop's time
         self._is_abandoned = False
-        self.trouble = NOT_CONNECTED_YET  # empty while connected
+        self.last_error = NOT_CONNECTED_YET  # empty while connected
 
     @property
     def is_up(self) -> bool:
@@ -142,7 +142,7 @@ class ReplicaConnection:
         """Dial until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
-            self.trouble = await self._dial_once()
+            self.last_error = await self._dial_once()
             if loop.time() - self._opened_at > PAUSE_MAX_S:  # a replica that hangs up at once is not dialled faster
                 self._backoff.reset()
             self._opened_at = math.inf
@@ -179,7 +179,7 @@ class ReplicaConnection:
     def opened(self, connection: Connection) -> None:
         self._open = connection
         self._reader = FairReader(connection, self._on_frames, senders=self._settings.limits.n)
-        self.trouble = ""
+        self.last_error = ""
         self._opened_at = asyncio.get_running_loop().time()
         if not self._is_abandoned:
             self._owner.on_up(self._entry.id)
@@ -191,7 +191,7 @@ class ReplicaConnection:
     def closed(self, connection: Connection, reason: str) -> None:
         if self._open is connection:
             self._open = None
-            self.trouble = reason or "the replica closed the connection"
+            self.last_error = reason or "the replica closed the connection"
             if not self._is_abandoned:
                 self._owner.on_down(self._entry.id)
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from bft.client._admin_connection import AdminConnection, UselessAnswer, connected
+from bft.client._admin_connection import AdminConnection, BadResponse, connected
 from bft.client._errors import by_reason
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
@@ -15,10 +15,10 @@ from bft.protocol.messages import CheckpointCertificate, FetchState, Seq, Stable
 from bft.state.transfer import StateSync
 from bft.state.trie import MerkleTrie
 
-_SHARE_S: Final = 30.0  # then the next replica takes over, so that a slow replica cannot delay the backup
+_TIME_SLICE_S: Final = 30.0  # then the next replica takes over, so that a slow replica cannot delay the backup
 _TRIES: Final = 3  # failures after which a replica is no longer asked
-_LOOKS: Final = 50  # questions for a checkpoint that is about to become stable
-_LOOK_AGAIN_S: Final = 0.2
+_POLLS_MAX: Final = 50  # questions for a checkpoint that is about to become stable
+_POLL_PAUSE_S: Final = 0.2
 _NONE_YET: Final = "has no stable checkpoint yet"
 Verifier = Callable[[bytes, ClusterConfig], CheckpointCertificate]
 Progress = Callable[[int, int, int, int], None]  # replica, nodes received, nodes known to be missing, bytes
@@ -43,16 +43,16 @@ class StateReader:
         Raises NoQuorum when no replica helps.
         """
         reasons: dict[int, str] = {}
-        everybody = range(len(self._config.replicas))
-        for _ in range(_LOOKS):
+        replicas = range(len(self._config.replicas))
+        for _ in range(_POLLS_MAX):
             # Ask all replicas first, so that one faulty replica cannot pass an old checkpoint off as the newest.
-            await asyncio.gather(*(self._try(replica, reasons, nodes=False) for replica in everybody))
+            await asyncio.gather(*(self._try(replica, reasons, nodes=False) for replica in replicas))
             if self._newest >= at_least:
                 break
-            await asyncio.sleep(_LOOK_AGAIN_S)
+            await asyncio.sleep(_POLL_PAUSE_S)
         else:
             raise NoQuorum(f"checkpoint {at_least} did not become stable in time")
-        left = dict.fromkeys(sorted(everybody, key=reasons.__contains__), _TRIES)  # replicas that just failed are last
+        left = dict.fromkeys(sorted(replicas, key=reasons.__contains__), _TRIES)  # replicas that just failed are last
         while left:
             for replica in tuple(left):
                 found = await self._try(replica, reasons, nodes=True)
@@ -73,7 +73,7 @@ class StateReader:
         reasons.pop(replica, None)
         try:
             return await self._read_from(replica, nodes=nodes)
-        except (UselessAnswer, VerificationFailed, InvalidMessage, OSError) as error:
+        except (BadResponse, VerificationFailed, InvalidMessage, OSError) as error:
             known = explain(error) if isinstance(error, OSError) else str(error)
             reasons[replica] = known or type(error).__name__
             return None
@@ -81,16 +81,16 @@ class StateReader:
     async def _read_from(self, replica: int, *, nodes: bool) -> tuple[bytes, MerkleTrie] | None:
         try:
             async with connected(self._config, replica, self._identity) as connection:
-                await self._learn(connection)
+                await self._update_target(connection)
                 return await self._read_nodes(replica, connection) if nodes else None
         except TimeoutError:
-            raise UselessAnswer("too slow") from None
+            raise BadResponse("too slow") from None
 
-    async def _learn(self, connection: AdminConnection) -> None:
+    async def _update_target(self, connection: AdminConnection) -> None:
         """Make the replica's checkpoint the target if no newer checkpoint is known."""
         kind, body = await connection.ask(FetchState(0, (b"",)))
         if kind != MessageType.STABLE_CHECKPOINT:
-            raise UselessAnswer(_NONE_YET)
+            raise BadResponse(_NONE_YET)
         certificate = self._verify(body, self._config)
         if self._target is None or certificate.seq > self._target.seq:
             root, before = certificate.root, self._sync
@@ -100,10 +100,10 @@ class StateReader:
     async def _read_nodes(self, replica: int, connection: AdminConnection) -> tuple[bytes, MerkleTrie] | None:
         """The state; None if the replica did not complete the transfer within a time slice."""
         loop = asyncio.get_running_loop()
-        until = loop.time() + _SHARE_S
+        until = loop.time() + _TIME_SLICE_S
         sync, target = self._sync, self._target
         if sync is None or target is None:
-            raise UselessAnswer("no checkpoint")
+            raise BadResponse("no checkpoint")
         while not sync.complete:
             if loop.time() > until:
                 return None
@@ -111,13 +111,13 @@ class StateReader:
             try:
                 kind, body = await connection.ask(FetchState(target.seq, tuple(paths)))
                 if kind != MessageType.STATE_CHUNK:
-                    raise UselessAnswer(_NONE_YET)
+                    raise BadResponse(_NONE_YET)
                 chunk = decode_body(MessageType.STATE_CHUNK, body, self._limits).unverified
                 accepted = {path for path, node in chunk.nodes if path in paths and sync.accept(path, node)}
             finally:
                 sync.requeue(paths)  # only nodes that were not accepted are requested again
             if not accepted or len(accepted) < len(chunk.nodes):
-                raise UselessAnswer(
+                raise BadResponse(
                     "sent none of the nodes asked for" if not chunk.nodes else "sent nodes that fail verification"
                 )
             self._bytes += len(body)

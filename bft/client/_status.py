@@ -10,7 +10,7 @@ class ReplicaStatus:
     id: int
     address: str
     connected: bool
-    trouble: str  # why the replica is not connected; empty while connected
+    last_error: str  # why the replica is not connected; empty while connected
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,5 +26,5 @@ class ClientStatus:
     in_flight: int  # requests sent and not yet answered
     round_trip_s: float | None  # smoothed
     fast_reads: int  # reads on which a quorum agreed
-    fast_reads_given_up: int  # reads that were ordered instead, because no quorum agreed in time
+    fast_read_fallbacks: int  # reads that were ordered instead, because no quorum agreed in time
     replicas: tuple[ReplicaStatus, ...]

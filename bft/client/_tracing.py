@@ -19,7 +19,7 @@ def tracer() -> "Tracer | None":
     return trace.get_tracer("bft.client")
 
 
-def somebody_records() -> bool:
+def has_provider() -> bool:
     """Whether the program has set up a tracer provider. Without a provider, making spans would only cost time.
 
     Call only if `tracer` found OpenTelemetry.

@@ -18,8 +18,8 @@ from bft.service.results import Error, Ok, decode_result
 WAIT_S: Final = 5.0  # a replica that has no news answers after this time
 OVERDUE_S: Final = WAIT_S + 5.0  # a replica that has not answered by then is asked again
 PAUSE_S: Final = 1.0  # until a replica that answered with an error is asked again
-BREATH_S: Final = 0.05  # until a replica is asked again that answered at once and had no news
-_LOOK_S: Final = 1.0  # how often a waiting stream looks for overdue answers
+POLL_PAUSE_S: Final = 0.05  # until a replica is asked again that answered at once and had no news
+_CHECK_S: Final = 1.0  # how often a waiting stream looks for overdue answers
 _ANSWER_BYTES_MAX: Final = 4 << 20
 _TOO_MANY: Final = "too_many_watches"
 
@@ -54,7 +54,7 @@ class WatchStream:
             self._check()
             self._ask_all()
             try:
-                async with asyncio.timeout(_LOOK_S):
+                async with asyncio.timeout(_CHECK_S):
                     await self._news.wait()
             except TimeoutError:
                 pass
@@ -89,7 +89,7 @@ class WatchStream:
         self._asked[replica] = None
         now = asyncio.get_running_loop().time()
         before = len(self._changes)
-        self._again_at[replica] = now + BREATH_S
+        self._again_at[replica] = now + POLL_PAUSE_S
         try:
             self._take(replica, asked[1], answer.result)
             if len(self._changes) > before or not self._merger.wants(replica):
@@ -112,7 +112,7 @@ class WatchStream:
         self._errors.pop(replica, None)
         events = kv.decode_events(decoded.value)
         if isinstance(events, int):
-            self._merger.forgotten(replica, since, events)
+            self._merger.on_compacted(replica, since, events)
             raise NoEvents("compacted")
         self._changes += self._merger.add(replica, since, events)
 
@@ -156,11 +156,11 @@ class WatchStream:
 class ClientWatches:
     """All watches of one client."""
 
-    def __init__(self, quorums: Quorums, connections: Connections, *, most: int) -> None:
+    def __init__(self, quorums: Quorums, connections: Connections, *, watches_max: int) -> None:
         self.quorums = quorums
         self.connections = connections
         self.nonces = count(1)
-        self._most = most
+        self._watches_max = watches_max
         self._streams: dict[int, WatchStream] = {}
 
     def __len__(self) -> int:
@@ -170,9 +170,9 @@ class ClientWatches:
         self, start: bytes, end: bytes | None, since: int, *, previous: bool = False
     ) -> AsyncGenerator[Change, None]:
         """Changes of start <= key < end from revision `since` on, until the caller stops asking."""
-        number = next((number for number in range(self._most) if number not in self._streams), None)
+        number = next((number for number in range(self._watches_max) if number not in self._streams), None)
         if number is None:
-            raise Overloaded(f"this client has {self._most} watches already: end some, or set watches_max")
+            raise Overloaded(f"this client has {self._watches_max} watches already: end some, or set watches_max")
         stream = self._streams[number] = WatchStream(number, self, start, end, since, previous=previous)
         try:
             while True:

@@ -7,13 +7,13 @@ The requests of `Admin` are ordered and executed by the cluster.  `inspect`, `co
 replica instead.
 """
 
-from bft.client._admin_connection import UselessAnswer, connected, inspect
+from bft.client._admin_connection import BadResponse, connected, inspect
 from bft.client._client import Client
 from bft.client._result import Result
 from bft.client._state_reader import StateReader
 from bft.protocol.messages import RequestKind
 
-__all__ = ["Admin", "StateReader", "UselessAnswer", "connected", "inspect"]
+__all__ = ["Admin", "BadResponse", "StateReader", "connected", "inspect"]
 
 
 class Admin:

@@ -40,8 +40,8 @@ class ClientIdentity:
 def identity_directory(cluster_path: Path, identity: str | Path) -> Path:
     """The directory of an identity, given as a name in the cluster's `clients` or as a path."""
     if isinstance(identity, str) and is_name(identity):
-        home = cluster_path if cluster_path.is_dir() else cluster_path.parent
-        return home / CLIENTS / identity
+        directory = cluster_path if cluster_path.is_dir() else cluster_path.parent
+        return directory / CLIENTS / identity
     return Path(identity)
 
 
@@ -63,7 +63,9 @@ def load_identity(directory: Path, cluster: ClusterConfig) -> ClientIdentity:
     except InvalidCertificate as error:
         raise ConfigurationError(f"{certificate_path}: {error}; {cluster.ca} must be the CA that issued it") from error
     except FileNotFoundError as error:
-        raise EnvironmentFailure(f"{certificate_path}: no such file; {_others(directory, cluster)}") from error
+        raise EnvironmentFailure(
+            f"{certificate_path}: no such file; {_missing_identity_advice(directory, cluster)}"
+        ) from error
     except OSError as error:
         raise EnvironmentFailure.of_file(certificate_path, error) from error
     subject = certificate.subject_identity
@@ -81,7 +83,7 @@ def load_identity(directory: Path, cluster: ClusterConfig) -> ClientIdentity:
     return ClientIdentity(key, subject, der, context)
 
 
-def _others(directory: Path, cluster: ClusterConfig) -> str:
+def _missing_identity_advice(directory: Path, cluster: ClusterConfig) -> str:
     """Advice for a missing identity: use an existing identity, or issue a new certificate."""
     names = sorted(path.parent.name for path in directory.parent.glob(f"*/{CERTIFICATE_FILE}"))
     there = f"the identities here are {', '.join(names)}, and " if names and directory.parent.name == CLIENTS else ""

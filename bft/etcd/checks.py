@@ -86,10 +86,10 @@ def _check_key(key: bytes) -> None:
         raise KEY_MISSING
 
 
-def _count_checked(request: TxnRequest, room: int) -> int:
+def _count_checked(request: TxnRequest, budget: int) -> int:
     """Raise Refused unless each operation is valid; return the number of operations."""
     most = max(len(request.compare), len(request.success), len(request.failure))
-    if most > room:
+    if most > budget:
         raise TOO_MANY_OPERATIONS
     for compare in request.compare:
         _check_compare(compare)
@@ -104,7 +104,7 @@ def _count_checked(request: TxnRequest, room: int) -> int:
             case "request_delete_range":
                 check_delete(operation.request_delete_range)
             case "request_txn":
-                count += _count_checked(operation.request_txn, room - most)
+                count += _count_checked(operation.request_txn, budget - most)
             case _:
                 raise KEY_NOT_FOUND
     return count

@@ -10,7 +10,7 @@ from bft.client import Change, Consistency, Read, Result
 from bft.errors import ApplicationError, Compacted, EnvironmentFailure, NoQuorum, Overloaded, SessionLost, Timeout
 from bft.etcd.mirror import INCOMPLETE, Mirror, Pair
 
-_PATIENCE_S: Final = 30.0  # as the SDK has for a call
+_TIMEOUT_S: Final = 30.0  # as the SDK has for a call
 _CHANGES_UNASKED_MAX: Final = 1000  # then ask for the store's compaction, even if no client reads
 _CHANGE_BYTES: Final = 32 << 10  # a change with more counts as several
 _UNKNOWN: Final = (
@@ -20,7 +20,7 @@ _UNKNOWN: Final = (
 _PAUSE_S: Final = 1.0  # before a watch that the replicas refused is begun again
 
 
-class Cluster(Protocol):
+class ClusterClient(Protocol):
     """The part of `bft.Client` that the gateway needs."""
 
     async def call(self, operation: bytes, *, timeout: float | None = None) -> Result: ...
@@ -37,11 +37,11 @@ class Cluster(Protocol):
 class Follower:
     """Feeds the mirror, and lets a caller wait until the mirror has caught up with the store."""
 
-    def __init__(self, cluster: Cluster, mirror: Mirror) -> None:
+    def __init__(self, cluster: ClusterClient, mirror: Mirror) -> None:
         self._cluster = cluster
         self._mirror = mirror
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
-        self._questions: set[asyncio.Task[None]] = set()  # queries for the store's revision
+        self._queries: set[asyncio.Task[None]] = set()  # queries for the store's revision
         self._next: asyncio.Task[None] | None = None  # the query that is not sent yet
         self._unasked = 0  # changes since the last query was sent
         self.known = 0  # the latest revision that a client may have seen
@@ -86,7 +86,7 @@ class Follower:
             page = kv.decode_range((await self._cluster.query(kv.encode_range(start))).value)
             entries += page.items
             start = page.next
-            self.heard_of(page.revision)
+            self.observe_revision(page.revision)
         return entries
 
     async def _replay(self, since: int, needed: int) -> bool:
@@ -106,14 +106,14 @@ class Follower:
                 self._mirror.compact(since)
         return True
 
-    def heard_of(self, revision: int) -> None:
+    def observe_revision(self, revision: int) -> None:
         """Note a revision that a client will see."""
         self.known = max(self.known, revision)
 
     async def reach(self, revision: int) -> None:
         """Wait until the mirror is complete and at this revision.  Raises Timeout if the events do not come."""
         try:
-            async with asyncio.timeout(_PATIENCE_S):
+            async with asyncio.timeout(_TIMEOUT_S):
                 while self._mirror.revision < revision:
                     reached = asyncio.get_running_loop().create_future()
                     self._waiting.append((revision, reached))
@@ -130,7 +130,7 @@ class Follower:
         """Query the store's revision, once for all calls of the same turn of the event loop."""
         if self._next is None:
             self._next = asyncio.create_task(self._ask())
-            self._questions.add(self._next)
+            self._queries.add(self._next)
             self._next.add_done_callback(self._answered)
         return self._next
 
@@ -138,12 +138,12 @@ class Follower:
         await asyncio.sleep(0)
         self._next, self._unasked = None, 0
         status = await self._cluster.store_status()
-        self.heard_of(status.revision)
+        self.observe_revision(status.revision)
         await self.reach(status.revision)
         self._mirror.compact(status.oldest)
 
     def _answered(self, question: asyncio.Task[None]) -> None:
-        self._questions.remove(question)
+        self._queries.remove(question)
         if not question.cancelled():
             question.exception()  # any remaining caller has received the error
 

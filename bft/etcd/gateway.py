@@ -6,7 +6,7 @@ from typing import Final
 
 from bft.etcd.descriptors import Message
 from bft.etcd.errors import TOO_LARGE
-from bft.etcd.follower import Cluster, Follower
+from bft.etcd.follower import ClusterClient, Follower
 from bft.etcd.messages import ResponseHeader
 from bft.etcd.mirror import Mirror
 
@@ -17,7 +17,7 @@ RAFT_TERM: Final = 1  # any value above 0 will do for clients
 class Gateway:
     """A client of the cluster on behalf of etcd's clients. All state is in the cluster, so many gateways may run."""
 
-    def __init__(self, cluster: Cluster, *, name: str, address: str) -> None:
+    def __init__(self, cluster: ClusterClient, *, name: str, address: str) -> None:
         """`name` is the cluster's, and `address` where clients reach this gateway."""
         self.name = name
         self.address = address
@@ -34,7 +34,7 @@ class Gateway:
         except ValueError:
             raise TOO_LARGE from None
 
-    def sign(self, header: ResponseHeader, revision: int | None = None) -> None:
+    def fill_header(self, header: ResponseHeader, revision: int | None = None) -> None:
         """Fill in a header; the default revision is the latest that the gateway knows."""
         header.cluster_id = self.cluster_id
         header.member_id = self.member_id

@@ -20,10 +20,10 @@ from bft.etcd.messages import (
     TxnRequest,
     TxnResponse,
 )
-from bft.etcd.transactions import Outcome, Plan, fill_range, read
+from bft.etcd.transactions import TxnPlan, TxnResponseBuilder, fill_range, read
 
 
-class KV:
+class KVService:
     """Reads come from the mirror, once the mirror has caught up with the store. Writes go to the cluster."""
 
     def __init__(self, gateway: Gateway) -> None:
@@ -44,13 +44,13 @@ class KV:
             await self._follower.catch_up()
         answer = RangeResponse()
         fill_range(request, read(self._mirror, request), answer)
-        self._gateway.sign(answer.header, max(self._mirror.revision, 1))
+        self._gateway.fill_header(answer.header, max(self._mirror.revision, 1))
         return answer
 
     async def put(self, request: PutRequest) -> PutResponse:
         """Write a key."""
         check_put(request)
-        done = await self._carry_out(TxnRequest(success=[RequestOp(request_put=request)]))
+        done = await self._execute(TxnRequest(success=[RequestOp(request_put=request)]))
         answer = done.responses[0].response_put
         answer.header.CopyFrom(done.header)
         return answer
@@ -59,7 +59,7 @@ class KV:
         """Remove keys."""
         check_delete(request)
         try:
-            done = await self._carry_out(TxnRequest(success=[RequestOp(request_delete_range=request)]))
+            done = await self._execute(TxnRequest(success=[RequestOp(request_delete_range=request)]))
         except ApplicationError as error:
             if error.code != "too_much_work" or request.prev_kv:
                 raise
@@ -73,16 +73,16 @@ class KV:
         answer = DeleteRangeResponse()
         while start is not None:
             done = kv.decode_delete_range(await self._gateway.ask(kv.encode_delete_range(start, end)))
-            self._follower.heard_of(done.revision)
+            self._follower.observe_revision(done.revision)
             answer.deleted += done.deleted
             start = done.next
-        self._gateway.sign(answer.header)
+        self._gateway.fill_header(answer.header)
         return answer
 
     async def txn(self, request: TxnRequest) -> TxnResponse:
         """Execute the success branch or the failure branch."""
         check_transaction(request)
-        return await self._carry_out(request)
+        return await self._execute(request)
 
     async def compact(self, request: CompactionRequest) -> HeaderOnly:
         """Discard the history before a revision."""
@@ -93,10 +93,10 @@ class KV:
             raise FUTURE
         self._mirror.compact(kv.decode_compact(await self._gateway.ask(kv.encode_compact(request.revision))))
         answer = HeaderOnly()
-        self._gateway.sign(answer.header)
+        self._gateway.fill_header(answer.header)
         return answer
 
-    async def _carry_out(self, request: TxnRequest) -> TxnResponse:
+    async def _execute(self, request: TxnRequest) -> TxnResponse:
         """Have the cluster execute the request's writes, on condition that the keys that decided are unchanged.
 
         At the first attempt the mirror may be behind.  So only a successful write counts then, and no read or refusal.
@@ -105,7 +105,7 @@ class KV:
         is_fresh = False
         while True:
             try:
-                plan = Plan(self._mirror, request)
+                plan = TxnPlan(self._mirror, request)
             except Refused:
                 if is_fresh:
                     raise
@@ -113,17 +113,17 @@ class KV:
                 if plan.changes:
                     revision = await self._commit(plan)
                     if revision:
-                        await self._tell(plan, revision, request, answer)
+                        await self._fill_response(plan, revision, request, answer)
                         return answer
                 elif is_fresh:
                     now = max(self._mirror.revision, 1)
-                    Outcome(plan, self._mirror.view(), now, now).fill(request, answer)
-                    self._gateway.sign(answer.header, now)
+                    TxnResponseBuilder(plan, self._mirror.view(), now, now).fill(request, answer)
+                    self._gateway.fill_header(answer.header, now)
                     return answer
             await self._follower.catch_up()
             is_fresh = True
 
-    async def _commit(self, plan: Plan) -> int:
+    async def _commit(self, plan: TxnPlan) -> int:
         """Send the writes; return the new revision, or 0 if a condition failed or there was nothing to remove."""
         conditions, writes = plan.conditions, plan.writes
         match conditions, writes:
@@ -136,17 +136,19 @@ class KV:
                     raise TOO_MANY_OPERATIONS from None
                 result = kv.decode_txn(await self._gateway.ask(operation), writes)
                 revision = result.revision if result.succeeded else 0
-        self._follower.heard_of(revision)
+        self._follower.observe_revision(revision)
         return revision
 
-    async def _tell(self, plan: Plan, revision: int, request: TxnRequest, answer: TxnResponse) -> None:
+    async def _fill_response(self, plan: TxnPlan, revision: int, request: TxnRequest, answer: TxnResponse) -> None:
         """Fill in the response to the transaction that executed in `revision`."""
         view, before = self._mirror.view(), revision
-        if plan.tells:
+        if plan.reports_entries:
             try:
                 await self._follower.reach(revision)
                 view, before = self._mirror.view_before(revision)
             except (Timeout, LookupError):
-                raise Timeout("the transaction executed, but the entries that it read are not known", ambiguous=True) from None
-        Outcome(plan, view, before, revision).fill(request, answer)
-        self._gateway.sign(answer.header, revision)
+                raise Timeout(
+                    "the transaction executed, but the entries that it read are not known", ambiguous=True
+                ) from None
+        TxnResponseBuilder(plan, view, before, revision).fill(request, answer)
+        self._gateway.fill_header(answer.header, revision)

@@ -27,7 +27,7 @@ TTL_MAX_S: Final = 9_000_000_000
 _NO_LEASE: Final = "no_lease"  # the service's code for a lease that is over, or never was
 
 
-class Leases:
+class LeaseService:
     """Grants, keeps, revokes and lists leases."""
 
     def __init__(self, gateway: Gateway) -> None:
@@ -41,7 +41,7 @@ class Leases:
         lease = request.ID or 1 + secrets.randbelow(LEASE_MAX)
         await self._gateway.ask(kv.encode_lease_grant(lease, min(ttl, TTL_NS_MAX // 10**9)))
         answer = LeaseGrantResponse(ID=lease, TTL=ttl)
-        self._gateway.sign(answer.header)
+        self._gateway.fill_header(answer.header)
         return answer
 
     async def revoke(self, request: LeaseRequest) -> HeaderOnly:
@@ -49,9 +49,9 @@ class Leases:
         if not _is_number(request.ID):
             raise LEASE_NOT_FOUND
         revoked = kv.decode_lease_revoke(await self._gateway.ask(kv.encode_lease_revoke(request.ID)))
-        self._gateway.follower.heard_of(revoked.revision)
+        self._gateway.follower.observe_revision(revoked.revision)
         answer = HeaderOnly()
-        self._gateway.sign(answer.header)
+        self._gateway.fill_header(answer.header)
         return answer
 
     async def keep_alive(self, requests: AsyncIterator[LeaseRequest], send: Send) -> None:
@@ -65,7 +65,7 @@ class Leases:
                 except ApplicationError as error:
                     if error.code != _NO_LEASE:
                         raise
-            self._gateway.sign(answer.header)
+            self._gateway.fill_header(answer.header)
             await send(answer)
 
     async def time_to_live(self, request: LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse:
@@ -83,7 +83,7 @@ class Leases:
         except ApplicationError as error:
             if error.code != _NO_LEASE:
                 raise
-        self._gateway.sign(answer.header)
+        self._gateway.fill_header(answer.header)
         return answer
 
     async def leases(self, _: Empty) -> LeaseLeasesResponse:
@@ -95,7 +95,7 @@ class Leases:
             for lease in page.leases:
                 added(answer.leases).ID = lease
             following = page.next
-        self._gateway.sign(answer.header)
+        self._gateway.fill_header(answer.header)
         return answer
 
 

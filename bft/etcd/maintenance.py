@@ -22,7 +22,7 @@ from bft.etcd.transactions import view_at
 VERSION: Final = "3.4.31"  # of etcd; from this version on Kubernetes relies on progress notifications
 
 
-class Maintenance:
+class MaintenanceService:
     """The gateway answers as the only member, and as the leader."""
 
     def __init__(self, gateway: Gateway) -> None:
@@ -45,7 +45,7 @@ class Maintenance:
             raftAppliedIndex=index,
             raftTerm=RAFT_TERM,
         )
-        self._gateway.sign(answer.header)
+        self._gateway.fill_header(answer.header)
         return answer
 
     async def alarm(self, _: Empty) -> AlarmResponse:
@@ -61,7 +61,7 @@ class Maintenance:
             for part in (key, entry.value, b"%d %d %d" % (entry.mod_revision, entry.version, entry.lease)):
                 checksum = crc32(part, checksum)
         answer = HashKVResponse(hash=checksum, compact_revision=mirror.oldest)
-        self._gateway.sign(answer.header)
+        self._gateway.fill_header(answer.header)
         return answer
 
     async def hash(self, _: Empty) -> HashKVResponse:
@@ -86,7 +86,7 @@ class Maintenance:
     async def member_list(self, _: Empty) -> MemberListResponse:
         """List only this gateway: a client uses the local gateway, and every gateway serves every call."""
         answer = MemberListResponse()
-        self._gateway.sign(answer.header, 0)
+        self._gateway.fill_header(answer.header, 0)
         member = added(answer.members)
         member.ID, member.name = self._gateway.member_id, self._gateway.name
         member.peerURLs.append(self._gateway.address)
@@ -103,8 +103,8 @@ class Maintenance:
         """Refuse to begin with passwords."""
         raise NO_ROOT
 
-    async def nobody(self, _: Empty) -> HeaderOnly:
+    async def no_auth(self, _: Empty) -> HeaderOnly:
         """There are no users and no roles, and authentication is off."""
         answer = HeaderOnly()
-        self._gateway.sign(answer.header)
+        self._gateway.fill_header(answer.header)
         return answer

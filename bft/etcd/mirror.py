@@ -31,7 +31,7 @@ class KeyChange(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class RevisionChange:
     """Everything that happened in one revision."""
 
     revision: int
@@ -87,11 +87,11 @@ class Mirror:
     def __init__(self) -> None:
         self.revision = INCOMPLETE
         self.oldest = 1
-        self.on_change: Callable[[Change], None] = lambda _: None
+        self.on_change: Callable[[RevisionChange], None] = lambda _: None
         self.on_gap: Callable[[], None] = lambda: None  # changes were left out
         self._entries = SortedDict()
-        self._log: list[Change] = []
-        self._log_bytes = 0
+        self._history: list[RevisionChange] = []
+        self._history_bytes = 0
 
     @property
     def size(self) -> int:
@@ -108,8 +108,8 @@ class Mirror:
         """
         self._entries.clear()
         self._entries.update(entries)
-        self._log.clear()
-        self._log_bytes = 0
+        self._history.clear()
+        self._history_bytes = 0
         self.revision, self.oldest = INCOMPLETE, oldest
 
     def replay(self, revision: int, events: Iterable[Event]) -> None:
@@ -120,7 +120,7 @@ class Mirror:
             keys.append(_key_change(event, event.previous))
             if event.previous is None and (event.entry is None or event.entry.version > 1):
                 self.oldest = revision  # the operation replaced more than the store reports
-        self._note(Change(revision, tuple(keys)))
+        self._record(RevisionChange(revision, tuple(keys)))
 
     def complete(self, revision: int) -> None:
         """Say that all changes up to this revision were replayed."""
@@ -132,14 +132,14 @@ class Mirror:
     def apply(self, revision: int, events: Iterable[Event]) -> None:
         """Take the next change."""
         keys = [_key_change(event, self._set(event.key, event.entry)) for event in events]
-        change = Change(revision, tuple(keys))
-        self._note(change)
+        change = RevisionChange(revision, tuple(keys))
+        self._record(change)
         self.revision = revision
         self.on_change(change)
 
-    def _note(self, change: Change) -> None:
-        self._log.append(change)
-        self._log_bytes += change.size
+    def _record(self, change: RevisionChange) -> None:
+        self._history.append(change)
+        self._history_bytes += change.size
 
     def _set(self, key: bytes, entry: Entry | None) -> Entry | None:
         """Write or remove an entry; return the previous entry."""
@@ -155,12 +155,12 @@ class Mirror:
         if oldest > self.oldest:
             self.oldest = oldest
             gone = 0
-            for change in islice(self._log, self._place(oldest)):
-                if len(self._log) - gone <= LATE_CHANGES and self._log_bytes <= LATE_BYTES_MAX:
+            for change in islice(self._history, self._index(oldest)):
+                if len(self._history) - gone <= LATE_CHANGES and self._history_bytes <= LATE_BYTES_MAX:
                     break
                 gone += 1
-                self._log_bytes -= change.size
-            del self._log[:gone]
+                self._history_bytes -= change.size
+            del self._history[:gone]
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -170,7 +170,7 @@ class Mirror:
 
     def view_at(self, revision: int) -> View:
         """The store at a revision from `oldest` to now."""
-        later = reversed(self._log[self._place(revision + 1) :])  # so that the earliest change wins
+        later = reversed(self._history[self._index(revision + 1) :])  # so that the earliest change wins
         return View(self._entries, {change.key: change.replaced for each in later for change in reversed(each.keys)})
 
     def view_before(self, revision: int) -> tuple[View, int]:
@@ -180,24 +180,24 @@ class Mirror:
         LookupError if the change is not known any more.
         """
         view = self.view_at(revision - 1)
-        place = self._place(revision)
-        if self._log[place].revision != revision:
+        index = self._index(revision)
+        if self._history[index].revision != revision:
             raise LookupError(revision)
-        for change in self._log[place].keys:
+        for change in self._history[index].keys:
             if change.has_expired:
                 view.set(change.key, None)
-        return view, self._log[place - 1].revision if place else revision - 1
+        return view, self._history[index - 1].revision if index else revision - 1
 
-    def changes(self, since: int) -> Iterable[Change]:
+    def changes(self, since: int) -> Iterable[RevisionChange]:
         """The retained changes from revision `since` on."""
-        return self._log[self._place(since) :]
+        return self._history[self._index(since) :]
 
     def keeps(self, since: int) -> bool:
         """Whether every change from revision `since` on is here still, maybe longer than `oldest` says."""
-        return since >= self.oldest or bool(self._log and self._log[0].revision <= since)
+        return since >= self.oldest or bool(self._history and self._history[0].revision <= since)
 
-    def _place(self, revision: int) -> int:
-        return bisect_left(self._log, revision, key=attrgetter("revision"))
+    def _index(self, revision: int) -> int:
+        return bisect_left(self._history, revision, key=attrgetter("revision"))
 
 
 def _key_change(event: Event, replaced: Entry | None) -> KeyChange:

@@ -18,7 +18,7 @@ from bft.etcd.gateway import Gateway
 from bft.etcd.json_interface import application
 from bft.etcd.server import GRACE_S, serving
 
-_FIRST_KEPT: Final = 3  # the number of the first socket that systemd passes on
+_LISTEN_FDS_START: Final = 3  # the number of the first socket that systemd passes on
 _GRPC_BEGINS: Final = b"PRI"  # HTTP/2's preface; no method of HTTP/1.1 begins so
 _FRAME_HEADER_BYTES: Final = 9  # of HTTP/2; the header begins with the payload's length
 _LENGTH_BYTES: Final = 3
@@ -54,9 +54,9 @@ async def _serve_both(stack: AsyncExitStack, gateway: Gateway, address: Address)
     stack.push_async_callback(runner.cleanup)
     http = cast("web.Server", runner.server)
     relays: set[_FromServer] = set()
-    kept = _kept_socket()
+    kept = _activated_socket()
     place = {"host": address.host, "port": address.port} if kept is None else {"sock": kept}
-    port = await asyncio.get_running_loop().create_server(lambda: _Newcomer(inner, http, relays), **place)
+    port = await asyncio.get_running_loop().create_server(lambda: _ProtocolDetector(inner, http, relays), **place)
 
     async def end() -> None:
         """Send GOAWAY to the clients, and keep serving until the clients have disconnected.
@@ -66,23 +66,23 @@ async def _serve_both(stack: AsyncExitStack, gateway: Gateway, address: Address)
         port.close()
         streams.cut()
         for relay in relays:
-            relay.say_goodbye()
+            relay.send_goaway()
         if relays:
             await asyncio.wait([relay.ended for relay in relays], timeout=GRACE_S)
 
     stack.push_async_callback(end)
 
 
-def _kept_socket() -> socket.socket | None:
+def _activated_socket() -> socket.socket | None:
     """The socket that systemd keeps open for the gateway, if any, so that clients wait while gateways are replaced.
 
     sd_listen_fds(3)
     """
     is_ours = os.environ.get("LISTEN_PID") == str(os.getpid()) and os.environ.get("LISTEN_FDS") == "1"
-    return socket.socket(fileno=_FIRST_KEPT) if is_ours else None
+    return socket.socket(fileno=_LISTEN_FDS_START) if is_ours else None
 
 
-class _Newcomer(asyncio.Protocol):
+class _ProtocolDetector(asyncio.Protocol):
     """A new connection, until the first bytes identify the protocol."""
 
     def __init__(self, inner: Path, http: web.Server, relays: "set[_FromServer]") -> None:
@@ -151,27 +151,27 @@ class _FromServer(_End):
         self._relays = relays
         self._relays.add(self)
         self._length = b""  # the bytes of the next frame's length that have arrived
-        self._rest = 0  # bytes until the next frame begins
-        self._is_greeted = False  # the first frame must be the server's
-        self._is_leaving = False
+        self._remaining = 0  # bytes until the next frame begins
+        self._has_server_preface = False  # the first frame must be the server's
+        self._is_goaway_due = False
         self.ended = asyncio.get_running_loop().create_future()
 
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
-        self._is_greeted = True
+        self._has_server_preface = True
         data = self._length + data
-        begin = self._rest
+        begin = self._remaining
         while begin + _LENGTH_BYTES <= len(data):
             begin += _FRAME_HEADER_BYTES + int.from_bytes(data[begin : begin + _LENGTH_BYTES])
         self._length = data[begin:]
-        self._rest = max(begin - len(data), 0)
-        if self._is_leaving:
-            self.say_goodbye()
+        self._remaining = max(begin - len(data), 0)
+        if self._is_goaway_due:
+            self.send_goaway()
 
-    def say_goodbye(self) -> None:
+    def send_goaway(self) -> None:
         """Ask the client to begin the next call on another connection, as soon as a frame ends."""
-        self._is_leaving = not self._is_greeted or bool(self._length or self._rest)
-        if not self._is_leaving:
+        self._is_goaway_due = not self._has_server_preface or bool(self._length or self._remaining)
+        if not self._is_goaway_due:
             self._other.write(_GOAWAY)
 
     def connection_lost(self, error: Exception | None) -> None:

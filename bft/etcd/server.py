@@ -13,9 +13,9 @@ from bft.errors import BftError
 from bft.etcd.descriptors import Message
 from bft.etcd.errors import Refused, refusal_of
 from bft.etcd.gateway import Gateway, Send
-from bft.etcd.kv import KV
-from bft.etcd.leases import Leases
-from bft.etcd.maintenance import Maintenance
+from bft.etcd.kv import KVService
+from bft.etcd.leases import LeaseService
+from bft.etcd.maintenance import MaintenanceService
 from bft.etcd.messages import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -30,7 +30,7 @@ from bft.etcd.messages import (
     TxnRequest,
     WatchRequest,
 )
-from bft.etcd.watches import Watches
+from bft.etcd.watches import WatchService
 
 GRACE_S: Final = 10.0  # for unary calls in flight at shutdown
 REQUEST_BYTES_MAX: Final = 2 << 20  # as in etcd: 1.5 MiB plus overhead
@@ -76,8 +76,8 @@ class Services(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no t
     """Routes a call to a handler by the call's path."""
 
     def __init__(self, gateway: Gateway) -> None:
-        kv, leases, maintenance = KV(gateway), Leases(gateway), Maintenance(gateway)
-        watches = Watches(gateway)
+        kv, leases, maintenance = KVService(gateway), LeaseService(gateway), MaintenanceService(gateway)
+        watches = WatchService(gateway)
         self.streams = Streams()
         self._services: Final = {
             "etcdserverpb.KV": {
@@ -111,9 +111,9 @@ class Services(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no t
             "etcdserverpb.Auth": {
                 "Authenticate": _unary(Empty, maintenance.authenticate),
                 "AuthEnable": _unary(Empty, maintenance.auth_enable),
-                "AuthDisable": _unary(Empty, maintenance.nobody),
-                "UserList": _unary(Empty, maintenance.nobody),
-                "RoleList": _unary(Empty, maintenance.nobody),
+                "AuthDisable": _unary(Empty, maintenance.no_auth),
+                "UserList": _unary(Empty, maintenance.no_auth),
+                "RoleList": _unary(Empty, maintenance.no_auth),
                 **dict.fromkeys(
                     (*_USERS, *_ROLES), _unimplemented("`bft rights` says who may read and write which keys")
                 ),

@@ -56,7 +56,7 @@ _SORTED: Final[dict[int, Callable[[Pair], Any]]] = {
 _MISSING: Final = Entry(b"", 0, 0, 0)
 
 
-class Plan:
+class TxnPlan:
     """The effect of a transaction on the current mirror. Raises Refused if the transaction cannot execute."""
 
     def __init__(self, mirror: Mirror, request: TxnRequest) -> None:
@@ -68,7 +68,7 @@ class Plan:
         self._old: list[RangeRequest] = []  # ranges at an old revision
         self.writes: list[kv.TxnOperation] = []
         self.changes = False  # whether the writes change anything
-        self.tells = False  # whether the response reports earlier entries
+        self.reports_entries = False  # whether the response reports earlier entries
         self._take(request)
         if any(each.revision < 0 for each in self._old):  # outside a transaction, such a range reads the present
             raise COMPACTED
@@ -94,13 +94,13 @@ class Plan:
         for operation in request.success if succeeded else request.failure:
             match operation.WhichOneof("request"):
                 case "request_range":
-                    self.tells = True
+                    self.reports_entries = True
                     if operation.request_range.revision:
                         self._old.append(operation.request_range)
                 case "request_put":
                     self._put(operation.request_put)
                 case "request_delete_range":
-                    self.tells = True
+                    self.reports_entries = True
                     deletion = operation.request_delete_range
                     keys = keys_of(deletion.key, deletion.range_end)
                     self.writes.append(kv.DeleteRange(*keys) if deletion.range_end else kv.Delete(deletion.key))
@@ -120,7 +120,7 @@ class Plan:
             raise LEASE_NOT_FOUND
         self.writes.append(kv.Put(request.key, value, lease=lease))
         self.changes = True
-        self.tells = self.tells or request.prev_kv
+        self.reports_entries = self.reports_entries or request.prev_kv
 
     def _holds(self, compare: Compare) -> bool:
         if compare.range_end:
@@ -143,10 +143,10 @@ class Plan:
         return held
 
 
-class Outcome:
+class TxnResponseBuilder:
     """Builds the response of a transaction that executed in `revision`, or that wrote nothing and read `before`."""
 
-    def __init__(self, plan: Plan, view: View, before: int, revision: int) -> None:
+    def __init__(self, plan: TxnPlan, view: View, before: int, revision: int) -> None:
         """`view` is the store at `before`, the last revision before the transaction."""
         self._choices = iter(plan.choices)
         self._old = iter(plan.old)

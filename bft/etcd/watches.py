@@ -17,7 +17,7 @@ from bft.etcd.messages import (
     WatchRequest,
     WatchResponse,
 )
-from bft.etcd.mirror import INCOMPLETE, Change, KeyChange
+from bft.etcd.mirror import INCOMPLETE, KeyChange, RevisionChange
 from bft.etcd.transactions import fill
 
 PROGRESS_S: Final = 5.0  # between progress notifications of an idle watch
@@ -45,7 +45,7 @@ class Watcher:
         return (FilterType.NODELETE if change.entry is None else FilterType.NOPUT) not in self.request.filters
 
 
-class Watches:
+class WatchService:
     """All watches of the gateway."""
 
     def __init__(self, gateway: Gateway) -> None:
@@ -61,12 +61,12 @@ class Watches:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(stream.take(requests))
-                tasks.create_task(stream.tell_progress())
+                tasks.create_task(stream.notify_progress())
                 await stream.deliver(send)
         finally:
             self._streams.remove(stream)
 
-    def _on_change(self, change: Change) -> None:
+    def _on_change(self, change: RevisionChange) -> None:
         for stream in self._streams:
             stream.on_change(change)
 
@@ -134,12 +134,12 @@ class Stream:
         answer = WatchResponse(
             watch_id=number, created=created, canceled=canceled or bool(reason), cancel_reason=reason
         )
-        self._gateway.sign(answer.header, max(self._mirror.revision, 1))
+        self._gateway.fill_header(answer.header, max(self._mirror.revision, 1))
         self._answers.append(answer)
 
     # --- responses and events -----------------------------------------------------------------------------------------
 
-    def on_change(self, change: Change) -> None:
+    def on_change(self, change: RevisionChange) -> None:
         """Mark the watches that the change concerns."""
         news = [
             watcher
@@ -160,7 +160,7 @@ class Stream:
         self._late.clear()
         self._wake.set()
 
-    async def tell_progress(self) -> None:
+    async def notify_progress(self) -> None:
         """Every few seconds, send a progress notification to the idle watches that have `progress_notify`."""
         while True:
             await asyncio.sleep(PROGRESS_S)
@@ -232,12 +232,12 @@ class Stream:
 
     def _compacted(self, number: int) -> WatchResponse:
         frame = WatchResponse(watch_id=number, canceled=True, compact_revision=self._mirror.oldest)
-        self._gateway.sign(frame.header, 0)
+        self._gateway.fill_header(frame.header, 0)
         return frame
 
     def _frame(self, watcher: Watcher) -> WatchResponse:
         frame = WatchResponse(watch_id=watcher.number)
-        self._gateway.sign(frame.header, self._mirror.revision)
+        self._gateway.fill_header(frame.header, self._mirror.revision)
         return frame
 
 

@@ -126,7 +126,7 @@ class _Administrator:
 
     def ask(self, replica: int) -> Any:
         """The status of a replica.  Raises BftError or ValueError."""
-        from bft.client.admin import UselessAnswer, inspect
+        from bft.client.admin import BadResponse, inspect
         from bft.net.tcp import explain
 
         async def ask() -> Any:
@@ -135,7 +135,7 @@ class _Administrator:
 
         try:
             return asyncio.run(ask())
-        except (UselessAnswer, InvalidMessage) as error:
+        except (BadResponse, InvalidMessage) as error:
             raise BftError(str(error)) from error
         except TimeoutError as error:
             raise BftError("timed out") from error

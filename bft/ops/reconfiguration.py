@@ -13,7 +13,7 @@ from shlex import quote
 from typing import Final, NamedTuple
 
 from bft.client import Client, connect
-from bft.client.admin import Admin, StateReader, UselessAnswer, connected
+from bft.client.admin import Admin, BadResponse, StateReader, connected
 from bft.client.identity import identity_directory, load_identity
 from bft.config import Address, ReplicaEntry, dump_replica, read_file
 from bft.core.quorum import Quorums
@@ -275,7 +275,7 @@ class _Members:
         try:
             async with connected(dataclasses.replace(cluster, replicas=replicas), entry.id, who):
                 return True
-        except (UselessAnswer, OSError):  # a timeout is an OSError
+        except (BadResponse, OSError):  # a timeout is an OSError
             return False
 
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from bft.cli import main
-from bft.client.admin import UselessAnswer, inspect
+from bft.client.admin import BadResponse, inspect
 from bft.client.identity import load_identity
 from bft.errors import ExitCode
 from bft.ops import observation
@@ -35,7 +35,7 @@ async def test_no_client_reads_the_status(tmp_path):
     cluster = make_cluster(tmp_path)
     async with running_cluster(tmp_path):
         client = load_identity(tmp_path / "clients" / "test", cluster)
-        with pytest.raises(UselessAnswer, match="administrator"):
+        with pytest.raises(BadResponse, match="administrator"):
             await inspect(cluster, 0, client)
 
 
@@ -44,7 +44,7 @@ async def test_a_replica_in_the_place_of_another_is_not_taken_for_it(tmp_path):
     who = load_identity(administrator(tmp_path), cluster)
     async with running_cluster(tmp_path):
         misled = replace(cluster.replicas[0], client=cluster.replicas[1].client)
-        with pytest.raises(UselessAnswer, match="replica/1 answers there"):
+        with pytest.raises(BadResponse, match="replica/1 answers there"):
             await inspect(replace(cluster, replicas=(misled, *cluster.replicas[1:])), 0, who)
 
 

@@ -147,13 +147,13 @@ async def test_a_replica_with_another_key_than_the_pinned_one_is_not_believed(tm
     )
     async with FakeReplicas(tmp_path, cluster), client_of(tmp_path) as client:
         assert (await client.call(b"a")).value == b"a"
-        await until(lambda: "pins" in client.status().replicas[3].trouble)
+        await until(lambda: "pins" in client.status().replicas[3].last_error)
         assert not client.status().replicas[3].connected
 
 
 async def test_a_replica_at_the_address_of_another_is_not_believed(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster, homes=(0, 1, 2, 2)), client_of(tmp_path) as client:
-        await until(lambda: "replica 2" in client.status().replicas[3].trouble)
+        await until(lambda: "replica 2" in client.status().replicas[3].last_error)
         assert not client.status().replicas[3].connected
 
 

@@ -17,9 +17,9 @@ from typing import Final
 
 _USUAL: Final = 1 / 16
 _SLOW: Final = 1 / 4  # not more, because a slow cluster may be overloaded
-_FAVOURED: Final = 15 / 16  # not all, so that the client notices when the primary stops delaying
+_SUSPECTED: Final = 15 / 16  # not all, so that the client notices when the primary stops delaying
 _SLOW_FACTOR: Final = 4  # a slow request takes this many times as long as other requests
-_FEW: Final = 16  # outstanding requests; above this number, no more requests go to all
+_OUTSTANDING_MAX: Final = 16  # outstanding requests; above this number, no more requests go to all
 _AFTER_RETRY: Final = 4  # requests that go to all after a retransmission
 _NEVER_SLOW_S: Final = 0.05
 
@@ -39,15 +39,15 @@ class PrimaryProbe:
         """The fraction of requests that go to all now."""
         known, unknown = self._smoothed.get(True), self._smoothed.get(False)
         if known is not None and unknown is not None and _is_longer(unknown, known):
-            return _FAVOURED
+            return _SUSPECTED
         return _SLOW if self._quickest is not None and _is_longer(self._latest, self._quickest) else _USUAL
 
-    def chooses(self, *, under_way: int = 1) -> bool:
+    def chooses(self, *, outstanding: int = 1) -> bool:
         """Whether the next request goes to all. `outstanding` counts that request and all unanswered requests."""
         self._certain, certain = max(0, self._certain - 1), self._certain > 0
         fraction = self.fraction
-        if fraction < _FAVOURED and under_way > _FEW:
-            fraction *= _FEW / under_way
+        if fraction < _SUSPECTED and outstanding > _OUTSTANDING_MAX:
+            fraction *= _OUTSTANDING_MAX / outstanding
         return self._chance() < fraction or certain
 
     def observe(self, took: float, *, to_all: bool, retried: bool) -> None:

@@ -21,7 +21,7 @@ FALSE = (
 
 
 @given(data=st.data(), n=st.sampled_from([4, 5, 6, 7, 10, 13]))
-def test_no_outcome_of_f_liars_is_accepted_whatever_they_say_in_whatever_order(data, n):
+def test_f_faulty_replicas_get_no_outcome_accepted_with_any_replies_in_any_order(data, n):
     quorums = Quorums.of(n)
     replicas = data.draw(st.permutations(range(n)))
     liars, honest = replicas[: quorums.f], replicas[quorums.f :]
@@ -44,7 +44,7 @@ def test_the_outcome_is_accepted_with_the_vote_of_replica_f_plus_one_and_not_bef
     assert sorted(reply.result.message.replica for reply in accepted.replies) == list(range(quorums.weak))
 
 
-def test_a_replica_has_one_vote_however_often_it_speaks():
+def test_a_replica_has_one_vote_however_often_it_replies():
     collector = ReplyCollector(REQUEST, Quorums.of(4))
     assert [collector.add(2, reply_of(TRUE, 2)) for _ in range(10)] == [None] * 10
 

@@ -64,7 +64,7 @@ def test_one_liar_cannot_have_a_certificate_refused():
     assert world.dispatcher.session == SESSION
 
 
-def test_a_forgotten_session_fails_what_was_under_way_and_opens_another_for_the_rest():
+def test_an_evicted_session_fails_the_outstanding_calls_and_queued_calls_get_a_new_session():
     world = World.registered(bundles_max=1)
     (sent,) = world.submit(b"a")
     (waiting,) = world.submit(b"b")
@@ -136,7 +136,7 @@ def test_concurrent_calls_become_one_bundle():
     assert [len(bundle) for bundle in operations(world)] == [64]
 
 
-def test_calls_made_while_bundles_are_under_way_gather_into_the_next():
+def test_calls_made_while_bundles_are_in_flight_gather_into_the_next():
     world = World.registered(bundles_max=2)
     for operation in (b"a", b"b", b"c", b"d"):
         world.submit(operation)
@@ -201,7 +201,7 @@ def test_operations_that_the_replicas_left_out_are_submitted_again():
     assert (second.answer.value, third.answer.value) == (b"result of b", b"result of c")
 
 
-def test_operations_that_were_left_out_did_not_execute_if_they_then_timeout():
+def test_operations_that_were_left_out_did_not_execute_if_they_then_time_out():
     world = World.registered()
     _, left_out = world.submit(b"a", b"b", timeout=5)
     (request,) = world.take()
@@ -211,7 +211,7 @@ def test_operations_that_were_left_out_did_not_execute_if_they_then_timeout():
     assert not left_out.ambiguous
 
 
-def test_replies_to_nothing_under_way_are_dropped():
+def test_replies_to_no_outstanding_request_are_dropped():
     world = World.registered()
     world.answer(signed_request(b"never sent", number=1), replicas=range(4))
     (waiter,) = world.submit(b"a")
@@ -307,7 +307,7 @@ def test_one_liar_does_not_move_the_client_to_another_primary():
     assert world.receivers() == [0]
 
 
-def test_requests_under_way_go_to_a_new_primary_as_soon_as_it_is_known():
+def test_outstanding_requests_go_to_a_new_primary_as_soon_as_it_is_known():
     world = World.registered()
     world.submit(b"a")
     world.submit(b"b")

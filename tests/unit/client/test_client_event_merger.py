@@ -106,21 +106,21 @@ def test_an_answer_that_no_correct_replica_gives_is_refused(wrong):
 def test_that_events_are_gone_is_believed_of_three_of_four():
     merging = merger()
     for replica, oldest in ((0, 10**9), (1, 40)):
-        merging.forgotten(replica, 1, oldest)
+        merging.on_compacted(replica, 1, oldest)
         assert merging.compacted is None
-    merging.forgotten(2, 1, 41)
+    merging.on_compacted(2, 1, 41)
     assert merging.compacted == 41
 
 
 def test_votes_for_an_earlier_position_do_not_count_for_this_one():
     merging = merger()
-    merging.forgotten(0, 1, 40)
-    merging.forgotten(1, 1, 40)
+    merging.on_compacted(0, 1, 40)
+    merging.on_compacted(1, 1, 40)
     for replica in (2, 3):
         merging.add(replica, 1, answer(put(5), following=6))
-    merging.forgotten(2, 6, 40)
+    merging.on_compacted(2, 6, 40)
     for replica in (1, 3):
-        merging.forgotten(replica, 1, 40)
+        merging.on_compacted(replica, 1, 40)
     assert merging.compacted is None
 
 
@@ -130,10 +130,10 @@ def test_a_replica_that_answered_before_the_events_were_gone_is_asked_again(earl
     merging = merger()
     merging.add(0, 1, early)
     for replica in (1, 2):
-        merging.forgotten(replica, 1, 40)
+        merging.on_compacted(replica, 1, 40)
     assert merging.compacted is None
     assert merging.wants(0)
-    merging.forgotten(0, merging.ask(0), 41)
+    merging.on_compacted(0, merging.ask(0), 41)
     assert merging.compacted == 40
 
 
@@ -141,7 +141,7 @@ def test_events_that_only_some_have_forgotten_still_come_from_the_others():
     merging = merger()
     merging.add(0, 1, answer(put(5), following=9))
     for replica in (1, 2):
-        merging.forgotten(replica, 1, 40)
+        merging.on_compacted(replica, 1, 40)
     believed = merging.add(3, merging.ask(3), answer(put(5), following=6))
     believed += merging.add(0, merging.ask(0), answer(put(5), following=9))
     assert believed == changes(put(5))

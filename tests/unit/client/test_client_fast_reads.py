@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.client._fast_reads import ROUNDS_MAX, Agreed, FastReader, ReadCollector, patience
+from bft.client._fast_reads import ROUNDS_MAX, Agreed, FastReader, ReadCollector, fast_read_timeout
 from bft.client.protocol.collector import ReplyCollector
 from bft.codec import QueryAnswer
 from bft.core.quorum import Quorums
@@ -62,7 +62,7 @@ def test_when_all_are_equally_far_and_disagree_the_read_is_given_up():
     collector = ReadCollector(FOUR)
     for answer in [(0, 5, b"x"), (1, 5, b"x"), (2, 5, b"y"), (3, 5, b"z")]:
         assert collector.add(*answer) is None
-    assert collector.hopeless
+    assert collector.is_split
 
 
 def test_equal_results_of_a_quorum_are_not_enough():
@@ -160,17 +160,17 @@ def test_reads_are_linearizable_with_a_liar_and_laggards():
     assert all(run_of(seed, replies=FOUR.quorum, believe=by_state) for seed in range(3000))
 
 
-def test_they_are_not_if_writes_are_accepted_on_f_plus_one_replies():
+def test_reads_are_not_linearizable_if_writes_are_accepted_on_f_plus_one_replies():
     """Berger et al., SRDS 2021: the known counter-example, found by the search that the rule above survives."""
     assert not all(run_of(seed, replies=FOUR.weak, believe=by_state) for seed in range(3000))
 
 
-def test_they_are_if_each_replica_first_executes_what_it_had_prepared():
+def test_reads_are_linearizable_if_each_replica_first_executes_its_prepared_batches():
     """So a client may ask how far the store is on a cluster without `fast_reads`."""
     assert all(run_of(seed, replies=FOUR.weak, believe=by_state, waits=True) for seed in range(3000))
 
 
-def test_they_are_not_if_results_are_compared_without_the_states_they_come_from():
+def test_reads_are_not_linearizable_if_results_are_compared_without_sequence_numbers():
     assert not all(run_of(seed, replies=FOUR.quorum, believe=by_result_alone) for seed in range(3000))
 
 
@@ -197,7 +197,7 @@ def test_on_such_a_cluster_nothing_is_sent_to_fewer_than_a_quorum_of_connections
 
 @pytest.mark.parametrize(("round_trip_s", "expected"), [(None, 0.1), (0.001, 0.1), (0.1, 0.4), (9.0, 1.0)])
 def test_how_long_a_read_waits_follows_the_round_trips_within_bounds(round_trip_s, expected):
-    assert patience(round_trip_s) == pytest.approx(expected)
+    assert fast_read_timeout(round_trip_s) == pytest.approx(expected)
 
 
 class Asked:
@@ -215,14 +215,14 @@ class Asked:
     def is_answering(self, replica: int) -> bool:
         return False
 
-    def trouble(self) -> str:
+    def describe_errors(self) -> str:
         return ""
 
 
 async def test_a_replica_that_answers_again_and_again_uses_up_no_turn_of_one_that_is_behind():
     connections = Asked()
     reads = FastReader(FOUR, connections, count(1))
-    reading = asyncio.ensure_future(reads.read(b"get", patience_s=20))
+    reading = asyncio.ensure_future(reads.read(b"get", timeout_s=20))
     await asyncio.sleep(0)
     for replica in (0, 1):
         reads.on_answer(replica, QueryAnswer(1, 5, b"new"))

@@ -16,7 +16,7 @@ async def reached_limit(waiting: int) -> tuple[InflightLimit, list[asyncio.Task[
     return limit, calls
 
 
-async def test_a_place_goes_to_the_call_that_has_waited_longest():
+async def test_a_slot_goes_to_the_call_that_has_waited_longest():
     limit, (first, second) = await reached_limit(2)
     limit.release()
     assert not limit.try_acquire()
@@ -27,7 +27,7 @@ async def test_a_place_goes_to_the_call_that_has_waited_longest():
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["cancelled first", "served first"])
-async def test_a_call_that_is_cancelled_just_when_its_turn_comes_passes_the_place_on(order):
+async def test_a_call_that_is_cancelled_just_when_its_turn_comes_passes_the_slot_on(order):
     limit, (first, second) = await reached_limit(2)
     for step in (first.cancel, limit.release)[::order]:
         step()
@@ -36,7 +36,7 @@ async def test_a_call_that_is_cancelled_just_when_its_turn_comes_passes_the_plac
     assert [limit.try_acquire(), limit.try_acquire()] == [True, False]
 
 
-async def test_a_call_that_gets_no_place_in_time_was_not_sent_and_is_forgotten():
+async def test_a_call_that_gets_no_slot_in_time_was_not_sent_and_is_forgotten():
     limit, _ = await reached_limit(0)
     with pytest.raises(Timeout) as raised:
         await limit.acquire(asyncio.get_running_loop().time())

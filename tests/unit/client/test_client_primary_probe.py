@@ -15,12 +15,12 @@ def probe() -> PrimaryProbe:
     return probe
 
 
-def test_few_requests_are_shown_to_all_while_all_is_well(probe: PrimaryProbe) -> None:
+def test_few_requests_go_to_all_while_all_is_well(probe: PrimaryProbe) -> None:
     assert probe.fraction == 1 / 16
     assert not probe.chooses()
 
 
-def test_more_are_while_requests_take_longer_than_they_did_but_never_most(probe: PrimaryProbe) -> None:
+def test_more_requests_but_never_most_go_to_all_while_latency_rises(probe: PrimaryProbe) -> None:
     """A slow cluster may be overloaded."""
     for _ in range(20):
         probe.observe(0.7, to_all=False, retried=False)
@@ -29,18 +29,18 @@ def test_more_are_while_requests_take_longer_than_they_did_but_never_most(probe:
 
 
 @pytest.mark.parametrize(("chance", "chosen"), [(1 / 101, True), (1 / 99, False)])
-def test_of_many_under_way_together_about_one_is(chance: float, *, chosen: bool) -> None:
-    assert PrimaryProbe(lambda: chance).chooses(under_way=100) is chosen
+def test_of_many_outstanding_requests_about_one_goes_to_all(chance: float, *, chosen: bool) -> None:
+    assert PrimaryProbe(lambda: chance).chooses(outstanding=100) is chosen
 
 
-def test_nearly_all_are_when_the_primary_hurries_only_if_it_is_watched(probe: PrimaryProbe) -> None:
+def test_nearly_every_request_goes_to_all_when_the_primary_is_fast_only_while_watched(probe: PrimaryProbe) -> None:
     for _ in range(20):
         probe.observe(0.7, to_all=False, retried=False)
         probe.observe(0.005, to_all=True, retried=False)
     assert probe.fraction == 15 / 16
 
 
-def test_a_few_are_after_one_that_had_to_be_sent_again(probe: PrimaryProbe) -> None:
+def test_a_few_requests_go_to_all_after_a_retransmission(probe: PrimaryProbe) -> None:
     probe.observe(0.005, to_all=False, retried=True)
     assert [probe.chooses() for _ in range(6)] == [True] * 4 + [False] * 2
 

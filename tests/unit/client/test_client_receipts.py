@@ -85,7 +85,7 @@ def test_a_result_made_by_hand_has_no_receipt():
 
 
 @pytest.mark.parametrize("kind", [RequestKind.REVOKE, RequestKind.RIGHTS])
-def test_of_what_was_no_operation_of_the_service_there_is_no_receipt(kind):
+def test_an_admin_command_has_no_receipt(kind):
     """The client used to give a receipt that `Receipt.verify` refused."""
     world, waiter = World.registered(), Waiter()
     world.dispatcher.submit(PendingCall(b"signed by the CA", world.now + 10, waiter, kind))

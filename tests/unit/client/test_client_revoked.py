@@ -23,7 +23,7 @@ def test_a_revoked_client_learns_what_may_have_executed_and_what_did_not():
     assert all("revoked" in str(error) for error in errors)
 
 
-def test_one_liar_cannot_shut_a_client_out():
+def test_one_liar_cannot_convince_a_client_that_it_is_revoked():
     world = World.registered()
     (waiter,) = world.submit(b"a")
     close_revoked(world, 3, 3, 3)
@@ -32,7 +32,7 @@ def test_one_liar_cannot_shut_a_client_out():
     assert waiter.answer.value == b"result of a"
 
 
-def test_a_liar_and_a_replica_that_has_just_joined_cannot_shut_out_a_client_that_the_administrators_admitted() -> None:
+def test_a_liar_and_a_replica_that_has_just_joined_cannot_close_an_admitted_client() -> None:
     """The new replica has not fetched the list of clients yet."""
     world = World.registered()
     (waiter,) = world.submit(b"a")

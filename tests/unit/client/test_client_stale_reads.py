@@ -46,7 +46,7 @@ class Replicas:
     def is_answering(self, replica: int) -> bool:
         return False
 
-    def trouble(self) -> str:
+    def describe_errors(self) -> str:
         return ""
 
     async def prove(self, *, max_age: float | None = None):
@@ -61,25 +61,25 @@ async def test_one_good_answer_is_enough_and_its_age_is_told():
     assert replicas.asked == [1]
 
 
-async def test_why_nothing_is_proven_is_said_once_for_all_who_say_the_same():
+async def test_replicas_with_the_same_reason_for_no_proof_are_reported_together():
     with pytest.raises(NoProof, match=r"it: replica 0: not a proof.*; replicas 1, 2, 3: has no stable") as caught:
         await Replicas(b"", b"", b"", b"\x94").prove()
     assert str(caught.value).count("no stable checkpoint") == 1
 
 
 @pytest.mark.parametrize("lie", LIES.values(), ids=LIES.keys())
-async def test_a_proof_that_does_not_hold_is_had_of_another_replica(lie):
+async def test_after_an_invalid_proof_another_replica_is_asked(lie):
     replicas = Replicas(lie, GOOD)
     assert (await replicas.prove()).proven.value == b"value 7"
     assert replicas.asked == [1, 2]
 
 
-async def test_a_silent_replica_is_left_for_the_next(monkeypatch):
+async def test_an_unresponsive_replica_is_left_for_the_next(monkeypatch):
     monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
     assert (await Replicas(None, GOOD).prove()).proven.value == b"value 7"
 
 
-async def test_a_silent_replica_delays_one_read_and_not_those_after_it(monkeypatch):
+async def test_an_unresponsive_replica_delays_one_read_and_no_later_read(monkeypatch):
     monkeypatch.setattr("bft.client._stale_reads.ANSWER_S", 0.01)
     replicas = Replicas(None, *[GOOD] * 9)
     for _ in range(9):

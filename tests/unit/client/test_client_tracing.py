@@ -10,7 +10,7 @@ from opentelemetry import trace
 
 import bft
 from bft.client import Result
-from bft.client._tracing import somebody_records, traced, tracer
+from bft.client._tracing import has_provider, traced, tracer
 
 
 class Recorder:
@@ -58,6 +58,6 @@ def test_without_opentelemetry_there_is_no_tracer(monkeypatch):
 
 
 def test_only_with_a_provider_a_call_needs_a_span(monkeypatch):
-    assert not somebody_records()
+    assert not has_provider()
     monkeypatch.setattr(trace, "get_tracer_provider", trace.NoOpTracerProvider)  # any provider but the proxy
-    assert somebody_records()
+    assert has_provider()

@@ -76,7 +76,7 @@ class FakeConnections:
     def is_answering(self, replica: int) -> bool:
         return replica in self.speaking
 
-    def trouble(self) -> str:
+    def describe_errors(self) -> str:
         return "; ".join(f"replica {replica}: down" for replica in sorted(self.down))
 
 

@@ -14,11 +14,11 @@ from bft.service import OperationRefused
 from bft.testing import ServiceHarness
 
 
-class DeskCluster:
+class HarnessCluster:
     """The part of a client that a gateway needs; tests hold events back."""
 
     def __init__(self, **options: int) -> None:
-        self.desk = ServiceHarness(kv.KeyValue(**options))
+        self.harness = ServiceHarness(kv.KeyValue(**options))
         self.operations: list[bytes] = []  # that were executed
         self.is_silent = False  # no events come
         self._seq = 0
@@ -29,7 +29,7 @@ class DeskCluster:
         self._seq += 1
         self.operations.append(operation)
         try:
-            value = self.desk.call(operation)
+            value = self.harness.call(operation)
         except OperationRefused as error:
             raise ApplicationError(error.code, error.message) from error
         self.tell()
@@ -37,14 +37,14 @@ class DeskCluster:
 
     async def query(self, operation, *, consistency="linearizable", timeout=None) -> Read:
         await asyncio.sleep(0)
-        return Read(self.desk.query(operation), self._seq, "linearizable")
+        return Read(self.harness.query(operation), self._seq, "linearizable")
 
     async def store_status(self) -> kv.StoreStatus:
         await asyncio.sleep(0)
         return self.status()
 
     def status(self) -> kv.StoreStatus:
-        return kv.decode_status(self.desk.query(kv.encode_status()))
+        return kv.decode_status(self.harness.query(kv.encode_status()))
 
     def tell(self) -> None:
         """Let the watches look for events."""
@@ -54,7 +54,7 @@ class DeskCluster:
     async def watch(self, *, since, previous=False):
         while True:
             news = self._news
-            found = kv.decode_events(self.desk.query(kv.encode_events(since, previous=previous)))
+            found = kv.decode_events(self.harness.query(kv.encode_events(since, previous=previous)))
             if isinstance(found, int):
                 raise Compacted(found)
             if found.events and not self.is_silent:
@@ -66,7 +66,7 @@ class DeskCluster:
 
 
 @asynccontextmanager
-async def gateway_on(cluster: DeskCluster) -> AsyncIterator[Gateway]:
+async def gateway_on(cluster: HarnessCluster) -> AsyncIterator[Gateway]:
     """A gateway that follows the cluster."""
     gateway = Gateway(cluster, name="test", address="http://127.0.0.1:2379")
     following = asyncio.create_task(gateway.follower.run())

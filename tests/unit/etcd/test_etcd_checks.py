@@ -16,7 +16,7 @@ from bft.etcd.messages import (
     TxnResponse,
 )
 from bft.etcd.mirror import Mirror
-from bft.etcd.transactions import Outcome, Plan
+from bft.etcd.transactions import TxnPlan, TxnResponseBuilder
 from bft.kv import Entry, Event, EventKind
 
 KEYS = st.sampled_from([b"", b"\0", b"a", b"b", b"c"])
@@ -70,11 +70,11 @@ def test_any_transaction_is_refused_or_worked_out(request):
     mirror.apply(2, [Event(2, EventKind.DELETE, b"a", None)])
     try:
         check_transaction(request)
-        plan = Plan(mirror, request)
+        plan = TxnPlan(mirror, request)
     except Refused:
         return
     answer = TxnResponse()
-    Outcome(plan, mirror.view(), 2, 3).fill(request, answer)
+    TxnResponseBuilder(plan, mirror.view(), 2, 3).fill(request, answer)
     assert len(answer.responses) == len(request.success if answer.succeeded else request.failure)
 
 

@@ -11,13 +11,13 @@ import pytest
 from bft.etcd.messages import PutRequest, RangeRequest, RangeResponse
 from bft.etcd.port import listening
 from bft.ops.ports import free_base_port
-from tests.unit.etcd.cluster import DeskCluster, gateway_on
+from tests.unit.etcd.cluster import HarnessCluster, gateway_on
 
 
 @pytest.fixture
 async def address():
     free = f"127.0.0.1:{free_base_port(1)}"
-    async with gateway_on(DeskCluster()) as gateway, listening(gateway, free, None):
+    async with gateway_on(HarnessCluster()) as gateway, listening(gateway, free, None):
         yield free
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from bft import kv
 from bft.etcd.errors import COMPACTED, Refused
-from bft.etcd.kv import KV
+from bft.etcd.kv import KVService
 from bft.etcd.messages import (
     CompactionRequest,
     Compare,
@@ -18,7 +18,7 @@ from bft.etcd.messages import (
     SortTarget,
     TxnRequest,
 )
-from tests.unit.etcd.cluster import DeskCluster, gateway_on
+from tests.unit.etcd.cluster import HarnessCluster, gateway_on
 
 
 def put(key, value=b"", **options):
@@ -30,22 +30,24 @@ def get(key, **options):
 
 
 async def test_a_read_shows_what_another_gateway_wrote():
-    cluster = DeskCluster()
+    cluster = HarnessCluster()
     async with gateway_on(cluster) as one, gateway_on(cluster) as other:
         for number in range(20):
             value = b"%d" % number
-            written = await KV(one).put(PutRequest(key=b"a", value=value))
-            found = await KV(other).range(RangeRequest(key=b"a"))
+            written = await KVService(one).put(PutRequest(key=b"a", value=value))
+            found = await KVService(other).range(RangeRequest(key=b"a"))
             assert [pair.value for pair in found.kvs] == [value]
             assert found.header.revision == found.kvs[0].mod_revision == written.header.revision
 
 
 async def test_a_read_waits_for_events_that_are_late():
-    cluster = DeskCluster()
+    cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
         cluster.is_silent = True
-        await KV(gateway).put(PutRequest(key=b"a", value=b"1"))
-        reads = [asyncio.create_task(KV(gateway).range(RangeRequest(key=b"a", serializable=s))) for s in (True, False)]
+        await KVService(gateway).put(PutRequest(key=b"a", value=b"1"))
+        reads = [
+            asyncio.create_task(KVService(gateway).range(RangeRequest(key=b"a", serializable=s))) for s in (True, False)
+        ]
         for _ in range(20):
             await asyncio.sleep(0)
         assert not any(read.done() for read in reads)
@@ -56,31 +58,31 @@ async def test_a_read_waits_for_events_that_are_late():
 
 
 async def test_transactions_of_two_gateways_lose_no_update():
-    cluster = DeskCluster()
+    cluster = HarnessCluster()
 
     async def count(gateway, times):
         for _ in range(times):
             while True:
-                found = (await KV(gateway).range(RangeRequest(key=b"n"))).kvs
+                found = (await KVService(gateway).range(RangeRequest(key=b"n"))).kvs
                 value, revision = (int(found[0].value), found[0].mod_revision) if found else (0, 0)
                 compare = Compare(key=b"n", target=CompareTarget.MOD, mod_revision=revision)
                 txn = TxnRequest(compare=[compare], success=[put(b"n", b"%d" % (value + 1))])
-                if (await KV(gateway).txn(txn)).succeeded:
+                if (await KVService(gateway).txn(txn)).succeeded:
                     break
 
     async with gateway_on(cluster) as one, gateway_on(cluster) as other:
         await asyncio.gather(count(one, 20), count(one, 20), count(other, 20))
-        assert (await KV(other).range(RangeRequest(key=b"n"))).kvs[0].value == b"60"
+        assert (await KVService(other).range(RangeRequest(key=b"n"))).kvs[0].value == b"60"
 
 
 async def test_a_condition_on_a_range_sees_a_key_that_comes_at_the_same_time():
     """Each puts its key if there is none yet: only one of them may."""
-    cluster = DeskCluster()
+    cluster = HarnessCluster()
     none = Compare(key=b"lock/", range_end=b"lock0", target=CompareTarget.CREATE, create_revision=0)
     async with gateway_on(cluster) as one, gateway_on(cluster) as other:
         cluster.is_silent = True  # neither mirror hears of the other's key
         txns = [TxnRequest(compare=[none], success=[put(b"lock/%d" % number)]) for number in range(2)]
-        calls = [asyncio.create_task(KV(g).txn(txn)) for g, txn in zip((one, other), txns, strict=True)]
+        calls = [asyncio.create_task(KVService(g).txn(txn)) for g, txn in zip((one, other), txns, strict=True)]
         for _ in range(20):
             await asyncio.sleep(0)
         cluster.is_silent = False
@@ -88,35 +90,37 @@ async def test_a_condition_on_a_range_sees_a_key_that_comes_at_the_same_time():
         assert sorted(answer.succeeded for answer in await asyncio.gather(*calls)) == [False, True]
 
 
-async def test_a_refusal_rests_on_what_the_store_holds_and_not_on_an_old_mirror():
-    cluster = DeskCluster()
+async def test_a_refusal_depends_on_the_store_and_not_on_a_stale_mirror():
+    cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
-        cluster.desk.call(kv.encode_put(b"a", b"1"))  # the mirror has not heard of it yet
-        call = asyncio.create_task(KV(gateway).put(PutRequest(key=b"a", ignore_value=True, prev_kv=True)))
+        cluster.harness.call(kv.encode_put(b"a", b"1"))  # the mirror has not heard of it yet
+        call = asyncio.create_task(KVService(gateway).put(PutRequest(key=b"a", ignore_value=True, prev_kv=True)))
         await asyncio.sleep(0)
         cluster.tell()
         assert (await call).prev_kv.value == b"1"
 
 
 async def test_a_plain_put_has_no_condition_so_that_writers_never_wait_for_each_other():
-    cluster = DeskCluster()
+    cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
-        await asyncio.gather(*(KV(gateway).put(PutRequest(key=b"a", value=b"%d" % n)) for n in range(9)))
+        await asyncio.gather(*(KVService(gateway).put(PutRequest(key=b"a", value=b"%d" % n)) for n in range(9)))
         assert cluster.operations[1:] == [kv.encode_put(b"a", b"%d" % n) for n in range(9)]
 
 
 async def test_a_transaction_that_looks_at_more_keys_than_the_service_compares_has_one_condition_for_all():
-    cluster = DeskCluster()
+    cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
         compares = [Compare(key=b"%03d" % number, target=CompareTarget.VERSION) for number in range(128)]
-        await KV(gateway).put(PutRequest(key=b"x"))
-        answer = await KV(gateway).txn(TxnRequest(compare=compares, success=[put(b"x", b"1", ignore_lease=True)]))
+        await KVService(gateway).put(PutRequest(key=b"x"))
+        answer = await KVService(gateway).txn(
+            TxnRequest(compare=compares, success=[put(b"x", b"1", ignore_lease=True)])
+        )
         assert answer.succeeded
 
 
 async def test_what_a_transaction_only_reads_never_makes_it_wait_for_others():
     """As clients do that take a lock: put a key, and read the oldest key."""
-    cluster = DeskCluster()
+    cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
         oldest = RangeRequest(key=b"lock/", range_end=b"lock0", sort_target=SortTarget.CREATE, limit=1)
         txns = [
@@ -126,26 +130,26 @@ async def test_what_a_transaction_only_reads_never_makes_it_wait_for_others():
             )
             for number in range(9)
         ]
-        answers = await asyncio.gather(*[KV(gateway).txn(txn) for txn in txns])
+        answers = await asyncio.gather(*[KVService(gateway).txn(txn) for txn in txns])
         assert len(cluster.operations) == 1 + len(txns)
         seen = [[[pair.key for pair in part.response_range.kvs] for part in answer.responses] for answer in answers]
         assert seen == [[[], [], [b"lock/0"]]] + [[[b"lock/0"], [], [b"lock/0"]]] * 8
 
 
 async def test_what_expires_with_a_write_was_not_there_for_it():
-    cluster = DeskCluster()
+    cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
-        cluster.desk.call(kv.encode_put(b"a", b"old", ttl=1))
+        cluster.harness.call(kv.encode_put(b"a", b"old", ttl=1))
         cluster.tell()
-        cluster.desk.time_ns += 10**10
-        answer = await KV(gateway).put(PutRequest(key=b"a", value=b"new", prev_kv=True))
+        cluster.harness.time_ns += 10**10
+        answer = await KVService(gateway).put(PutRequest(key=b"a", value=b"new", prev_kv=True))
         assert not answer.HasField("prev_kv")
 
 
 async def test_old_revisions_can_be_read_until_they_are_compacted():
-    cluster = DeskCluster()
+    cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
-        service = KV(gateway)
+        service = KVService(gateway)
         first = (await service.put(PutRequest(key=b"a", value=b"1"))).header.revision
         second = (await service.put(PutRequest(key=b"a", value=b"2"))).header.revision
         await service.delete_range(DeleteRangeRequest(key=b"a"))
@@ -160,10 +164,10 @@ async def test_old_revisions_can_be_read_until_they_are_compacted():
 
 
 async def test_the_mirror_forgets_with_the_store_also_when_nobody_reads():
-    cluster = DeskCluster(history_revisions=100)
+    cluster = HarnessCluster(history_revisions=100)
     async with gateway_on(cluster) as gateway:
         for number in range(4000):
-            cluster.desk.call(kv.encode_put(b"a", b"%d" % number))
+            cluster.harness.call(kv.encode_put(b"a", b"%d" % number))
             if number % 200 == 0:
                 cluster.tell()
                 await gateway.follower.reach(cluster.status().revision)
@@ -171,11 +175,11 @@ async def test_the_mirror_forgets_with_the_store_also_when_nobody_reads():
 
 
 async def test_more_than_one_operation_can_remove_is_removed_by_several():
-    cluster = DeskCluster()
+    cluster = HarnessCluster()
     for ten in range(10):
-        cluster.desk.call(
+        cluster.harness.call(
             kv.encode_txn([], [kv.Put(b"%04d" % (100 * ten + one) + bytes(2000), b"") for one in range(100)])
         )
     async with gateway_on(cluster) as gateway:
-        assert (await KV(gateway).delete_range(DeleteRangeRequest(key=b"0", range_end=b"\0"))).deleted == 1000
-        assert (await KV(gateway).range(RangeRequest(key=b"0", range_end=b"\0"))).count == 0
+        assert (await KVService(gateway).delete_range(DeleteRangeRequest(key=b"0", range_end=b"\0"))).deleted == 1000
+        assert (await KVService(gateway).range(RangeRequest(key=b"0", range_end=b"\0"))).count == 0

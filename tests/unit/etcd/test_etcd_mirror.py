@@ -8,7 +8,7 @@ from bft.errors import ApplicationError, EnvironmentFailure
 from bft.etcd.follower import Follower
 from bft.etcd.mirror import Mirror
 from bft.kv import Entry, Event, EventKind
-from tests.unit.etcd.cluster import DeskCluster
+from tests.unit.etcd.cluster import HarnessCluster
 
 KEYS = st.sampled_from([b"a", b"aa", b"b", b"c"])
 EVENTS = st.lists(st.tuples(KEYS, st.none() | st.binary(max_size=2)), min_size=1, max_size=4)
@@ -60,7 +60,7 @@ def test_a_compaction_keeps_few_changes_of_large_values():
     assert mirror.keeps(70)
 
 
-class OldCluster(DeskCluster):
+class OldCluster(HarnessCluster):
     """A cluster of replicas that know fewer operations."""
 
     async def call(self, operation, *, timeout=None):

@@ -13,10 +13,10 @@ from bft.etcd.server import serving
 from bft.ops.ports import free_base_port
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.keys import PrivateKey
-from tests.unit.etcd.cluster import DeskCluster, gateway_on
+from tests.unit.etcd.cluster import HarnessCluster, gateway_on
 
 
-class SlowCluster(DeskCluster):
+class SlowCluster(HarnessCluster):
     """A cluster that executes a put when the test says so."""
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ async def status_of(call):
 async def test_a_unix_socket_serves(tmp_path: Path):
     address = f"unix:{tmp_path}/etcd.sock"
     async with (
-        gateway_on(DeskCluster()) as gateway,
+        gateway_on(HarnessCluster()) as gateway,
         serving(gateway, address),
         grpc.aio.insecure_channel(address) as channel,
     ):
@@ -72,7 +72,7 @@ async def test_with_certificates_only_their_holders_are_served(tmp_path: Path):
     other = CertificateAuthority.create(tmp_path / "other", "test")
     credentials = grpc.ssl_server_credentials([ca.issue_etcd("gateway", ["localhost"], days=1)], ca.pem, True)
     address = f"localhost:{free_base_port(1)}"
-    async with gateway_on(DeskCluster()) as gateway, serving(gateway, address, credentials):
+    async with gateway_on(HarnessCluster()) as gateway, serving(gateway, address, credentials):
 
         async def outcome(key, certificate):
             mine = grpc.ssl_channel_credentials(ca.pem, key, certificate)
@@ -103,7 +103,7 @@ async def test_no_call_is_refused_when_a_gateway_takes_the_place_of_another():
 
     again = [("grpc.initial_reconnect_backoff_ms", 100), ("grpc.min_reconnect_backoff_ms", 100)]
     async with (
-        gateway_on(DeskCluster()) as gateway,
+        gateway_on(HarnessCluster()) as gateway,
         grpc.aio.insecure_channel(address, options=again) as channel,
     ):
         users = asyncio.gather(*(use(channel.unary_unary("/etcdserverpb.KV/Put")) for _ in range(8)))

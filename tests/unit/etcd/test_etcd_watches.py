@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 from bft import kv
-from bft.etcd.kv import KV
+from bft.etcd.kv import KVService
 from bft.etcd.messages import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -15,8 +15,8 @@ from bft.etcd.messages import (
     WatchRequest,
     WatchResponse,
 )
-from bft.etcd.watches import Watches
-from tests.unit.etcd.cluster import DeskCluster, gateway_on
+from bft.etcd.watches import WatchService
+from tests.unit.etcd.cluster import HarnessCluster, gateway_on
 
 
 class Client:
@@ -61,37 +61,37 @@ async def stream(watches):
 
 
 async def test_a_watch_begins_after_what_was_there_when_it_was_created():
-    cluster = DeskCluster()
-    async with gateway_on(cluster) as gateway, stream(Watches(gateway)) as client:
+    cluster = HarnessCluster()
+    async with gateway_on(cluster) as gateway, stream(WatchService(gateway)) as client:
         cluster.is_silent = True
-        await KV(gateway).put(PutRequest(key=b"a", value=b"before"))
+        await KVService(gateway).put(PutRequest(key=b"a", value=b"before"))
         creating = asyncio.create_task(client.create(b"a"))
         await asyncio.sleep(0)
         cluster.is_silent = False
         cluster.tell()
         await creating
-        await KV(gateway).put(PutRequest(key=b"a", value=b"after"))
+        await KVService(gateway).put(PutRequest(key=b"a", value=b"after"))
         assert await client.values(1) == [b"after"]
 
 
 async def test_a_watch_that_is_slow_misses_nothing_although_the_store_is_compacted():
-    async with gateway_on(DeskCluster()) as gateway, stream(Watches(gateway)) as client:
+    async with gateway_on(HarnessCluster()) as gateway, stream(WatchService(gateway)) as client:
         await client.create(b"a", b"b", prev_kv=True)
         client.is_reading.clear()
         for number in range(100):
-            await KV(gateway).put(PutRequest(key=b"a", value=b"%d" % number))
-        await KV(gateway).compact(CompactionRequest(revision=gateway.follower.known))
+            await KVService(gateway).put(PutRequest(key=b"a", value=b"%d" % number))
+        await KVService(gateway).compact(CompactionRequest(revision=gateway.follower.known))
         client.is_reading.set()
         assert await client.values(100) == [b"%d" % number for number in range(100)]
 
 
-async def test_a_word_about_progress_comes_after_every_event_up_to_its_revision():
-    async with gateway_on(DeskCluster()) as gateway, stream(Watches(gateway)) as client:
+async def test_a_progress_notification_comes_after_every_event_up_to_its_revision():
+    async with gateway_on(HarnessCluster()) as gateway, stream(WatchService(gateway)) as client:
         for key in (b"a", b"b", b"c"):
             await client.create(key)
         client.is_reading.clear()
         for number in range(30):
-            await KV(gateway).put(PutRequest(key=(b"a", b"b", b"c")[number % 3], value=b"%d" % number))
+            await KVService(gateway).put(PutRequest(key=(b"a", b"b", b"c")[number % 3], value=b"%d" % number))
         client.requests.put_nowait(WatchRequest(progress_request=Empty()))
         client.is_reading.set()
 
@@ -102,26 +102,26 @@ async def test_a_word_about_progress_comes_after_every_event_up_to_its_revision(
         assert len([revision for revision in seen if revision <= frame.header.revision]) == 30
 
 
-async def test_a_watch_that_was_cancelled_is_silent():
-    async with gateway_on(DeskCluster()) as gateway, stream(Watches(gateway)) as client:
+async def test_a_cancelled_watch_gets_no_events():
+    async with gateway_on(HarnessCluster()) as gateway, stream(WatchService(gateway)) as client:
         number = (await client.create(b"a", b"\0")).watch_id
         await client.create(b"b")
         client.requests.put_nowait(WatchRequest(cancel_request=WatchCancelRequest(watch_id=number)))
         assert (await client.frames.get()).canceled
-        await KV(gateway).put(PutRequest(key=b"b", value=b"1"))
+        await KVService(gateway).put(PutRequest(key=b"b", value=b"1"))
         frame = await client.frames.get()
         assert frame.watch_id != number
         assert client.frames.empty()
 
 
 async def test_a_large_deletion_comes_in_one_frame_or_in_marked_fragments():
-    async with gateway_on(DeskCluster()) as gateway, stream(Watches(gateway)) as client:
+    async with gateway_on(HarnessCluster()) as gateway, stream(WatchService(gateway)) as client:
         whole = (await client.create(b"a", b"b")).watch_id
         await client.create(b"a", b"b", prev_kv=True, fragment=True)
         for number in range(5):
-            await KV(gateway).put(PutRequest(key=b"a%d" % number, value=bytes(900_000)))
+            await KVService(gateway).put(PutRequest(key=b"a%d" % number, value=bytes(900_000)))
         await client.values(10)
-        await KV(gateway).delete_range(DeleteRangeRequest(key=b"a", range_end=b"b"))
+        await KVService(gateway).delete_range(DeleteRangeRequest(key=b"a", range_end=b"b"))
         frames = [await client.frames.get() for _ in range(4)]
         assert [len(frame.events) for frame in frames if frame.watch_id == whole] == [5]
         parts = [(len(frame.events), frame.fragment) for frame in frames if frame.watch_id != whole]
@@ -129,13 +129,13 @@ async def test_a_large_deletion_comes_in_one_frame_or_in_marked_fragments():
 
 
 async def test_a_watch_goes_on_at_another_gateway_without_a_lost_or_doubled_event():
-    cluster = DeskCluster()
+    cluster = HarnessCluster()
     async with gateway_on(cluster) as gateway:
         for number in range(10):
-            await KV(gateway).put(PutRequest(key=b"a", value=b"%d" % number))
-    async with gateway_on(cluster) as gateway, stream(Watches(gateway)) as client:
+            await KVService(gateway).put(PutRequest(key=b"a", value=b"%d" % number))
+    async with gateway_on(cluster) as gateway, stream(WatchService(gateway)) as client:
         for number in range(10, 20):
-            await KV(gateway).put(PutRequest(key=b"a", value=b"%d" % number))
+            await KVService(gateway).put(PutRequest(key=b"a", value=b"%d" % number))
         revisions = [change.revision for change in gateway.mirror.changes(1)]
         await client.create(b"a", start_revision=revisions[5], prev_kv=True)
         events = (await client.frames.get()).events
@@ -144,12 +144,12 @@ async def test_a_watch_goes_on_at_another_gateway_without_a_lost_or_doubled_even
 
 
 async def test_a_watch_hears_that_the_gateway_was_cut_off_for_too_long():
-    cluster = DeskCluster(history_revisions=5)
-    async with gateway_on(cluster) as gateway, stream(Watches(gateway)) as client:
+    cluster = HarnessCluster(history_revisions=5)
+    async with gateway_on(cluster) as gateway, stream(WatchService(gateway)) as client:
         await client.create(b"a")
         cluster.is_silent = True
         for _ in range(200):
-            cluster.desk.call(kv.encode_put(b"a", bytes(100)))
+            cluster.harness.call(kv.encode_put(b"a", bytes(100)))
         cluster.is_silent = False
         cluster.tell()
         frame = await client.frames.get()

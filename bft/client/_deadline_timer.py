@@ -5,11 +5,11 @@ from collections.abc import Callable
 from typing import Final
 
 
-class Alarm:
+class DeadlineTimer:
     """Calls `callback` at the earliest deadline that was set. The timer may fire too early, which does no harm."""
 
-    def __init__(self, ring: Callable[[], None]) -> None:
-        self._ring: Final = ring
+    def __init__(self, callback: Callable[[], None]) -> None:
+        self._callback: Final = callback
         self._timer: asyncio.TimerHandle | None = None
         self._at = 0.0  # loop time; kept here because a uvloop handle that is due cannot report the time
 
@@ -20,7 +20,7 @@ class Alarm:
                 return
             self.stop()
         if deadline != float("inf"):
-            self._timer = loop.call_at(deadline, self._on_time)
+            self._timer = loop.call_at(deadline, self._fire)
             self._at = deadline
 
     def stop(self) -> None:
@@ -28,6 +28,6 @@ class Alarm:
             self._timer.cancel()
             self._timer = None
 
-    def _on_time(self) -> None:
+    def _fire(self) -> None:
         self._timer = None
-        self._ring()
+        self._callback()

@@ -72,7 +72,7 @@ async def test_a_source_that_drips_does_not_make_a_backup_last_for_ever(tmp_path
             return served(seq, paths[:1], bytes_max)
 
         monkeypatch.setattr(nodes[0]._state, "read_nodes", drip)
-        monkeypatch.setattr(state_reader, "_SHARE_S", 0.5, raising=False)
+        monkeypatch.setattr(state_reader, "_TIME_SLICE_S", 0.5)
         said: list[tuple[int, ...]] = []
         _, state = await reader(tmp_path, cluster, said).read()
         assert state.root == nodes[1].core.stable.root

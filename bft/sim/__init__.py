@@ -1,1 +1,1 @@
-"""The deterministic simulator, its faults and checkers, and the Byzantine behaviours.  No replica needs them."""
+"""The deterministic simulator, with faults, checkers and Byzantine behaviours. No replica imports this package."""

@@ -1,4 +1,4 @@
-"""The observer of a run with more than f faulty replicas: it demands only that no correct replica is accused."""
+"""The checker of a run with more than f faulty replicas, which demands only that no correct replica is accused."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from bft.sim.hosts import Host
 
 
 class AccountabilityChecker(Checker):
-    """Notes what each correct replica executed."""
+    """Records the batches that each correct replica executed."""
 
     def __init__(self, *world: Any) -> None:
         super().__init__(*world)

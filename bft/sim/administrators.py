@@ -1,7 +1,7 @@
-"""Administrators of a simulated world who decide together, some of them hostile, and the judge of what they did.
+"""Simulated administrators, some hostile, that approve admin commands together, and the checker of the approvals.
 
-All clients of the run decide, the hostile ones too.  These are always fewer than the threshold, so every order that is
-carried out has the approval of a correct one.
+All clients of the run are administrators, including the hostile clients.  The hostile clients are always fewer than the
+threshold, so every applied command has the approval of a correct administrator.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def first_administrators(threshold: int, clients: Sequence[ClientKey]) -> bytes:
 
 
 class SimulatedAdministrator:
-    """A correct administrator.  It approves what correct ones propose, and keeps them all among the administrators."""
+    """A correct administrator: approves the proposals of correct administrators, and never removes any of them."""
 
     def __init__(
         self, seed: str, key: ClientKey, *, correct: Sequence[ClientKey], hostile: Sequence[ClientKey]
@@ -39,10 +39,10 @@ class SimulatedAdministrator:
         self._correct = list(correct)
         self._hostile = list(hostile)
         self._correct_names = {symbolic_name(key) for key in correct}
-        self._waiting: list[Digest] = []  # proposals that it is going to approve
+        self._waiting: list[Digest] = []  # pending commands to approve
 
     def next(self, access_command: bytes) -> bytes | None:
-        """A request about proposals, if it has a mind to decide now; `rights` is an order that it might propose."""
+        """A request about pending commands, or None if none is drawn; the request may propose `access_command`."""
         chance = self.random
         if chance.random() > _ADMIN_SHARE:
             return None
@@ -70,7 +70,7 @@ class SimulatedAdministrator:
         )
 
     def hear(self, results: Sequence[bytes]) -> None:
-        """The cluster's answer to one of its requests."""
+        """Take the cluster's answer to a request of this administrator."""
         answer = decode_result(results[0]) if results else None
         if isinstance(answer, Ok):
             time_ns, _, found = decode_proposals(answer.value)
@@ -85,9 +85,9 @@ class SimulatedAdministrator:
 
 
 class ApprovalChecker:
-    """Nothing is carried out that too few administrators have signed, by what they sent and not by what the state says.
+    """Checks that enough administrators signed every applied command, by the signed requests and not by the state.
 
-    `least`: the lowest threshold that there ever is.
+    `threshold_min`: the lowest threshold of the run.
     """
 
     def __init__(self, threshold_min: int) -> None:
@@ -96,10 +96,10 @@ class ApprovalChecker:
         self._approved: defaultdict[Digest, set[ClientKey]] = defaultdict(set)
         self._checked: set[Digest] = set()
         self._checked_until: Seq = -1
-        self._governance: tuple[bytes | None, bytes | None] | None = None  # administrators and rights there
+        self._governance: tuple[bytes | None, bytes | None] | None = None  # administrators and access rights
 
     def on_executed(self, batch: Batch) -> None:
-        """Note what administrators signed."""
+        """Record the proposals and approvals that administrators signed."""
         for request in batch.requests:
             if request.message.kind is RequestKind.PROPOSAL:
                 self._note(request)
@@ -112,9 +112,9 @@ class ApprovalChecker:
                 self._approved[digest].add(request.message.client)
 
     def wrong(self, state: ReplicatedState, seq: Seq) -> str | None:
-        """What is wrong with a correct replica's state after `seq`; None: nothing.
+        """The violation in a correct replica's state after `seq`, or None.
 
-        Only the replica that is ahead is judged, because the others have to follow it anyway.
+        Only the replica that is ahead is checked, because the other replicas have to reach the same state anyway.
         """
         if seq <= self._checked_until:
             return None

@@ -1,4 +1,4 @@
-"""Which replicas lost statements with their disks, how long that makes them faulty, and which peers could tell them."""
+"""Tracks which replicas lost statements with a disk, how long each counts as faulty, and which peers can tell."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from bft.sim.hosts import Host
 
 @dataclass(slots=True)
 class Loss:
-    """The highest sequence number and view of which a replica spoke before its disk was lost or rolled back."""
+    """The highest sequence number and view in which a replica signed before its disk was lost or rolled back."""
 
     seq: Seq
     view: View
-    told: bool  # the replica knows of its loss, because it finds neither log nor marker
+    told: bool  # the replica knows of the loss, because the disk has neither WAL nor marker
 
 
 class AmnesiaTracker:
@@ -29,11 +29,9 @@ class AmnesiaTracker:
         self._losses: dict[ReplicaId, Loss] = {}
         self.ever: set[ReplicaId] = set()
         self._fresh: set[ReplicaId] = set()  # struck and not restarted yet
-        self._unaware: dict[
-            ReplicaId, int
-        ] = {}  # rolled back and not speaking yet: in which of its lives that happened
-        self._heard: list[set[bytes]] = [set() for _ in range(n)]  # signatures that each had from their signers
-        # (peer, replica, answer) for each answer from a peer that had heard what the replica lost
+        self._unaware: dict[ReplicaId, int] = {}  # rolled back and not signing yet: the incarnation at the rollback
+        self._heard: list[set[bytes]] = [set() for _ in range(n)]  # by replica: signatures received from the signer
+        # (peer, replica, answer) for each answer from a peer that had received a statement that the replica lost
         self._showing: set[tuple[ReplicaId, ReplicaId, ReplyStable]] = set()
         self._shown: set[ReplicaId] = set()  # unaware replicas that accepted such an answer
 
@@ -53,27 +51,27 @@ class AmnesiaTracker:
         self._fresh.add(host.id)
 
     def written(self, host: Host) -> frozenset[bytes]:
-        """The replica's durable statements, as `strike` takes them."""
+        """The replica's durable statements, in the form that `strike` takes."""
         return self._said.written(host.id)
 
     def starts_over(self, replica: ReplicaId) -> bool:
-        """Whether the replica's disk was struck since its last start, so that it need not recover what it had."""
+        """Whether the disk was lost or rolled back since the last start, so the replica need not recover everything."""
         struck = replica in self._fresh
         self._fresh.discard(replica)
         return struck
 
     def victims(self, hosts: Sequence[Host]) -> set[ReplicaId]:
-        """Replicas that count as faulty: some statement that they lost still matters, or they are silent."""
+        """Replicas that count as faulty: a lost statement still matters, or the replica is recovering."""
         for replica, loss in list(self._losses.items()):
             core = hosts[replica].core
             if core is not None and not core.recovery_state and core.stable.seq >= loss.seq and core.view > loss.view:
                 del self._losses[replica]
         return set(self._losses)
 
-    # --- peers that could tell
+    # --- peers that can report a lost statement
 
     def on_step(self, host: Host, event: Event, effects: Sequence[Effect]) -> None:
-        """Called for each step of a correct replica, before its effects are checked."""
+        """Called for each step of a correct replica, before the step's effects are checked."""
         if not isinstance(event, Received):
             return
         message = event.message
@@ -92,15 +90,16 @@ class AmnesiaTracker:
                 self._heard[host.id].add(statement.signature)
 
     def on_restart(self, host: Host) -> None:
-        """The replica lost its memory, and asks its peers again."""
+        """The replica lost its memory, and asks the peers again."""
         self._heard[host.id].clear()
         self._shown.discard(host.id)
 
     def on_may_sign(self, host: Host, *, was_amnesiac: bool) -> bool:
-        """The replica signs again; False if a peer showed it what it lost, and it was not silenced.
+        """The replica may sign again; False if a peer showed a lost statement and the replica detected no amnesia.
 
-        A replica that no peer told may contradict what it lost, and be accused of it.  So may one that was told in an
-        earlier life: after another restart it cannot tell what it learned then from what it knew.
+        A replica that no peer told may contradict the lost statements, and be accused.  So may a replica that was told
+        in an earlier incarnation: after another restart the replica cannot tell statements learned then from statements
+        known before.
         """
         began = self._unaware.pop(host.id, None)
         excused = began is not None and not was_amnesiac

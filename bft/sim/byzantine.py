@@ -42,7 +42,7 @@ __all__ = [
 
 NAMES = tuple(BY_NAME)
 
-# what the simulator's seeds choose from: each alone, and combinations that make others matter
+# seeds choose from this list: each behaviour alone, and combinations in which a behaviour makes another matter
 SWARM = (
     *NAMES,
     "equivocate_one+drop_to",

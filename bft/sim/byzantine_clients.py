@@ -1,8 +1,8 @@
 """The catalogue of Byzantine clients, by name: `parse("flood:count=20,every_ms=50+replay")`.
 
-A Byzantine client has a certificate of the cluster and requests that its colluders overheard.  It strikes again and
-again; each strike is a list of requests, each with its receiver.  Nothing here knows the simulator:
-the caller passes a context and sends what comes back.
+A Byzantine client has a certificate of the cluster and requests that colluders overheard.  The client strikes again and
+again; each strike is a list of requests, each with a receiver.  The module does not know the simulator: the caller
+passes a context and sends the returned requests.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from bft.sim.symbolic import symbolic_name
 __all__ = ["DESCRIPTIONS", "NAMES", "ClientBehaviour", "ClientContext", "parse"]
 
 NUMBER_MAX = 2**64 - 1
-_HUGE = 1 << 18  # bytes; within what the gate lets pass
+_HUGE = 1 << 18  # bytes; within the gate's limit
 
 Strike = list[tuple[ReplicaId, Authenticated[Request]]]
 
@@ -35,7 +35,7 @@ class RequestSigner(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ClientContext:
-    """What the Byzantine client has at hand."""
+    """The knowledge and means of the Byzantine client."""
 
     key: ClientKey
     certificate: bytes
@@ -44,17 +44,17 @@ class ClientContext:
     signer: RequestSigner
     forge: Callable[[Request], Authenticated[Request]]  # with a signature that is none
     random: Random
-    time_ns: int  # its wall clock
-    session: SessionId  # 0: it has none yet
-    number: int  # it has used every number below this
-    heard: Sequence[Authenticated[Request]]  # requests of other clients, which colluding replicas showed it
+    time_ns: int  # the client's wall clock
+    session: SessionId  # 0: no session yet
+    number: int  # the client has used every lower number
+    heard: Sequence[Authenticated[Request]]  # requests of other clients, leaked by colluding replicas
 
     @property
     def f(self) -> int:
         return (self.n - 1) // 3
 
     def request(self, tag: str, *, number: int | None = None, acked: int = 0) -> Request:
-        """One of its own session that no correct client could have signed."""
+        """A request in the client's own session that no correct client could have signed."""
         operation = b"\x00byzantine " + tag.encode() + self.random.randbytes(8)
         used = self.number if number is None else number
         return Request(self.key, self.session, used, acked, RequestKind.APPLICATION, (operation,))
@@ -68,7 +68,7 @@ class ClientContext:
 
 
 class ClientBehaviour:
-    """Strikes every `every_ns` with what `attack` makes of the context; uses up `numbers` numbers each time."""
+    """Every `every_ns`, sends the requests that `attack` returns; each strike uses up `numbers` request numbers."""
 
     numbers = 1
 
@@ -82,7 +82,7 @@ class ClientBehaviour:
 
 
 class Joined(ClientBehaviour):
-    """All of them at each strike."""
+    """Runs all the parts at each strike."""
 
     def __init__(self, parts: Sequence[ClientBehaviour]) -> None:
         self._parts = parts
@@ -94,7 +94,7 @@ class Joined(ClientBehaviour):
 
 
 def _bad_signature(every_ms: int = 100) -> ClientBehaviour:
-    """Well-formed requests with a wrong signature, its own and another client's."""
+    """Well-formed requests with a wrong signature, in the client's own name and in another client's name."""
 
     def attack(context: ClientContext) -> Strike:
         strike = context.to_all(context.forge(context.request("unsigned")))
@@ -119,7 +119,7 @@ def _two_faced(every_ms: int = 100) -> ClientBehaviour:
 
 
 def _few_backups(reach: int = 0, every_ms: int = 100) -> ClientBehaviour:
-    """Each request to exactly `reach` replicas, the last ones (0: to f + 1); never to the primary of view 0."""
+    """Each request to exactly the last `reach` replicas (0: to f + 1); never to the primary of view 0."""
 
     def attack(context: ClientContext) -> Strike:
         if not context.session:
@@ -146,7 +146,7 @@ def _number_max(every_ms: int = 100) -> ClientBehaviour:
 
 
 def _acked_beyond(every_ms: int = 100) -> ClientBehaviour:
-    """Acknowledges results that it never had, up to where no number is left."""
+    """Acknowledges results that the client never received, up to the highest number."""
 
     def attack(context: ClientContext) -> Strike:
         number = context.number * (1 << context.random.randrange(50)) % NUMBER_MAX + 1
@@ -184,7 +184,7 @@ def _flood(count: int = 20, every_ms: int = 250) -> ClientBehaviour:
 
 
 def _flood_backups(count: int = 20, every_ms: int = 250) -> ClientBehaviour:
-    """Floods the primary of view 0 with some requests and the backups, whose timers run, with others."""
+    """Floods the primary of view 0 with some requests, and the backups, whose timers run, with different requests."""
 
     def attack(context: ClientContext) -> Strike:
         sign = context.signer.sign
@@ -196,7 +196,7 @@ def _flood_backups(count: int = 20, every_ms: int = 250) -> ClientBehaviour:
 
 
 def _register_storm(every_ms: int = 60) -> ClientBehaviour:
-    """Registers again and again: with a new nonce, with an old one, with one of the far future."""
+    """Registers again and again: with a new nonce, with an old nonce, with a nonce of the far future."""
 
     def attack(context: ClientContext) -> Strike:
         nonces = (context.time_ns, 1, context.time_ns + 10**15, context.random.randrange(1, 20))
@@ -206,7 +206,7 @@ def _register_storm(every_ms: int = 60) -> ClientBehaviour:
 
 
 def _other_session(every_ms: int = 100) -> ClientBehaviour:
-    """Requests in the sessions of other clients, under its own key."""
+    """Requests in the sessions of other clients, under the attacker's own key."""
 
     def attack(context: ClientContext) -> Strike:
         strike: Strike = []
@@ -220,7 +220,7 @@ def _other_session(every_ms: int = 100) -> ClientBehaviour:
 
 
 def _replay(count: int = 5, every_ms: int = 100) -> ClientBehaviour:
-    """Requests of others, word for word, to one replica each."""
+    """Unchanged requests of other clients, each to a single replica."""
 
     def attack(context: ClientContext) -> Strike:
         some = context.random.sample(context.heard, min(count, len(context.heard)))
@@ -230,7 +230,7 @@ def _replay(count: int = 5, every_ms: int = 100) -> ClientBehaviour:
 
 
 def _garbage_certificate(every_ms: int = 100) -> ClientBehaviour:
-    """Registers, revokes and changes replicas with what the CA did not sign, and revokes with real lists."""
+    """Registers, revokes and changes replicas without the CA's signature, and revokes with real lists."""
 
     def attack(context: ClientContext) -> Strike:
         others = context.heard[-1].message.client if context.heard else bytes(32)
@@ -245,7 +245,7 @@ def _garbage_certificate(every_ms: int = 100) -> ClientBehaviour:
 
 
 def _seize(every_ms: int = 100) -> ClientBehaviour:
-    """As one of several administrators, tries to rule alone: orders, proposes, and approves what others approve."""
+    """An administrator that tries to take over: sends admin commands, proposes, and copies overheard approvals."""
 
     def attack(context: ClientContext) -> Strike:
         mine = encode_admission("administrators", 1, [[symbolic_name(context.key), context.key]])
@@ -283,7 +283,7 @@ _REGISTRY: dict[str, Callable[..., ClientBehaviour]] = {
 NAMES = tuple(_REGISTRY)
 DESCRIPTIONS = {name: (maker.__doc__ or "").split("\n")[0] for name, maker in _REGISTRY.items()}
 
-# what the simulator's seeds choose from: each alone, and some together; `seize` joins them where several decide
+# seeds choose from this list: each behaviour alone, and some together; runs with administrators add `seize`
 SWARM = (
     *NAMES[:-1],
     "two_faced+few_backups",

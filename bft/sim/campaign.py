@@ -1,4 +1,4 @@
-"""A campaign of the simulator: many seeds, in several processes, and the summary of their results."""
+"""A campaign of the simulator: many seeds, in several processes, and the summary of the results."""
 
 import multiprocessing
 import os
@@ -30,7 +30,7 @@ class SeedResult:
     accused: int
     families: tuple[str, ...]
     trace_hash: str
-    options: str  # expanded; empty unless it failed
+    options: str  # expanded; empty unless the run failed
     coverage: dict[str, int] = field(default_factory=dict)  # buckets of bft.sim.coverage, how often each
 
 
@@ -59,7 +59,7 @@ class Draw:
     """The choices from which the seeds draw."""
 
     families: tuple[str, ...]
-    behaviours: tuple[tuple[int, str], ...] = ()  # by replica: these in place of the replicas that are faulty for good
+    behaviours: tuple[tuple[int, str], ...] = ()  # by replica; replace the drawn permanently faulty replicas
 
     def options(self, seed: int, n: int) -> SimOptions:
         """The options of a run.  Raises InvalidArgument when more replicas are faulty than any promise holds for."""
@@ -73,7 +73,7 @@ class Draw:
 
 
 def run_seed(task: tuple[int, int, Draw]) -> SeedResult:
-    """Run one drawn seed: (seed, n, what it draws from)."""
+    """Run one drawn seed: (seed, n, the choices to draw from)."""
     seed, n, draw = task
     options = draw.options(seed, n)
     drawn = tuple(str(family) for family in options.families)
@@ -100,18 +100,18 @@ def run_seed(task: tuple[int, int, Draw]) -> SeedResult:
 
 
 def run_seeds(seeds: Sequence[int], sizes: Sequence[int], *, jobs: int, draw: Draw) -> Iterator[SeedResult]:
-    """Every seed with every cluster size, as they finish; with `jobs` 0, one process for each core."""
+    """The result of every seed with every cluster size, in order of completion; with `jobs` 0, a process per core."""
     tasks = [(seed, n, draw) for n in sizes for seed in seeds]
     jobs = jobs or multiprocessing.cpu_count()
     if jobs == 1:
         yield from map(run_seed, tasks)
         return
-    # Ctrl-C reaches every process of a terminal.  Workers inherit that it is held back, and end with the pool.
+    # Ctrl-C reaches every process of a terminal.  Workers inherit the blocked signal, and end with the pool.
     with _safe_path():
-        resource_tracker.ensure_running()  # which would let it pass again if the pool started it
+        resource_tracker.ensure_running()  # would unblock the signal if the pool started the tracker
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
-        # spawned, not forked: a fresh interpreter a worker, whatever threads this one has
+        # spawned, not forked: a fresh interpreter per worker, whatever threads the parent has
         with _safe_path(), multiprocessing.get_context("spawn").Pool(jobs) as pool:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
             yield from pool.imap_unordered(run_seed, tasks)
@@ -120,7 +120,7 @@ def run_seeds(seeds: Sequence[int], sizes: Sequence[int], *, jobs: int, draw: Dr
 
 
 def within(budget: float | None, results: Iterator[SeedResult], started: float) -> Iterator[SeedResult]:
-    """The results that come in time; an abandoned generator ends its processes."""
+    """The results that come in time; abandoning the generator ends the worker processes."""
     for result in results:
         yield result
         if budget is not None and time.monotonic() - started >= budget:

@@ -1,4 +1,4 @@
-"""Certificates that correct replicas write down: each is a quorum, and no two of them disagree.
+"""Checks the certificates that correct replicas persist: each is a quorum, and no two certificates disagree.
 
 Quorums are counted here on purpose, not by `bft.core.quorum`.
 """
@@ -80,7 +80,7 @@ class Certificates:
             self.roots.pop(seq, None)
 
     def check_new_view(self, new_view: NewView) -> None:
-        """A new view begins with what its VIEW-CHANGEs call for, and keeps what committed in earlier views."""
+        """A new view must begin with the headers that the VIEW-CHANGEs call for, and keep all committed batches."""
         changes = [change.message for change in new_view.view_changes]
         if not self._is_quorum(change.replica for change in changes):
             self._fail(f"view {new_view.view} begins without a quorum")
@@ -100,7 +100,7 @@ class Certificates:
 
 
 def _re_proposed(changes: list[ViewChange], low: Seq) -> dict[Seq, Digest]:
-    """OSDI'99 §4.4: above the highest stable checkpoint, what was prepared in the highest view, else null."""
+    """OSDI'99 §4.4: above the highest stable checkpoint, the digest prepared in the highest view, otherwise null."""
     best: dict[Seq, tuple[View, Digest]] = {}
     for change in changes:
         for certificate in change.prepared:

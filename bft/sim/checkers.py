@@ -1,6 +1,6 @@
-"""What must hold after every event.  The checker sees the replicas' effects and, with few exceptions, not their state.
+"""The invariants that hold after every event. The checker sees the replicas' effects, and rarely their state.
 
-It trusts nothing of `bft.core` but the message types, and counts quorums itself.
+The checker trusts nothing of `bft.core` but the message types, and does its own counting of quorums.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class Checker(Observer):
         self._byzantine = {replica for replica, _ in options.byzantine} | set(options.twins)
         self.events = 0
         self.view_changes = 0
-        self.causes: Counter[ViewChangeCause] = Counter()  # of them
+        self.causes: Counter[ViewChangeCause] = Counter()  # of the view changes
         self.transfers = 0  # of state, to a replica that was behind
         self.rejections: Counter[str] = Counter()
         self.coverage = Coverage()
@@ -91,11 +91,11 @@ class Checker(Observer):
         self.authority = SymbolicAuthority()
         self._executed: dict[Seq, Digest] = {}  # the one history
         self._answered: Seq = 0  # a correct replica sent a result of this batch: the history is final up to here
-        self._executors: dict[Seq, set[ReplicaId]] = {}  # replicas that executed it, and did not lose that in a crash
-        self._durable = [0] * n  # up to where each replica's log proves what it executed, and what it proves beyond:
-        self._recoverable = [0] * n  # up to where each replica's log and durable snapshot lead
+        self._executors: dict[Seq, set[ReplicaId]] = {}  # replicas that executed the batch and have not lost it
+        self._durable = [0] * n  # up to where each replica's WAL proves execution without a gap
+        self._recoverable = [0] * n  # up to where each replica's WAL and durable snapshot lead
         self._before_crash = [(0, b"")] * n  # last executed, and the state's root then
-        self._durable_beyond: list[set[Seq]] = [set() for _ in range(n)]
+        self._durable_beyond: list[set[Seq]] = [set() for _ in range(n)]  # proven by the WAL beyond `_durable`
         self._applied: dict[Seq, tuple[bytes, ...]] = {}  # operations that reached the service, in order
         self._operations: dict[bytes, Seq] = {}  # where each was executed
         self._outcomes: dict[RequestId, tuple[Seq, bytes]] = {}  # where, and the leaf
@@ -152,7 +152,7 @@ class Checker(Observer):
         self._proven.stable.add(begins.seq)
         self._proven.roots[begins.seq] = begins.root
 
-    # --- what the hosts tell
+    # --- the hosts' notifications
 
     def on_step(self, host: Host, event: Event, effects: list[Effect]) -> None:
         self.events += 1
@@ -185,7 +185,7 @@ class Checker(Observer):
             self._check_pace()
 
     def _check_pace(self) -> None:
-        """End a run that goes round in circles; a slow one ends when its time is over."""
+        """End a run that is in a livelock; a run that is merely slow ends at the liveness timeout."""
         lasting = self._events_per_second * self._scheduler.now_ns // SECOND
         if self.events > self._options.events_max + lasting:
             self._fail("more events than any run needs: something goes round in circles")
@@ -194,7 +194,7 @@ class Checker(Observer):
         self.events += 1
 
     def on_durable(self, host: Host, records: list[Record]) -> None:
-        """Check records once they are durable: a crashed replica forgets the others, and so may we."""
+        """Check records once durable: a crashed replica forgets all other records, and so may the checker."""
         if not host.correct:
             return
         for record in records:
@@ -206,7 +206,7 @@ class Checker(Observer):
     def on_crash(self, host: Host) -> None:
         """The replica is about to lose its memory.
 
-        A batch did not happen if no log proves it, no replica remembers it, and no client was told of it.
+        A batch did not happen if no WAL proves the batch, no replica remembers the batch, and no client got a result.
         """
         core = host.core
         if core is None or not host.correct:
@@ -229,7 +229,7 @@ class Checker(Observer):
         self._proven.forget_root(seq)
 
     def on_answered(self, host: Host, seq: Seq) -> None:
-        """A result of this batch leaves the replica, perhaps before its log says that the batch committed."""
+        """A result of batch `seq` leaves the replica, perhaps before the WAL says that the batch committed."""
         if host.correct:
             self._answered = max(self._answered, seq)
 
@@ -246,7 +246,7 @@ class Checker(Observer):
             self._fail(wrong)
 
     def on_truncated(self, host: Host, seq: Seq) -> None:
-        """The log below is gone (not when the core asks for it, but when the records before that are durable)."""
+        """The WAL below `seq` is gone (not when the core asks, but when the records before the request are durable)."""
         self._recoverable[host.id] = max(seq, self._recoverable[host.id])
 
     def on_restart(self, host: Host) -> None:
@@ -261,7 +261,7 @@ class Checker(Observer):
         self.amnesia.on_restart(host)
         if self.amnesia.starts_over(host.id):
             self._recoverable[host.id] = self._durable[host.id] = 0
-        # What committed after the last batch of an epoch is in the log, too, and is never executed.
+        # Batches that committed after the last batch of an epoch are in the WAL, too, and are never executed.
         if core.last_executed < self._recoverable[host.id] and not core.is_over:
             wanted = self._recoverable[host.id]
             self._fail(f"replica {host.id} recovered {core.last_executed}, its WAL and snapshot reach {wanted}")
@@ -319,9 +319,9 @@ class Checker(Observer):
         self._check_applied(host, seq)
 
     def _is_at(self, host: Host, seq: Seq) -> bool:
-        """Whether the replica is at `seq` by its effects, or by a state transfer forward to a certified checkpoint."""
+        """Whether the replica reached `seq` by execution, or by a state transfer forward to a certified checkpoint."""
         if self._position[host.id] < seq in self._proven.stable:
-            root = host.state.root_at(seq)  # None: the same step went on and released it
+            root = host.state.root_at(seq)  # None: the same step went on and released the checkpoint
             self._proven.same_root(seq, self._proven.roots[seq] if root is None else root)
             self._position[host.id] = seq
             self._resume_log(host, seq)
@@ -329,7 +329,7 @@ class Checker(Observer):
         return self._position[host.id] == seq
 
     def _resume_log(self, host: Host, seq: Seq) -> None:
-        """From now on the replica's log continues from a state that it got in another way than by execution."""
+        """From now on the replica's WAL continues from a state that did not come from execution."""
         self._durable[host.id] = max(seq, self._durable[host.id])
         self._durable_beyond[host.id].clear()
 
@@ -362,7 +362,7 @@ class Checker(Observer):
             self._fail(f"replica {host.id} diverged at {effect.seq}")
 
     def _on_repaired(self, host: Host, effect: Repaired) -> None:
-        """A repaired replica begins anew, and `_is_at` takes it to the certified state."""
+        """A repaired replica begins anew, and `_is_at` takes the replica to the certified state."""
         self.coverage.note("state repaired")
         self._position[host.id] = 0
 
@@ -397,7 +397,7 @@ class Checker(Observer):
         self.rejections[effect.reason] += 1
 
     def _on_view_change_started(self, host: Host, effect: ViewChangeStarted) -> None:
-        """Check that no correct replica changes its view on the word of faulty ones alone."""
+        """Check that no correct replica joins a view change that only faulty replicas want."""
         self.coverage.on_effect(effect)
         self.view_changes += 1
         self.causes[effect.cause] += 1
@@ -408,11 +408,11 @@ class Checker(Observer):
             self._fail(f"replica {host.id} joined the change to view {effect.view} that no correct replica wants")
 
     def _on_amnesia_detected(self, host: Host, effect: AmnesiaDetected) -> None:
-        """Check that no lie silences a replica whose disk holds all that it said."""
+        """Check that no lie makes a replica detect amnesia while the disk holds all the replica's statements."""
         if host.id not in self.amnesia.ever:
             self._fail(f"replica {host.id} lost nothing, but detected amnesia")
 
-    # --- the rest
+    # --- signatures, rejoining and sizes
 
     def _on_signed(self, replica: ReplicaId, statement: Authenticated[Any]) -> None:
         message = statement.message
@@ -425,7 +425,7 @@ class Checker(Observer):
             self._doubtful.append(what)
 
     def _check_doubtful(self, host: Host) -> None:
-        """The replica left that view before its disk was rolled back: allowed if no peer could tell it."""
+        """The replica left that view before the disk was rolled back: allowed if no peer could tell the replica."""
         if not self._said.excused[host.id]:
             self._fail(self._doubtful[0])
         self._doubtful.clear()
@@ -444,7 +444,7 @@ class Checker(Observer):
 
 
 def _own_statements(record: Record, replica: ReplicaId) -> list[Authenticated[Any]]:
-    """The replica's own statements that it may send once the record is durable."""
+    """The replica's own statements that may be sent once the record is durable."""
     match record:
         case Accepted():
             said: list[Authenticated[Any]] = [record.proposal.header]
@@ -464,6 +464,6 @@ def _own_statements(record: Record, replica: ReplicaId) -> list[Authenticated[An
 
 
 def _place(request: RequestId, seq: Seq) -> RequestId:
-    """Under what an outcome is kept: a registration whose session was closed long ago may be executed anew."""
+    """The key of an outcome: a registration whose session was closed long ago may be executed anew."""
     client, session, number = request
     return client, session or -seq, number

@@ -43,7 +43,7 @@ from bft.sim.symbolic import (
 from bft_crypto.merkle import verify_inclusion
 
 _RETRY_NS = 700 * MS
-_DELAY_NS = 5 * MS  # of a message; where it takes longer, Byzantine clients strike as much less often
+_DELAY_NS = 5 * MS  # of a message; on a slower network, Byzantine clients strike proportionally less often
 _KEYS = 5  # few, so that operations of different clients meet
 _NEXT_KEY = 1000  # between the numbers of one client's keys
 _SESSIONS_PER_KEY = 5
@@ -68,10 +68,11 @@ class _InFlight:
 class SimulatedClient:
     """A correct client that wants `options.requests` requests done.
 
-    It signs no operation twice, so that the checker can tell all operations apart.  After `options.session_requests`
-    requests it opens another session, as a program does that starts again.  Now and then it does so under a new
-    certificate, has the old one revoked, and makes sure that the old one is refused.  With `options.rights` it also
-    changes who may do what: a refused operation counts as done.
+    The client signs no operation twice, so that the checker can tell all operations apart.  After
+    `options.session_requests` requests the client opens another session, like a program that restarts.  Now and then
+    the new session uses a new certificate; the client then has the old certificate revoked, and checks that the old
+    certificate is refused.  With `options.access_control` the client also changes access rights: a refused operation
+    counts as done.
     """
 
     def __init__(
@@ -88,7 +89,7 @@ class SimulatedClient:
         self.index = index
         self._name = f"client {index}"
         self.key = registry.client_key(index)
-        self.keys = [self.key]  # all that it ever had
+        self.keys = [self.key]  # all keys that the client ever had
         self.accepted = 0  # requests, without registrations
         self.latencies_ns: list[int] = []
         self._options = options
@@ -111,7 +112,7 @@ class SimulatedClient:
         self._window: SessionWindow | None = None
         self._collecting: dict[tuple[int, int], _InFlight] = {}
         self._told: list[Operation] = []
-        self._last_known: dict[bytes, bytes] = {}  # value by key, of what it wrote itself: compare-and-swaps expect it
+        self._last_known: dict[bytes, bytes] = {}  # the client's own writes, which compare-and-swaps expect
 
     @property
     def done(self) -> bool:
@@ -124,7 +125,7 @@ class SimulatedClient:
 
     @property
     def history(self) -> list[Operation]:
-        """What the client asked for and was told; without a result the outcome is unknown."""
+        """The client's operations and results; without a result the outcome is unknown."""
         unknown = [
             Operation(self._name, action, entry.submitted_ns)
             for entry in self._collecting.values()
@@ -143,7 +144,7 @@ class SimulatedClient:
         return Request(key, 0, nonce, 0, RequestKind.REGISTER, (symbolic_certificate(key),))
 
     def _next(self) -> None:
-        """Submit another request, if the session's window and `in_flight` allow it, and come back later."""
+        """Submit another request, if the session's window and `in_flight` allow, and come back later."""
         window = self._window
         if window is None or self._issued == self._options.requests:
             return
@@ -185,12 +186,12 @@ class SimulatedClient:
         self._register()
 
     def change_replica(self, replica: ReplicaId, begun: Seq) -> None:
-        """Have the CA's order executed that another replica takes the place of this one in the epoch begun there."""
+        """Submit the CA's command that replaces `replica` in the epoch that began at `begun`."""
         if self._window is not None and self._window.is_open:
             self._submit_in_session(self._window, RequestKind.CHANGE_REPLICA, (symbolic_change(replica, begun),))
 
     def enter_epoch(self, options: SimOptions, transmit: Transmit, on_accepted: OnAccepted) -> None:
-        """Go on with other replicas, the same session, and what is under way."""
+        """Go on with the next epoch's replicas, keeping the session and the requests in flight."""
         self._options = options
         self._transmit, self._on_accepted = transmit, on_accepted
         self._quorums = Quorums.of(options.n)
@@ -201,7 +202,7 @@ class SimulatedClient:
         }
 
     def upgrade(self) -> None:
-        """Order the version after the first, if a session is open."""
+        """Submit the admin command to upgrade to version 2, if a session is open."""
         if self._window is not None and self._window.is_open:
             self._submit_in_session(self._window, RequestKind.UPGRADE, (str(UPGRADED).encode(),))
 
@@ -212,7 +213,7 @@ class SimulatedClient:
         self._submit(Request(self.key, window.session, number, window.acked, kind, operations), actions)
 
     def _action(self, tag: bytes) -> Action:
-        """The tag makes every operation another than all before: a value of its own, or a range's end of its own."""
+        """The tag makes every operation unique, as the written value or as the end of the range."""
         key = b"key-%d" % self._random.randrange(_KEYS)
         kind = self._random.random()
         if kind < 0.5:
@@ -293,10 +294,11 @@ class SimulatedClient:
         now_ns = self._scheduler.now_ns
         if outcome.status is not ReplyStatus.EXECUTED:  # executed before, and the results are gone
             self._told += [Operation(self._name, action, entry.submitted_ns) for action in entry.actions]
-        for action, result in zip(entry.actions, outcome.results, strict=False):  # the rest had no room and did not run
+        # The others exceeded the result budget.
+        for action, result in zip(entry.actions, outcome.results, strict=False):
             answer = decode_result(result)
             if not isinstance(answer, Ok):
-                continue  # refused: it changed nothing
+                continue  # a refused operation changed nothing
             observed, revision = decoded(action, answer.value)
             witness = Witness(outcome.seq, revision or None)
             self._told.append(Operation(self._name, action, entry.submitted_ns, now_ns, observed, witness))
@@ -311,7 +313,7 @@ def _administrator(options: SimOptions, registry: Registry, index: int) -> Simul
 
 
 def _access_control_command(name: str, chance: random.Random) -> bytes:
-    """Often an impossible one.  Roles are few, so that what one client takes away is another's."""
+    """A random access control command, often invalid. Roles are few, so that clients revoke each other's rights."""
     role = f"role-{chance.randrange(2)}"
     start = b"key-%d" % chance.randrange(_KEYS)
     end = chance.choice((start + b"\0", b"key-3", b"key-~", None))
@@ -340,7 +342,7 @@ def _access_control_command(name: str, chance: random.Random) -> bytes:
 
 
 class ByzantineClient(SimulatedClient):
-    """Registers as a correct client does, and from then on sends what its behaviour says."""
+    """Registers like a correct client, and from then on sends the behaviour's requests."""
 
     def __init__(
         self,

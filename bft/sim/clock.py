@@ -23,7 +23,7 @@ class Clock:
         return Instant(elapsed + self._offset_ns, WALL_EPOCH_NS + elapsed + self.wall_offset_ns)
 
     def when(self, monotonic_ns: int) -> int:
-        """The first virtual instant at which the monotonic clock shows at least this."""
+        """The first virtual instant at which the monotonic clock shows at least `monotonic_ns`."""
         if not self._drift_ppm:
             return monotonic_ns - self._offset_ns
         at_ns = (monotonic_ns - self._offset_ns) * _PPM // (_PPM + self._drift_ppm)

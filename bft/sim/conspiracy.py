@@ -1,4 +1,4 @@
-"""What colluding replicas and clients share."""
+"""The state that colluding replicas and clients share."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ _KEPT = 64
 
 
 class Conspiracy:
-    """The colluders' signatures, the stories that they tell, and requests that no client signed."""
+    """The colluders' signers, the agreed conflicting proposals, and requests that no client signed."""
 
     def __init__(self) -> None:
         self.signers: dict[ReplicaId, Signer] = {}
         self.stories: OrderedDict[tuple[View, Seq], tuple[Proposal, Proposal]] = OrderedDict()
-        self.denials: list[Authenticated[PrePrepare]] = []  # of a later view, over what they committed before
+        self.denials: list[Authenticated[PrePrepare]] = []  # of a later view, over batches committed before
         self.forged: list[Authenticated[Request]] = []
 
     def join(self, replica: ReplicaId, signer: Signer) -> None:
@@ -29,14 +29,14 @@ class Conspiracy:
         return sorted(self.signers)
 
     def tell(self, first: Proposal, second: Proposal) -> None:
-        """Agree on two proposals for one sequence number; old ones are forgotten."""
+        """Agree on two proposals for one sequence number; old pairs are forgotten."""
         header = first.header.message
         self.stories[header.view, header.seq] = (first, second)
         while len(self.stories) > _KEPT:
             self.stories.popitem(last=False)
 
     def deny(self, headers: Sequence[Authenticated[PrePrepare]]) -> None:
-        """Agree to vote for these headers, whatever the colluders voted for at their sequence numbers before."""
+        """Agree to vote for `headers`, regardless of the colluders' earlier votes at the same sequence numbers."""
         self.denials = [*self.denials, *headers][-_KEPT:]
 
     def share(self, forged: Sequence[Authenticated[Request]]) -> None:

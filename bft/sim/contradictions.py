@@ -1,4 +1,4 @@
-"""Every statement of a correct replica: durable before it is sent, and never contradicted."""
+"""Checks that every statement of a correct replica is durable before being sent, and is never contradicted."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def position(message: SignedMessage) -> tuple[Any, ...] | None:
 
 
 def claim(message: SignedMessage) -> Any:
-    """What the message says at its position."""
+    """The content that the message claims for its position."""
     match message:
         case PrePrepare() | Prepare() | Commit():
             return message.digest
@@ -60,16 +60,16 @@ class Contradictions:
 
     def __init__(self, n: int) -> None:
         self.left_view = [0] * n  # the highest view of a VIEW-CHANGE that each replica sent
-        self.highest_view = [0] * n  # in which it said anything
-        self.highest_seq = [0] * n  # for which it said anything
-        self.bound_view = [0] * n  # as `left_view`, without the VIEW-CHANGEs that it lost
-        self.lost: list[set[bytes]] = [set() for _ in range(n)]  # signatures of statements that each lost with its disk
+        self.highest_view = [0] * n  # in which each replica signed anything
+        self.highest_seq = [0] * n  # for which each replica signed anything
+        self.bound_view = [0] * n  # as `left_view`, without the lost VIEW-CHANGEs
+        self.lost: list[set[bytes]] = [set() for _ in range(n)]  # signatures of statements lost with a disk
         self.excused: list[set[bytes]] = [set() for _ in range(n)]  # lost statements of which no peer could tell
-        self._written: list[list[bytes]] = [[] for _ in range(n)]  # in the order that it became durable
+        self._written: list[list[bytes]] = [[] for _ in range(n)]  # in order of becoming durable
         self._durable: set[bytes] = set()  # signatures, of which no two statements have the same
         self._sent: set[bytes] = set()
         self._claims: dict[tuple[Any, ...], tuple[Any, bytes]] = {}  # and the signature
-        self._left: list[dict[bytes, View]] = [{} for _ in range(n)]  # views of its VIEW-CHANGEs
+        self._left: list[dict[bytes, View]] = [{} for _ in range(n)]  # views of each replica's VIEW-CHANGEs
 
     def on_durable(self, replica: ReplicaId, statements: Iterable[Authenticated[Any]]) -> None:
         signatures = [statement.signature for statement in statements]
@@ -77,11 +77,11 @@ class Contradictions:
         self._durable.update(signatures)
 
     def written(self, replica: ReplicaId) -> frozenset[bytes]:
-        """The signatures of the replica's durable statements, which a copy of its disk holds."""
+        """The signatures of the replica's durable statements, which a copy of the disk holds."""
         return frozenset(self._durable.intersection(self._written[replica]))
 
     def lose(self, replica: ReplicaId, kept: frozenset[bytes]) -> None:
-        """The replica's disk now holds the statements `kept`, and no others."""
+        """The replica's disk now holds only the statements `kept`."""
         lost = self._durable.intersection(self._written[replica]) - kept
         self.lost[replica] = (self.lost[replica] | lost) - kept
         self._durable = (self._durable - lost) | kept
@@ -94,13 +94,13 @@ class Contradictions:
         return statement.signature in self.excused[statement.message.replica]
 
     def resume_signing(self, replica: ReplicaId, *, excused: bool) -> None:
-        """The replica signs again: what it lost no longer matters, or is excused."""
+        """The replica signs again: the lost statements no longer matter, or are excused."""
         if excused:
             self.excused[replica] |= self.lost[replica]
         self.lost[replica].clear()
 
     def on_sent(self, replica: ReplicaId, statement: Authenticated[Any]) -> str | None:
-        """A description of what is wrong with a statement that its signer sends; None if nothing is."""
+        """The violation if the signer sends `statement`, or None."""
         if statement.signature in self._sent:
             return None
         message = statement.message

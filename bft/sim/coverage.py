@@ -1,4 +1,4 @@
-"""What happened in a run, as buckets that can be counted.  Seeds that add no bucket teach nothing new."""
+"""The events of a run, as buckets that can be counted. Seeds that add no bucket teach nothing new."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ _NAMED: dict[type, Callable[[Any], str]] = {
 
 
 def rare_last(found: Iterable[Iterable[str]]) -> tuple[int, int]:
-    """The number of buckets, and of those that only the last tenth of the seeds found; `found` is in order."""
+    """The number of all buckets, and of buckets that only the last tenth of the seeds found; `found` is in order."""
     seeds = [set(buckets) for buckets in found]
     late = len(seeds) - max(1, len(seeds) // 10)
     before: set[str] = set().union(*seeds[:late])

@@ -1,4 +1,4 @@
-"""A replica's disk: an append-only log of which a prefix is durable, and the snapshots."""
+"""A replica's disk: an append-only WAL with a durable prefix, and the snapshots."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from bft.state.trie import MerkleTrie
 
 @dataclass(frozen=True, slots=True)
 class DiskCopy:
-    """What a disk held at some time."""
+    """The contents of a disk at some time."""
 
     records: tuple[Record, ...]
     snapshots: dict[Seq, MerkleTrie]
@@ -36,16 +36,16 @@ class DiskCopy:
 
 
 class Disk:
-    """Records [0, synced) survive a crash; of those behind them a random prefix does (a torn tail).
+    """Records [0, synced) survive a crash, and so does a random prefix of the later records (a torn tail).
 
     A snapshot is durable when `save_snapshot` is called; the caller delays that call.
     """
 
     def __init__(self, begins: Beginning = ORIGIN, snapshots: Mapping[Seq, MerkleTrie] | None = None) -> None:
-        """`begins`: the epoch; `snapshots`: of earlier ones, or of where it begins."""
+        """`begins`: the epoch; `snapshots`: of earlier epochs, or of the epoch's beginning."""
         self._begins = begins
         self.appended = 0  # records ever appended
-        self.synced = 0  # of these, how many are durable
+        self.synced = 0  # how many of the appended records are durable
         self._durable: list[Record] = []
         self._tail: list[Record] = []  # the records [synced, appended)
         self._snapshots: dict[Seq, MerkleTrie] = dict(snapshots or {})
@@ -56,7 +56,7 @@ class Disk:
         self._tail.append(record)
 
     def sync(self, upto: int) -> list[Record]:
-        """Make the records before number `upto` durable; those that became so."""
+        """Make the records before number `upto` durable; returns the newly durable records."""
         count = max(0, upto - self.synced)
         records, self._tail = self._tail[:count], self._tail[count:]
         self.synced += len(records)
@@ -67,27 +67,27 @@ class Disk:
         self._snapshots[seq] = trie
 
     def crash(self, chance: random.Random) -> list[Record]:
-        """Lose what is not durable, except for a random prefix of it, which is returned."""
+        """Lose the records that are not durable, except for a random prefix; returns the prefix."""
         survivors = self.sync(self.synced + chance.randint(0, len(self._tail)))
         self._tail = []
         self.appended = self.synced
         return survivors
 
     def truncate(self, seq: Seq) -> None:
-        """Drop what the snapshot at `seq` and its certificate cover; keep views and evidence."""
+        """Drop the records that the snapshot at `seq` and its certificate cover; keep views and evidence."""
         self._durable = [record for record in self._durable if _outlives(record, seq)]
         self._snapshots = {saved: trie for saved, trie in self._snapshots.items() if saved >= seq}
 
     @property
     def snapshots(self) -> Mapping[Seq, MerkleTrie]:
-        """Those that are saved, by checkpoint."""
+        """The saved snapshots, by checkpoint."""
         return self._snapshots
 
     # --- faults of the disk itself
 
     @property
     def amnesiac(self) -> bool:
-        """Whether a start finds neither log nor marker: a replica that knows that it does not know."""
+        """Whether a start finds neither WAL nor marker, so that the replica knows of the loss."""
         return self._lost and not any(isinstance(record, Amnesia | SigningResumed) for record in self._durable)
 
     def lose(self) -> None:
@@ -95,7 +95,7 @@ class Disk:
         self._durable, self._snapshots, self._lost = [], {}, True
 
     def copy(self) -> DiskCopy:
-        """A copy of what is durable now, as a backup or a virtual machine's snapshot would be."""
+        """A copy of the durable contents, like a backup or a virtual machine's snapshot."""
         return DiskCopy(tuple(self._durable), dict(self._snapshots), self._lost)
 
     def roll_back(self, copy: DiskCopy) -> list[Record]:

@@ -1,4 +1,4 @@
-"""The faults of a run, drawn from its seed.  `heal` ends them."""
+"""The faults of a run, drawn from the seed. `heal` ends the faults."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.twins import Groups
 
 _TRANSFER_POLL_NS = 10 * MS
-_TRANSFER_MAX_NS = 8 * SECOND  # as `bft.node` has it
+_TRANSFER_MAX_NS = 8 * SECOND  # as in `bft.node`
 Note = Callable[[str], None]
 
 
@@ -120,7 +120,7 @@ class Faults:
         return self._random.randrange(self._options.fault_phase_ns)
 
     def _strike(self, kind: str, chance: random.Random, strike: Callable[[], None]) -> None:
-        """Every fault has random numbers of its own, so that leaving one out does not change the others."""
+        """Every fault has a separate random generator, so that omitting a fault changes no other fault."""
         self._random, self._kind = chance, kind
         strike()
 
@@ -210,7 +210,7 @@ class Faults:
             self._scheduler.after(_TRANSFER_POLL_NS, self._restart, host)
 
     def _install(self, host: Host) -> None:
-        """The replica is restarted with the newest code, or will start with it."""
+        """Install the newest code: a running replica is restarted, a stopped replica will start with the code."""
         if host.old_code:
             host.old_code = False
             self._note(f"{host.id} has new code")
@@ -221,7 +221,7 @@ class Faults:
         host.restart()
 
     def restart(self, replica: ReplicaId) -> None:
-        """Kill the process and start it again at once, also after healing."""
+        """Kill and at once restart the process, also after healing."""
         host = self._hosts[replica]
         if host.up:
             self._note(f"{replica} is restarted")
@@ -229,7 +229,7 @@ class Faults:
             host.restart()
 
     def _may_lose_disk(self, host: Host) -> bool:
-        """Whether the replica may lose its disk: it is correct, and no more than f replicas are faulty then."""
+        """Whether the replica may lose its disk: the replica is correct, and at most f replicas are faulty then."""
         faulty = self._amnesia.victims(self._hosts)
         return (
             not self._healed
@@ -272,7 +272,7 @@ class Faults:
         self._while_faulty(self._random.randrange(1 * MS, 2 * SECOND), self._restart, host)
 
     def _damage_state(self) -> None:
-        """Where another replica has the state too: when an epoch begins, one may be alone with it."""
+        """Only if another replica has the state too: when an epoch begins, a replica may hold the only copy."""
         host = self._victim()
         cores = [other.core for other in self._hosts if other.correct and other.core is not None]
         repairing = any(core.repairing for core in cores)

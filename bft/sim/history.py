@@ -1,4 +1,4 @@
-"""Key-value histories: what clients asked for, when, and what they were told.
+"""Key-value histories: the clients' operations, with times and results.
 
 An operation that the service refused (`ApplicationError`) changed nothing and has no place in a history.
 """
@@ -42,7 +42,7 @@ class DeleteAction:
 
 @dataclass(frozen=True, slots=True)
 class CasAction:
-    """Result: `Swap`.  None is absence, so it also creates and deletes."""
+    """Result: `Swap`. None is absence, so a compare-and-swap also creates and deletes."""
 
     key: bytes
     expected: bytes | None
@@ -67,7 +67,7 @@ class RangeAction:
 
 
 class Swap(NamedTuple):
-    """Whether a compare-and-swap wrote, and what it found."""
+    """Whether a compare-and-swap wrote, and the previous value."""
 
     swapped: bool
     previous: bytes | None
@@ -82,7 +82,7 @@ class Listing(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Witness:
-    """Where in the agreed order an operation was executed, as its reply says."""
+    """Where in the agreed order an operation was executed, according to the reply."""
 
     seq: int
     index: int | None = None  # any number that grows within the batch, such as a write's revision; None: not known
@@ -97,12 +97,12 @@ Observed = bytes | Swap | Listing | bool | None
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One call of one client.  Times are of one clock; of equal times nothing is concluded."""
+    """A call of a client. All times are of the same clock; nothing is concluded from equal times."""
 
     client: str
     action: Action
     invoked_ns: int
-    returned_ns: int | None = None  # None: outcome unknown, it may take effect at any time after invocation, or never
+    returned_ns: int | None = None  # None: unknown outcome; may take effect any time after invocation, or never
     result: Observed = None  # None also where the outcome is unknown
     witness: Witness | None = None
 

@@ -89,7 +89,7 @@ class Observer(ABC):
 
 
 class Carrier(ABC):
-    """Carries what a replica sends."""
+    """Carries a replica's outgoing messages."""
 
     @abstractmethod
     def to_replica(self, source: Address, target: ReplicaId, message: PeerMessage) -> None: ...
@@ -98,11 +98,11 @@ class Carrier(ABC):
     def to_client(self, source: Address, client: bytes, reply: Reply | Refusal) -> None: ...
 
 
-_Release = tuple[int, list[Effect]]  # leaves when that many log entries are durable
+_Release = tuple[int, list[Effect]]  # leaves when that many WAL records are durable
 
 
 class Host:
-    """Runs one core: steps it, writes its log, and lets sends leave after the entries before them are durable.
+    """Runs one core: steps the core, writes the WAL, and releases each message once all earlier records are durable.
 
     As in `bft.node.outgoing`, nothing waits for the record that a batch committed, except with fast reads.  So a crash
     may lose the record of a batch whose results have left.
@@ -131,7 +131,7 @@ class Host:
         administrators: bytes = b"",
     ) -> None:
         self.id = replica
-        self.address = replica if address is None else address  # another one only for the second of twins
+        self.address = replica if address is None else address  # differs only for the second twin
         self.behaviour = behaviour
         self.correct = behaviour is None
         self.disk = Disk()
@@ -151,8 +151,8 @@ class Host:
         self._sync_ns = sync_ns
         self._snapshot_ns = snapshot_ns
         self._store_bytes_max = store_bytes_max  # as configured
-        self._round_events_max = round_events_max  # 1: each event by itself
-        self._round_ns = round_ns  # from the first event of a round to its end
+        self._round_events_max = round_events_max  # 1: each event is a round
+        self._round_ns = round_ns  # from the first event of a round to the round's end
         self._conspiracy = conspiracy
         self._fail_stop = fail_stop  # whether a broken invariant stops the replica or the run
         if conspiracy is not None and behaviour is not None:
@@ -174,8 +174,8 @@ class Host:
         if self._administrators:
             self.state.records.put(SystemRecord.ADMINISTRATORS, self._administrators)
         self._releases: deque[_Release] = deque()
-        self._awaited = 0  # messages wait until so many log entries are durable
-        self._written = 0  # so many are to be synced; the rest are late records
+        self._awaited = 0  # messages wait until so many WAL records are durable
+        self._written = 0  # so many records are to be synced; the remainder are late records
         self._is_quiet = True  # no urgent record came since the last tick
         self._syncing = False
         self._timer_ns: int | None = None  # virtual time
@@ -204,9 +204,9 @@ class Host:
         return core
 
     def begin_epoch(self, disk: Disk) -> None:
-        """Wait for the start of an epoch, with what the replica has from the one before.
+        """Wait for the start of an epoch, with the replica's disk from the previous epoch.
 
-        If it has all of that, its process goes on, and has certainly said nothing in the new epoch.
+        If the disk has the final state, the process goes on, and has certainly signed nothing in the new epoch.
         """
         self.core, self.disk = None, disk
         self._continues = self.correct and self._parameters.begins.seq in disk.snapshots
@@ -216,7 +216,7 @@ class Host:
         self._step(Start(nonce=self.incarnation + 1))
 
     def crash(self) -> None:
-        """The process and what was not synced are gone."""
+        """The process and the unsynced records are gone."""
         if self.core is None:
             return
         self.incarnation += 1
@@ -259,7 +259,7 @@ class Host:
         self.crash()
 
     def _on_core_exception(self) -> None:
-        """Called in an `except` clause: its own lies may break a Byzantine core, nothing may break a correct one."""
+        """Called in an `except` clause: a Byzantine core may fail on its own lies, a correct core must never fail."""
         if self.behaviour is None and not self._fail_stop:
             raise  # noqa: PLE0704 - the invariant that did not hold
         self.stop()
@@ -280,7 +280,7 @@ class Host:
         return 0 < self.core.stable.seq <= self.core.last_executed
 
     def damage(self, chance: random.Random) -> None:
-        """Change a value of the state; the replica finds that before it executes anything else."""
+        """Change a value of the state; the replica detects the damage before executing anything more."""
         self._take_round()
         self.state.damage(chance)
         self._step(StateDamaged())
@@ -328,7 +328,7 @@ class Host:
                 self._take_round()
 
     def _take_round(self) -> None:
-        """Absorb all events that wait, settle once, and carry out the effects together, as `bft.node` does."""
+        """Absorb all waiting events, settle once, and apply the effects together, as `bft.node` does."""
         core, events = self.core, list(self._inbox)
         self._inbox.clear()
         if core is None or not events:
@@ -350,7 +350,7 @@ class Host:
         self._arm(core.next_deadline_ns)
 
     def _is_redundant(self, core: Replica, event: Event) -> bool:
-        """Whether `bft.node.gate` would drop the event before it verifies signatures."""
+        """Whether `bft.node.gate` would drop the event before verifying signatures."""
         if not isinstance(event, Received):
             return False
         message = event.message
@@ -402,7 +402,7 @@ class Host:
                     held.append(effect)
                 case SaveSnapshot():
                     self._save_snapshot(effect.seq)
-                case CannotRepair():  # a correct replica only where no promise holds: its process stops
+                case CannotRepair():  # for a correct replica only with more than f faulty: the process stops
                     self.stop()
                     return
                 case _:
@@ -418,7 +418,7 @@ class Host:
     def _save_snapshot(self, seq: Seq) -> None:
         trie = self.state.trie_at(seq)
         if trie is None:
-            return  # the same step went on to a later checkpoint and released this one
+            return  # the same step went on to a later checkpoint and released this checkpoint
         delay = int(self._scheduler.random.random() * 2 * self._snapshot_ns)
         self._scheduler.after(delay, self._snapshot_saved, self.incarnation, seq, trie)
 
@@ -428,7 +428,7 @@ class Host:
             self._handle(SnapshotSaved(seq))
 
     def _sync(self) -> None:
-        """Begin to sync what is written, unless a sync is under way."""
+        """Begin to sync the written records, unless a sync is under way."""
         if self._syncing or self.disk.synced >= self._written:
             return
         self._syncing = True
@@ -470,7 +470,7 @@ class Host:
 
     def _arm(self, deadline_ns: int | None) -> None:
         if deadline_ns is None or (self._armed_for_ns is not None and deadline_ns >= self._armed_for_ns):
-            return  # when the alarm rings we look again
+            return  # the deadline is checked again when the timer fires
         at_ns = max(self.clock.when(deadline_ns), self._scheduler.now_ns + 1)
         self._armed_for_ns = deadline_ns
         self._timer_ns = at_ns
@@ -481,7 +481,7 @@ class Host:
             return
         self._timer_ns = self._armed_for_ns = None
         if self.paused:
-            return  # its timers are looked at when it resumes
+            return  # the timers are checked when the host resumes
         deadline_ns = self.core.next_deadline_ns
         due = deadline_ns is not None and deadline_ns <= self.clock.read(self._scheduler.now_ns).monotonic_ns
         if due:

@@ -30,7 +30,7 @@ _SIGNATURE_SIZE = 64
 
 
 class KeyedRegistry(Registry):
-    """Signs with real keys; what arrives is decoded and verified anew at each receiver, as a node does it."""
+    """Signs with real keys; each receiver decodes and verifies every message anew, as a node does."""
 
     def __init__(self, parameters: Parameters) -> None:
         super().__init__(parameters.n)
@@ -62,7 +62,7 @@ class KeyedRegistry(Registry):
         return Authenticated(request, encode_payload(request), bytes(_SIGNATURE_SIZE))
 
     def is_genuine(self, statement: Authenticated[Any]) -> bool:
-        """By bytes, because a decoded statement is another object than the signed one."""
+        """Compares bytes, because a decoded statement is another object than the signed statement."""
         return (statement.payload, statement.signature) in self._made and all(
             self.is_genuine(inner) for inner in nested(statement.message)
         )

@@ -1,15 +1,15 @@
-"""Is a key-value history linearizable?  Two answers: by search, and by the order that the replies claim.
+"""Is a key-value history linearizable? Two answers: by search, and by the order that the replies claim.
 
-`check` finds an order by itself, one key at a time: a history is linearizable iff each key's part is (Herlihy & Wing).
-It takes a range for separate reads of its keys, and so does not see that a range mixed two moments.
+`check` searches for an order, key by key: a history is linearizable iff each key's part is (Herlihy & Wing).  `check`
+treats a range as separate reads of the keys, and so does not see that a range mixed two moments.
 
-`check_by_witness` takes the sequence number in each reply for the order and checks that this one is right, in
-O(n log n): it agrees with real time across all keys, and each operation, a range included, saw what the order says.
-It is the stronger claim, and the only check of ranges across keys; of a range without index it says only that each key
-held what was listed at some moment of the batch.
+`check_by_witness` takes the order from the sequence number in each reply and checks that order in O(n log n): the order
+agrees with real time across all keys, and each operation, a range included, saw the state that the order implies.  That
+is the stronger claim, and the only check of ranges across keys; for a range without index the check shows only that
+each key held the listed value at some moment of the batch.
 
-Both judge values, not revisions: a history says most if each write has a value of its own.  Operations with unknown
-outcome may take effect at any time after their invocation, or never.
+Both functions check values, not revisions: a history says most if each write has a unique value.  Operations with
+unknown outcome may take effect at any time after invocation, or never.
 """
 
 from __future__ import annotations
@@ -46,17 +46,17 @@ _BAD_LISTING: Final = "the result has keys out of order or out of the range"
 
 _Span = tuple[int, int | None]  # when an operation may have taken effect, in any unit
 _Place = tuple[int, int]  # first and last possible rank in the order of the witnesses
-_Timing = tuple[list[_Span], dict[int, int]]  # also: which operation is the reason why one may not take effect earlier
+_Timing = tuple[list[_Span], dict[int, int]]  # also: the operation that keeps each operation from taking effect earlier
 _Meaning = tuple[int, int]  # `requires` and `writes` of a Step
 
 
 @unique
 class Judgement(Enum):
-    """What a checker found."""
+    """The conclusion of a check."""
 
     LINEARIZABLE = "linearizable"
     NOT_LINEARIZABLE = "not linearizable"
-    NO_VERDICT = "no verdict"  # the budget ended the search; treat it as a failure
+    NO_VERDICT = "no verdict"  # the budget ended the search; counts as a failure
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ def check(
 ) -> CheckResult:
     """Whether some order explains the history, which began with `initial`.  Ignores witnesses.
 
-    Explores at most `budget` configurations a key; NO_VERDICT if that was not enough for some key and no other is at
+    Explores at most `budget` configurations a key; NO_VERDICT if that was not enough for some key and no other key is at
     fault.
     """
     operations = sorted(history, key=lambda operation: operation.invoked_ns)
@@ -108,9 +108,9 @@ def check_by_witness(
 ) -> CheckResult:
     """Whether the order of the witnesses explains the history, which began with `initial`.
 
-    Within a batch, operations without index may be in any order.  What returned before another was invoked must be in
-    an earlier batch or have the lower index: no reply precedes the execution of its batch.  Raises ValueError if an
-    operation with known outcome has no witness.
+    Within a batch, operations without index may be in any order.  An operation that returned before another was invoked
+    must be in an earlier batch or have the lower index: no reply precedes the execution of its batch.  Raises
+    ValueError if an operation with known outcome has no witness.
     """
     operations = sorted(history, key=lambda operation: operation.invoked_ns)
     ranks = _ranks(operations)
@@ -159,13 +159,13 @@ def _ranks(operations: Sequence[Operation]) -> list[_Place | None] | Counterexam
 
 
 def _in_real_time(operations: Sequence[Operation], ranks: Sequence[_Place | None]) -> _Timing | Counterexample:
-    """Check that what returned earlier has the lower rank; fill in from which rank on the others may take effect."""
+    """Check that earlier operations have lower ranks; fill in the first possible rank of each unknown outcome."""
     returned = sorted(
         (operation.returned_ns, rank[1], at)
         for at, (operation, rank) in enumerate(zip(operations, ranks, strict=True))
         if operation.returned_ns is not None and rank is not None
     )
-    highest: list[tuple[int, int]] = []  # (rank, operation) among those that returned up to here
+    highest: list[tuple[int, int]] = []  # (rank, operation) among the operations that returned up to here
     for _, rank, at in returned:
         highest.append(max(highest[-1], (rank, at)) if highest else (rank, at))
     times = [time for time, _, _ in returned]
@@ -215,7 +215,7 @@ def _check_results(
 def _registers(
     operations: Sequence[Operation], spans: Sequence[_Span], initial: Mapping[bytes, bytes]
 ) -> dict[bytes, tuple[int, list[Step]]]:
-    """For each key its value in the beginning and its steps."""
+    """The initial value and the steps of each key."""
     numbers: dict[bytes | None, int] = {None: ABSENT}
 
     def number(value: bytes | None) -> int:
@@ -246,7 +246,7 @@ def _keys(operation: Operation) -> Iterable[bytes]:
 
 
 def _seen(action: RangeAction, operation: Operation, keys: Iterable[bytes]) -> Iterable[tuple[bytes, bytes | None]]:
-    """The result of a range for each key that it covers."""
+    """The result of a range for each covered key."""
     if operation.returned_ns is None:
         return
     listing = operation.result
@@ -262,7 +262,7 @@ def _seen(action: RangeAction, operation: Operation, keys: Iterable[bytes]) -> I
 def _meaning(
     action: PutAction | GetAction | DeleteAction | CasAction, result: Observed, number: Callable[[bytes | None], int]
 ) -> _Meaning:
-    """What an operation with this result required and wrote."""
+    """The value that an operation with `result` required, and the value written."""
     match action, result:
         case PutAction(value=value), None:
             return ANYTHING, number(value)
@@ -280,7 +280,7 @@ def _meaning(
 def _possible_meaning(
     action: PutAction | GetAction | DeleteAction | CasAction, number: Callable[[bytes | None], int]
 ) -> _Meaning | None:
-    """What an operation with unknown outcome does if it takes effect; None if it changes nothing."""
+    """The effect that an operation with unknown outcome may have; None if the operation changes nothing."""
     match action:
         case PutAction(value=value):
             return ANYTHING, number(value)

@@ -1,4 +1,4 @@
-"""The cost of one lying replica: the same runs with and without it, in virtual time, so the answer never varies."""
+"""The cost of a Byzantine replica: the same runs with and without the fault, in virtual time and so repeatable."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ SEEDS = (1, 2, 3)  # the goodput of one seed alone varies by some 6 %
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """What happened with the liar."""
+    """The measurements with the Byzantine replica."""
 
     run: Run  # of the first seed
     liar: int
-    goodput: float  # results a virtual second, relative to the runs without it
+    goodput: float  # results per virtual second, relative to the runs without the fault
 
     @property
     def cells(self) -> tuple[str, str]:
-        """View at the end and goodput, as the documentation shows them."""
+        """The final view and the goodput, formatted for the documentation."""
         return str(self.run.view), f"{self.goodput:.0%}"
 
 
@@ -41,10 +41,11 @@ def _undisturbed(role: MeasuredRole, n: int, seeds: tuple[int, ...]) -> int:
 
 
 def _scenario(role: MeasuredRole, n: int) -> tuple[SimOptions, int]:
-    """Three clients with four requests under way each, on a network of 20 ms, and where the liar sits.
+    """Three clients with four requests in flight each, on a network of 20 ms, and the Byzantine replica's number.
 
-    A liar about new views has to lead one, so the first primary is cut off for a while.  A liar about state transfer
-    needs a laggard, so one replica is cut off until the others have forgotten what it lacks.
+    A replica that lies about new views has to lead a view, so the first primary is cut off for a while.  A replica that
+    lies about state transfer needs a lagging replica, so a replica is cut off until the peers have discarded the missed
+    batches.
     """
     base = SimOptions(
         seed=SEEDS[0],

@@ -9,12 +9,12 @@ from typing import Any
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 
-Address = int  # replicas are 0..n-1, clients come after them
+Address = int  # replicas are 0..n-1, clients have higher addresses
 Call = Callable[..., None]
 
 
 class Network:
-    """Delivers by calling.  Each link keeps the order of its messages, as TCP does, unless reordering is on."""
+    """Delivers by calling. Each link keeps messages in order, as TCP does, unless reordering is on."""
 
     def __init__(self, scheduler: Scheduler, options: SimOptions) -> None:
         self._scheduler = scheduler
@@ -23,7 +23,7 @@ class Network:
         self._duplicate = options.duplicate
         self._reorder = options.reorder
         self._delay_ns = options.delay_ns
-        self._cut: dict[int, int] = {}  # directed link -> how many partitions cut it
+        self._cut: dict[int, int] = {}  # directed link -> how many partitions cut the link
         self._last_arrival: dict[int, int] = {}  # on each directed link
         self.sent = 0
         self.lost = 0

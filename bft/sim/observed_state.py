@@ -10,7 +10,7 @@ from bft.governance.versions import FIRST, Versions
 from bft.kv import KeyValue
 from bft.protocol.messages import Seq
 
-UPGRADED = Versions(1, 2)  # what a simulated upgrade leads to
+UPGRADED = Versions(1, 2)  # the versions after a simulated upgrade
 
 
 class _NextKeyValue(KeyValue):
@@ -20,7 +20,7 @@ class _NextKeyValue(KeyValue):
 
 
 class ObservedState(ReplicatedState):
-    """The replicated state; remembers what was executed until the checker took it."""
+    """The replicated state; keeps the executed operations until the checker has read them."""
 
     def __init__(self, store_bytes_max: int, *, old_code: bool = False) -> None:
         super().__init__(KeyValue() if old_code else _NextKeyValue())
@@ -39,7 +39,7 @@ class ObservedState(ReplicatedState):
         return results, work
 
     def damage(self, chance: random.Random) -> None:
-        """One value becomes another by itself, in every checkpoint held."""
+        """Corrupt a value, in every checkpoint held."""
         self.damaged = True
         self.root()
         key, value = chance.choice(list(self._store.trie.items()))

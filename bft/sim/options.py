@@ -40,9 +40,9 @@ class Family(StrEnum):
 
 
 ALL_FAMILIES = tuple(Family)
-_KEYED_EVERY = 100  # seeds: one of them with real signatures and real bytes
+_KEYED_EVERY = 100  # one seed in so many has real signatures and real bytes
 _DELAYS_PER_REQUEST = 10  # five from client to result, and as many again for view changes and retransmission
-_MESSAGES_PER_STATUS = 10  # messages of one replica to another while little moves: STATUS, and what it sets off
+_MESSAGES_PER_STATUS = 10  # from a replica to a peer in a nearly idle cluster: STATUS, and the messages it triggers
 STANDARD_REQUESTS = 200  # of all clients of a drawn seed
 _DISK_FAMILIES = (Family.LOST_DISK, Family.ROLLBACK)
 _DRAWN_SEPARATELY = (
@@ -52,7 +52,7 @@ _DRAWN_SEPARATELY = (
     Family.DAMAGE,
     Family.PLANNED_STOP,
     Family.RECONFIGURATION,
-)  # with chances of their own: the others' seeds stay what they were
+)  # with separate random generators, so that the other families' draws stay the same
 # limits that Byzantine clients of a simulated cluster can reach
 _TIGHT: dict[str, Any] = {
     "pending_requests_max": 256,
@@ -70,14 +70,14 @@ class SimOptions:
 
     seed: int
     n: int = 4
-    families: tuple[Family, ...] = ()  # what was drawn; the fields below say what came of it
+    families: tuple[Family, ...] = ()  # as drawn; the fields below follow from the families
 
     clients: int = 3
     requests: int = 12  # of each client
     operations: int = 2  # in one request, at most
     in_flight: int = 4  # requests of one client
     fast_reads: bool = False  # clients accept results on a quorum of replies
-    think_ns: int = 300 * MS  # mean pause of a client before its next request
+    think_ns: int = 300 * MS  # mean pause of a client before the next request
     session_requests: int = 0  # after so many a client opens another session; 0: never
 
     checkpoint_interval: int = 4
@@ -89,9 +89,9 @@ class SimOptions:
     limits: tuple[tuple[str, Any], ...] = ()  # other fields of `Parameters`
     store_bytes_max: int = STORE_BYTES_MAX
     changes: int = 0  # of a replica, one after the other while the clients' requests go on; each begins an epoch
-    access_control: bool = False  # clients change who may do what, and refuse each other
+    access_control: bool = False  # clients change access rights, and so get each other refused
     old_code: tuple[int, ...] = ()  # replicas that know version 1 alone until some time; then the cluster upgrades
-    administrators: int = 0  # so many clients have to approve each order; 0: none has to
+    administrators: int = 0  # so many clients have to approve each admin command; 0: no approvals
 
     fault_phase_ns: int = 6 * SECOND
     liveness_bound_ns: int = 240 * SECOND  # from healing to the last result, were messages there at once
@@ -102,24 +102,24 @@ class SimOptions:
     reorder: float = 0.0
     sync_ns: int = 500_000  # mean of one fsync
     snapshot_ns: int = 5 * MS  # mean time to save a snapshot
-    round_events_max: int = 1  # that a replica absorbs before it settles once; 1: each by itself
-    round_ns: int = MS  # how long after its first event a round ends, if it is not full before
+    round_events_max: int = 1  # that a replica absorbs before settling once; 1: each event is a round
+    round_ns: int = MS  # a round that is not full ends so long after the first event
     partitions: int = 0
     asymmetric_cuts: int = 0
     crashes: int = 0  # each followed by a restart
     restarts: int = 0  # spread evenly over the clients' requests, so that some meet full tables
     pauses: int = 0
-    planned_stops: int = 0  # the replica resigns first, and is started again
+    planned_stops: int = 0  # the replica transfers leadership first, and is started again
     clock_offset_ns: int = 0  # wall clocks differ by up to twice this
     clock_drift_ppm: int = 0
     clock_steps: int = 0
     lost_disks: int = 0  # each strikes only while fewer than f replicas are faulty otherwise
     rollbacks: int = 0  # likewise: an older copy of the disk is put in place
-    damages: int = 0  # a value of the state in memory changes by itself; at one replica at a time, once in each life
+    damages: int = 0  # corruptions of the state in memory; at one replica at a time, once per incarnation
     crash_stop: tuple[int, ...] = ()  # replicas that stop for good, at some time of the fault phase
-    cut_off: tuple[tuple[int, int, int], ...] = ()  # (replica, from, until): reaches nobody, and nobody it
+    cut_off: tuple[tuple[int, int, int], ...] = ()  # (replica, from, until): isolated in both directions
     byzantine: tuple[tuple[int, str], ...] = ()  # (replica, behaviour), active to the end
-    byzantine_clients: tuple[str, ...] = ()  # behaviours, any number of them, active to the end
+    byzantine_clients: tuple[str, ...] = ()  # any number of behaviours, active to the end
     twins: tuple[int, ...] = ()  # replicas that run twice: two correct cores, two disks, one key
     rounds: tuple[Round, ...] = ()  # of the fault phase, one after the other: the groups that can talk
     omitted: tuple[str, ...] = ()  # faults, by kind and index as "crash 2", that do not strike; see `bft.sim.shrinking`
@@ -164,7 +164,7 @@ class SimOptions:
         store = random.Random(f"store {seed} {n}")
         round_ = random.Random(f"round {seed} {n}")
         batches = random.Random(f"batches {seed} {n}")
-        large = batches.random() < 0.2  # a proposal then waits until it is worth its votes beside those in flight
+        large = batches.random() < 0.2  # a proposal then waits until the batch is worth a round of votes
         interval = chance.choice((2, 4, 8))
         clients = chance.choice((1, 2, 4))
         access_control = random.Random(f"rights {seed} {n}").random() < 0.3
@@ -233,9 +233,10 @@ class SimOptions:
 
     @property
     def liveness_timeout_ns(self) -> int:
-        """From healing to the last result: each request may have to wait for the one before it.
+        """From healing to the last result: each request may have to wait for the previous request.
 
-        A Byzantine client has a turn between two of a correct one's on its own link and, by relay, on every backup's.
+        Between two turns of a correct client, a Byzantine client has a turn on its own link and, by relay, on every
+        backup's link.
         """
         turns = self.clients
         if self.byzantine_clients:
@@ -244,9 +245,9 @@ class SimOptions:
 
     @property
     def events_per_second(self) -> int:
-        """What a run may need besides its requests for as long as it lasts: replicas go on telling where they stand.
+        """The events that a run may need besides requests, because replicas keep sending STATUS.
 
-        With messages that take long it may last all of `liveness_timeout_ns`, and do so with few requests a second.
+        On a slow network a run may last all of `liveness_timeout_ns`, with few requests per second.
         """
         return _MESSAGES_PER_STATUS * self.n**2 * SECOND // self.parameters.status_interval_ns
 
@@ -287,7 +288,7 @@ class SimOptions:
         )
 
     def describe(self) -> str:
-        """All of it on one line, as it would be written."""
+        """All options on one line, as Python source."""
         return "SimOptions(" + ", ".join(f"{f.name}={_written(getattr(self, f.name))}" for f in fields(self)) + ")"
 
     @property
@@ -303,11 +304,11 @@ class SimOptions:
 
 
 def _draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], ...]:
-    """Tables so small that they overflow: every replica must let the same things go, whether it restarted or not."""
+    """Limits so small that tables overflow: every replica, restarted or not, must evict the same entries."""
     drawn = {
         "session_window": chance.choice((2, 4, 16)),
         "sessions_per_client_max": chance.choice((1, 3, 8)),
-        # A client that changes its key has a session under each.  With room for one more nobody loses a session in use.
+        # A client with a changed key has a session under each key.  With a spare slot no session in use is evicted.
         "sessions_max": 2 * clients + chance.randint(1, 3),
         "session_reply_bytes_max": chance.choice((400, 1000, 1 << 20)),
         "reply_bytes_max": chance.choice((600, 2000, 1 << 20)),
@@ -319,18 +320,18 @@ def _draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], 
 
 
 def _draw_administrators(seed: str, clients: int, hostile: int) -> int:
-    """A threshold that the correct clients reach, and the hostile ones do not."""
+    """A threshold that the correct clients reach, and the hostile clients do not."""
     threshold = max(2, hostile + 1)
     return threshold if clients >= threshold and random.Random(f"administrators {seed}").random() < 0.4 else 0
 
 
 def _either(drawn: int, instead: int) -> int:
-    """`instead`, unless it is 0.  The caller draws both, so that later draws stay what they were."""
+    """`instead`, or `drawn` if `instead` is 0. The caller draws both, so that later draws stay the same."""
     return instead or drawn
 
 
 def _written(value: object) -> str:
-    """As Python reads it, in double quotes only."""
+    """The value as Python source, in double quotes only."""
     if isinstance(value, tuple):
         return "(" + "".join(f"{_written(item)}, " for item in value) + ")"
     return f'"{value}"' if isinstance(value, str) else repr(value)

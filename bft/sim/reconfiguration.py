@@ -1,4 +1,4 @@
-"""What the next epoch of a simulated world begins with: other replicas, and what each has from the epoch before."""
+"""The beginning of a simulated cluster's next epoch: the new replicas, and the state that each replica inherits."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _N = (4, 7)  # replicas, between which a cluster grows and shrinks
 
 
 def draw_changed(options: SimOptions, chance: random.Random) -> tuple[ReplicaId, int]:
-    """The replica that changes, and how many there are then.  A faulty one is replaced if there is one."""
+    """The replica that changes, and the new cluster size. A faulty replica, if any, is preferred for replacement."""
     n = options.n
     if options.byzantine and chance.random() < 0.5:
         return options.byzantine[0][0], n
@@ -28,7 +28,7 @@ def draw_changed(options: SimOptions, chance: random.Random) -> tuple[ReplicaId,
 
 
 def following(options: SimOptions, changed: ReplicaId, n: int, begins: Beginning, chance: random.Random) -> SimOptions:
-    """The options of the next epoch: as many may be faulty as before, but not always the same ones."""
+    """The options of the next epoch: as many replicas may be faulty as before, but not always the same replicas."""
     byzantine = [(replica, text) for replica, text in options.byzantine if replica != changed and replica < n]
     byzantine = byzantine[: (n - 1) // 3]
     others = [replica for replica in range(n) if replica not in dict(byzantine)]
@@ -47,10 +47,10 @@ def following(options: SimOptions, changed: ReplicaId, n: int, begins: Beginning
 def inherited(
     hosts: Sequence[Host], changed: ReplicaId, n: int, last_seq: Seq, chance: random.Random
 ) -> list[dict[Seq, MerkleTrie]]:
-    """The saved states of each of the next replicas.
+    """The saved states of each replica of the next epoch.
 
-    A new one has none, and so has one that was faulty.  Some may have been away when the epoch ended, but not so many
-    that the last checkpoint could not have been certified.
+    A new replica has no state, and neither has a replica that was faulty.  Some replicas may have been away when the
+    epoch ended, but not so many that the last checkpoint could not have been certified.
     """
     quorums = Quorums.of(len(hosts))
     away = chance.randint(0, quorums.n - quorums.quorum)

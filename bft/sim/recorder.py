@@ -1,4 +1,4 @@
-"""Records what real clients are told as a history that can be judged."""
+"""Records the operations and results of real clients as a history that can be checked."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from bft.sim.history import (
 
 
 class Caller(Protocol):
-    """What is needed of a `bft.Client`."""
+    """The part of `bft.Client` that the recorder needs."""
 
     async def call(self, operation: bytes, *, timeout: float | None = None) -> Result: ...
 
@@ -33,7 +33,7 @@ class Caller(Protocol):
 class Recorder:
     """The history of any number of clients in one process.
 
-    It is complete only when every `perform` has ended: one still under way may have taken effect unrecorded.
+    The history is complete only when every `perform` has ended: a running call may have taken effect unrecorded.
     """
 
     def __init__(self, clock_ns: Callable[[], int] = time.monotonic_ns) -> None:
@@ -41,10 +41,10 @@ class Recorder:
         self._clock_ns = clock_ns
 
     async def perform(self, name: str, client: Caller, action: Action, *, timeout: float | None = None) -> Observed:
-        """Do `action` as the client called `name`.  Raises what `client.call` raises.
+        """Do `action` as the client called `name`. Raises the exceptions of `client.call`.
 
-        An operation that failed is recorded with unknown outcome, unless it is certain that it changed nothing; so is
-        one that was cancelled.
+        A failed operation is recorded with unknown outcome, unless the operation certainly changed nothing.  A
+        cancelled operation is recorded with unknown outcome, too.
         """
         invoked_ns = self._clock_ns()
         open_ended = True
@@ -83,7 +83,7 @@ def encoded(action: Action) -> bytes:
 
 
 def decoded(action: Action, value: bytes) -> tuple[Observed, int]:
-    """The result, and the revision of what was written; 0 if nothing was."""
+    """The result, and the revision of the write; 0 if nothing was written."""
     match action:
         case PutAction():
             return None, kv.decode_put(value)

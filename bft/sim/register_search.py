@@ -1,8 +1,8 @@
-"""Is there an order in which one register explains what everybody saw?  Wing & Gong's search, in Lowe's form.
+"""Is there an order in which one register explains all results? Wing & Gong's search, in Lowe's form.
 
 Lowe's just-in-time linearization: walk through the returns in order of time, and let operations take effect only when
-the next one to return has not yet done so.  A configuration is (position among the returns, bit set of the pending
-operations that took effect, bit set of those without outcome that did, value); none is explored twice.
+the next operation to return has not yet done so.  A configuration is (position among the returns, bit set of the
+pending operations that took effect, bit set of the operations without outcome that did, value); none is explored twice.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-# Values are numbers from 0; negative ones are requirements and effects that are no value.
+# Values are numbers from 0; negative numbers are requirements and effects that are no value.
 ABSENT: Final = 0
 ANYTHING: Final = -1
 PRESENT: Final = -2
@@ -23,7 +23,7 @@ KEEP: Final = -1
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What an operation asks of a register and does to it: every result of the key-value service says both.
+    """An operation's requirement of a register and effect on it: every result of the key-value service gives both.
 
     `end` None is an unknown outcome.  A step with KEEP requires one value (or IMPOSSIBLE) and has an end.
     """
@@ -32,7 +32,7 @@ class Step:
     end: int | None  # a step ends before another starts iff end < start
     requires: int  # a value, ANYTHING, PRESENT or IMPOSSIBLE
     writes: int  # a value or KEEP
-    source: int  # of the caller: which operation it is
+    source: int  # the caller's number of the operation
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,12 +43,12 @@ class Search:
     explored: int  # configurations
 
 
-# position, pending steps that took effect, open ones that did, value, whether an open one did last
+# position, pending steps that took effect, open steps that did, value, whether the last step was an open step
 _Configuration = tuple[int, int, int, int, bool]
 
 
 def search(steps: Iterable[Step], initial: int, *, budget: int) -> Search:
-    """Whether the steps have an order that respects their times, each finding what it requires.
+    """Whether the steps have an order that respects real time, in which each step finds the required value.
 
     Explores at most `budget` configurations.
     """
@@ -69,7 +69,7 @@ def search(steps: Iterable[Step], initial: int, *, budget: int) -> Search:
 
 
 class _Timeline:
-    """Steps with an end by their order of ending ("position"), and those without, the open ones."""
+    """The steps with an end, in order of ending ("position"), and the steps without an end ("open")."""
 
     def __init__(self, steps: Sequence[Step], initial: int) -> None:
         closed = sorted(((s.end, s) for s in steps if s.end is not None), key=lambda pair: pair[0])
@@ -109,9 +109,10 @@ class _Timeline:
             free.append(self._bits[position])
 
     def settled(self, configuration: _Configuration) -> _Configuration:
-        """Pass the ends of what took effect; let reads of the present value take effect at once.
+        """Pass the ends of the steps that took effect; let reads of the present value take effect at once.
 
-        Safe without alternatives: a read changes nothing, so an order in which it comes later also has it here.
+        Safe without alternatives: a read changes nothing, so a valid order with the read later is also valid with the
+        read here.
         """
         position, done, used, value, needs_reader = configuration
         bits, requires, writes = self._bits, self._requires, self._writes
@@ -130,11 +131,12 @@ class _Timeline:
         return position, done, used, value, needs_reader
 
     def successors(self, configuration: _Configuration) -> list[_Configuration]:
-        """What may take effect next: steps in order of their ends, then open ones.
+        """The configurations after one more step: steps in order of ending, then open steps.
 
-        Leaves out what leads nowhere or nowhere else.  Pending writes that nobody reads take effect unseen just before
-        any other write.  A value that is not written again is not overwritten while somebody has yet to read it.  An
-        open step is of use only if what comes next depends on what it wrote; until then a configuration is `hungry`.
+        Leaves out steps that lead nowhere, or nowhere new.  Pending writes that no step reads take effect unseen just
+        before any other write.  A value that is not written again is not overwritten while a step has yet to read the
+        value.  An open step is of use only if the next step depends on the written value; until then the configuration
+        has `needs_reader` set.
         """
         position, done, used, value, needs_reader = configuration
         found: list[_Configuration] = []
@@ -169,7 +171,7 @@ class _Timeline:
         return found
 
     def _readers_left(self, value: int, position: int, waiting: Sequence[int]) -> set[int]:
-        """The reads that must find `value` if nothing writes it again: all that wait, or one that starts later."""
+        """The reads that must find `value` if no step writes the value again: all waiting reads, or a later read."""
         left: set[int] = set()
         if value in self._written_once:
             for at in reversed(self._readers.get(value, ())):
@@ -187,10 +189,10 @@ def _accepts(required: int, value: int) -> bool:
 
 
 def shrink(steps: Sequence[Step], initial: int, *, budget: int) -> list[Step]:
-    """Fewer of the steps that still have no order, given that all of them have none.
+    """A subset of `steps` that still has no valid order, given that `steps` has none.
 
-    Removes only what leaves an order of the others valid if there was one: reads, and writes of what nobody else
-    depends on.  What is left is therefore wrong for the same reason as the whole.  Returns what it has when `budget`
+    Removes only steps whose removal keeps a valid order valid: reads, and writes of values that no other step depends
+    on.  The subset is therefore wrong for the same reason as the whole.  Returns the subset found so far when `budget`
     configurations were explored.
     """
     kept = list(steps)

@@ -1,7 +1,7 @@
 """`python -m bft.sim.run_byzantine DIR --behaviour SPEC`: a real replica process that misbehaves, for tests.
 
-SPEC is what `bft.sim.byzantine.parse` reads (`bft sim --list-behaviours` shows what there is).  What waits for
-`@signal` begins when the process gets SIGUSR1, and ends with the next one.
+`bft.sim.byzantine.parse` reads SPEC (`bft sim --list-behaviours` lists the behaviours).  A behaviour with `@signal`
+begins when the process gets SIGUSR1, and ends with the next SIGUSR1.
 """
 
 import argparse
@@ -30,7 +30,7 @@ def parse_behaviour(text: str) -> Behaviour:
 
 
 def main(arguments: list[str]) -> int:
-    """Run until SIGTERM or SIGINT; the exit codes are those of a replica."""
+    """Run until SIGTERM or SIGINT; the exit codes are a replica's."""
     parser = argparse.ArgumentParser(prog="python -m bft.sim.run_byzantine", description=__doc__.splitlines()[0])
     parser.add_argument("directory", type=Path)
     parser.add_argument("--behaviour", required=True, metavar="SPEC")

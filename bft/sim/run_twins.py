@@ -14,7 +14,7 @@ from bft.sim.violation import Violation
 
 
 def options_of(scenario: Scenario, n: int) -> SimOptions:
-    """The run of a scenario: its rounds are the fault phase."""
+    """The run of a scenario: the scenario's rounds are the fault phase."""
     return SimOptions(
         seed=0,
         n=n,
@@ -27,7 +27,7 @@ def options_of(scenario: Scenario, n: int) -> SimOptions:
 
 
 def main(arguments: list[str]) -> int:
-    """Exit code 1 if a promise did not hold; the command that shows it again is printed."""
+    """Exit code 1 if a guarantee was violated; prints the command that reproduces the violation."""
     parser = argparse.ArgumentParser(prog="python -m bft.sim.run_twins", description=__doc__)
     parser.add_argument("--depth", type=int, default=2, help="rounds in a scenario")
     parser.add_argument("--budget", type=int, default=300, help="scenarios to run, spread evenly over all there are")

@@ -1,7 +1,7 @@
-"""Makes a failing run small: leaves out whatever it does not need to fail the same way.
+"""Makes a failing run small: leaves out everything that the run does not need to fail the same way.
 
-Every fault has a name and random numbers of its own, so that leaving one out does not change the others.  The result
-is not proven minimal: no single step of the list below makes it smaller.
+Every fault has a name and a separate random generator, so that omitting a fault changes no other fault.  The result is
+not proven minimal: no single step of the list below makes the result smaller.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Failure:
 
     @property
     def signature(self) -> str:
-        """What failed, without the numbers and digests that differ from run to run."""
+        """The violation's text, without the numbers and digests that differ from run to run."""
         return re.sub(r"\b[0-9a-f]{8}\b|\d+", "#", self.violation.what.partition("\n")[0].partition(";")[0])
 
 
@@ -72,7 +72,7 @@ def attempt(options: SimOptions) -> Failure | None:
 
 
 def report_of(failure: Failure) -> FailureReport:
-    """Run it again and take notes."""
+    """Repeat the failing run, and record the faults and the last events."""
     script: list[str] = []
     tail: deque[str] = deque(maxlen=_TAIL)
 
@@ -93,7 +93,7 @@ def shrink(
     progress: Callable[[Failure], None] = lambda _: None,
     clock: Callable[[], float] = time.monotonic,
 ) -> Failure:
-    """The smallest failing run found within `seconds`; it fails the same way as `failure`."""
+    """The smallest run found within `seconds` that fails the same way as `failure`."""
     ends = clock() + seconds
     smaller = True
     while smaller:
@@ -121,7 +121,7 @@ def _candidates(options: SimOptions) -> Iterator[SimOptions]:
 
 
 def _changes(options: SimOptions) -> Iterator[Mapping[str, object]]:
-    yield from _smaller_load(options)  # first: it makes every later attempt short
+    yield from _smaller_load(options)  # first, because a smaller load makes every later attempt short
     for n in (4, 7):
         if n < options.n and all(replica < n for replica, _ in options.byzantine):
             yield {"n": n, "crash_stop": tuple(r for r in options.crash_stop if r < n), "twins": (), "rounds": ()}

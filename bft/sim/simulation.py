@@ -66,7 +66,7 @@ class Run:
     view_changes: int  # started, over all correct replicas
     transfers: int  # of state, to replicas that were behind
     view: int  # the highest at the end
-    accused: tuple[int, ...]  # replicas against which a correct one has evidence
+    accused: tuple[int, ...]  # replicas against which a correct replica has evidence
     convicted: tuple[int, ...]  # replicas that the replicated state records as faulty
     rejections: Counter[str]
     coverage: dict[str, int]  # how often each bucket of `bft.sim.coverage` was seen
@@ -78,7 +78,7 @@ class Simulation(Carrier):
     def __init__(
         self, options: SimOptions, show: Callable[[str], None] | None = None, *, before: Simulation | None = None
     ) -> None:
-        """`before`: the world of the epoch before, whose clients go on here."""
+        """`before`: the simulation of the previous epoch, whose clients go on here."""
         self.options = options
         self._before = before
         if before is None:
@@ -138,7 +138,7 @@ class Simulation(Carrier):
             )
             for index in range(options.clients)
         ]
-        self._heard: deque[Authenticated[Request]] = deque(maxlen=100)  # of correct clients' requests, by the others
+        self._heard: deque[Authenticated[Request]] = deque(maxlen=100)  # correct clients' requests, overheard
         self.clients += [
             ByzantineClient(
                 options.clients + index,
@@ -164,7 +164,7 @@ class Simulation(Carrier):
 
     @property
     def shared_parts(self) -> tuple[Scheduler, Registry, Trace]:
-        """What all epochs of a world share."""
+        """The parts that all epochs of a simulation share."""
         return self._scheduler, self._registry, self._trace
 
     def run(self) -> Run:
@@ -215,7 +215,7 @@ class Simulation(Carrier):
             scheduler.run_until(scheduler.now_ns + _SETTLED_EVERY_NS)
 
     def _upgrade_if_known(self) -> None:
-        """As `bft cluster upgrade`: order it when a quorum says that it knows the next version.  Liars always do."""
+        """Upgrade once a quorum reports the next version, as `bft cluster upgrade` does. Liars always report it."""
         knowing = sum(not host.old_code for host in self.hosts[: self.options.n])
         if knowing >= Quorums.of(self.options.n).quorum:
             self.clients[0].upgrade()
@@ -232,7 +232,7 @@ class Simulation(Carrier):
             raise Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
 
     def _change_replica(self) -> Run:
-        """One replica changes in the midst of faults and requests.  Go on in the next epoch, and report its end."""
+        """Change a replica in the midst of faults and requests. Go on in the next epoch, and report the end."""
         scheduler, chance = self._scheduler, self._scheduler.random
         changed, n = draw_changed(self.options, chance)
         healed_ns = scheduler.now_ns + self.options.fault_phase_ns
@@ -241,7 +241,7 @@ class Simulation(Carrier):
         while not all(host.core is not None and host.core.is_over and not host.core.repairing for host in self.correct):
             if scheduler.now_ns >= deadline_ns:
                 raise Violation(f"the epoch does not end; {self._why_stuck()}", event=self.checker.events, now_ns=0)
-            # The order may be given before the client has a session, and wait behind its requests.
+            # The command may be submitted before the client has a session, and wait behind the client's requests.
             self.clients[0].change_replica(changed, self.options.parameters.begins.seq)
             scheduler.run_until(scheduler.now_ns + 2 * _SETTLED_EVERY_NS)
             if scheduler.now_ns >= healed_ns and not self._faults.is_healed:
@@ -264,7 +264,7 @@ class Simulation(Carrier):
         return found.pop()
 
     def advance_epoch(self, states: Sequence[dict[Seq, MerkleTrie]]) -> Run:
-        """Run an epoch that follows another one, whose replicas left these states."""
+        """Run an epoch that follows another epoch, whose replicas left `states`."""
         begins = self.options.parameters.begins
         if self._before is not None:
             self.checker.begin_epoch(self._before.checker, begins)
@@ -294,9 +294,7 @@ class Simulation(Carrier):
         executed = [host.core.last_executed for host in self.correct if host.core is not None]
         if not self.options.byzantine_clients:
             return len(set(executed)) == 1
-        self._target_seq = self._target_seq or max(
-            executed
-        )  # Byzantine clients never end: everybody has to come as far as this
+        self._target_seq = self._target_seq or max(executed)  # Byzantine clients never stop, so fix a target
         return min(executed) >= self._target_seq
 
     def _why_stuck(self) -> str:
@@ -364,14 +362,14 @@ class Simulation(Carrier):
             )
 
     def _deliver(self, client: SimulatedClient, sender: ReplicaId, sealed: Any) -> None:
-        if not self._is_over:  # its links ended with the epoch
+        if not self._is_over:  # the links ended with the epoch
             client.receive(sender, sealed)
 
     def _from_client(self, index: int, replica: ReplicaId, request: Authenticated[Request]) -> None:
         client = self.clients[index].key
         if index < self.options.clients:
             self._heard.append(request)
-            client = request.message.client  # one of the keys that this client ever had
+            client = request.message.client  # any key that the client ever had
         address, sealed = self._client_address + index, self._registry.seal(request)
         for endpoint, _, receive in self._endpoints[replica]:
             self._network.transmit(address, endpoint, receive, client, sealed)
@@ -379,7 +377,7 @@ class Simulation(Carrier):
     # --- helpers
 
     def _behaviour(self, replica: ReplicaId) -> Behaviour | None:
-        """The replica's behaviour; None for a correct one.  Each twin gets one that changes nothing."""
+        """The replica's behaviour; None for a correct replica. Each twin gets a behaviour that changes nothing."""
         texts = dict(self.options.byzantine)
         if replica in texts:
             return parse(texts[replica])
@@ -409,14 +407,14 @@ class Simulation(Carrier):
 
 
 def simulate(options: SimOptions, show: Callable[[str], None] | None = None) -> Run:
-    """Run it; `show` gets each event as a line.  Raises `Violation`, labelled with options and replay command."""
+    """Run the simulation; `show` gets each event as a line. Raises `Violation`, with options and replay command."""
     with _gc_disabled():
         return Simulation(options, show).run()
 
 
 @contextmanager
 def _gc_disabled() -> Iterator[None]:
-    """Collect garbage once, at the end: the collector took a seventh of a run, which keeps nearly all it makes."""
+    """Collect garbage once, at the end: the collector took a seventh of a run, and a run keeps nearly all objects."""
     if not gc.isenabled():
         yield
         return
@@ -431,5 +429,5 @@ def _gc_disabled() -> Iterator[None]:
 
 
 def scenario(seed: int = 0, **settings: Any) -> Run:
-    """A run with chosen options instead of drawn ones."""
+    """A run with chosen options instead of drawn options."""
     return simulate(SimOptions(seed=seed, **settings))

@@ -1,4 +1,4 @@
-"""Signatures without cryptography: a statement is signed iff its owner's handle put it into the registry."""
+"""Signatures without cryptography: a statement is signed iff the owner's signer put the statement in the registry."""
 
 from __future__ import annotations
 
@@ -40,19 +40,19 @@ OnSigned = Callable[[ReplicaId, Authenticated[Any]], None]
 
 
 class Registry:
-    """All signed statements of one simulated world, in place of `bft.codec.auth`.
+    """All signed statements of one simulation, in place of `bft.codec.auth`.
 
-    A statement is genuine iff this very object came out of a signer, which makes verification one set look-up; the
-    registry keeps every statement alive, so that an identity is never used twice.
+    A statement is genuine iff the very object came out of a signer, so verification is a set look-up.  The registry
+    keeps every statement alive, so that an identity is never used twice.
     """
 
     def __init__(self, n: int) -> None:
         self.n = n
         self.on_signed: OnSigned | None = None
-        self.refused: Counter[str] = Counter()  # what was not let in, and why
+        self.refused: Counter[str] = Counter()  # refused messages, by reason
         self._minted: dict[SignedMessage, Authenticated[Any]] = {}
         self._genuine: set[int] = set()  # identities of the values of `_minted`
-        self._verified: set[int] = set()  # of these, the ones whose nested statements are genuine too
+        self._verified: set[int] = set()  # genuine statements whose nested statements are genuine too
 
     def mint(self, message: S) -> Authenticated[S]:
         """Sign, for the handles below only.  The same message again gives the same statement, as Ed25519 would."""
@@ -66,7 +66,7 @@ class Registry:
         return cast("Authenticated[S]", known)
 
     def is_genuine(self, statement: Authenticated[Any]) -> bool:
-        """Whether the statement, and each one inside it, is well-formed and signed by the one that it names."""
+        """Whether the statement, and each nested statement, is well-formed and signed by the named signer."""
         identity = id(statement)
         if identity in self._verified:
             return True
@@ -86,7 +86,7 @@ class Registry:
             return True
         return all(self.is_genuine(statement) for statement in statements_of(message))
 
-    # --- what travels: here it is the message itself
+    # --- the wire format: here simply the message object
 
     def client_key(self, index: int) -> ClientKey:
         """The public key of client number `index`."""
@@ -97,21 +97,21 @@ class Registry:
         return Authenticated(request, _request_payload(request), b"forged")
 
     def seal(self, message: PeerMessage | Reply | Refusal) -> Any:
-        """The message as it travels."""
+        """The message in the form that the network carries."""
         return message
 
     def open(self, receiver: ReplicaId, sender: ReplicaId, sealed: Any) -> PeerMessage | None:
-        """A replica's message as its receiver accepts it; None: refused."""
+        """A replica's message as accepted by the receiver; None: refused."""
         message: PeerMessage = sealed
         return message if id(message) in self._verified or self.accepts(message) else None
 
     def open_request(self, receiver: ReplicaId, client: ClientKey, sealed: Any) -> Authenticated[Request] | None:
-        """A request from a client's link as the replica accepts it; None: refused."""
+        """A request from a client's link as accepted by the replica; None: refused."""
         request: Authenticated[Request] = sealed
         return request if self.is_genuine(request) else None
 
     def open_reply(self, sender: ReplicaId, sealed: Any) -> Reply | Refusal | None:
-        """A replica's message as a client accepts it; None: refused."""
+        """A replica's message as accepted by a client; None: refused."""
         reply: Reply | Refusal = sealed
         return reply
 
@@ -124,7 +124,7 @@ class Registry:
 
 
 class SymbolicSigner:
-    """Signs as one replica; there is no other way to its signatures."""
+    """Signs as one replica; there is no other way to get that replica's signatures."""
 
     def __init__(self, registry: Registry, replica: ReplicaId) -> None:
         self._registry = registry
@@ -167,22 +167,22 @@ def symbolic_certificate(client: ClientKey) -> bytes:
 
 
 def symbolic_revocations(number: int, clients: Iterable[ClientKey]) -> bytes:
-    """A list of the CA as `SymbolicAdmission` reads it.  Nothing keeps a scenario from forging one."""
+    """A revocation list of the CA, for `SymbolicAdmission`. Nothing keeps a scenario from forging a list."""
     return _REVOCATIONS_PREFIX + number.to_bytes(8, "big") + b"".join([client[:_SERIAL_BYTES] for client in clients])
 
 
 def symbolic_change(replica: ReplicaId, begun: Seq = 0) -> bytes:
-    """The CA's order to change this replica in the epoch that begun there, as `SymbolicAdmission` reads it."""
+    """The CA's command to change `replica` in the epoch that began at `begun`, for `SymbolicAdmission`."""
     return _CHANGE_PREFIX + begun.to_bytes(8, "big") + replica.to_bytes(8, "big")
 
 
 def symbolic_appointment(administrators: bytes) -> bytes:
-    """The CA's order that these administrators decide in its place, as `SymbolicAdmission` reads it."""
+    """The CA's command that appoints `administrators` to decide in the CA's place, for `SymbolicAdmission`."""
     return _APPOINT_PREFIX + administrators
 
 
 class SymbolicAuthority:
-    """The CA of a simulated world.  Each of its lists revokes all that the list before it revoked, and one more."""
+    """The CA of a simulation. Each revocation list revokes all clients of the previous list, and one more."""
 
     def __init__(self) -> None:
         self.revoked: list[ClientKey] = []
@@ -199,9 +199,9 @@ def symbolic_name(client: ClientKey) -> str:
 
 
 class SymbolicAdmission:
-    """Admits the holder of `symbolic_certificate` for its own key, unless `symbolic_revocations` has it.
+    """Admits a client that has the `symbolic_certificate` of its own key, unless `symbolic_revocations` lists the key.
 
-    All are administrators.
+    All clients are administrators.
     """
 
     def __init__(self, begun: Seq = 0) -> None:
@@ -270,6 +270,6 @@ def nested(message: SignedMessage) -> Iterable[Authenticated[Any]]:
 
 
 def _request_payload(request: Request) -> bytes:
-    """The real encoding: a request's digest names it in batches and outcomes."""
+    """The real encoding: the digest identifies a request in batches and outcomes."""
     fields = (request.client, request.session, request.number, request.acked, int(request.kind), request.operations)
     return pack_strict(fields)

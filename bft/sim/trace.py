@@ -87,7 +87,7 @@ class Trace:
         return self._hash.hexdigest()
 
 
-# A type counts by its place in these lists and not by its name, so that renaming a class leaves every trace equal.
+# A type is hashed by position in the unions and not by name, so that renaming a class leaves every trace equal.
 _TOKENS = {kind: b"%d" % place for place, kind in enumerate(get_args(Event | Effect | Record | PeerMessage))}
 
 

@@ -1,9 +1,9 @@
-"""Twins: two correct cores share one replica's key.  Lists every way to keep the instances apart for a few rounds.
+"""Twins: two correct cores share one replica's key. Lists every way to keep the instances apart for a few rounds.
 
 After Bano et al., "Twins: BFT Systems Made Robust" (OPODIS 2021): a twin equivocates, forgets and double-votes without
-a line of faulty code.  There a scenario also names each round's leader; here the leader is the view's primary, so what
-is enumerated is which replica has the twin (hence in which views it leads) and whether a round outlasts the timeouts
-(hence in which view the next one begins).
+a line of faulty code.  In the paper a scenario also names each round's leader.  Here the leader is the view's primary,
+so the module enumerates which replica has the twin (hence in which views the twin leads) and whether a round outlasts
+the timeouts (hence in which view the next round begins).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from bft.sim.scheduler import MS, SECOND
 
 Instance = int  # a replica, or n + i for the second instance of the i-th replica that has a twin
 Groups = tuple[tuple[Instance, ...], ...]
-Round = tuple[int, Groups]  # length in ns, and who can talk: instances that share no group hear nothing of each other
+Round = tuple[int, Groups]  # length in ns, and the partition: instances that share no group cannot communicate
 
 SHORT_NS = 250 * MS  # some batches are ordered, no timer fires
 LONG_NS = 2 * SECOND  # a view change, or two
@@ -56,7 +56,7 @@ def enumerate_scenarios(n: int, *, depth: int, groups_max: int = 2) -> Iterator[
 
 
 def sample(n: int, *, depth: int, budget: int) -> list[Scenario]:
-    """At most `budget` of the enumeration, evenly spread over it; all of it if the budget allows."""
+    """At most `budget` scenarios, evenly spread over the enumeration; all scenarios if the budget allows."""
     everything = list(enumerate_scenarios(n, depth=depth))
     return (
         everything if len(everything) <= budget else [everything[i * len(everything) // budget] for i in range(budget)]
@@ -64,7 +64,7 @@ def sample(n: int, *, depth: int, budget: int) -> list[Scenario]:
 
 
 def _mirrored(rounds: tuple[Round, ...], twin: int, n: int) -> tuple[Round, ...]:
-    """The same rounds with the two instances exchanged, written as `partitions` writes them."""
+    """The same rounds with the two instances exchanged, in the form that `partitions` returns."""
     other = {twin: n, n: twin}
     return tuple(
         (length, tuple(sorted(tuple(sorted(other.get(i, i) for i in group)) for group in groups)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class Violation(Exception):
-    """What did not hold, and after which event."""
+    """An invariant that did not hold, and the event after which the check failed."""
 
     def __init__(self, what: str, *, event: int, now_ns: int) -> None:
         super().__init__(what, event, now_ns)
@@ -12,7 +12,7 @@ class Violation(Exception):
         self.event = event
         self.now_ns = now_ns
         self.options = ""  # expanded
-        self.replay = ""  # the command that shows it again
+        self.replay = ""  # the command that reproduces the violation
 
     def __str__(self) -> str:
         lines = [f"{self.what} (event {self.event}, {self.now_ns / 1e9:.3f} s)"]

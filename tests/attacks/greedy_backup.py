@@ -1,4 +1,4 @@
-"""Backups that ask their peers for what they do not need, as often as the links take it."""
+"""Backups that ask peers for unneeded data, as often as the connections allow."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ EVERY_NS = 2 * MS
 
 
 class GreedyBackup(Behaviour):
-    """Asks all peers for the oldest batches that they hold, or for the state."""
+    """Asks all peers for the oldest batches held, or for the state."""
 
     def __init__(self, *, state: int = 0) -> None:
         self._state = bool(state)

@@ -1,9 +1,10 @@
-"""`python -m tests.attacks.run [KIND...]`: what a client keeps beside a hostile client or replica.
+"""`python -m tests.attacks.run [KIND...]`: the throughput that a client keeps beside a hostile client or replica.
 
-Each attack takes a minute on four replicas of this machine.  One ordinary client works all the time.  Beside it work in
-turn another ordinary client and the attacker, so that whatever else the machine does counts for both.  The exit code is
-1 if the ordinary client keeps less than 40 % of what it has beside its like, if a view changes, or if a replica has
-more than 1.5 times the memory of before when two checkpoints have passed and 20 s were left to save them.
+Each attack takes a minute on four replicas of this machine.  An ordinary client works all the time.  A second ordinary
+client and the attacker work in turn, so that other load on the machine counts for both.  The exit code is 1 if the
+ordinary client keeps less than 40 % of the throughput beside the second ordinary client, if a view changes, or if a
+replica has more than 1.5 times the earlier memory when two checkpoints have passed and 20 s were left to save the
+checkpoints.
 """
 
 import asyncio
@@ -40,14 +41,14 @@ GREEDY: Final = "tests.attacks.greedy_backup:GreedyBackup"
 WORKER: Final = "tests.attacks.worker"
 SHARE_MIN: Final = 0.4
 PHASE_S: Final = 3.5
-PHASES: Final = 12  # in turn of the other ordinary client, of the attacker, and for what the attacker left undone
+PHASES: Final = 12  # in turn: the second ordinary client, the attacker, and time for the attacker's backlog
 MEMORY_MAX: Final = 1.5
 SAVING_S: Final = 20.0
 LARGE_BYTES: Final = 900_000
 
 
 class Worker:
-    """One client in a process of its own."""
+    """A client in a separate process."""
 
     def __init__(self, directory: Path, name: str, kind: str, turn: int) -> None:
         arguments = [str(directory), name, kind, str(PHASE_S), str(PHASES), str(turn)]
@@ -71,16 +72,16 @@ class Worker:
 
 
 def memory(replicas: list[Path]) -> list[int]:
-    """Pages of each replica that are no file's; the system drops those of files when it needs memory."""
+    """Anonymous pages of each replica; the system drops file-backed pages when memory is short."""
     processes = [launcher.find(replica) for replica in replicas]
     numbers = [Path(f"/proc/{process.pid}/statm").read_text().split() for process in processes if process]
     return [int(resident) - int(shared) for _, resident, shared, *_ in numbers]
 
 
 def lasting_growth(replicas: list[Path], before: list[int]) -> float:
-    """How many times its memory of before the largest replica has.
+    """The factor by which the memory of the largest replica has grown.
 
-    A replica returns free memory when it has saved a checkpoint, which may be seconds after the last write.
+    A replica returns free memory after saving a checkpoint, which may be seconds after the last write.
     """
     until = time.monotonic() + SAVING_S
     while True:
@@ -91,7 +92,7 @@ def lasting_growth(replicas: list[Path], before: list[int]) -> float:
 
 
 async def write(directory: Path, *, large: int = 0) -> None:
-    """Write so many large values, and pass two checkpoints: until then replicas need what came before."""
+    """Write so many large values, and pass two checkpoints: until then replicas keep the earlier batches."""
     async with bft.connect(directory, identity="test", timeout=60) as client:
         for _ in range(large):
             await client.put(b"large", bytes(LARGE_BYTES))
@@ -100,7 +101,7 @@ async def write(directory: Path, *, large: int = 0) -> None:
 
 
 def attack(kind: str, directory: Path) -> tuple[float, int, float]:
-    """Which part of its operations the ordinary client keeps, how often the view changed, and how memory grew."""
+    """The share of throughput that the ordinary client keeps, the number of view changes, and the memory growth."""
     make_cluster(directory)
     replicas = [directory / f"replica-{number}" for number in range(4)]
     for replica in replicas[:3]:
@@ -127,7 +128,7 @@ def attack(kind: str, directory: Path) -> tuple[float, int, float]:
         for phase in range(1, PHASES):
             time.sleep(max(0.0, begin + phase * PHASE_S - time.monotonic()))
             if behaviour and phase % 3 and (backup := launcher.find(replicas[3])) is not None:
-                os.kill(backup.pid, signal.SIGUSR1)  # it begins, or ends
+                os.kill(backup.pid, signal.SIGUSR1)  # the attack begins, or ends
         counts = [worker.done() for worker in workers]
         asyncio.run(write(directory))
         growth = lasting_growth(replicas, before)
@@ -138,7 +139,7 @@ def attack(kind: str, directory: Path) -> tuple[float, int, float]:
         sys.stderr.write(f"{counts}\n{''.join(logs)}")
     victim = counts[0]
     share = sum(victim[1::3]) / max(1, sum(victim[::3]))
-    correct = logs[:3] if behaviour else logs  # a hostile backup may leave the view alone, which moves nobody
+    correct = logs[:3] if behaviour else logs  # a hostile backup may leave the view alone, with no effect on peers
     return share, max(log.count("view change started") for log in correct), growth
 
 

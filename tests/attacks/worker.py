@@ -1,8 +1,8 @@
 """`python -m tests.attacks.worker CLUSTER NAME KIND PHASE_S PHASES TURN`: one client of `tests.attacks.run`.
 
-It is busy in every phase (TURN -1), or in the first (0) or second (1) of each three, and prints how many operations
-were answered in the later part of each phase.  It prints a line when it is connected, and reads when the first phase
-begins, in seconds of the monotonic clock, which all workers share.
+The worker is busy in every phase (TURN -1), or in the first (0) or second (1) of each three, and prints how many
+operations were answered in the later part of each phase.  The worker prints a line once connected, and reads when the
+first phase begins, in seconds of the monotonic clock, which all workers share.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from tests.integration.harness import RawClient
 
 CALLERS: Final = 32  # of an ordinary client
 UNDER_WAY: Final = 16  # requests of a hostile one
-UNSENT_MAX: Final = 4 << 20  # of a hostile one: more for a replica that reads slowly would keep only this process busy
+UNSENT_MAX: Final = 4 << 20  # of a hostile client: more for a slow reader would keep only this process busy
 PATIENCE_S: Final = 20.0
 SESSIONS: Final = 60
 DELETED: Final = 7 << 10  # keys, fewer than one operation may remove
@@ -35,7 +35,7 @@ Act = Callable[[], Coroutine[Any, Any, object]]
 
 
 class Phases:
-    """When this client works, and what it got done."""
+    """When the client works, and how many operations completed."""
 
     def __init__(self, length_s: float, count: int, turn: int) -> None:
         self._begin_s = math.inf
@@ -43,13 +43,13 @@ class Phases:
         self.done = [0] * count
 
     async def begin(self) -> None:
-        """Say that this client is ready, and learn when the others are."""
+        """Report that the client is ready, and learn when all workers are."""
         sys.stdout.write("ready\n")
         sys.stdout.flush()
         self._begin_s = float(await asyncio.to_thread(sys.stdin.readline))
 
     def now(self) -> tuple[int, float]:
-        """The phase, and how much of it is over."""
+        """The phase, and the elapsed share of the phase."""
         phases, part = divmod((time.monotonic() - self._begin_s) / self._length_s, 1)
         return int(phases), part
 
@@ -79,7 +79,7 @@ async def ordinary(directory: Path, name: str, phases: Phases) -> None:
 
 
 class Hostile(RawClient):
-    """Keeps every rule of the protocol and asks for as much as they allow."""
+    """Keeps every rule of the protocol and asks for as much as the rules allow."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -110,11 +110,11 @@ class Hostile(RawClient):
         await self.orders((kv.encode_put(b"large%d" % (self.number % 8), os.urandom(900_000)),))
 
     async def transactions(self) -> None:
-        """Transactions that read many keys and are refused for their last part: of all requests the dearest."""
+        """Transactions that read many keys and are refused at the last part: the most expensive requests."""
         await self.orders((kv.encode_txn([], [*[kv.Range()] * 9, kv.Put(b"", b"")]),) * 1024)
 
     async def deletions(self) -> None:
-        """Small requests with much work: each removes eight thousand keys, and is undone because of its last part."""
+        """Small requests with much work: each removes eight thousand keys, and is rolled back at the last part."""
         await self.orders((kv.encode_txn([], [kv.DeleteRange(), kv.Range(limit=1), kv.Put(b"", b"")]),))
 
     async def flood(self) -> None:
@@ -127,7 +127,7 @@ class Hostile(RawClient):
         return int.from_bytes((await self.submit(request)).results[0], "big")
 
     async def results(self) -> None:
-        """Keep 60 sessions full of results that it acknowledges as late as it may."""
+        """Keep 60 sessions full of results, acknowledged as late as allowed."""
         if len(self.sessions) < SESSIONS:
             self.sessions.append(await self.registers())
         self.number += 1
@@ -155,7 +155,7 @@ class Hostile(RawClient):
         await self.asks(encode_frame(Query(1, kv.encode_range())))
 
     async def proofs(self) -> None:
-        """More than it can read, because a client that does not wait is the worst."""
+        """Request more proofs than the client can read, because a client that does not wait is the worst case."""
         for writer in self.writers.values():
             if writer.transport.get_write_buffer_size() < UNSENT_MAX:
                 writer.write(encode_frame(Prove(1, kv.stored_key(b"large0"))) * 20)

@@ -1,4 +1,4 @@
-"""Administrators who decide together, some of them hostile."""
+"""Administrators, some hostile, that approve admin commands together."""
 
 import pytest
 
@@ -37,7 +37,7 @@ def test_garbage_of_a_hostile_client_counts_as_no_approval():
 
 
 def test_a_lagging_replica_is_not_checked_against_later_approvals():
-    """The first one executed two changes at once, and the judge never saw the state between them."""
+    """The first replica executed two changes at once, and the checker never saw the state in between."""
     simulate(SimOptions.draw(200158, 4))
 
 

@@ -20,7 +20,7 @@ def test_four_replicas_lose_disks_one_after_another_and_rejoin(seed):
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_rollback_is_noticed_when_the_network_delivers(seed):
-    """Every peer answers: the replica either lacks nothing that anybody holds, or falls silent; nobody is accused."""
+    """Every peer answers: the replica lacks nothing that a peer holds, or detects amnesia; no replica is accused."""
     simulation = Simulation(SimOptions(seed=seed, rollbacks=3, **DISKS))
     assert simulation.run().accused == ()
 
@@ -30,7 +30,7 @@ def test_disks_are_lost_while_a_byzantine_replica_of_seven_lies():
 
 
 def test_a_copy_that_lacks_only_the_newest_snapshot_causes_no_amnesia():
-    """Found by seed 210039: a state had been transferred, its certificate was in the copy and its snapshot not yet."""
+    """Found by seed 210039: the copy held the certificate of a transferred state, but not yet the snapshot."""
     options = replace(SimOptions.draw(210039, 4), byzantine=(), crash_stop=(), byzantine_clients=(), crashes=6)
     Simulation(replace(options, rollbacks=4, requests=30)).run()
 
@@ -51,7 +51,7 @@ def test_a_recovering_primary_of_an_idle_cluster_rejoins():
     ],
 )
 def test_a_copy_of_a_recovering_replicas_disk_is_noticed(seed, families):
-    """It spoke again after the copy was made; the bounds in the copy were too low for what it said then."""
+    """The replica signed again after the copy was made; the bounds in the copy were too low for those statements."""
     Simulation(SimOptions.draw(seed, 4, families)).run()
 
 
@@ -60,12 +60,12 @@ def test_a_copy_of_a_recovering_replicas_disk_is_noticed(seed, families):
     [(703293, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK)), (706450, (Family.DUPLICATE, Family.ROLLBACK))],
 )
 def test_a_recovering_primary_rejoins_also_while_another_replica_is_alone_in_a_view_change(seed, families):
-    """The two others refused to change the view for it: the one that it needs counts from that of the lone replica."""
+    """The two other replicas refused to change the view: the needed view counts from the lone replica's view."""
     Simulation(SimOptions.draw(seed, 4, families)).run()
 
 
 def test_statements_that_a_second_rollback_restores_are_durable_again():
-    """Found by seed 806151: its copy held a CHECKPOINT that the first rollback had lost; the checker did not know."""
+    """Found by seed 806151: the copy held a CHECKPOINT that the first rollback had lost; the checker did not know."""
     Simulation(SimOptions.draw(806151, 4, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK))).run()
 
 

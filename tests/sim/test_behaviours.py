@@ -1,4 +1,4 @@
-"""What must hold with each behaviour of the catalogue: safety in every event, and what its entry says."""
+"""The guarantees with each behaviour of the catalogue: safety in every event, and the bounds of the entry."""
 
 import random
 from pathlib import Path

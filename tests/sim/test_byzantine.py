@@ -1,4 +1,4 @@
-"""What the behaviours do to outgoing effects, without any cluster."""
+"""How the behaviours change outgoing effects, without any cluster."""
 
 import random
 from typing import Any

@@ -1,4 +1,4 @@
-"""Any number of Byzantine clients: nobody else loses anything, and no correct primary its view."""
+"""Any number of Byzantine clients: no correct client loses anything, and no correct primary is deposed."""
 
 import pytest
 
@@ -100,5 +100,5 @@ def test_requests_that_a_replica_took_in_before_it_knew_their_session_depose_no_
 
 
 def test_an_old_registration_may_open_a_second_session_when_the_first_one_is_forgotten():
-    """Nobody but its client can use either."""
+    """Only the registering client can use either session."""
     simulate(SimOptions.draw(400143, 4))

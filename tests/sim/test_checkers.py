@@ -1,4 +1,4 @@
-"""The checkers, fed with what must not happen: each complains."""
+"""The checkers, fed with forbidden behaviour: each reports a violation."""
 
 from types import SimpleNamespace
 
@@ -52,7 +52,7 @@ A, B = b"a" * 32, b"b" * 32
 
 
 class World:
-    """A checker, and replicas that do what a test says."""
+    """A checker, and replicas that a test scripts."""
 
     def __init__(self, n=4, **options):
         self.registry = Registry(n)
@@ -300,7 +300,7 @@ def test_a_restart_from_before_the_truncated_wal_is_a_violation(world):
 
 
 def test_a_batch_that_one_replica_executed_and_lost_in_a_crash_did_not_happen(world):
-    """Its reply had not left yet."""
+    """The reply had not left yet."""
     world.execute(0, 1, Batch(1, ()), b"one")
     world.checker.on_crash(world.hosts[0])
     world.hosts[0].core.last_executed = 0
@@ -391,7 +391,7 @@ def test_a_log_beyond_its_window_is_a_violation(world):
 
 
 def test_more_events_than_the_time_that_has_passed_accounts_for_are_a_violation():
-    """A slow run may go on until its patience ends, however many STATUS that takes; one in circles may not."""
+    """A slow run may go on until the liveness timeout, however many STATUS that takes; a livelock may not."""
     world = World(events_max=100)
     world.scheduler.run_until(1 * SECOND)
     for _ in range(911):  # 100, and 50 for each pair of replicas; looked at every 16th event

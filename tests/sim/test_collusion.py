@@ -1,4 +1,4 @@
-"""Replicas that collude: f of them achieve nothing; f + 1 do, and are named, and nobody else."""
+"""Replicas that collude: f colluders achieve nothing; f + 1 fork the cluster, and exactly they are named."""
 
 import pytest
 
@@ -33,16 +33,16 @@ def test_colluders_that_do_everything_together_achieve_nothing(together):
 
 
 def test_requests_that_a_colluding_primary_launders_are_not_executed():
-    """Its proposals are refused at the door, all others' requests wait, and it loses its view."""
+    """The gate rejects the primary's proposals, all other requests wait, and the primary is deposed."""
     run = scenario(byzantine=((0, "launder"),), byzantine_clients=("bad_signature",))
     assert run.view > 0
     assert run.accepted == 36
 
 
 def broken(*, n, colluders, behaviour, groups, seed=0, **settings):
-    """A world of f + 1 colluders: where it forked, and whom the correct replicas' logs convict afterwards.
+    """A run with f + 1 colluders: where the history forked, and the replicas that the correct replicas' WALs convict.
 
-    The checker of such a world still demands that no correct replica is accused by any evidence.
+    The checker of such a run still demands that no correct replica is accused by any evidence.
     """
     rounds = ((2 * SECOND, groups),)
     options = SimOptions(
@@ -65,13 +65,13 @@ def broken(*, n, colluders, behaviour, groups, seed=0, **settings):
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("first", [0, 1, 2, 3])
 def test_f_plus_1_of_four_fork_the_others_and_an_audit_names_exactly_them(seed, first):
-    """An equivocating primary and a backup that votes for both its batches, between two that cannot talk."""
+    """An equivocating primary and a backup that votes for both batches, between two partitioned correct replicas."""
     colluders = sorted({first, (first + 1) % 4})
     one, other = (replica for replica in range(4) if replica not in colluders)
     forked_at, accused = broken(
         seed=seed, n=4, colluders=colluders, behaviour="fork_together", groups=((*colluders, one), (*colluders, other))
     )
-    if first in (0, 3):  # the primary of view 0 is one of them
+    if first in (0, 3):  # the primary of view 0 is a colluder
         assert forked_at is not None
     if forked_at is not None:
         assert accused == colluders
@@ -87,7 +87,7 @@ def test_f_plus_1_of_seven_fork_the_others_and_an_audit_names_exactly_them(seed)
 
 
 def test_a_replica_that_denies_its_commit_in_a_new_view_is_named():
-    """No statement contradicts another at one place: the COMMITs convict, and the VIEW-CHANGEs that hide them."""
+    """No two statements conflict at one position: the COMMITs convict, with the VIEW-CHANGEs that hide them."""
     rounds = ((SECOND, ((0, 1, 2), (3,))), (3 * SECOND, ((0, 1, 3), (2,))))
     world = Simulation(
         SimOptions(

@@ -43,7 +43,7 @@ def test_a_run_that_fails_by_one_crash_shrinks_to_one_crash(crash_is_forbidden):
 
 
 def test_a_quorum_too_small_shrinks_to_one_request_without_any_fault(monkeypatch):
-    """The mutant with quorums of f + 1: the first certificate gives it away."""
+    """The mutant with quorums of f + 1: the first certificate reveals the mutant."""
     monkeypatch.setattr(Quorums, "of", classmethod(lambda cls, n: cls(n=n, f=(n - 1) // 3, quorum=2, weak=2)))
     options = SimOptions(
         seed=1, byzantine=((0, "equivocate_split+replay"),), crashes=2, partitions=1, pauses=1, loss=0.02, requests=20
@@ -67,7 +67,7 @@ def test_shrinking_ends_when_its_time_is_over(crash_is_forbidden):
 
 
 def test_a_fault_left_out_leaves_the_others_at_their_times():
-    """Each has chances of its own; whom it hits may depend on who is primary then."""
+    """Each fault has a separate random generator; the victim may depend on the primary at that time."""
     times = []
     for omitted in ((), ("partition 0",)):
         lines: list[str] = []

@@ -107,7 +107,7 @@ def test_f_silent_primaries_in_a_row_are_replaced():
     "behaviour", ["silent", "delay", "drop_to", "lying_view_change", "forged_certificates", "wrong_transfer"]
 )
 def test_one_byzantine_backup_changes_no_view(behaviour):
-    """No backup alone can make the others leave a correct primary; test_behaviours.py tries all that backups do."""
+    """No backup alone can depose a correct primary; test_behaviours.py tries every behaviour of a backup."""
     run = scenario(byzantine=((3, behaviour),))
     assert run.view == 0
     assert run.view_changes == 0
@@ -133,9 +133,9 @@ def test_a_healed_partition_leaves_one_history():
 
 
 def test_a_replica_that_was_away_catches_up_by_state_transfer():
-    """It needs no new traffic: what it missed is below every peer's log when it returns.
+    """The replica needs no new traffic: the missed batches are below every peer's log when the replica returns.
 
-    How long the partitions of a seed last is chance: some of these are long enough.
+    The length of a seed's partitions is random: some of the seeds have partitions that are long enough.
     """
     settings = {"partitions": 2, "checkpoint_interval": 2, "window": 4, "requests": 60, "think_ns": 50 * MS}
     assert sum(scenario(seed=seed, **settings).transfers for seed in (0, 1, 3, 10)) > 0

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.sim
 
 
 class Asks(Behaviour):
-    """Votes on nothing, so that nothing contradicts its VIEW-CHANGEs, and is always in a change to the next view."""
+    """Never votes, so that nothing contradicts the VIEW-CHANGEs, and is always in a change to the next view."""
 
     def __init__(self) -> None:
         self._asked: dict[View, Authenticated[ViewChange]] = {}
@@ -39,14 +39,14 @@ class World(Simulation):
 
 
 def positions(hosts: list[Host]) -> set[tuple[View, bool]]:
-    """Their views, and whether they are active in them."""
+    """Each host's view, and whether the host is active in the view."""
     return {(host.core.view, host.core.active) for host in hosts if host.core is not None}
 
 
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.campaign)])
 @pytest.mark.parametrize("seed", some_of(3))
 def test_a_replica_that_was_cut_off_for_one_timeout_takes_part_again_without_any_fault(n, seed):
-    """The others have no reason of their own to change the view."""
+    """The other replicas have no reason of their own to change the view."""
     cut_off = ((n - 1, 2 * SECOND, 4 * SECOND),)
     options = SimOptions(seed=seed, n=n, cut_off=cut_off, fault_phase_ns=5 * SECOND, requests=300, think_ns=20 * MS)
     world = Simulation(options)
@@ -61,13 +61,13 @@ def test_a_replica_that_was_cut_off_for_one_timeout_takes_part_again_without_any
 
 @pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.campaign)])
 def test_a_perpetual_straggler_costs_at_most_six_view_changes_in_two_minutes(n):
-    """After 3, 6, 12, 24 and 48 s, whoever is primary; without that account it would be 40.
+    """After 3, 6, 12, 24 and 48 s, whichever replica is primary; without the backoff there would be 40.
 
-    One more if the first primary's own VIEW-CHANGE overtakes the one that it passes on, so that nobody counts it.
+    One more if the first primary's own VIEW-CHANGE overtakes the relayed VIEW-CHANGE, so that no replica counts it.
     """
     options = SimOptions(seed=1, n=n, byzantine=((n - 1, "silent"),), think_ns=2 * SECOND)
     world = World(options)
-    world.watch(117 * SECOND)  # past the view that the faulty one of seven replicas should lead
+    world.watch(117 * SECOND)  # past the view that the faulty replica of seven should lead
     ((view, active),) = positions(world.hosts[:-1])
     assert active
     assert 3 <= view <= 8

@@ -1,4 +1,4 @@
-"""What does not fit into the replicated tables gives way, and does so alike at replicas that restarted and others."""
+"""Entries that do not fit into the replicated tables are evicted, alike at restarted and other replicas."""
 
 import pytest
 

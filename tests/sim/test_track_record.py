@@ -53,7 +53,7 @@ def test_a_replica_that_missed_everything_catches_up_in_an_idle_cluster():
 
 
 def test_backups_suspect_a_primary_that_keeps_a_request_to_itself():
-    """It proposes nothing, so no PRE-PREPARE starts a timer: hearing of the request does."""
+    """The primary proposes nothing, so no PRE-PREPARE starts a timer: receiving the request does."""
     run = scenario(byzantine=((0, "silent"),))
     assert run.view == 1
 
@@ -65,7 +65,7 @@ def test_a_later_request_that_executed_first_censors_no_earlier_one():
 
 
 def test_a_laggard_believes_no_single_answer_of_a_state_transfer():
-    """One peer answers with certificates that it filled by itself, for what comes next."""
+    """A peer answers with self-made certificates for the next sequence numbers."""
     run = scenario(
         byzantine=((2, "forged_certificates"),),
         rounds=((3 * SECOND, ((0, 1, 2), (3,))),),
@@ -79,7 +79,7 @@ def test_a_laggard_believes_no_single_answer_of_a_state_transfer():
 
 
 def test_a_replica_that_was_stopped_and_resumed_comes_back():
-    """Nothing passes for four seconds; what it missed is below everybody's log then: the state itself has to come."""
+    """Nothing passes for four seconds; the missed batches are then below every log, so state transfer is needed."""
     run = scenario(
         pauses=2,
         rounds=((4 * SECOND, ((0, 1, 2), (3,))),),
@@ -93,7 +93,7 @@ def test_a_replica_that_was_stopped_and_resumed_comes_back():
 
 
 def test_a_proposal_under_the_next_number_to_one_replica_breaks_no_agreement():
-    """A small mutation: what all get at 1, this replica gets again at 2, where the others commit something else."""
+    """A small mutation: a replica gets the proposal of 1 again at 2, where the peers commit another batch."""
     stage = Stage(n=4, me=3)
     first, second = stage.batch(1), stage.batch(2)
     for seq in (1, 2):
@@ -127,7 +127,7 @@ def test_one_faulty_replica_cannot_make_view_numbers_run_away():
 
 
 def test_a_proposal_that_outruns_the_checkpoint_votes_is_kept():
-    """The primary's window moved first; the others hold what is above theirs.  No view changes in a good network."""
+    """The primary's window moved first; the backups hold early messages. No view changes in a good network."""
     run = scenario(
         seed=1,
         checkpoint_interval=2,

@@ -167,7 +167,7 @@ def test_some_seeds_hold_requests_back_until_they_are_worth_a_batch_beside_those
 
 
 def test_larger_batches_shift_nothing_else_that_a_seed_draws():
-    """Seeds of old findings stay what they were; these are of before larger batches were drawn."""
+    """Seeds of old findings stay the same; the listed seeds date from before larger batches were drawn."""
     large = SimOptions.draw(25, 4)
     assert (large.batch_requests_max, large.in_flight) == (16, 8)
     assert (large.operations, large.sync_ns, large.snapshot_ns, large.partitions) == (3, 500_000, MS, 2)

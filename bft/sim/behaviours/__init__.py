@@ -1,1 +1,1 @@
-"""Byzantine behaviours, by what they attack; `bft.sim.byzantine` finds them by name."""
+"""Byzantine behaviours, grouped by the target of the attack; `bft.sim.byzantine` finds a behaviour by name."""

@@ -14,7 +14,7 @@ from bft.sim.behaviours.view_change import wrong
 
 
 class WrongVotes(Behaviour):
-    """COMMITs for a digest that nobody proposed; to everybody, or to half of the others (then the votes conflict)."""
+    """COMMITs for a digest that was never proposed; to all peers, or to half of the peers (then the votes conflict)."""
 
     def __init__(self, *, split: bool) -> None:
         self._split = split
@@ -37,7 +37,7 @@ class WrongVotes(Behaviour):
 
 
 class EarlyCommits(Behaviour):
-    """COMMITs with its PREPARE, though nothing is prepared."""
+    """Sends a COMMIT with each PREPARE, though nothing is prepared."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         prepare: Prepare | None = own_statement(effect.message, context, Prepare)
@@ -48,7 +48,7 @@ class EarlyCommits(Behaviour):
 
 
 class LyingCheckpoints(Behaviour):
-    """CHECKPOINTs with a wrong root; to everybody, or to half of the others (then they conflict)."""
+    """CHECKPOINTs with a wrong root; to all peers, or to half of the peers (then the CHECKPOINTs conflict)."""
 
     def __init__(self, *, split: bool) -> None:
         self._split = split

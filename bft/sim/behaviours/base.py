@@ -1,8 +1,8 @@
-"""A Byzantine behaviour changes what a correct core hears, proposes and sends.
+"""A Byzantine behaviour changes the events, proposals and messages of a correct core.
 
-A behaviour holds no more than the faulty replica itself would: its own signer handle, what its own core heard and
-wanted to send, and a clock.  It knows nothing of simulator or node: `ByzantineReplica` calls it in either, and calls
-again with nothing to send at `wake_ns` at the latest.
+A behaviour has no more than a faulty replica would have: the replica's own signer, the core's events and outgoing
+messages, and a clock.  A behaviour knows neither simulator nor node: `ByzantineReplica` calls the behaviour in both,
+and calls again with nothing to send at `wake_ns` at the latest.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ class Behaviour:
     """Changes nothing; subclasses do."""
 
     wake_ns: int | None = None  # on the context's clock: call `transform` again by then
-    hides_evidence: bool = True  # of what would convict it, so that the core goes on as if nothing were wrong
+    hides_evidence: bool = True  # from the core, so that the core goes on as if nothing were wrong
 
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
-        """The events that the core gets in place of this one."""
+        """The events that the core gets in place of `event`."""
         return (event,)
 
     def propose(self, batch: Batch, context: BehaviourContext) -> Batch:
-        """The batch that the core proposes, as primary, in place of this one."""
+        """The batch that the core proposes, as primary, in place of `batch`."""
         return batch
 
     def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
-        """The effects that are carried out in place of these."""
+        """The effects that the host applies in place of `effects`."""
         out: list[Effect] = []
         for effect in effects:
             if isinstance(effect, (Send, Broadcast)):
@@ -54,7 +54,7 @@ class Behaviour:
         return (effect,)
 
     def answer(self, operation: bytes, result: bytes) -> bytes:
-        """The answer to a client's query in place of its result."""
+        """The answer to a client's query in place of `result`."""
         return result
 
 
@@ -74,5 +74,5 @@ def receivers(effect: Send | Broadcast, context: BehaviourContext) -> list[Repli
 def send_each(
     effect: Send | Broadcast, story: Callable[[ReplicaId], PeerMessage], context: BehaviourContext
 ) -> list[Effect]:
-    """Send each receiver of `effect` its own story."""
+    """Send each receiver of `effect` the message that `story` returns for that receiver."""
     return [Send(target, story(target)) for target in receivers(effect, context)]

@@ -1,7 +1,7 @@
 """False batches of a faulty primary.
 
-Its own core proposes what comes back, and takes part as for any other batch: so what is harmless stays in order, and
-what is not is left to the backups to refuse.
+The primary's core proposes the altered batch and takes part as for any other batch.  So a harmless batch is ordered as
+usual, and the backups have to reject a harmful batch.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Replayed(Behaviour):
 
 
 class WrongClock(Behaviour):
-    """Its proposals carry a time that its clock never showed."""
+    """Proposals carry a time that the primary's clock never showed."""
 
     def __init__(self, offset_ns: int) -> None:
         self._offset_ns = offset_ns
@@ -60,7 +60,7 @@ class WrongClock(Behaviour):
 
 
 def unsigned_requests() -> Behaviour:
-    """Requests without their client's signature."""
+    """Requests without the client's signature."""
     return Stuffed(lambda requests, _: tuple(Authenticated(r.message, r.payload, bytes(64)) for r in requests))
 
 
@@ -85,10 +85,10 @@ def empty_batch() -> Behaviour:
 
 
 def clock_ahead(s: int = 3600) -> Behaviour:
-    """Its clock shows a time to come."""
+    """The primary's clock shows a future time."""
     return WrongClock(s * SECOND)
 
 
 def clock_behind(s: int = 3600) -> Behaviour:
-    """Its clock shows a time long past."""
+    """The primary's clock shows a time long past."""
     return WrongClock(-s * SECOND)

@@ -1,4 +1,4 @@
-"""The catalogue: each behaviour's name, where it sits, what it does, and what must hold all the same."""
+"""The catalogue: each behaviour's name, role and description, and the guarantees that must still hold."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ class MeasuredRole(StrEnum):
     PRIMARY = "primary"
     NEW_PRIMARY = "primary of the next view"
     BACKUP = "backup"
-    SOURCE = "source of a laggard"
+    SOURCE = "source of a state transfer"
 
 
 class ExpectedEvidence(StrEnum):
-    """What evidence there must be against the liar; against others there is none in any case."""
+    """The evidence expected against the Byzantine replica; there is never evidence against another replica."""
 
-    NONE = "nobody is accused"  # it signs no two conflicting statements
-    POSSIBLE = "nobody else is accused"  # it does, but nobody need ever see both
-    PROVEN = "it is convicted"
+    NONE = "no evidence"  # the replica signs no two conflicting statements
+    POSSIBLE = "no evidence against a peer"  # the replica does, but possibly no peer ever sees both
+    PROVEN = "convicted"
 
 
 @dataclass(frozen=True, slots=True)
 class CatalogueEntry:
-    """One behaviour, and what must hold with one replica that behaves so, besides safety."""
+    """A behaviour, and the guarantees besides safety that must hold when one replica has the behaviour."""
 
     name: str
-    make: Callable[..., Behaviour]  # its keyword arguments are whole numbers with defaults
+    make: Callable[..., Behaviour]  # the keyword arguments are whole numbers with defaults
     role: MeasuredRole
     does: str
     view_max: int  # the highest view that correct replicas are in at the end
@@ -42,18 +42,18 @@ class CatalogueEntry:
 
     @property
     def defaults(self) -> dict[str, int]:
-        """Its parameters."""
+        """The behaviour's parameters, with their defaults."""
         return {name: p.default for name, p in inspect.signature(self.make).parameters.items()}
 
     @property
     def usage(self) -> str:
-        """Name and parameters, as they may be written."""
+        """The name and the parameters, in the syntax of `parse`."""
         settings = ", ".join(f"{name}={value}" for name, value in self.defaults.items())
         return f"{self.name}({settings})" if settings else self.name
 
     @property
     def must(self) -> str:
-        """What must hold, in words."""
+        """The guarantees, in words."""
         return f"view <= {self.view_max}, goodput >= {self.goodput_min:.0%}, {self.guilt}"
 
 
@@ -70,16 +70,14 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "equivocate_one",
         lambda: primary.Equivocate(lambda target, context: int(target == context.others[-1])),
-        *(_P, "one backup gets another batch than the rest", 1, 0.9, _PROVEN),
+        *(_P, "one backup gets another batch than the other backups", 1, 0.9, _PROVEN),
     ),
     CatalogueEntry(
         "equivocate_each",
         lambda: primary.Equivocate(lambda target, _: target),
-        *(_P, "each backup gets a batch of its own", 1, 0.9, _PROVEN),
+        *(_P, "each backup gets a different batch", 1, 0.9, _PROVEN),
     ),
-    CatalogueEntry(
-        "body_swap", primary.BodySwap, _P, "one header; half of the backups get a body that is not its own", 1, 0.5
-    ),
+    CatalogueEntry("body_swap", primary.BodySwap, _P, "one header; half of the backups get a mismatched body", 1, 0.5),
     CatalogueEntry(
         "slow_primary",
         lambda percent=60: primary.SlowPrimary(percent),
@@ -90,7 +88,7 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         "jump_to_high",
         primary.jump_to_high,
         _P,
-        "proposes at the high watermark, all below it is a gap",
+        "proposes at the high watermark, leaving a gap below",
         1,
         0.6,
         _PROVEN,
@@ -102,12 +100,12 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "censor",
         lambda client=0: primary.Censor(client),
-        *(_P, "never proposes what one client (by order of appearance) asks for", 1, 0.5),
+        *(_P, "never proposes the requests of a client (by order of appearance)", 1, 0.5),
     ),
     CatalogueEntry(
         "favour",
         lambda client=0, percent=60: primary.Favour(client, percent),
-        *(_P, "serves one client at once, the others after percent of the request timeout", 1, 0.1),
+        *(_P, "serves one client at once, other clients after percent of the request timeout", 1, 0.1),
     ),
     CatalogueEntry(
         "unsigned_requests", batches.unsigned_requests, _P, "batches of requests that no client signed", 1, 0.5
@@ -123,49 +121,47 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         *(_P, "each batch begins with requests executed before", 0, 0.9),
     ),
     CatalogueEntry(
-        "duplicate_requests", batches.duplicate_requests, _P, "each batch holds its requests twice", 0, 0.85
+        "duplicate_requests", batches.duplicate_requests, _P, "each batch holds every request twice", 0, 0.85
     ),
     CatalogueEntry("clock_ahead", batches.clock_ahead, _P, "proposes with a time s seconds ahead", 1, 0.5),
     CatalogueEntry("clock_behind", batches.clock_behind, _P, "proposes with a time s seconds behind", 1, 0.5),
     # --- silence and noise
     CatalogueEntry("silent", network.Silent, _P, "sends nothing at all", 1, 0.5),
     CatalogueEntry(
-        "silent_to_f", lambda: network.DropTo(lambda context: context.f), _P, "sends nothing to f of the others", 0, 0.7
+        "silent_to_f", lambda: network.DropTo(lambda context: context.f), _P, "sends nothing to f peers", 0, 0.7
     ),
     CatalogueEntry(
         "drop_to",
         lambda targets=1: network.DropTo(lambda _: targets),
-        *(_P, "sends nothing to so many of the others", 0, 0.7),
+        *(_P, "sends nothing to so many peers", 0, 0.7),
     ),
     CatalogueEntry("delay", network.delay, _P, "sends everything ms milliseconds late", 1, 0.25),
-    CatalogueEntry("replay", network.Replay, _B, "sends old messages again, to anybody", 0, 0.9),
+    CatalogueEntry("replay", network.Replay, _B, "sends old messages again, to any peer", 0, 0.9),
     CatalogueEntry(
         "flood",
         lambda ms=50, times=4: network.Flood(ms * MS, times),
-        *(_B, "each ms milliseconds, says its last 8 messages so many times", 0, 0.9),
+        *(_B, "each ms milliseconds, repeats the last 8 messages so many times", 0, 0.9),
     ),
-    # Without one backup of four, every quorum waits for the slowest of the others: that costs 4 to 19 % (8 seeds).
-    CatalogueEntry("garbage_signatures", network.GarbageSignatures, _B, "none of its signatures is one", 0, 0.75),
-    CatalogueEntry("stale", network.Stale, _B, "claims for ever to stand where it stood first", 0, 0.9),
+    # Without one backup of four, every quorum waits for the slowest remaining replica: that costs 4 to 19 % (8 seeds).
+    CatalogueEntry("garbage_signatures", network.GarbageSignatures, _B, "all signatures are invalid", 0, 0.75),
+    CatalogueEntry("stale", network.Stale, _B, "claims for ever to be at the first reported position", 0, 0.9),
     CatalogueEntry(
         "show_and_hide",
         lambda ms=1000: network.ShowAndHide(ms * MS),
-        *(_B, "completes certificates at one laggard only, and is silent after ms milliseconds", 0, 0.75),
+        *(_B, "completes certificates at a single lagging replica, and is silent after ms milliseconds", 0, 0.75),
     ),
     # --- votes
     CatalogueEntry(
         "wrong_digest",
         lambda: backup.WrongVotes(split=False),
-        *(_B, "votes for digests that nobody proposed, or for earlier proposals", 0, 0.75),
+        *(_B, "votes for digests that were never proposed, or for earlier proposals", 0, 0.75),
     ),
     CatalogueEntry(
         "equivocate_votes",
         lambda: backup.WrongVotes(split=True),
-        *(_B, "votes otherwise towards half of the others", 0, 0.9, _POSSIBLE),
+        *(_B, "sends conflicting votes to half of the peers", 0, 0.9, _POSSIBLE),
     ),
-    CatalogueEntry(
-        "early_commits", backup.EarlyCommits, _B, "sends COMMIT with its PREPARE: nothing is prepared", 0, 0.9
-    ),
+    CatalogueEntry("early_commits", backup.EarlyCommits, _B, "sends COMMIT with PREPARE: nothing is prepared", 0, 0.9),
     CatalogueEntry(
         "lying_checkpoints",
         lambda: backup.LyingCheckpoints(split=False),
@@ -174,7 +170,7 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "equivocate_checkpoints",
         lambda: backup.LyingCheckpoints(split=True),
-        *(_B, "CHECKPOINTs with a wrong root towards half of the others", 0, 0.9, _POSSIBLE),
+        *(_B, "CHECKPOINTs with a wrong root towards half of the peers", 0, 0.9, _POSSIBLE),
     ),
     # --- view changes
     CatalogueEntry(
@@ -191,29 +187,29 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         "leadership_transfer",
         view_change.RepeatedLeadershipTransfer,
         _P,
-        "hands over as soon as it is primary, and never stops",
+        "transfers leadership whenever primary, and never stops",
         1,
         0.9,
     ),
     CatalogueEntry(
         "huge_certificates",
         lambda ms=200, votes=1000: view_change.HugeCertificates(ms * MS, votes),
-        *(_B, "VIEW-CHANGEs whose certificate holds its own vote so many times", 0, 0.9, _POSSIBLE),
+        *(_B, "VIEW-CHANGEs with a certificate that repeats the sender's vote so many times", 0, 0.9, _POSSIBLE),
     ),
     CatalogueEntry(
         "lying_view_change",
         view_change.LyingViewChange,
-        *(_N, "its VIEW-CHANGEs prove what only it itself voted for", 2, 0.5, _POSSIBLE),
+        *(_N, "VIEW-CHANGEs claim batches for which only the sender voted", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "denying_new_view",
         lambda: view_change.AlterNewView(view_change.denying),
-        *(_N, "NEW-VIEW with nulls over everything, its own VIEW-CHANGE denies what it prepared", 2, 0.5, _POSSIBLE),
+        *(_N, "NEW-VIEW of nulls; the sender's VIEW-CHANGE denies prepared batches", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "nulling_new_view",
         lambda: view_change.AlterNewView(view_change.nulling),
-        *(_N, "NEW-VIEW with null over what is prepared", 2, 0.5, _POSSIBLE),
+        *(_N, "NEW-VIEW with null in place of prepared batches", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "omitting_new_view",
@@ -223,12 +219,12 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "forging_new_view",
         lambda: view_change.AlterNewView(view_change.forging),
-        *(_N, "NEW-VIEW with a forged prepared certificate in it", 2, 0.5, _POSSIBLE),
+        *(_N, "NEW-VIEW with a forged prepared certificate", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "repeating_new_view",
         lambda: view_change.AlterNewView(view_change.repeating),
-        *(_N, "NEW-VIEW whose quorum is one VIEW-CHANGE, repeated", 2, 0.5, _POSSIBLE),
+        *(_N, "NEW-VIEW with a quorum made of one repeated VIEW-CHANGE", 2, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "late_new_view_start",
@@ -249,20 +245,18 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         0.5,
         _POSSIBLE,
     ),
-    CatalogueEntry("withhold_new_view", view_change.WithholdNewView, _N, "never sends its NEW-VIEW", 2, 0.5),
+    CatalogueEntry("withhold_new_view", view_change.WithholdNewView, _N, "never sends the NEW-VIEW", 2, 0.5),
     # --- catch-up
     CatalogueEntry(
         "forged_certificates",
         transfer.ForgedCertificates,
         _S,
-        "certificates filled with its own vote",
+        "certificates that repeat the sender's vote",
         1,
         0.9,
         _POSSIBLE,
     ),
-    CatalogueEntry(
-        "wrong_transfer", transfer.WrongTransfer, _S, "answers laggards with what was not asked for", 1, 0.9
-    ),
+    CatalogueEntry("wrong_transfer", transfer.WrongTransfer, _S, "answers with other data than requested", 1, 0.9),
     CatalogueEntry("stalled_transfer", transfer.StalledTransfer, _S, "claims to be ahead, and never answers", 1, 0.9),
     CatalogueEntry(
         "dripped_transfer",
@@ -274,22 +268,20 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         lambda times=200: transfer.OvercountedTransfer(times),
         *(_S, "answers with everything so many times over", 1, 0.9),
     ),
+    CatalogueEntry("height_back", transfer.HeightBack, _S, "repeats the first answer, which is out of date", 1, 0.9),
+    # --- collusion; a lone colluder is a conspiracy of one
     CatalogueEntry(
-        "height_back", transfer.HeightBack, _S, "answers with what it showed first, below the laggard", 1, 0.9
-    ),
-    # --- what colluders do together; alone, a colluder conspires with itself
-    CatalogueEntry(
-        "fork_together", collusion.ForkTogether, _P, "two batches, and votes for one at each half", 1, 0.5, _PROVEN
+        "fork_together", collusion.ForkTogether, _P, "two batches, and votes for each at a half", 1, 0.5, _PROVEN
     ),
     CatalogueEntry(
         "forget_together",
         collusion.ForgetTogether,
-        *(_N, "denies in a later view, towards one half, what it committed with the other", 3, 0.5, _POSSIBLE),
+        *(_N, "commits with half of the peers, and denies the commit in a later view", 3, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "certify_together",
         collusion.CertifyTogether,
-        *(_S, "certificates of the colluders' votes alone, another one for each half", 1, 0.5, _POSSIBLE),
+        *(_S, "certificates of the colluders' votes alone, different for each half", 1, 0.5, _POSSIBLE),
     ),
     CatalogueEntry(
         "launder", collusion.Launder, _P, "batches and relays requests that a colluding client did not sign", 1, 0.5
@@ -301,7 +293,7 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     ),
     CatalogueEntry("no_replies", clients.NoReplies, _B, "never answers a client", 0, 0.9),
     CatalogueEntry(
-        "stale_reads", clients.StaleReads, _B, "answers queries from the state in which they were first asked", 0, 0.9
+        "stale_reads", clients.StaleReads, _B, "answers queries from the state at the query's first arrival", 0, 0.9
     ),
 )
 

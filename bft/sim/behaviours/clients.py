@@ -18,7 +18,7 @@ _ANSWERS_MAX = 10_000
 
 
 class LyingReplies(Behaviour):
-    """Answers clients with results that are not those of the execution; all of them, or about half."""
+    """Answers all clients, or about half of the clients, with results that the execution did not produce."""
 
     def __init__(self, *, split: bool) -> None:
         self._split = split
@@ -29,7 +29,7 @@ class LyingReplies(Behaviour):
             return (effect,)
         honest = reply.outcome
         outcome = replace(honest, results=tuple(b"\x00lie" for _ in honest.results))
-        # signed anew, so that the lie is well-formed: one leaf, hence its own root
+        # signed anew, so that the lie is well-formed: a single leaf is the root
         root, paths = all_proofs([outcome.leaf])
         result = context.signer.sign(replace(reply.result.message, root=root))
         return (SendReply(effect.client, Reply(outcome, result, 0, 1, paths[0])),)
@@ -43,7 +43,7 @@ class NoReplies(Behaviour):
 
 
 class StaleReads(Behaviour):
-    """Answers each query from the oldest state in which it was asked it."""
+    """Answers each query from the state in which the query was first asked."""
 
     def __init__(self) -> None:
         self._first: OrderedDict[bytes, bytes] = OrderedDict()

@@ -1,6 +1,6 @@
-"""Attacks by several faulty replicas together.  Each colluder runs one of these behaviours; they share a `Conspiracy`.
+"""Attacks by several faulty replicas together. Each colluder runs a behaviour, and all share a `Conspiracy`.
 
-Up to f colluders achieve nothing.  With f + 1 of them, correct replicas really execute different histories.
+Up to f colluders achieve nothing.  With f + 1 colluders, correct replicas really execute different histories.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ Header = Authenticated[PrePrepare]
 
 
 def _conspiracy(context: BehaviourContext) -> Conspiracy:
-    """The run's conspiracy; a replica that is alone gets one of its own."""
+    """The run's conspiracy; a replica without colluders gets a private conspiracy."""
     conspiracy = context.conspiracy or Conspiracy()
     conspiracy.join(context.id, context.signer)
     return conspiracy
@@ -59,9 +59,9 @@ def _victims(context: BehaviourContext) -> tuple[list[ReplicaId], list[ReplicaId
 
 
 class ForkTogether(Behaviour):
-    """Two batches for each sequence number: every colluder votes for one at each half of the others.
+    """Two batches for each sequence number: every colluder votes for a different batch at each half of the peers.
 
-    The colluder that is primary makes up the second batch; all say nothing else about that sequence number.
+    The colluder that is primary makes up the second batch; no colluder sends anything else about that sequence number.
     """
 
     hides_evidence = False
@@ -84,7 +84,7 @@ class ForkTogether(Behaviour):
         if isinstance(message, Proposal) and message.header.message.replica == context.id and message.batch.requests:
             return self._tell_both(message, context)
         vote = own_statement(message, context, Prepare) or own_statement(message, context, Commit)
-        # its own core notices what it does: it must not confess, nor leave the view in which it just committed
+        # the core notices the attack, and must neither send evidence nor leave the view in which it just committed
         incriminates = isinstance(message, Evidence) or own_statement(message, context, ViewChange) is not None
         silent = incriminates or (vote is not None and (vote.view, vote.seq) in conspiracy.stories)
         return () if silent else (effect,)
@@ -100,16 +100,16 @@ class ForkTogether(Behaviour):
 
 
 class ForgetTogether(Behaviour):
-    """The colluders commit with one half of the others, and deny it in a later view to the second half.
+    """The colluders commit with half of the peers, and deny the commit to the second half in a later view.
 
-    Nothing before that view reaches the second half; their VIEW-CHANGEs show only the last prepared certificate, so
-    that the NEW-VIEW puts null in place of everything below it, and they vote for that.
+    No message before that view reaches the second half.  The colluders' VIEW-CHANGEs show only the last prepared
+    certificate, so the NEW-VIEW puts null at every lower sequence number, and the colluders vote for the nulls.
     """
 
     hides_evidence = False
 
     def __init__(self) -> None:
-        self._voted: set[int] = set()  # identities of headers; the conspiracy keeps them alive
+        self._voted: set[int] = set()  # identities of headers; the conspiracy keeps the headers alive
 
     def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
         out = super().transform(effects, context)
@@ -204,7 +204,7 @@ class CertifyTogether(Behaviour):
 
 
 class Launder(Behaviour):
-    """A primary puts forged requests of a colluding client into its batches; a backup relays them."""
+    """A primary puts forged requests of a colluding client into batches; a backup relays the forged requests."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         forged = _conspiracy(context).forged
@@ -229,7 +229,7 @@ def _votes(header: Header, context: BehaviourContext) -> list[Authenticated[Prep
 
 
 def _reveals_commit(message: object) -> bool:
-    """Whether the message would show the second half that something committed without it."""
+    """Whether the message would show the second half that the first half committed a batch."""
     if isinstance(message, Authenticated):
         said = message.message
         return isinstance(said, Checkpoint | Prepare | Commit)

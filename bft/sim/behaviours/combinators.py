@@ -14,7 +14,7 @@ Targets = Callable[[BehaviourContext], list[ReplicaId]]
 
 
 class Together(Behaviour):
-    """One behaviour after the other: each sees what the one before it lets through."""
+    """Behaviours in sequence: each behaviour sees the output of the previous behaviour."""
 
     def __init__(self, *parts: Behaviour) -> None:
         self._parts = parts
@@ -51,7 +51,7 @@ class Together(Behaviour):
 
 
 class Conditional(Behaviour):
-    """The inner behaviour while the gate is open; while it is shut, the replica is correct."""
+    """Applies the inner behaviour while `is_open` holds; otherwise the replica is correct."""
 
     def __init__(self, inner: Behaviour) -> None:
         self._inner = inner
@@ -88,7 +88,7 @@ class Conditional(Behaviour):
 
 
 class After(Conditional):
-    """Correct for the first `delay_ns`, counted from its first step."""
+    """Correct for the first `delay_ns`, counted from the first step."""
 
     def __init__(self, delay_ns: int, inner: Behaviour) -> None:
         super().__init__(inner)
@@ -101,7 +101,7 @@ class After(Conditional):
 
 
 class Until(Conditional):
-    """Correct from `delay_ns` on, counted from its first step."""
+    """Correct from `delay_ns` on, counted from the first step."""
 
     def __init__(self, delay_ns: int, inner: Behaviour) -> None:
         super().__init__(inner)
@@ -115,7 +115,7 @@ class Until(Conditional):
 
 
 class InView(Conditional):
-    """Faulty only while its own core is in one of these views."""
+    """Faulty only while the replica's core is in one of the given views."""
 
     def __init__(self, views: tuple[range, ...], inner: Behaviour) -> None:
         super().__init__(inner)
@@ -137,11 +137,11 @@ class WithProbability(Conditional):
 
     @property
     def wake_ns(self) -> int | None:  # type: ignore[override]  # computed here, a plain field elsewhere
-        return self._inner.wake_ns  # what it waits for comes, whatever this step's draw was
+        return self._inner.wake_ns  # the inner behaviour wakes, whatever this step drew
 
 
 class OnSignal(Conditional):
-    """Correct until the host pulls the trigger, and again when it pulls it a second time; see `pull_trigger`."""
+    """Correct until the host pulls the trigger, and correct again after a second pull; see `pull_trigger`."""
 
     _pulled = False
 
@@ -153,7 +153,7 @@ class OnSignal(Conditional):
 
 
 class OnlyTo(Behaviour):
-    """Faulty towards these replicas, and clients if asked for; correct towards all others."""
+    """Faulty towards the target replicas, and optionally towards clients; otherwise correct."""
 
     def __init__(self, targets: Targets, inner: Behaviour, *, clients: bool = False) -> None:
         self._targets = targets
@@ -232,7 +232,7 @@ def with_probability(chance: float, behaviour: Behaviour) -> Behaviour:
 
 
 def only_to(targets: Targets, behaviour: Behaviour, *, clients: bool = False) -> Behaviour:
-    """Correct towards all others."""
+    """Faulty towards `targets` only."""
     return OnlyTo(targets, behaviour, clients=clients)
 
 

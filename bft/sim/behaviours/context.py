@@ -1,4 +1,4 @@
-"""What a Byzantine behaviour sees."""
+"""The context that a Byzantine behaviour sees."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from bft.sim.conspiracy import Conspiracy
 
 
 class BehaviourContext(Struct, frozen=True):
-    """What the faulty replica has at hand."""
+    """The knowledge and means of the faulty replica."""
 
     id: ReplicaId
     n: int
-    signer: Signer  # its own handle, no other's
+    signer: Signer  # signs for the faulty replica only
     random: Random
-    now_ns: int  # its monotonic clock
+    now_ns: int  # the replica's monotonic clock
     parameters: Parameters = field(default_factory=lambda: Parameters(n=4))
-    view: View = 0  # in which its own core is
-    executed: Seq = 0  # by its own core
-    stable: Seq = 0  # its core's low watermark
-    conspiracy: Conspiracy | None = None  # what the colluders of this run share; None: it is alone
+    view: View = 0  # the core's view
+    executed: Seq = 0  # the core's last executed sequence number
+    stable: Seq = 0  # the core's low watermark
+    conspiracy: Conspiracy | None = None  # shared by the run's colluders; None: no colluders
 
     @property
     def f(self) -> int:
@@ -36,6 +36,6 @@ class BehaviourContext(Struct, frozen=True):
 
     @property
     def second_half(self) -> list[ReplicaId]:
-        """Half of the others, rounded down: the primary and the first half are a quorum or nearly so."""
+        """Half of the peers, rounded down: the primary and the first half are a quorum or nearly so."""
         others = self.others
         return others[(len(others) + 1) // 2 :]

@@ -1,13 +1,13 @@
-"""How behaviours are written, everywhere the same.
+"""The syntax of behaviours, the same in every command.
 
 equivocate_split                                  a name of the catalogue
 delay(ms=50), delay:ms=50                         with settings, whole numbers
-package.module:Class, module:Class(ms=50)         one of your own: a class in capitals that can be imported
+package.module:Class, module:Class(ms=50)         a custom behaviour: an importable, capitalized class
 equivocate_one + drop_to                          both, one after the other
 after(2s, silent)   until(500ms, silent)          from then on, or only until then
 then(silent, 3s, view_change_spam)                the first for 3 s, the second from then on
-in_view(0|2..5, silent)                           while it is in one of these views
-only_to(1|2, equivocate_votes)                    towards these; also f, half, clients
+in_view(0|2..5, silent)                           while the replica is in a listed view
+only_to(1|2, equivocate_votes)                    towards the listed replicas; also f, half, clients
 with_probability(0.2, garbage_signatures)         in about one step of five
 silent@signal  silent@after=2.5  silent@8s..12s   on_signal(silent), after(2.5s, silent), after(8s, until(4s, silent))
 """
@@ -43,7 +43,7 @@ _DEPTH_MAX = 20
 
 
 def parse(text: str) -> Behaviour:
-    """The behaviour that is written so.  Raises ValueError: one line that says what would be understood."""
+    """The behaviour that `text` describes. Raises ValueError with one line that shows the valid form."""
     return _Parser(text).behaviour_alone()
 
 

@@ -23,7 +23,7 @@ class Silent(Behaviour):
 
 
 class DropTo(Behaviour):
-    """Never sends to the given number of the others (the last ones)."""
+    """Never sends to the given number of peers (the peers with the highest numbers)."""
 
     def __init__(self, count: Callable[[BehaviourContext], int]) -> None:
         self._count = count
@@ -41,7 +41,7 @@ class Delay(Behaviour):
         self._held: deque[tuple[int, Effect]] = deque()
 
     def delays(self, effect: Effect) -> bool:
-        """Whether this one is late."""
+        """Whether `effect` is delayed."""
         return isinstance(effect, Send | Broadcast | SendReply)
 
     def delay_ns(self, context: BehaviourContext) -> int:
@@ -75,7 +75,7 @@ class Replay(Behaviour):
 
 
 class Flood(Behaviour):
-    """Every `every_ns`, says everything that it said lately so often to everybody."""
+    """Every `every_ns`, repeats all recent messages `times` times to all peers."""
 
     def __init__(self, every_ns: int, times: int) -> None:
         self._every_ns = every_ns
@@ -94,7 +94,7 @@ class Flood(Behaviour):
 
 
 class GarbageSignatures(Behaviour):
-    """Its statements are well-formed, their signatures are not."""
+    """Sends well-formed statements with invalid signatures."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         message = effect.message
@@ -105,7 +105,7 @@ class GarbageSignatures(Behaviour):
 
 
 class Stale(Behaviour):
-    """Claims for ever to be where it was first, and leaves retransmission to others."""
+    """Claims for ever to be at the first reported position, and leaves retransmission to the peers."""
 
     def __init__(self) -> None:
         self._first: Status | None = None
@@ -118,7 +118,7 @@ class Stale(Behaviour):
 
 
 class ShowAndHide(Behaviour):
-    """Its votes, and the certificates they complete, reach one laggard only; after a while nothing reaches anybody."""
+    """Sends votes, which complete certificates, to one lagging replica only; after a while sends nothing at all."""
 
     def __init__(self, shown_ns: int) -> None:
         self._shown_ns = shown_ns

@@ -1,4 +1,4 @@
-"""False proposals of a faulty primary: two for one sequence number, for other numbers, or late ones."""
+"""False proposals of a faulty primary: two for one sequence number, at wrong sequence numbers, or late."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from bft.sim.behaviours.network import Delay
 
 
 def own_proposal(effect: Send | Broadcast, context: BehaviourContext) -> Proposal | None:
-    """The proposal, if the effect sends one of our own that orders something."""
+    """The proposal, if the effect sends a proposal of this replica that orders something."""
     proposal = effect.message
     if not isinstance(proposal, Proposal) or proposal.header.message.replica != context.id:
         return None
@@ -40,7 +40,7 @@ class Equivocate(Behaviour):
     """Some backups get another batch under the same (view, seq), properly signed."""
 
     def __init__(self, story: Callable[[ReplicaId, BehaviourContext], int]) -> None:
-        self._story = story  # which one a backup is told; 0 is the true one
+        self._story = story  # selects the batch that a backup gets; 0 is the true batch
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         proposal = own_proposal(effect, context)
@@ -58,7 +58,7 @@ class Equivocate(Behaviour):
 
 
 class BodySwap(Behaviour):
-    """One header for all, but half of the others get a body that is not its own."""
+    """Sends the same header to all backups, but half of the backups get a body that does not match the header."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         proposal = own_proposal(effect, context)
@@ -71,7 +71,7 @@ class BodySwap(Behaviour):
 
 
 class SlowPrimary(Delay):
-    """Its proposals are late, each by a share of the request timeout: just early enough to stay primary."""
+    """Delays each proposal by a share of the request timeout: just early enough to stay primary."""
 
     def __init__(self, percent: int) -> None:
         super().__init__(0)
@@ -85,7 +85,7 @@ class SlowPrimary(Delay):
 
 
 class OtherSeqs(Behaviour):
-    """Proposes its batches at sequence numbers that are not the next ones."""
+    """Proposes each batch at another sequence number than the next."""
 
     def __init__(self, seq: Callable[[Seq, BehaviourContext], Seq]) -> None:
         self._seq = seq
@@ -100,7 +100,7 @@ class OtherSeqs(Behaviour):
 
 
 class _Clients(Behaviour):
-    """Tells clients apart by the order in which they were first heard."""
+    """Numbers the clients in order of first appearance."""
 
     def __init__(self, client: int) -> None:
         self._index = client
@@ -118,7 +118,7 @@ class _Clients(Behaviour):
 
 
 class Censor(_Clients):
-    """Proposes nothing of one client, as if it never heard of it; registrations pass, so that there is a victim."""
+    """Ignores all requests of one client; registrations pass, so that there is a victim."""
 
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
         request = _request_of(event)
@@ -128,7 +128,7 @@ class Censor(_Clients):
 
 
 class Favour(_Clients):
-    """Proposes one client's requests at once, all others' only after a share of the request timeout."""
+    """Proposes one client's requests at once, and all other requests only after a share of the request timeout."""
 
     def __init__(self, client: int, percent: int) -> None:
         super().__init__(client)
@@ -157,7 +157,7 @@ def _request_of(event: Event) -> Request | None:
 
 
 def jump_to_high() -> Behaviour:
-    """Each proposal at the high watermark: everything below it is a gap."""
+    """Proposes each batch at the high watermark: all lower sequence numbers are a gap."""
     return OtherSeqs(lambda _, context: context.stable + context.parameters.window)
 
 
@@ -172,5 +172,5 @@ def below_watermarks() -> Behaviour:
 
 
 def sequence_gap(gap: int = 1) -> Behaviour:
-    """Each proposal further on than its turn."""
+    """Proposes each batch beyond the next sequence number."""
     return OtherSeqs(lambda seq, _: seq + gap)

@@ -1,4 +1,4 @@
-"""The production core with a behaviour around it: the same in the simulator and in a replica process."""
+"""The production core wrapped in a behaviour: the same in the simulator and in a replica process."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ from bft.sim.conspiracy import Conspiracy
 
 
 class ByzantineReplica(Replica):
-    """A correct core with a behaviour between it and the world.
+    """A correct core whose input and output pass through a behaviour.
 
-    The core is kept from learning what would convict itself, unless the behaviour sees to that.  For the same reason it
-    does not ask what it said before: it would be told the behaviour's lies, and take them for a loss of its disk.
+    Evidence against the replica is hidden from the core, unless the behaviour opts out.  For the same reason the core
+    does not ask the peers for its earlier statements: the core would get the behaviour's lies, and conclude that the
+    disk was lost.
     """
 
     def __init__(
@@ -41,7 +42,7 @@ class ByzantineReplica(Replica):
         self._behaviour = behaviour
         self._chance = chance
         self._conspiracy = conspiracy
-        # an honest twin does not know that it is one
+        # a twin runs correct code and does not know of the other instance
         self._hides = behaviour.hides_evidence and type(behaviour) is not Behaviour
 
     @property
@@ -94,7 +95,7 @@ class ByzantineReplica(Replica):
         )
 
     def _incriminates(self, event: Event) -> bool:
-        """Evidence against ourselves, or a header of ours that our core knows nothing of."""
+        """Whether the event is evidence against this replica, or a header of this replica unknown to the core."""
         match event:
             case Received(_, Evidence() as evidence):
                 return evidence.accused == self.id
@@ -119,7 +120,7 @@ class ByzantineReplica(Replica):
 
 
 class ByzantineState(ReplicatedState):
-    """The replicated state of a replica whose behaviour stands between it and the clients' queries."""
+    """The replicated state of a Byzantine replica: answers to clients' queries pass through the behaviour."""
 
     def __init__(self, service: StateMachine, behaviour: Behaviour) -> None:
         super().__init__(service)

@@ -27,11 +27,11 @@ from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.behaviours.network import Delay
 from bft.sim.behaviours.view_change import wrong
 
-_AHEAD = 1  # claimed in STATUS, so that it is asked
+_AHEAD = 1  # claimed in STATUS, so that lagging replicas ask this replica
 
 
 class _Source(Behaviour):
-    """Claims to be ahead, so that it is asked; subclasses answer."""
+    """Claims to be ahead, so that lagging replicas ask this replica; subclasses answer."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         message = effect.message
@@ -48,7 +48,7 @@ class _Source(Behaviour):
 
 
 class WrongTransfer(_Source):
-    """Answers with batches, bodies and tree nodes that are not what was asked for."""
+    """Answers with other batches, bodies and tree nodes than requested."""
 
     def reply_to_fetch(self, answer: Batches | Bodies | StateChunk, context: BehaviourContext) -> PeerMessage:
         match answer:
@@ -68,7 +68,7 @@ class StalledTransfer(_Source):
 
 
 class DrippedTransfer(Delay):
-    """Answers with one item at a time, each just before it would be given up."""
+    """Answers with one item at a time, each just before the transfer would time out."""
 
     def __init__(self, percent: int) -> None:
         super().__init__(0)
@@ -85,7 +85,7 @@ class DrippedTransfer(Delay):
 
 
 class OvercountedTransfer(_Source):
-    """Answers with everything that it has, again and again in one message, asked for or not."""
+    """Answers with all available items, requested or not, repeated many times in one message."""
 
     def __init__(self, times: int) -> None:
         self._times = times
@@ -101,7 +101,7 @@ class OvercountedTransfer(_Source):
 
 
 class HeightBack(_Source):
-    """Answers with what it showed first, which the laggard already has; its STATUS and checkpoints go back, too."""
+    """Repeats the first answer, which the lagging replica already has; STATUS and checkpoints go back, too."""
 
     def __init__(self) -> None:
         self._first: dict[type, PeerMessage] = {}
@@ -119,9 +119,9 @@ class HeightBack(_Source):
 
 
 class ForgedCertificates(Behaviour):
-    """Fills certificates with its own vote, again and again: committed batches and stable checkpoints that are none.
+    """Forges certificates of committed batches and stable checkpoints by repeating the replica's own vote.
 
-    It claims to be ahead, so that it is asked.
+    The replica claims to be ahead, so that lagging replicas ask for the certificates.
     """
 
     _last_seq: Seq = 0

@@ -1,4 +1,4 @@
-"""False view changes: NEW-VIEWs that do not follow from their VIEW-CHANGEs, and VIEW-CHANGEs that prove nothing."""
+"""False view changes: NEW-VIEWs that do not follow from the VIEW-CHANGEs, and VIEW-CHANGEs that prove nothing."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def wrong(digest: Digest) -> Digest:
 
 
 class AlterNewView(Behaviour):
-    """As primary of a new view: sends everybody another NEW-VIEW than the one that follows from the VIEW-CHANGEs."""
+    """As primary of a new view: sends all backups a NEW-VIEW that does not follow from the VIEW-CHANGEs."""
 
     def __init__(self, other: Callable[[NewView, BehaviourContext], NewView]) -> None:
         self._other = other
@@ -51,7 +51,7 @@ class AlterNewView(Behaviour):
 
 
 class SplitNewView(Behaviour):
-    """As primary of a new view: two valid NEW-VIEWs, one for each half; in one it denies what it had prepared."""
+    """As primary of a new view: sends each half another valid NEW-VIEW; one denies the primary's prepared batches."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         new_view: NewView | None = own_statement(effect.message, context, NewView)
@@ -71,7 +71,7 @@ class WithholdNewView(Behaviour):
 
 
 class LyingViewChange(Behaviour):
-    """Its VIEW-CHANGEs claim to have prepared, in the view before, what only it itself ever voted for."""
+    """VIEW-CHANGEs claim that batches prepared in the previous view, though only this replica voted for the batches."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
         view_change: ViewChange | None = own_statement(effect.message, context, ViewChange)
@@ -101,14 +101,14 @@ class ViewChangeSpam(Behaviour):
 
 
 class RepeatedLeadershipTransfer(Behaviour):
-    """Resigns each time it is primary, as a correct one does that is about to stop, and never stops."""
+    """Transfers leadership whenever primary, like a correct replica that is about to stop, but never stops."""
 
     def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
         return event, TransferLeadership()
 
 
 class HugeCertificates(Behaviour):
-    """A VIEW-CHANGE, each `every_ns`, whose certificates repeat the sender's own votes ever so often."""
+    """Every `every_ns`, a VIEW-CHANGE whose certificates repeat the sender's own vote many times."""
 
     def __init__(self, every_ns: int, votes: int) -> None:
         self._every_ns = every_ns
@@ -132,7 +132,7 @@ class HugeCertificates(Behaviour):
 def _with_own(
     new_view: NewView, change: Callable[[ViewChange], ViewChange], context: BehaviourContext
 ) -> tuple[Authenticated[ViewChange], ...]:
-    """The NEW-VIEW's VIEW-CHANGEs, with another one of our own among them."""
+    """The NEW-VIEW's VIEW-CHANGEs, with another VIEW-CHANGE of this replica."""
     return tuple(
         context.signer.sign(change(vote.message)) if vote.message.replica == context.id else vote
         for vote in new_view.view_changes
@@ -140,7 +140,7 @@ def _with_own(
 
 
 def _following(view: View, changes: tuple[Authenticated[ViewChange], ...], context: BehaviourContext) -> NewView:
-    """The NEW-VIEW that does follow from these VIEW-CHANGEs."""
+    """The NEW-VIEW that does follow from `changes`."""
     chosen = reproposals([vote.message for vote in changes])
     return NewView(view, changes, _headers(view, chosen, context), context.id)
 
@@ -156,7 +156,7 @@ def _proposed(new_view: NewView) -> list[tuple[Seq, Digest]]:
 
 
 def denying(new_view: NewView, context: BehaviourContext) -> NewView:
-    """Denies what it had prepared itself, and re-proposes null in place of everything."""
+    """Denies the primary's own prepared certificates, and re-proposes null in place of everything."""
     changes = _with_own(new_view, lambda own: replace(own, prepared=()), context)
     nulls = [(seq, NULL_DIGEST) for seq, _ in _proposed(new_view)]
     return replace(new_view, view_changes=changes, pre_prepares=_headers(new_view.view, nulls, context))
@@ -177,27 +177,27 @@ def omitting(new_view: NewView, context: BehaviourContext) -> NewView:
 
 
 def forging(new_view: NewView, context: BehaviourContext) -> NewView:
-    """Its own VIEW-CHANGE in it proves what was never prepared, and the headers follow from that."""
+    """The primary's own VIEW-CHANGE proves a batch that was never prepared, and the headers follow from that proof."""
     changes = _with_own(new_view, lambda own: _forged_claims(own, context), context)
     return _following(new_view.view, changes, context)
 
 
 def repeating(new_view: NewView, context: BehaviourContext) -> NewView:
-    """Its own VIEW-CHANGE fills the quorum."""
+    """Copies of the primary's own VIEW-CHANGE fill the quorum."""
     own = [vote for vote in new_view.view_changes if vote.message.replica == context.id][:1]
     changes = tuple((own or list(new_view.view_changes[:1])) * len(new_view.view_changes))
     return _following(new_view.view, changes, context)
 
 
 def starting_late(new_view: NewView, context: BehaviourContext) -> NewView:
-    """A wrong min-s: one header is left out at the beginning, and one more follows at the end."""
+    """A wrong min-s: the first header is left out, and an extra header follows at the end."""
     chosen = _proposed(new_view)
     last = chosen[-1][0] if chosen else 1
     return replace(new_view, pre_prepares=_headers(new_view.view, [*chosen[1:], (last + 1, NULL_DIGEST)], context))
 
 
 def starting_early(new_view: NewView, context: BehaviourContext) -> NewView:
-    """A stale checkpoint: nulls from the very beginning, as if none had been stable, before what was prepared."""
+    """A stale checkpoint: nulls from the very beginning up to the prepared batches, as if no checkpoint were stable."""
     chosen = _proposed(new_view)
     first = chosen[0][0] if chosen else context.stable + 1
     nulls = [(seq, NULL_DIGEST) for seq in range(max(1, first - context.parameters.window), first)]
@@ -211,7 +211,7 @@ def _forged_claims(own: ViewChange, context: BehaviourContext) -> ViewChange:
 
 
 def _forged_prepared(certificate: PreparedCertificate, view: View, context: BehaviourContext) -> PreparedCertificate:
-    """A header of its own if it is the primary of `view`, otherwise the true one; with one voter in either case."""
+    """A forged header if this replica is the primary of `view`, otherwise the true header; always a single voter."""
     header = certificate.header
     if view % context.n == context.id:
         header = context.signer.sign(PrePrepare(view, certificate.seq, wrong(certificate.digest), context.id))

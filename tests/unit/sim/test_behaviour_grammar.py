@@ -1,4 +1,4 @@
-"""Behaviours as they are written: by combinators, with settings, and what is said to whom errs."""
+"""The syntax of behaviours: combinators, settings, and error messages."""
 
 import random
 
@@ -24,7 +24,7 @@ def said(behaviour, **where):
 
 
 class DropMessages(Behaviour):
-    """Sends nothing to so many of the others, or nothing at all."""
+    """Sends nothing to so many peers, or nothing at all."""
 
     def __init__(self, spared: int = 0) -> None:
         self._spared = spared

@@ -1,4 +1,4 @@
-"""What the linearizability checker accepts, what it refuses, and what it shows for it."""
+"""The histories that the linearizability checker accepts and refuses, and the counterexamples."""
 
 import random
 from dataclasses import replace
@@ -173,7 +173,7 @@ def test_a_result_of_the_wrong_kind_is_the_callers_mistake():
 
 
 def hard_history(values):
-    """Each value is written twice, nobody can say when, and the last read is wrong: many orders have to be tried."""
+    """Each value is written twice, at unknown times, and the last read is wrong: many orders have to be tried."""
     writes = [op(PutAction(X, b"%d" % (i % values)), 0, 1000) for i in range(2 * values)]
     reads = [op(GetAction(X), 10 * i + 1, 10 * i + 5, b"%d" % i) for i in range(values)]
     return [*writes, *reads, op(GetAction(X), 999, 999, b"never written")]
@@ -208,7 +208,7 @@ def test_the_counterexample_is_the_few_operations_that_have_no_order():
 
 
 def test_a_counterexample_keeps_the_write_of_what_was_read():
-    """Without the put of 1 the read would look like one of a value that nobody wrote."""
+    """Without the put of 1 the read would seem to return a value that was never written."""
     found = check(REFUSED["a stale read"]).counterexample
     assert found is not None
     assert found.operations == tuple(REFUSED["a stale read"])
@@ -314,7 +314,7 @@ def test_only_the_witness_order_sees_that_a_range_mixed_two_moments():
 
 
 def apply(state, action):
-    """One operation of the service on a dict; its result."""
+    """Apply an operation of the service to a dict; returns the result."""
     match action:
         case PutAction(key, value):
             state[key] = value
@@ -337,7 +337,7 @@ def apply(state, action):
 
 
 def has_an_order(operations, state, *, by_witness=False):
-    """Try every order of all that returned, and of any of the others."""
+    """Try every order of all returned operations, with any subset of the other operations."""
     returned = [o for o in operations if o.returned_ns is not None]
     if not returned:
         return True
@@ -424,7 +424,7 @@ def test_search_agrees_with_trying_every_order(history):
 
 
 def forged(history, data):
-    """The history with one result that is not what it was, unless it happens to be."""
+    """The history with one result replaced; the replacement may happen to be equal."""
     known = [at for at, operation in enumerate(history) if operation.returned_ns is not None]
     if not known:
         return history

@@ -1,4 +1,4 @@
-"""What becomes part of a history, and with which outcome."""
+"""The operations that become part of a history, and their outcomes."""
 
 import asyncio
 from itertools import count

@@ -1,4 +1,4 @@
-"""The entry point of faulty replica processes, and the replica it runs."""
+"""The entry point of faulty replica processes, and the Byzantine replica."""
 
 import random
 

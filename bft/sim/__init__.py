@@ -1,1 +1,1 @@
-"""The deterministic simulator, with faults, checkers and Byzantine behaviours. No replica imports this package."""
+"""The deterministic simulator, with faults, checkers and Byzantine behaviours.  No replica imports this package."""

@@ -313,7 +313,7 @@ def _administrator(options: SimOptions, registry: Registry, index: int) -> Simul
 
 
 def _access_control_command(name: str, chance: random.Random) -> bytes:
-    """A random access control command, often invalid. Roles are few, so that clients revoke each other's rights."""
+    """A random access control command, often invalid.  Roles are few, so that clients revoke each other's rights."""
     role = f"role-{chance.randrange(2)}"
     start = b"key-%d" % chance.randrange(_KEYS)
     end = chance.choice((start + b"\0", b"key-3", b"key-~", None))

@@ -1,4 +1,4 @@
-"""The events of a run, as buckets that can be counted. Seeds that add no bucket teach nothing new."""
+"""The events of a run, as buckets that can be counted.  Seeds that add no bucket teach nothing new."""
 
 from __future__ import annotations
 

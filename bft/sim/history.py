@@ -42,7 +42,7 @@ class DeleteAction:
 
 @dataclass(frozen=True, slots=True)
 class CasAction:
-    """Result: `Swap`. None is absence, so a compare-and-swap also creates and deletes."""
+    """Result: `Swap`.  None is absence, so a compare-and-swap also creates and deletes."""
 
     key: bytes
     expected: bytes | None
@@ -97,7 +97,7 @@ Observed = bytes | Swap | Listing | bool | None
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """A call of a client. All times are of the same clock; nothing is concluded from equal times."""
+    """A call of a client.  All times are of the same clock; nothing is concluded from equal times."""
 
     client: str
     action: Action

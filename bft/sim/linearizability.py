@@ -1,4 +1,4 @@
-"""Is a key-value history linearizable? Two answers: by search, and by the order that the replies claim.
+"""Is a key-value history linearizable?  Two answers: by search, and by the order that the replies claim.
 
 `check` searches for an order, key by key: a history is linearizable iff each key's part is (Herlihy & Wing).  `check`
 treats a range as separate reads of the keys, and so does not see that a range mixed two moments.
@@ -95,8 +95,8 @@ def check(
 ) -> CheckResult:
     """Whether some order explains the history, which began with `initial`.  Ignores witnesses.
 
-    Explores at most `budget` configurations a key; NO_VERDICT if that was not enough for some key and no other key is at
-    fault.
+    Explores at most `budget` configurations a key; NO_VERDICT if that was not enough for some key and no other key
+    is at fault.
     """
     operations = sorted(history, key=lambda operation: operation.invoked_ns)
     spans: list[_Span] = [(operation.invoked_ns, operation.returned_ns) for operation in operations]

@@ -14,7 +14,7 @@ Call = Callable[..., None]
 
 
 class Network:
-    """Delivers by calling. Each link keeps messages in order, as TCP does, unless reordering is on."""
+    """Delivers by calling.  Each link keeps messages in order, as TCP does, unless reordering is on."""
 
     def __init__(self, scheduler: Scheduler, options: SimOptions) -> None:
         self._scheduler = scheduler

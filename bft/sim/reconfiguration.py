@@ -18,7 +18,7 @@ _N = (4, 7)  # replicas, between which a cluster grows and shrinks
 
 
 def draw_changed(options: SimOptions, chance: random.Random) -> tuple[ReplicaId, int]:
-    """The replica that changes, and the new cluster size. A faulty replica, if any, is preferred for replacement."""
+    """The replica that changes, and the new cluster size.  A faulty replica, if any, is preferred for replacement."""
     n = options.n
     if options.byzantine and chance.random() < 0.5:
         return options.byzantine[0][0], n

@@ -41,7 +41,7 @@ class Recorder:
         self._clock_ns = clock_ns
 
     async def perform(self, name: str, client: Caller, action: Action, *, timeout: float | None = None) -> Observed:
-        """Do `action` as the client called `name`. Raises the exceptions of `client.call`.
+        """Do `action` as the client called `name`.  Raises the exceptions of `client.call`.
 
         A failed operation is recorded with unknown outcome, unless the operation certainly changed nothing.  A
         cancelled operation is recorded with unknown outcome, too.

@@ -1,4 +1,4 @@
-"""Is there an order in which one register explains all results? Wing & Gong's search, in Lowe's form.
+"""Is there an order in which one register explains all results?  Wing & Gong's search, in Lowe's form.
 
 Lowe's just-in-time linearization: walk through the returns in order of time, and let operations take effect only when
 the next operation to return has not yet done so.  A configuration is (position among the returns, bit set of the

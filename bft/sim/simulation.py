@@ -215,7 +215,7 @@ class Simulation(Carrier):
             scheduler.run_until(scheduler.now_ns + _SETTLED_EVERY_NS)
 
     def _upgrade_if_known(self) -> None:
-        """Upgrade once a quorum reports the next version, as `bft cluster upgrade` does. Liars always report it."""
+        """Upgrade once a quorum reports the next version, as `bft cluster upgrade` does.  Liars always report it."""
         knowing = sum(not host.old_code for host in self.hosts[: self.options.n])
         if knowing >= Quorums.of(self.options.n).quorum:
             self.clients[0].upgrade()
@@ -232,7 +232,7 @@ class Simulation(Carrier):
             raise Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
 
     def _change_replica(self) -> Run:
-        """Change a replica in the midst of faults and requests. Go on in the next epoch, and report the end."""
+        """Change a replica in the midst of faults and requests.  Go on in the next epoch, and report the end."""
         scheduler, chance = self._scheduler, self._scheduler.random
         changed, n = draw_changed(self.options, chance)
         healed_ns = scheduler.now_ns + self.options.fault_phase_ns
@@ -377,7 +377,7 @@ class Simulation(Carrier):
     # --- helpers
 
     def _behaviour(self, replica: ReplicaId) -> Behaviour | None:
-        """The replica's behaviour; None for a correct replica. Each twin gets a behaviour that changes nothing."""
+        """The replica's behaviour; None for a correct replica.  Each twin gets a behaviour that changes nothing."""
         texts = dict(self.options.byzantine)
         if replica in texts:
             return parse(texts[replica])
@@ -407,7 +407,7 @@ class Simulation(Carrier):
 
 
 def simulate(options: SimOptions, show: Callable[[str], None] | None = None) -> Run:
-    """Run the simulation; `show` gets each event as a line. Raises `Violation`, with options and replay command."""
+    """Run the simulation; `show` gets each event as a line.  Raises `Violation`, with options and replay command."""
     with _gc_disabled():
         return Simulation(options, show).run()
 

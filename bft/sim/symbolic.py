@@ -167,7 +167,7 @@ def symbolic_certificate(client: ClientKey) -> bytes:
 
 
 def symbolic_revocations(number: int, clients: Iterable[ClientKey]) -> bytes:
-    """A revocation list of the CA, for `SymbolicAdmission`. Nothing keeps a scenario from forging a list."""
+    """A revocation list of the CA, for `SymbolicAdmission`.  Nothing keeps a scenario from forging a list."""
     return _REVOCATIONS_PREFIX + number.to_bytes(8, "big") + b"".join([client[:_SERIAL_BYTES] for client in clients])
 
 
@@ -182,7 +182,7 @@ def symbolic_appointment(administrators: bytes) -> bytes:
 
 
 class SymbolicAuthority:
-    """The CA of a simulation. Each revocation list revokes all clients of the previous list, and one more."""
+    """The CA of a simulation.  Each revocation list revokes all clients of the previous list, and one more."""
 
     def __init__(self) -> None:
         self.revoked: list[ClientKey] = []

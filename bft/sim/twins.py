@@ -1,4 +1,4 @@
-"""Twins: two correct cores share one replica's key. Lists every way to keep the instances apart for a few rounds.
+"""Twins: two correct cores share one replica's key.  Lists every way to keep the instances apart for a few rounds.
 
 After Bano et al., "Twins: BFT Systems Made Robust" (OPODIS 2021): a twin equivocates, forgets and double-votes without
 a line of faulty code.  In the paper a scenario also names each round's leader.  Here the leader is the view's primary,

@@ -127,7 +127,7 @@ def test_one_faulty_replica_cannot_make_view_numbers_run_away():
 
 
 def test_a_proposal_that_outruns_the_checkpoint_votes_is_kept():
-    """The primary's window moved first; the backups hold early messages. No view changes in a good network."""
+    """The primary's window moved first; the backups hold early messages.  No view changes in a good network."""
     run = scenario(
         seed=1,
         checkpoint_interval=2,

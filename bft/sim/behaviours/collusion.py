@@ -1,4 +1,4 @@
-"""Attacks by several faulty replicas together. Each colluder runs a behaviour, and all share a `Conspiracy`.
+"""Attacks by several faulty replicas together.  Each colluder runs a behaviour, and all share a `Conspiracy`.
 
 Up to f colluders achieve nothing.  With f + 1 colluders, correct replicas really execute different histories.
 """

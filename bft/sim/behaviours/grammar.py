@@ -43,7 +43,7 @@ _DEPTH_MAX = 20
 
 
 def parse(text: str) -> Behaviour:
-    """The behaviour that `text` describes. Raises ValueError with one line that shows the valid form."""
+    """The behaviour that `text` describes.  Raises ValueError with one line that shows the valid form."""
     return _Parser(text).behaviour_alone()
 
 

@@ -34,16 +34,16 @@ class DropMessages(Behaviour):
 
 
 def test_a_custom_behaviour_is_named_by_its_class():
-    assert said(parse(f"{__name__}:Mute")) == []
-    assert said(parse(f"until(2s, {__name__}:Mute(spared=1)) + no_replies")) == TO_EACH[:1]
+    assert said(parse(f"{__name__}:DropMessages")) == []
+    assert said(parse(f"until(2s, {__name__}:DropMessages(spared=1)) + no_replies")) == TO_EACH[:1]
 
 
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("no_such_module:Mute", "on PYTHONPATH"),
+        ("no_such_module:DropMessages", "on PYTHONPATH"),
         (f"{__name__}:Loud", "no attribute 'Loud'"),
-        (f"{__name__}:Mute(loud=1)", "loud"),
+        (f"{__name__}:DropMessages(loud=1)", "loud"),
         ("collections:OrderedDict", "no bft.sim.byzantine.Behaviour"),
     ],
 )

@@ -1,1 +1,1 @@
-"""Turns committed batches into results: sessions, the agreed time, the service and its state.  Pure."""
+"""Turns committed batches into results: sessions, the agreed time, the service and the service's state.  Pure."""

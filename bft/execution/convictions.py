@@ -1,6 +1,6 @@
 """The replicas that the agreed history proves faulty, in the replicated state.
 
-Every change happens while a batch executes, so it is the same at every correct replica, under the state's Merkle root.
+Every change happens while a batch executes, so all correct replicas have the same convictions, under the Merkle root.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from bft.state.system_records import SystemRecord, SystemRecords
 
 
 class Convictions(Mapping[ReplicaId, Seq]):
-    """The sequence number at which the first proof against each replica was executed; later ones are no-ops."""
+    """The sequence number at which the first proof against each replica was executed; later proofs are no-ops."""
 
     def __init__(self) -> None:
         self._at: dict[ReplicaId, Seq] = {}  # at most one a replica
@@ -37,14 +37,14 @@ class Convictions(Mapping[ReplicaId, Seq]):
         return True
 
     def forget(self, replica: ReplicaId, records: SystemRecords) -> None:
-        """Another replica has this number now, or none."""
+        """Drop the conviction, because the replica's number now belongs to another replica or to no replica."""
         if self._at.pop(replica, None) is not None:
             records.put(SystemRecord.CONVICTION, None, replica.to_bytes(8))
 
     def load(self, records: SystemRecords) -> None:
-        """Take them over from the replicated state.
+        """Load the convictions from the replicated state.
 
-        A quorum certified it, so this is as good as the proofs, which STATUS brings (``EvidenceBook``).
+        A quorum certified the state, so the records are as good as the proofs, which STATUS brings (``EvidenceBook``).
         """
         found = records.items(SystemRecord.CONVICTION)
         self._at = {int.from_bytes(replica): _seq_of(record) for replica, record in found}

@@ -1,7 +1,7 @@
-"""The one gate through which batches reach the service, in sequence order, each once (OSDI'99 §4.2).
+"""The only path by which batches reach the service: in sequence order, each batch once (OSDI'99 §4.2).
 
 Ordering, catch-up and replay all execute here.  The outcome of a request depends on the agreed state and the request
-alone, so it is the same at every correct replica.
+alone, so every correct replica computes the same outcome.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from bft.scheduling.fair_share import Tenant
 from bft.state.system_records import SystemRecord
 
 _NOT_ADMITTED = Rejection.NOT_ADMITTED.encode()
-# So many changed keys are hashed before the checkpoint, because otherwise every client would wait for all its work at
-# once.  Fewer wait for the checkpoint, and so do those that changed in the latest batches: they may change again.
+# Once so many keys have changed, they are hashed before the checkpoint, because otherwise the checkpoint would stall
+# every client.  Fewer keys wait for the checkpoint, as do keys of the latest batches, which may change again.
 _HASHED_TOGETHER = 4096
 _HASHED_EVERY = 8  # batches, at the most often
-_IDLE_NS = SECOND // 2  # so long after a batch, the primary proposes an empty one if something is due
+_IDLE_NS = SECOND // 2  # so long after a batch, the primary proposes an empty batch if something is due
 
 
 class BatchExecutor:
@@ -84,9 +84,10 @@ class BatchExecutor:
     def can_be_proposed(self, request: Request) -> bool:
         """Whether this replica helps to order the request: any request but an upgrade that the replica must refuse.
 
-        An order to upgrade takes a quorum of replicas that know the next version, and only they vote for it.  So never
-        do two groups of replicas execute by different rules, and no order leaves a cluster that nobody can run.  Only
-        those who may give such an order have it proposed, because until a quorum knows the version it costs a view.
+        An upgrade takes a quorum of replicas that know the next version, because no other replica votes for the
+        upgrade. So two groups of replicas never execute by different rules, and no upgrade leaves a cluster that cannot
+        run.  An upgrade is proposed only for an authorised client, because it costs a view until a quorum knows the
+        version.
         """
         upgrade = self.admin_commands.proposals.upgrade_in(request)
         if upgrade is None:
@@ -146,7 +147,7 @@ class BatchExecutor:
         self.admin_commands.load()
 
     def _execute_request(self, request: Authenticated[Request], *, position: int) -> tuple[Outcome, int]:
-        """The request's outcome and how many operations it executed for the first time."""
+        """The request's outcome, and how many operations were executed for the first time."""
         message = request.message
         self._work = 0
         if message.kind == RequestKind.REGISTER:
@@ -170,7 +171,7 @@ class BatchExecutor:
         return outcome, len(results)
 
     def _apply_admin_command(self, request: Authenticated[Request], session: Session, *, position: int) -> Outcome:
-        """Only the first operation is executed, as if its result had used up the room for all."""
+        """Only the first operation is executed, as if that operation's result had used up the request's budget."""
         message = request.message
         by = Issuer(message.client, session.name, session.is_administrator)
         revoked, administrators = self.admin_commands.revocations.encoded, self.admin_commands.administrators
@@ -192,7 +193,7 @@ class BatchExecutor:
             again = known.outcomes.get(0)
             return again or self._outcome(request, ReplyStatus.RESULT_DISCARDED, ()), 0
         if self.sessions.was_evicted(message):
-            return self._outcome(request, ReplyStatus.RESULT_DISCARDED, ()), 0  # its client asks anew
+            return self._outcome(request, ReplyStatus.RESULT_DISCARDED, ()), 0  # the client registers anew
         certificate = message.operations[0] if len(message.operations) == 1 else b""
         admitted = self._admission.admit(certificate, client=message.client, time_ns=self.wall_ns)
         if admitted is None:
@@ -227,7 +228,7 @@ class BatchExecutor:
         return self._outcome(request, ReplyStatus.UNKNOWN_SESSION, ())
 
     def _cached(self, request: Authenticated[Request]) -> Outcome | None:
-        """The outcome cached for the request's id, which is that of the first request ordered with this id."""
+        """The outcome cached for the request's id: the outcome of the first request that was ordered with that id."""
         message = request.message
         if message.kind == RequestKind.REGISTER:
             session = self.sessions.registered(message)
@@ -249,7 +250,7 @@ class BatchExecutor:
     def judge(self, request: Request) -> Disposition:
         """The outcome that executing the request would have now.
 
-        For an unknown session that says little: we may merely be behind, so the verdict has to be ordered.
+        An unknown session says little: this replica may merely be behind, so the verdict has to be ordered.
         """
         if request.kind != RequestKind.REGISTER:
             return self.sessions.judge(request)

@@ -1,4 +1,4 @@
-"""The replicated state, as the protocol core uses it: execute, take checkpoints, send nodes, adopt another state."""
+"""The replicated state for the protocol core: execute, take checkpoints, send nodes, adopt another state."""
 
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -24,9 +24,9 @@ RESULT_BYTES_MAX: Final = 2 << 20
 _NEARLY_FULL_MAX: Final = 100
 _ONLY_BYTES: Final = frozenset({bytes})
 _FREE_WORK: Final = 5120  # an operation
-# Without the exception's class: which one a mistake raises depends on libraries and on Python's version.
+# Without the exception's class, because the class that a bug raises depends on libraries and on Python's version.
 _INTERNAL: Final = encode_error("internal", "the service failed: the log of a replica says where")
-_BUGS: Final = (Exception, SystemExit)  # of a service; argparse exits for text that it does not understand
+_BUGS: Final = (Exception, SystemExit)  # of a service; argparse exits for text that cannot be parsed
 _NO_SPACE: Final = encode_error(
     "no_space", "the store is full: delete something, or have an administrator raise its limit"
 )
@@ -36,14 +36,14 @@ _RESTORED_APART: Final = 10**9  # revisions, at least
 
 
 def restored_content(items: Iterable[tuple[bytes, bytes]], *, now_ns: int) -> dict[bytes, bytes]:
-    """Return the state with which a cluster begins that is restored from a backup's items.
+    """Return the initial state of a cluster that is restored from a backup's items.
 
     The state has the service's keys, and the system records that survive a restore (`SystemRecord`).  Raises ValueError
-    for a system record that this code does not know.
+    for an unknown system record.
 
     Clients may remember revisions that the old cluster gave out after the backup.  So that no revision gets a second
     meaning, the new cluster begins to count at the present time in microseconds: no cluster executes a million
-    operations a second, so its parent, and an earlier restored one, never got so far.
+    operations a second, so neither the old cluster nor an earlier restored cluster ever got so far.
     """
     content = {key: value for key, value in items if is_application_key(key) or SystemRecord.of(key).survives_restore}
     position, versions = _read_position(content.get(SystemRecord.POSITION.trie_key()))
@@ -57,7 +57,7 @@ class _Position(NamedTuple):
     """How far a state has come."""
 
     operations: int  # executed
-    seq: int  # of the last of them
+    seq: int  # of the last operation
     time_ns: int  # likewise, on the agreed clock
 
 
@@ -66,7 +66,7 @@ def _position_record(position: _Position, versions: Versions) -> bytes:
 
 
 def _read_position(record: bytes | None) -> tuple[_Position, Versions]:
-    """Return what the record says; a state without one is at the beginning.  Raises ValueError."""
+    """Decode the position record; a state without the record is at the beginning.  Raises ValueError."""
     if not record:
         return _Position(0, 0, 0), FIRST
     if len(record) != _POSITION.size:
@@ -76,7 +76,7 @@ def _read_position(record: bytes | None) -> tuple[_Position, Versions]:
 
 
 class FetchedNodeStore(Protocol):
-    """Stores the nodes that a sync received, so that the next process can go on if this one ends before."""
+    """Stores the nodes that a sync received, so that the sync can resume after a restart."""
 
     def held(self) -> Iterator[tuple[bytes | None, bytes]]:
         """Yield, in order, (None, root) for each target that was stored and (path, encoding) for each node."""
@@ -90,10 +90,10 @@ class FetchedNodeStore(Protocol):
 
 
 class ReplicatedState:
-    """A service, its store, the checkpoints that peers may still ask for, and at most one state being fetched.
+    """A service, the service's store, the checkpoints that peers may still ask for, and at most one state transfer.
 
-    Everything that can influence a later result is in the store, hence under its root.  So a replica that restarted, or
-    adopted a peer's state, goes on exactly as the others do.
+    Everything that can influence a later result is in the store, hence under the root.  So a replica that restarted, or
+    adopted a peer's state, continues exactly as the other replicas do.
     """
 
     def __init__(self, service: StateMachine) -> None:
@@ -119,7 +119,7 @@ class ReplicatedState:
         self._sync: tuple[int, StateSync] | None = None
         self._suspect: MerkleTrie | None = None  # the damaged state, during a repair
         self._fetched: FetchedNodeStore | None = None
-        self._unfinished: StateSync | None = None  # nodes of an earlier process, until a sync uses them
+        self._unfinished: StateSync | None = None  # nodes of an earlier process, kept for the next sync
 
     # --- execution ------------------------------------------------------------------------------------------------
 
@@ -133,13 +133,13 @@ class ReplicatedState:
     def apply_all(
         self, operations: Sequence[bytes], *, client: bytes, client_name: str, seq: int, time_ns: int, budget: int
     ) -> tuple[list[bytes], int]:
-        """Execute operations of one request in order, at least one, until their results or their work fill `room`.
+        """Execute operations of one request in order, at least one, until the results or the work exhaust `budget`.
 
-        Returns the encoded results, error results where the service refused or failed, and the work.  Each operation
-        has a little work free, so that only the dear ones count.
+        Returns the encoded results (error results where the service refused or failed) and the work.  Each operation
+        has a little work free, so that only expensive operations count.
 
         Raises nothing that an operation can cause.  MemoryError and RecursionError come from the host's condition:
-        other replicas may have gone on, so this one has to stop, because it would diverge.
+        other replicas may have continued, so this replica has to stop in order not to diverge.
         """
         self._last_seq = seq
         self._last_time_ns = time_ns
@@ -163,7 +163,7 @@ class ReplicatedState:
             )
             if together:
                 done = self._apply_many(context, operations, len(results), budget)
-                # Not after a failure: otherwise a client could have its operations executed and undone many times.
+                # Not after a failure: otherwise a client could have operations executed and undone many times.
                 together = done is not None
                 if done:
                     self._operations += len(done)
@@ -195,7 +195,7 @@ class ReplicatedState:
         return self._due_ns
 
     def pass_time(self, *, seq: int, time_ns: int) -> None:
-        """Execute a batch without operations: readers see the new time, and the service does what is due."""
+        """Execute a batch without operations: readers see the new time, and the service does the work that is due."""
         self._last_seq, self._last_time_ns = seq, time_ns
         if self.due_ns is None or self.due_ns > time_ns:
             return
@@ -224,9 +224,9 @@ class ReplicatedState:
         store.commit()
 
     def _apply_many(self, context: Context, operations: Sequence[bytes], start: int, budget: int) -> list[bytes] | None:
-        """Let the service execute several operations together, no more than would fit one by one.
+        """Let the service execute several operations together, no more than would fit separately.
 
-        Returns None, and changes nothing, if that fails: then the caller has to execute them one by one.
+        On failure returns None and changes nothing: the caller then has to execute the operations separately.
         """
         store = self._store.application
         store.begin()
@@ -237,7 +237,7 @@ class ReplicatedState:
         except _BUGS:  # the same on every replica
             store.rollback()
             return None
-        if not results and store.work <= _FREE_WORK:  # the usual answer for what is no plain write
+        if not results and store.work <= _FREE_WORK:  # the usual answer for anything but a plain write
             store.rollback()
             return results
         end = start + len(results)
@@ -282,7 +282,7 @@ class ReplicatedState:
         return result
 
     def _is_full(self) -> bool:
-        """Whether the current operation makes the store larger, and larger than it may be."""
+        """Whether the current operation makes the store larger, and larger than the limit."""
         store = self._store.application
         return store.size > self.store_bytes_max and store.growth > 0
 
@@ -326,16 +326,16 @@ class ReplicatedState:
 
     @property
     def store_bytes(self) -> int:
-        """Return the size of what the service holds, as it counts against `store_bytes_max`."""
+        """Return the size of the service's data, as counted against `store_bytes_max`."""
         return self._store.application.size
 
     @property
     def store_bytes_max(self) -> int:
-        """Return the limit of the store's size: the one that an administrator set last, otherwise the initial one."""
+        """Return the store's size limit: the limit that an administrator set last, otherwise the initial limit."""
         return self._access_control.store_bytes_max or self.initial_store_bytes_max
 
     def change_rights(self, command: bytes, *, client_name: str, is_administrator: bool) -> bytes:
-        """Execute an ordered change of who may do what; see `AccessControl.execute`.  Returns the encoded result."""
+        """Apply an admin command about access control; see `AccessControl.execute`.  Returns the encoded result."""
         try:
             answer, access_control = self._access_control.execute(
                 command, name=client_name, is_administrator=is_administrator
@@ -344,7 +344,7 @@ class ReplicatedState:
             return encode_error(error.code, error.message)
         except (MemoryError, RecursionError):
             raise
-        except _BUGS as bug:  # ours, the same on every replica; the rights are as they were
+        except _BUGS as bug:  # a bug of bft, the same on every replica; access control is unchanged
             return self._failed(bug)
         if access_control is not self._access_control:
             self.records.put(SystemRecord.ACCESS_CONTROL, access_control.record)
@@ -352,14 +352,14 @@ class ReplicatedState:
         return encode_ok(answer)
 
     def set_initial_versions(self, versions: Versions) -> None:
-        """Execute by these versions until a state is adopted, which has its own.  Raises UnknownVersion."""
+        """Execute by `versions` until an adopted state brings other versions.  Raises UnknownVersion."""
         self.versions = versions
         self._require_known_versions()
 
     def upgrade(self, command: bytes, *, client_name: str, is_administrator: bool) -> bytes:
-        """Execute an order to switch to the next versions, as `Versions` writes them.  Returns the encoded result.
+        """Apply an admin command that names the next versions, as `Versions` writes them.  Returns the encoded result.
 
-        They are in force after this batch, so that code that does not know them can still finish it.
+        The versions take effect after the batch, so that older code can still finish the batch.
         """
         if not self.may_change_rights(client_name, is_administrator=is_administrator):
             return encode_error("permission_denied", "an upgrade takes the right to change rights")
@@ -374,14 +374,14 @@ class ReplicatedState:
         return encode_ok(str(wanted).encode())
 
     def knows(self, command: bytes) -> bool:
-        """Whether this code could go on after this order; what is no order changes nothing."""
+        """Whether this code could continue after the upgrade; a malformed command changes nothing."""
         try:
             return self.known_versions.includes(Versions.parse(command.decode("ascii")))
         except ValueError:
             return True
 
     def finish_batch(self) -> None:
-        """Let the versions count that the batch ordered.  Raises UnknownVersion."""
+        """Put into force the versions of an upgrade in this batch.  Raises UnknownVersion."""
         if self._pending_versions is not None:
             self.versions, self._pending_versions = self._pending_versions, None
             self._require_known_versions()
@@ -395,7 +395,7 @@ class ReplicatedState:
         return self._access_control.may_change(client_name, is_administrator=is_administrator)
 
     def _enforce(self, access_control: AccessControl) -> None:
-        """Let these rights and quotas count from now on."""
+        """Enforce the given access rights and quotas from now on."""
         self._access_control = access_control
         base = self._service.quota_prefix
         self._store.application.set_quotas({base + prefix: limits for prefix, limits in access_control.quotas.items()})
@@ -413,7 +413,7 @@ class ReplicatedState:
         self._store.application.work = 0
         try:
             return list(islice(self._service.nearly_full(self._read_view), _NEARLY_FULL_MAX))
-        except _BUGS as bug:  # an operator who asks changes nothing, so no replica has to stop
+        except _BUGS as bug:  # an operator's query changes nothing, so no replica has to stop
             self.on_bug(bug)
             return []
 
@@ -425,8 +425,8 @@ class ReplicatedState:
     def provable(self, key: bytes, *, client_name: str) -> bool:
         """Whether a client may have proofs about `key`, which may be any bytes.
 
-        A proof has hashes of other records, from which a short value can be guessed, and one of absence may have a
-        whole record.  So it takes the right to read every key.
+        A proof has hashes of other records, from which a short value can be guessed, and a proof of absence may have a
+        whole record.  So the client needs the right to read every key.
         """
         grants = self._access_control.of(client_name)
         if grants is not None and not grants.may("read", b"", None):
@@ -439,7 +439,7 @@ class ReplicatedState:
     # --- checkpoints ------------------------------------------------------------------------------------------------
 
     def checkpoint(self, seq: int) -> bytes:
-        """Return the root of the state now, which stays readable as checkpoint `seq` until released."""
+        """Return the root of the state now; the state stays readable as checkpoint `seq` until released."""
         root = self.root()
         self._pinned[seq] = self._store.trie
         if self._unfinished is not None:  # a replica that executes needs no state transfer
@@ -447,11 +447,11 @@ class ReplicatedState:
         return root
 
     def hash_cold(self, *, at_least: int) -> None:
-        """Fold the changed keys into the tree that have not changed again since the last call, if they are so many."""
+        """Fold into the tree the changed keys that are unchanged since the last call, if `at_least` are."""
         self._store.hash_cold(at_least)
 
     def root(self) -> bytes:
-        """Return the root of the state now.  It depends on the content alone, not on earlier calls."""
+        """Return the root of the state now.  The root depends on the content alone, not on earlier calls."""
         position = _Position(self._operations, self._last_seq, self._last_time_ns)
         self.records.put(SystemRecord.POSITION, _position_record(position, self.versions))
         if self.initial_store_bytes_max != STORE_BYTES_MAX:
@@ -459,7 +459,7 @@ class ReplicatedState:
         return self._store.checkpoint()
 
     def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:
-        """Forget the checkpoints before `seq`, except those in `keep`."""
+        """Forget the checkpoints before `seq`, except the checkpoints in `keep`."""
         self._pinned = {held: trie for held, trie in self._pinned.items() if held >= seq or held in keep}
 
     def root_at(self, seq: int) -> bytes | None:
@@ -467,14 +467,14 @@ class ReplicatedState:
         return None if trie is None else trie.root
 
     def trie_at(self, seq: int) -> MerkleTrie | None:
-        """Return the held checkpoint `seq`, to prove keys against its root (`store.application_key`)."""
+        """Return the held checkpoint `seq`, to prove keys against the checkpoint's root (`store.application_key`)."""
         return self._pinned.get(seq)
 
     def read_nodes(self, seq: int, paths: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
         """Return (path, encoding) of nodes of checkpoint `seq`, in the order asked, up to about `bytes_max` in all.
 
         At least one node if any of `paths` exists; paths without a node are left out; None if the checkpoint is not
-        held.  A peer chooses `paths`, so any bytes may be in them.  The caller limits their number.
+        held.  A peer chooses `paths`, so a path may be any bytes.  The caller limits the number of paths.
         """
         trie = self._pinned.get(seq)
         if trie is None:
@@ -492,14 +492,14 @@ class ReplicatedState:
         return nodes
 
     def snapshot_items(self, seq: int) -> Iterator[tuple[bytes, bytes]]:
-        """Return the content of checkpoint `seq` for `restore`; KeyError if it is not held.
+        """Return the content of checkpoint `seq` for `restore`; KeyError if the checkpoint is not held.
 
         The iterator stays valid whatever is executed or released meanwhile.
         """
         return self._pinned[seq].items()
 
     def restore(self, seq: int, items: Iterable[tuple[bytes, bytes]]) -> bytes:
-        """Adopt the content of a snapshot as checkpoint `seq`, and return its root for the caller to compare.
+        """Adopt the content of a snapshot as checkpoint `seq`, and return the root for the caller to compare.
 
         Raises ValueError, and changes nothing, if `items` are not of a snapshot.
         """
@@ -507,15 +507,15 @@ class ReplicatedState:
         return self._store.trie.root
 
     def scrub(self) -> Scrub:
-        """Begin to look for values that changed by themselves since the last checkpoint was taken."""
+        """Begin to look for values that were corrupted in memory since the last checkpoint was taken."""
         return self._store.scrub()
 
     # --- fetching another state ---------------------------------------------------------------------------------------
 
     def keep_fetched(self, fetched: FetchedNodeStore) -> int:
-        """Store what syncs receive in `fetched`; return how many nodes an earlier process left there that are valid.
+        """Store the nodes that syncs receive in `fetched`; return how many valid nodes an earlier process left there.
 
-        The next sync uses those nodes.  To be called once the state is recovered, before any sync.
+        The next sync uses the valid nodes.  To be called once the state is recovered, before any sync.
         """
         self._fetched = fetched
         sync: StateSync | None = None
@@ -529,9 +529,9 @@ class ReplicatedState:
         return nodes
 
     def begin_sync(self, seq: int, root: bytes) -> None:
-        """Start to fetch checkpoint `seq` with the certified `root`; the own state stays as it is meanwhile.
+        """Start to fetch checkpoint `seq` with the certified `root`; the local state is unchanged meanwhile.
 
-        During a sync this changes the target and keeps the nodes that were received.
+        During a sync the call changes the target and keeps the nodes that were received.
         """
         earlier, self._unfinished = self._unfinished, None
         if self._sync is not None:
@@ -542,9 +542,9 @@ class ReplicatedState:
             self._fetched.target(root)
 
     def begin_repair(self, seq: int, root: bytes) -> bytes:
-        """As `begin_sync`, if the own state is damaged; return the root of what it really holds.
+        """As `begin_sync`, for a damaged local state; return the root of the state's actual content.
 
-        Hashes all values again, so that no damaged value is reused because of its old hash: O(state).  Forgets the
+        Hashes all values again, so that no damaged value is reused because of a stale hash: O(state).  Forgets the
         checkpoints from `seq` on, because they may be damaged too.
         """
         self._forget_fetched()
@@ -566,11 +566,11 @@ class ReplicatedState:
         return [(key, _digest(suspect.get(key)), _digest(value)) for key, value in changes]
 
     def missing_nodes(self, limit: int) -> list[bytes]:
-        """Return at most `limit` paths to ask peers for, each only once unless it is requeued."""
+        """Return at most `limit` paths to ask peers for, each path only once unless requeued."""
         return [] if self._sync is None else self._sync[1].missing(limit)
 
     def accept_node(self, path: bytes, encoding: bytes) -> bool:
-        """Take a node from a peer; False, and nothing changed, if its hash is not the one that the root demands."""
+        """Take a node from a peer; False, and nothing changed, if the node's hash does not match the root."""
         accepted = self._sync is not None and self._sync[1].accept(path, encoding)
         if accepted and self._fetched is not None and self._suspect is None:  # a repair begins anew after a restart
             self._fetched.node(path, encoding)
@@ -588,7 +588,7 @@ class ReplicatedState:
         return (0, 0) if self._sync is None else self._sync[1].progress
 
     def finish_sync(self) -> None:
-        """Adopt the fetched state, pinned as its checkpoint; RuntimeError unless `sync_complete`."""
+        """Adopt the fetched state, pinned as a checkpoint; RuntimeError unless `sync_complete`."""
         if self._sync is None:
             raise RuntimeError("no state is being fetched")
         seq, sync = self._sync
@@ -597,7 +597,7 @@ class ReplicatedState:
         self._forget_fetched()
 
     def abort_sync(self) -> None:
-        """Forget the sync and what it received."""
+        """Forget the sync and the received nodes."""
         self._sync = None
         self._forget_fetched()
 
@@ -616,7 +616,7 @@ class ReplicatedState:
         self._enforce(AccessControl(access_control or b""))
         if limit is not None:
             self.initial_store_bytes_max = int.from_bytes(limit)
-        elif record:  # without it the state does not have the limit yet, which is as configured
+        elif record:  # a state without a position does not have the limit yet, so the configured limit stays
             self.initial_store_bytes_max = STORE_BYTES_MAX
         self._lost_revisions = range(*_RESTORED.unpack(restored)) if restored else range(0)
         self._operations, self._last_seq, self._last_time_ns = position
@@ -631,7 +631,7 @@ def _ignore(bug: BaseException) -> None:
 
 
 def _free_work(operation: bytes) -> int:
-    """Return the work of an operation that does not count against its request: enough for a plain write."""
+    """Return the work of an operation that does not count against the request: enough for a plain write."""
     return _FREE_WORK + (len(operation) >> 1)
 
 
@@ -640,7 +640,7 @@ def _digest(value: bytes | None) -> bytes | None:
 
 
 def _all_checked(values: list[bytes]) -> list[bytes]:
-    """As `_checked` for each, which takes most of these calls away where the results are short."""
+    """As `_checked` for each value, but without a call for each value where the results are short."""
     if not _ONLY_BYTES.issuperset(map(type, values)) or sum(map(len, values)) > RESULT_BYTES_MAX:
         return [_checked(value) for value in values]
     return encode_all_ok(values)

@@ -1,7 +1,7 @@
 """The client table: the requests that were executed, and their results (OSDI'99 §4.1).
 
-It is part of the replicated state.  Every change happens while a batch executes, so it is the same at every correct
-replica, and ``flush`` writes it under the state's Merkle root before each checkpoint.
+The table is part of the replicated state.  Every change happens while a batch executes, so all correct replicas have
+the same table, and ``flush`` writes the table under the state's Merkle root before each checkpoint.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from bft.protocol.parameters import Parameters
 from bft.scheduling.fair_share import ANONYMOUS, Tenant
 from bft.state.system_records import SystemRecord, SystemRecords
 
-_OUTCOME_BYTES = 128  # what a cached outcome counts besides its results
+_OUTCOME_BYTES = 128  # the overhead that a cached outcome counts besides the results
 
 
 @dataclass(slots=True)
@@ -28,12 +28,12 @@ class Session:
     id: SessionId
     client: ClientKey
     name: str
-    serial: int  # of the certificate that opened it
+    serial: int  # of the certificate that opened the session
     is_administrator: bool  # as that certificate says
-    nonce: int  # number of the REGISTER that did
+    nonce: int  # number of the REGISTER that opened the session
     contiguous: int = 0
     window: int = 0  # bitmap, fewer than session_window bits
-    last_used: int = 0  # position of its last executed request in the total order: the eviction order
+    last_used: int = 0  # position of the last executed request in the total order: the eviction order
     outcomes: dict[int, Outcome] = field(default_factory=dict)  # cached, by number; 0 is the registration
     none_up_to: int = field(default=-1, compare=False)  # no outcome has a number up to here, nor perhaps beyond
     outcome_bytes: int = 0
@@ -57,7 +57,7 @@ class Session:
             self._forget_up_to(acked)
 
     def keep(self, number: int, outcome: Outcome, *, most: int, bytes_max: int) -> None:
-        """Cache a result; the lowest numbers give way when the session's results grow too many or too large."""
+        """Cache a result; the lowest numbers are evicted when the session's results grow too many or too large."""
         self.outcomes[number] = outcome
         if number <= self.none_up_to:
             self.none_up_to = number - 1
@@ -71,7 +71,7 @@ class Session:
         self.outcome_bytes = 0
 
     def _forget_up_to(self, acked: int) -> None:
-        """Drop these results.  Numbers mostly rise by one, but a client may skip 2**63 of them."""
+        """Drop the results up to ``acked``.  Numbers mostly rise by 1, but a client may skip 2**63 numbers."""
         few = acked - self.none_up_to <= len(self.outcomes)
         for number in range(self.none_up_to + 1, acked + 1) if few else list(self.outcomes):
             if number <= acked and number in self.outcomes:
@@ -85,14 +85,14 @@ class Session:
 class Sessions:
     """All sessions, least recently used first, bounded in all and for each client.
 
-    When all places are taken, the certified name with most gives one up, whatever keys it has.
+    When the table is full, the certified name with the most sessions loses a session, however many keys the name has.
     """
 
     def __init__(self, parameters: Parameters) -> None:
         self._parameters = parameters
         self._by_id: OrderedDict[SessionId, Session] = OrderedDict()  # in order of last_used
         self._of_client: dict[ClientKey, list[SessionId]] = {}
-        # For each client that has a session: the nonces of its closed sessions, the highest ones, ascending.
+        # For each client that has a session: the highest nonces of the client's closed sessions, ascending.
         self._evicted: dict[ClientKey, tuple[int, ...]] = {}
         self._dirty: dict[SessionId, None] = {}  # changed or evicted since the last flush
         self._dirty_clients: dict[ClientKey, None] = {}  # likewise, of `_evicted`
@@ -102,24 +102,24 @@ class Sessions:
         return len(self._by_id)
 
     def find(self, request: Request) -> Session | None:
-        """The request's session, if it is the client's own."""
+        """The request's session, if the session belongs to the request's client."""
         session = self._by_id.get(request.session)
         return session if session is not None and session.client == request.client else None
 
     def tenant_of(self, client: ClientKey) -> Tenant:
-        """The client's certified name; without a session it is one of the nameless."""
+        """The client's certified name; a client without a session belongs to the anonymous tenant."""
         own = self._of_client.get(client)
         return self._by_id[own[0]].name if own else ANONYMOUS
 
     def registered(self, request: Request) -> Session | None:
-        """The session that this very REGISTER opened before."""
+        """The session that the same REGISTER opened before."""
         for session_id in self._of_client.get(request.client, ()):
             if self._by_id[session_id].nonce == request.number:
                 return self._by_id[session_id]
         return None
 
     def was_evicted(self, request: Request) -> bool:
-        """Whether this very REGISTER opened a session that is closed, as far as we remember."""
+        """Whether the same REGISTER opened a session that is now closed, as far as the table remembers."""
         return request.number in self._evicted.get(request.client, ())
 
     def judge(self, request: Request) -> Disposition:
@@ -144,16 +144,16 @@ class Sessions:
         time_ns: int,
         is_administrator: bool = False,
     ) -> Session | None:
-        """A session for a REGISTER at this place of the total order; another one gives way if the table is full.
+        """A session for a REGISTER at ``position`` of the total order; another session is evicted if the table is full.
 
-        None if the REGISTER is refused.  Anybody who saw a REGISTER can replay it.  So no REGISTER opens a closed
-        session again, and an old one takes no place from another client or from a newer session of the same client.
-        The nonce is the client's clock, ``time_ns`` that of the latest primary.  A client with too many sessions loses
-        its least recently used one, because short-lived programs leave theirs behind.
+        None if the REGISTER is refused.  Any observer can replay a REGISTER.  So no REGISTER opens a closed session
+        again, and an old REGISTER evicts no session of another client and no newer session of the same client.  The
+        nonce is the client's clock, ``time_ns`` the latest primary's clock.  A client with too many sessions loses the
+        least recently used session, because short-lived programs leave sessions behind.
         """
         nonce, limits = request.number, self._parameters
         if nonce > time_ns + limits.registration_age_max_ns:
-            return None  # would outlive all honest ones
+            return None  # would outlive all honest registrations
         gone = self._evicted.get(request.client, ())
         if nonce in gone or (len(gone) >= limits.sessions_per_client_max and nonce < gone[0]):
             return None
@@ -176,19 +176,19 @@ class Sessions:
         return session
 
     def record(self, session: Session, number: int, outcome: Outcome, *, acked: int, position: int) -> None:
-        """Request ``number`` was executed at this place of the total order; 0 stands for the registration itself."""
+        """Request ``number`` was executed at ``position`` of the total order; 0 stands for the registration."""
         before = session.outcome_bytes
         limits = self._parameters
         if number:
             session.mark(number, acked)
-        # A client that sends no number beyond `acked` + session_window misses none of the results that give way.
+        # A client that sends no number beyond `acked` + session_window misses none of the evicted results.
         session.keep(number, outcome, most=limits.session_window, bytes_max=limits.session_reply_bytes_max)
         session.last_used = position
         self._by_id.move_to_end(session.id)
         self._dirty[session.id] = None
         self.outcome_bytes += session.outcome_bytes - before
         if self.outcome_bytes > limits.client_reply_bytes_max:  # otherwise no client has too many
-            # Each checkpoint writes the results of the sessions in use anew: 64 full sessions would be 256 MB of them.
+            # Each checkpoint writes the results of the sessions in use anew: 256 MB for 64 full sessions.
             own = [self._by_id[session_id] for session_id in self._of_client[session.client]]
             self._forget_outcomes(sorted(own, key=lambda s: s.last_used), most=limits.client_reply_bytes_max)
         excess = self.outcome_bytes - limits.reply_bytes_max
@@ -200,12 +200,12 @@ class Sessions:
             self._forget_outcomes([s for s in self._by_id.values() if s.name == largest_tenant], most=most - excess)
 
     def close(self, revoked: frozenset[int]) -> None:
-        """End every session that was opened with one of these certificates."""
+        """End every session that was opened with a revoked certificate."""
         for session in [s for s in self._by_id.values() if s.serial in revoked]:
             self._evict(session)
 
     def has_administrator(self, name: str, key: ClientKey) -> bool:
-        """Whether somebody with an administrator's certificate for this name and key has a session."""
+        """Whether a client with an administrator's certificate for ``name`` and ``key`` has a session."""
         sessions = [self._by_id[session_id] for session_id in self._of_client.get(key, ())]
         return any(session.is_administrator and session.name == name for session in sessions)
 
@@ -227,7 +227,7 @@ class Sessions:
         self._dirty_clients.clear()
 
     def load(self, records: SystemRecords) -> None:
-        """Take the table over from the replicated state."""
+        """Load the table from the replicated state."""
         self._by_id.clear()
         self._of_client.clear()
         self._dirty.clear()
@@ -239,7 +239,7 @@ class Sessions:
         self._evicted = {client: tuple(unpack(known)) for client, known in records.items(SystemRecord.EVICTED_SESSIONS)}
 
     def _forget_outcomes(self, sessions: Collection[Session], *, most: int) -> None:
-        """Forget the results of the first of these sessions, least recently used first, until they fit."""
+        """Forget the results of ``sessions``, least recently used first, until at most ``most`` bytes remain."""
         held = sum([session.outcome_bytes for session in sessions])
         for session in sessions:
             if held <= most:

@@ -1,1 +1,1 @@
-"""Admin commands and their effects: approvals, access control, revocation, membership, the audit trail.  Pure."""
+"""Admin commands: approvals, access control, revocation, membership, the audit trail.  Pure."""

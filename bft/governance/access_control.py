@@ -1,7 +1,7 @@
 """Roles, permissions on keys, quotas, and the store's limit.  For operators: docs/rights.md.
 
-The words are those of etcd's role-based access control.  All of this is one record of the replicated state, and changes
-only while a batch executes, so every correct replica refuses the same operations.
+The terms come from etcd's role-based access control.  Everything here is one record of the replicated state, and
+changes only while a batch executes, so every correct replica refuses the same operations.
 """
 
 from typing import Any, Final
@@ -11,19 +11,19 @@ from bft.service import DENIED, Grants, OperationRefused
 from bft.service.grants import ACCESSES, ROOT, Range, described
 from bft.state.quotas import QUOTAS_MAX, Limits
 
-JOINT_ADMINISTRATORS: Final = ""  # the name for what several administrators have approved; no certificate has it
+JOINT_ADMINISTRATORS: Final = ""  # the name under which an approved proposal is applied; no certificate has this name
 RECORD_BYTES_MAX: Final = 1 << 20
 NAME_LENGTH_MAX: Final = 64
 KEY_BYTES_MAX: Final = 4096
 STORE_LIMIT_MAX: Final = 1 << 40  # bytes
-_GRANTS_MAX: Final = 4096  # names whose grants are kept ready
+_GRANTS_MAX: Final = 4096  # names with cached grants
 
 
 class AccessControl:
-    """Roles, their holders, quotas and the store's limit.  An object never changes: `execute` returns the next one."""
+    """Roles, role holders, quotas and the store's limit.  Immutable: `execute` returns a new object."""
 
     def __init__(self, record: bytes = b"") -> None:
-        """Read what `record` returned; nothing: rights are off, and there are no roles."""
+        """Decode a `record`; an empty record means that access control is disabled and there are no roles."""
         enabled, roles, users, quotas, store_bytes_max = unpack(record) if record else (False, [], [], [], None)
         self.enabled: bool = enabled
         self.roles: dict[str, dict[Range, str]] = {
@@ -36,7 +36,7 @@ class AccessControl:
         self._grants: dict[str, Grants] = {}
 
     def of(self, name: str) -> Grants | None:
-        """The rights of a certified name; None while rights are off, when every name may do everything."""
+        """The grants of a certified name; None while access control is disabled, when every name may do everything."""
         if not self.enabled:
             return None
         grants = self._grants.get(name)
@@ -49,17 +49,17 @@ class AccessControl:
         return grants
 
     def may_change(self, name: str, *, is_administrator: bool) -> bool:
-        """Whether orders of this name are carried out.
+        """Whether ``name`` may change access control.
 
-        While rights are off, an administrator's certificate is needed, because otherwise any client could prepare its
-        own rise.  Administrators who decide together need no role, so nobody can lock them out.
+        While access control is disabled, an administrator's certificate is needed, because otherwise any client could
+        escalate privileges in advance.  Administrators who decide together need no role, so they cannot be locked out.
         """
         if name == JOINT_ADMINISTRATORS:
             return True
         return ROOT in self.users.get(name, ()) if self.enabled else is_administrator
 
     def execute(self, operation: bytes, *, name: str, is_administrator: bool) -> tuple[bytes, "AccessControl"]:
-        """Carry out an order of `name`; return the answer and the rights from now on.  Raises OperationRefused."""
+        """Apply an admin command of `name`; return the answer and the next access control.  Raises OperationRefused."""
         command = _decode(operation)
         may_change = self.may_change(name, is_administrator=is_administrator)
         if command == ["show"]:
@@ -70,7 +70,7 @@ class AccessControl:
         after = AccessControl(self.record)
         after._change(command)
         if after.enabled and name != JOINT_ADMINISTRATORS and ROOT not in after.users.get(name, ()):
-            # So one holder of root is always left who has shown that the name is certified, and not misspelt.
+            # So root always keeps a holder that has shown that the name is certified, and not misspelt.
             raise OperationRefused(
                 "locked_out",
                 f"{name} would not have the role {ROOT} then: grant it first, or let another holder take it away",
@@ -81,7 +81,7 @@ class AccessControl:
         return b"", after
 
     def _visible_to(self, name: str) -> "AccessControl":
-        """The name's own part."""
+        """The roles and permissions of ``name`` alone."""
         seen = AccessControl()
         seen.enabled = self.enabled
         if (held := self.users.get(name)) is not None:
@@ -91,7 +91,7 @@ class AccessControl:
         return seen
 
     def _write(self) -> None:
-        """Make the record.  It depends on the content alone, and not on the order of the changes."""
+        """Encode the record.  The record depends on the content alone, and not on the order of the changes."""
         roles = [
             [role, [[*keys, held[keys]] for keys in sorted(held, key=_range_key)]]
             for role, held in sorted(self.roles.items())
@@ -148,7 +148,7 @@ class AccessControl:
                 raise OperationRefused("bad_operation", "this is no admin command about access rights")
 
     def _permissions(self, role: str) -> dict[Range, str]:
-        """Those of a role that can be changed."""
+        """The permissions of a role that can be changed."""
         if role == ROOT:
             raise OperationRefused("bad_operation", f"{ROOT} may do everything, and stays as it is")
         if role not in self.roles:
@@ -157,7 +157,7 @@ class AccessControl:
 
 
 def encode_access_command(*words: str | bytes | int | None) -> bytes:
-    """Return an order about rights as `AccessControl.execute` takes it: a command of `bft rights` and its operands."""
+    """Return an admin command for `AccessControl.execute`: a subcommand of `bft rights` and the operands."""
     return pack_strict(words)
 
 

@@ -1,10 +1,11 @@
-"""The one place where an administrator's order is carried out.
+"""The only place where admin commands are applied.
 
-A request that is neither a registration nor an operation of the service has one order: a list of revoked certificates,
-another replica, an upgrade, a change of rights.  The result depends on the agreed state and the order alone.
+A request that is neither a registration nor an operation of the service holds one admin command: a list of revoked
+certificates, a reconfiguration, an upgrade, a change of access control.  The result depends on the agreed state and the
+command alone.
 
-Where several administrators decide together, such a request is refused.  Its order has to be proposed, and is carried
-out when enough of them have approved it.
+Where several administrators decide together, such a request is refused.  The command has to be proposed, and is applied
+when enough administrators have approved the proposal.
 """
 
 from __future__ import annotations
@@ -48,13 +49,13 @@ _NOT_APPOINTED = encode_error(
     "the cluster's CA did not appoint these administrators, or the signature has expired: is the signer's clock right?",
 )
 _WITHDRAWN = encode_error("withdrawn", "the proposer withdrew the proposal")
-# Verifying and reading a list takes as long as answering with this many bytes for each of its own.
+# Verifying and reading one byte of a revocation list takes as long as answering with so many bytes.
 _REVOCATION_WORK = 16
-_ACCESS_CONTROL_WORK = 4  # likewise, for each byte of a change of rights or of its answer
+_ACCESS_CONTROL_WORK = 4  # likewise, for each byte of an access control command or of the answer
 
 
 class Issuer(NamedTuple):
-    """The client that gave an order, as the certificate of its session names it."""
+    """The client that issued an admin command, as the certificate of the session names the client."""
 
     key: ClientKey
     name: str
@@ -63,7 +64,7 @@ class Issuer(NamedTuple):
 
 
 class BatchTime(NamedTuple):
-    """When an order is executed."""
+    """When an admin command is applied."""
 
     seq: Seq
     clock_ns: int  # the agreed clock, which no faulty primary advances
@@ -71,15 +72,15 @@ class BatchTime(NamedTuple):
 
 
 class CommandResult(NamedTuple):
-    """What came of an order."""
+    """The result of an admin command."""
 
     result: bytes  # encoded, as of an operation of the service
     work: int = 0  # in bytes of results
-    change: bytes = b""  # what the audit trail tells of it: the order or a part of it; empty: it changed nothing
+    change: bytes = b""  # for the audit trail: the command or a part of the command; empty: nothing changed
 
 
 class AdminCommands:
-    """Carries out orders, and holds what they changed outside the service's state."""
+    """Applies admin commands, and holds their effects outside the service's state."""
 
     def __init__(
         self,
@@ -100,7 +101,7 @@ class AdminCommands:
         self.proposals = PendingCommands()
 
     def load(self) -> None:
-        """Take over from the replicated state what earlier orders changed."""
+        """Load the effects of earlier admin commands from the replicated state."""
         self.revocations.load(self._records, self._admission)
         self.reconfiguration.load(self._records)
         self.trail.load(self._records)
@@ -108,7 +109,7 @@ class AdminCommands:
         self.proposals.load(self._records)
 
     def execute(self, request: Authenticated[Request], by: Issuer, at: BatchTime) -> CommandResult:
-        """Carry out the order in a request, or do with a proposal what the request says."""
+        """Apply the admin command in a request, or execute a request about proposals."""
         kind, command = request.message.kind, request.message.operations[0]
         if kind is RequestKind.PROPOSAL:
             try:
@@ -119,19 +120,19 @@ class AdminCommands:
             return CommandResult(_NEEDS_APPROVAL)
         if kind is RequestKind.ADMISSION:
             appointed = self._admission.appointed(command, time_ns=at.wall_ns)
-            if appointed is None:  # otherwise any client could make itself the only administrator
+            if appointed is None:  # otherwise any client could become the only administrator
                 return CommandResult(_NOT_APPOINTED)
             command = appointed
         return self.apply(kind, command, by, seq=at.seq, time_ns=at.wall_ns)
 
     def may_upgrade(self, client: Issuer) -> bool:
-        """Whether this client can order an upgrade, or propose one where several administrators decide."""
+        """Whether the client may issue an upgrade, or propose an upgrade where several administrators decide."""
         if self.administrators.threshold:
             return self.administrators.decides(client.name, client.key)
         return self._state.may_change_rights(client.name, is_administrator=client.is_administrator)
 
     def _is_read_only(self, kind: RequestKind, command: bytes) -> bool:
-        """Whether a request changes nothing, so that nobody has to approve it."""
+        """Whether a request changes nothing, and so needs no approval."""
         return kind is RequestKind.AUDIT or (kind is RequestKind.RIGHTS and command == encode_access_command("show"))
 
     def _execute_proposal_request(self, request: Authenticated[Request], by: Issuer, at: BatchTime) -> CommandResult:
@@ -139,7 +140,7 @@ class AdminCommands:
         deciding, proposals, records = self.administrators, self.proposals, self._records
         words = decode(request.message.operations[0])
         if not deciding.decides(by.name, by.key):
-            if words == ["show"]:  # everybody may know who decides
+            if words == ["show"]:  # every client may know the administrators
                 return CommandResult(encode_ok(encode_proposals(at.clock_ns, deciding.without_clients(), ())))
             if not deciding.threshold:
                 return CommandResult(_ONE_ADMINISTRATOR)
@@ -160,7 +161,7 @@ class AdminCommands:
                 proposals.approve(proposal, request, by.name, records)
             case ["propose", int(kind), bytes(command), int(valid_ns)]:
                 if kind == RequestKind.ADMISSION:
-                    deciding.changed(command)  # what can never be carried out is refused at once
+                    deciding.changed(command)  # a command that can never be applied is refused at once
                 proposal = PendingCommand.new(kind, command, by.name, now_ns=at.clock_ns, valid_ns=valid_ns)
                 proposals.propose(proposal, request, records)
             case _:
@@ -183,7 +184,7 @@ class AdminCommands:
         return done.work
 
     def apply(self, kind: RequestKind, command: bytes, by: Issuer, *, seq: Seq, time_ns: int) -> CommandResult:
-        """Carry out one order in batch ``seq``.  ``time_ns``: the wall clock of its primary."""
+        """Apply one admin command in batch ``seq``.  ``time_ns``: the wall clock of the batch's primary."""
         done = self._execute(kind, command, by, seq, time_ns)
         if done.change:
             self.trail.add(
@@ -207,7 +208,7 @@ class AdminCommands:
             return self._change_replica(command, seq, time_ns)
         if kind is RequestKind.ADMISSION:
             return self._admit(command, by)
-        invariant(kind is RequestKind.RIGHTS, f"{kind!r} is no kind of order")
+        invariant(kind is RequestKind.RIGHTS, f"{kind!r} is no kind of admin command")
         return self._change_rights(command, by)
 
     def _revoke(self, command: bytes) -> CommandResult:
@@ -230,7 +231,7 @@ class AdminCommands:
         return CommandResult(result, change=command if result == encode_ok(command) != encode_ok(before) else b"")
 
     def _change_replica(self, command: bytes, seq: Seq, time_ns: int) -> CommandResult:
-        """Execute the CA's order, from any client; the answer is the last sequence number of this epoch."""
+        """Apply the CA's command, from any client; the answer is the last sequence number of the epoch."""
         if not self._admission.changes_replica(command, time_ns=time_ns):
             return CommandResult(_NO_CHANGE)
         last_seq = self.reconfiguration.change_replica(command, seq, self._records)
@@ -241,7 +242,7 @@ class AdminCommands:
         )
 
     def _admit(self, command: bytes, by: Issuer) -> CommandResult:
-        """Change who is admitted and who decides."""
+        """Change the admitted clients or the administrators."""
         try:
             after = self.administrators.changed(command)
             if after.deciding != self.administrators.deciding or after.threshold != self.administrators.threshold:
@@ -255,8 +256,8 @@ class AdminCommands:
     def _require_known_keys(self, after: Administrators, by: Issuer) -> None:
         """Raise OperationRefused if too few of the next administrators are known to hold their keys.
 
-        A wrong key could lock everybody out for good.  An administrator has shown its key by a session.  One who signed
-        this change itself knows its own next key.
+        A wrong key could lock all administrators out for good.  A session proves that an administrator holds the key.
+        An administrator that signed the change knows its own next key.
         """
         signers = (by.name, *by.approved_by) if self.administrators.threshold else ()
         able = [name for name, key in after.deciding.items() if name in signers or self._has_administrator(name, key)]
@@ -268,7 +269,7 @@ class AdminCommands:
             )
 
     def _principal(self, by: Issuer) -> str:
-        """The name that counts for an order about rights."""
+        """The name against which access control checks the issuer's admin commands."""
         return JOINT_ADMINISTRATORS if self.administrators.decides(by.name, by.key) else by.name
 
     def _change_rights(self, command: bytes, by: Issuer) -> CommandResult:
@@ -282,7 +283,7 @@ class AdminCommands:
         )
 
     def _read_audit_trail(self, after: bytes, by: Issuer, time_ns: int) -> CommandResult:
-        """Answer a question for the audit trail, from those who could change rights."""
+        """Answer a query for the audit trail, if the client may change access control."""
         if not self._state.may_change_rights(self._principal(by), is_administrator=by.is_administrator):
             return CommandResult(_AUDIT_DENIED)
         return CommandResult(encode_ok(self.trail.after(int.from_bytes(after[:8]), time_ns=time_ns)))

@@ -1,4 +1,4 @@
-"""The administrators who decide together, and the clients that they admitted, in the replicated state.
+"""The administrators that decide together, and the admitted clients, in the replicated state.
 
 A cluster with one administrator has no such record: there the CA decides alone.  Otherwise a certificate of the CA is
 not enough, because the CA's key may be stolen: name, public key and kind of the certificate must all be in the record.
@@ -17,9 +17,9 @@ ADMINISTRATORS_MAX: Final = 12
 _RECORD_BYTES_MAX: Final = 1 << 19  # about ten thousand clients
 _CLIENTS_MAX: Final = _RECORD_BYTES_MAX // 32
 _KEY_BYTES: Final = 32
-_ARRAYS_MORE: Final = ADMINISTRATORS_MAX + 4  # beside one for each client: those of administrators, and around them
+_ARRAYS_MORE: Final = ADMINISTRATORS_MAX + 4  # beside the clients' arrays: the administrators' and the outer arrays
 _NAME_LENGTH_MAX: Final = 64
-# How deep an array may be nested depends on whether msgpack has its C part: so both get one answer.
+# How deep an array may be nested depends on whether msgpack has the C extension: so both builds give the same answer.
 _NO_COMMAND: Final = "this is no admin command about clients or administrators"
 T = TypeVar("T")
 
@@ -28,11 +28,11 @@ class AdmittedClient(NamedTuple):
     """A client that the administrators admitted."""
 
     key: ClientKey
-    is_administrator: bool  # as its certificate says: it may see the status and make backups, but does not decide
+    is_administrator: bool  # as certified: such a client may see the status and make backups, but does not decide
 
 
 class Administrators:
-    """An object never changes: `changed` returns the next one."""
+    """The administrators and the admitted clients.  Immutable: `changed` returns a new object."""
 
     def __init__(self, record: bytes = b"") -> None:
         """Read a `record`; nothing: the CA decides alone."""
@@ -46,7 +46,7 @@ class Administrators:
     def of(
         cls, threshold: int, deciding: Mapping[str, ClientKey], admitted: Mapping[str, AdmittedClient] | None = None
     ) -> Administrators:
-        """Raises OperationRefused for what could never decide, or is too much."""
+        """Raises OperationRefused if the administrators could never decide, or the record is invalid or too large."""
         others = admitted or {}
         names = [*deciding, *others]
         keys = [*deciding.values(), *[client.key for client in others.values()]]
@@ -74,24 +74,24 @@ class Administrators:
         return hash(self.record)
 
     def without_clients(self) -> Administrators:
-        """Those who decide, for an answer that is not about clients."""
+        """Only the administrators, for an answer that is not about clients."""
         return self.of(self.threshold, self.deciding) if self.threshold else self
 
     def decides(self, name: str, key: ClientKey) -> bool:
-        """Whether this is one of the administrators, with the very key that the others know."""
+        """Whether ``name`` is an administrator, and ``key`` is the key on record for that administrator."""
         return self.deciding.get(name) == key
 
     def admits(self, name: str, key: ClientKey, *, is_administrator: bool) -> bool:
-        """Whether a client with a valid certificate for this may use the cluster.
+        """Whether a client with a valid certificate for the name, key and kind may use the cluster.
 
-        One who decides may have a client's certificate for the same key, too, which its programs use.
+        An administrator may also have a client's certificate for the same key, for the administrator's programs.
         """
         if not self.threshold or self.decides(name, key):
             return True
         return self.admitted.get(name) == (key, is_administrator)
 
     def changed(self, command: bytes) -> Administrators:
-        """Carry out an order of `encode_admission`.  Raises OperationRefused."""
+        """Apply an admin command of `encode_admission`.  Raises OperationRefused."""
         if not self.threshold:
             return self._appointed(command)
         match decode(command):
@@ -113,7 +113,7 @@ class Administrators:
                 raise OperationRefused("bad_operation", _NO_COMMAND)
 
     def _appointed(self, command: bytes) -> Administrators:
-        """The first who decide together; the order names all clients, because no record has them yet."""
+        """The first joint administrators; the command names all clients, because no record exists yet."""
         match decode(command, items_max=_CLIENTS_MAX):
             case ["administrators", int(threshold), list(pairs), list(clients)] if threshold is not True:
                 return self.of(threshold, _by_name(_pair, pairs), _by_name(_client, clients))
@@ -124,17 +124,17 @@ CA_DECIDES: Final = Administrators()
 
 
 def encode_admission(*words: Any) -> bytes:
-    """Return an order about who is in.
+    """Return an admin command about the admitted clients or the administrators.
 
-    ("admit", name, key, whether it is an administrator's certificate), ("expel", name), or ("administrators",
-    threshold, [[name, key], ...]): all who decide from then on.  Where the CA decided alone, that one also has all
-    clients that stay: [[name, key, whether it is an administrator's certificate], ...].
+    ("admit", name, key, is_administrator), ("expel", name), or ("administrators", threshold, [[name, key], ...]): all
+    administrators from then on.  Where the CA decided alone, the last command also lists all clients that stay: [[name,
+    key, is_administrator], ...].  ``is_administrator`` is the kind of the certificate.
     """
     return pack_strict(words)
 
 
 def decode(operation: bytes, *, items_max: int = ADMINISTRATORS_MAX + 1) -> list[Any]:
-    """Return a list of words from a client; an empty one if it is none."""
+    """Return a list of words from a client; an empty list if the operation is no such list."""
     try:
         words = unpack_bounded(operation, array_max=items_max, arrays_max=items_max + _ARRAYS_MORE)
     except ValueError:

@@ -1,7 +1,7 @@
-"""The audit trail: which orders changed something, when, and by whom, in the replicated state.
+"""The audit trail, in the replicated state: each admin command that changed something, with time and issuer.
 
-Records are numbered, and each has the hash of the one before.  So the newest one vouches for all others: nobody can
-change a record, or leave one out in the middle, without it being seen.  docs/receipts.md has the format.
+Records are numbered, and each record has the hash of the previous record.  So the newest record vouches for all earlier
+records: a changed record, or a gap in the middle, is always detected.  docs/receipts.md has the format.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from bft.messagepack import pack_strict, unpack
 from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.digests import sha256
 
-BYTES_MAX: Final = 4 << 20  # of all records; then the oldest ones go
-ANSWER_BYTES_MAX: Final = 1 << 19  # of records in one answer; a single one may go past it
+BYTES_MAX: Final = 4 << 20  # of all records; then the oldest records are evicted
+ANSWER_BYTES_MAX: Final = 1 << 19  # of records in one answer; a single record may exceed the limit
 
 
 class AuditTrail:
-    """The latest records, at least one if there ever was one.  Every change happens while a batch executes."""
+    """The latest records; the newest record is never evicted.  Every change happens while a batch executes."""
 
     def __init__(self) -> None:
         self._records: deque[bytes] = deque()  # oldest first, without a gap
@@ -36,11 +36,11 @@ class AuditTrail:
         time_ns: int,
         records: SystemRecords,
     ) -> None:
-        """Record that an order changed something.
+        """Record that an admin command changed something.
 
-        ``change``: the order, or as much of it as tells what changed.  ``by``: the certified name of the client that
-        gave the order.  ``approved_by``: the other administrators whom it took.  ``time_ns``: by the wall clock of the
-        batch's primary.
+        ``change``: the command, or the part of the command that describes the change.  ``by``: the certified name of
+        the issuer.  ``approved_by``: the other administrators that approved the command.  ``time_ns``: by the wall
+        clock of the batch's primary.
         """
         before = sha256(self._records[-1]) if self._records else bytes(32)
         self._last += 1
@@ -53,7 +53,7 @@ class AuditTrail:
             self._bytes -= len(self._records.popleft())
 
     def after(self, number: int, *, time_ns: int) -> bytes:
-        """Return the answer to a question for the records after this one: the time, the newest number, the records.
+        """Answer a query for the records after ``number``: the time, the newest number, the records.
 
         As many records as fit, oldest first.
         """
@@ -68,7 +68,7 @@ class AuditTrail:
         return pack_strict([time_ns, self._last, *records])
 
     def load(self, records: SystemRecords) -> None:
-        """Take the records over from the replicated state."""
+        """Load the records from the replicated state."""
         self._records = deque(record for _, record in records.items(SystemRecord.AUDIT_TRAIL))
         self._last = unpack(self._records[-1])[0] if self._records else 0
         self._bytes = sum(map(len, self._records))

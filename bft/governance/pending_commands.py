@@ -1,10 +1,10 @@
-"""Orders that wait until enough administrators have approved them, in the replicated state.
+"""Admin commands that wait for the approval of enough administrators, in the replicated state.
 
-An administrator's request to propose or to approve is signed with the key that the others know.  An approval names the
-digest of the proposal, so it counts only for the very order, proposer and time limit that the administrator was shown.
+An administrator signs a request to propose or to approve with the key on record.  An approval names the digest of the
+proposal, so the approval counts only for the command, proposer and time limit that the administrator was shown.
 
-Example: north, south and west decide, 2 of them.  North proposes to admit a client, which counts as its approval.
-South approves; then the order is carried out, and west is told that it has been.
+Example: north, south and west decide, with a threshold of 2.  North proposes to admit a client, which counts as north's
+approval.  South approves; then the command is applied, and west is told so.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.digests import tagged
 
 COMMAND_BYTES_MAX: Final = 16 << 10
-# Of one administrator, with those that are over.  So all of them fit into one answer.
+# Proposals of one administrator, including closed proposals.  So all proposals fit into one answer.
 PER_ADMINISTRATOR_MAX: Final = 32
-PER_ADMINISTRATOR_BYTES_MAX: Final = 32 << 10  # of their orders
+PER_ADMINISTRATOR_BYTES_MAX: Final = 32 << 10  # of the proposed commands
 VALID_NS_MAX: Final = 30 * 86_400 * SECOND
 _TAG: Final = b"bft-proposal-v1"
 _VOID: Final = encode_error("void", "the administrators changed before it was approved: propose it again")
-# `expel` takes the place of REVOKE: a list of the CA alone shuts nobody out.
+# `expel` takes the place of REVOKE: a revocation list of the CA alone revokes no client.
 _CAN_BE_PROPOSED: Final = frozenset(
     {
         RequestKind.RIGHTS,
@@ -41,7 +41,7 @@ _CAN_BE_PROPOSED: Final = frozenset(
 
 
 class Approval(NamedTuple):
-    """An administrator's signed request, without the operation, which the proposal tells."""
+    """An administrator's signed request, without the operation, which follows from the proposal."""
 
     name: str
     session: int
@@ -52,7 +52,7 @@ class Approval(NamedTuple):
 
 @dataclass(slots=True)
 class PendingCommand:
-    """An order, and the administrators who approved it."""
+    """A proposed admin command, and the approvals so far."""
 
     kind: RequestKind
     command: bytes
@@ -60,11 +60,11 @@ class PendingCommand:
     since_ns: int  # on the agreed clock
     until_ns: int  # likewise; later approvals do not count
     approvals: dict[str, Approval] = field(default_factory=dict)  # by name, the proposer's first
-    outcome: bytes = b""  # encoded, as of an operation; empty: it is not carried out, withdrawn or void
+    outcome: bytes = b""  # encoded, as of an operation; empty: not yet applied, withdrawn or void
 
     @classmethod
     def new(cls, kind: int, command: bytes, proposer: str, *, now_ns: int, valid_ns: int) -> PendingCommand:
-        """Raises OperationRefused for what cannot be proposed."""
+        """Raises OperationRefused for a command that cannot be proposed."""
         if kind not in _CAN_BE_PROPOSED or len(command) > COMMAND_BYTES_MAX:
             raise OperationRefused(
                 "bad_operation", f"a proposal is an admin command of at most {COMMAND_BYTES_MAX} bytes"
@@ -80,7 +80,7 @@ class PendingCommand:
         return tagged(_TAG, bytes((self.kind,)), self.command, self.proposer.encode(), *times)
 
     def is_open(self, time_ns: int) -> bool:
-        """Whether it can still be approved at this time."""
+        """Whether the proposal can still be approved at ``time_ns``."""
         return not self.outcome and time_ns <= self.until_ns
 
     def encode(self) -> bytes:
@@ -92,35 +92,35 @@ class PendingCommand:
 
     @classmethod
     def decode(cls, record: bytes) -> PendingCommand:
-        """Read what `encode` returned."""
+        """Decode a record that `encode` returned."""
         kind, command, proposer, since_ns, until_ns, approvals, outcome = unpack(record)
         signed = {approval[0]: Approval(*approval) for approval in approvals}
         return cls(RequestKind(kind), command, proposer, since_ns, until_ns, signed, outcome)
 
 
 class PendingCommands:
-    """Bounded for each administrator, so that none can fill the room of the others.
+    """The proposals, bounded for each administrator, so that no administrator can use up another's capacity.
 
-    Every change happens while a batch executes, so it is the same at every correct replica.
+    Every change happens while a batch executes, so all correct replicas have the same proposals.
     """
 
     def __init__(self) -> None:
         self._held: dict[Digest, PendingCommand] = {}
 
     def load(self, records: SystemRecords) -> None:
-        """Take them over from the replicated state."""
+        """Load the proposals from the replicated state."""
         found = [PendingCommand.decode(record) for _, record in records.items(SystemRecord.PENDING_COMMAND)]
         self._held = {proposal.digest: proposal for proposal in found}
 
     def __iter__(self) -> Iterator[PendingCommand]:
-        """Yield them, oldest first.
+        """Yield the proposals, oldest first.
 
-        The order depends on the content alone, so it is the same at a replica that has loaded them.
+        The order depends on the content alone, so a replica that has loaded the proposals yields the same order.
         """
         return iter(sorted(self._held.values(), key=lambda proposal: (proposal.since_ns, proposal.digest)))
 
     def propose(self, proposal: PendingCommand, request: Authenticated[Request], records: SystemRecords) -> None:
-        """Keep a new proposal, which its proposer approves.  Raises OperationRefused."""
+        """Keep a new proposal, with the proposer's approval.  Raises OperationRefused."""
         if proposal.digest in self._held:
             raise OperationRefused("proposed_already", "the same command was proposed at the same time")
         self._evict_closed(proposal, records)
@@ -140,22 +140,22 @@ class PendingCommands:
     def approve(
         self, proposal: PendingCommand, request: Authenticated[Request], name: str, records: SystemRecords
     ) -> None:
-        """Note an administrator's approval; a second one of the same administrator counts as one."""
+        """Record an administrator's approval; a second approval of the same administrator changes nothing."""
         message = request.message
         signed = Approval(name, message.session, message.number, message.acked, request.signature)
         proposal.approvals.setdefault(name, signed)
         self._write(proposal, records)
 
     def close(self, proposal: PendingCommand, outcome: bytes, records: SystemRecords) -> None:
-        """The order was carried out with this encoded result, or never will be."""
+        """Record that the command was applied with the encoded result ``outcome``, or never will be."""
         is_error = isinstance(decode_result(outcome), Error)
-        proposal.outcome = outcome if is_error else encode_ok(b"")  # the answer may be long, and nobody needs it later
+        proposal.outcome = outcome if is_error else encode_ok(b"")  # the answer may be long, and is not needed later
         self._write(proposal, records)
 
     def on_administrators_changed(self, now: Administrators, cause: PendingCommand, records: SystemRecords) -> None:
-        """End what is open, because an approval counts only among the administrators of its time.
+        """Close all open proposals, because an approval counts only while the administrators stay the same.
 
-        The proposals of somebody who decides no more make room, except the one that is the ``cause``.
+        The proposals of a former administrator are removed, except the proposal that is the ``cause``.
         """
         for proposal in self:
             if proposal is cause:
@@ -166,7 +166,7 @@ class PendingCommands:
                 self.close(proposal, _VOID, records)
 
     def upgrade_in(self, request: Request) -> bytes | None:
-        """Return the order to upgrade that this request gives, proposes or approves, or None.
+        """Return the upgrade command that the request issues, proposes or approves, or None.
 
         The approval may come long after the proposal, when replicas have gone back to older code.
         """
@@ -182,7 +182,7 @@ class PendingCommands:
         return None
 
     def _evict_closed(self, new: PendingCommand, records: SystemRecords) -> None:
-        """Let the proposer's oldest proposals go that are over.  Raises OperationRefused, and changes nothing."""
+        """Evict the proposer's oldest closed proposals.  Raises OperationRefused, and changes nothing."""
         own = [held for held in self if held.proposer == new.proposer]
         closed = [held for held in own if not held.is_open(new.since_ns)]
         count, size = len(own) + 1, sum([len(held.command) for held in (*own, new)])
@@ -210,17 +210,17 @@ class PendingCommands:
 def encode_decision(*words: str | bytes | int) -> bytes:
     """Return an administrator's request about proposals.
 
-    ("propose", kind, order, ns until it is void), ("approve", digest), ("withdraw", digest) or ("show",).
+    ("propose", kind, command, ns until the proposal is void), ("approve", digest), ("withdraw", digest) or ("show",).
     """
     return pack_strict(words)
 
 
 def encode_proposals(time_ns: int, administrators: Administrators, proposals: Iterable[PendingCommand]) -> bytes:
-    """Return what an administrator is told who asks for all proposals; `decode_proposals` reads it."""
+    """Return the answer to an administrator's query for all proposals; `decode_proposals` reads the answer."""
     return pack_strict([time_ns, administrators.record, [proposal.encode() for proposal in proposals]])
 
 
 def decode_proposals(answer: bytes) -> tuple[int, Administrators, list[PendingCommand]]:
-    """The agreed time, those who decide, and all proposals, oldest first."""
+    """The agreed time, the administrators, and all proposals, oldest first."""
     time_ns, administrators, proposals = unpack(answer)
     return time_ns, Administrators(administrators), [PendingCommand.decode(record) for record in proposals]

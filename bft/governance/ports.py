@@ -10,35 +10,35 @@ from bft.state.system_records import SystemRecords
 class CertifiedClient(NamedTuple):
     """The content of a client's certificate."""
 
-    name: str  # which the CA vouches for
-    serial: int  # by which the CA revokes it
+    name: str  # certified by the CA
+    serial: int  # names the certificate in the CA's revocation lists
     is_administrator: bool = False
 
 
 class RevokedCertificates(NamedTuple):
     """The content of a list of revoked certificates."""
 
-    number: int  # positive; a newer list has a higher one
+    number: int  # positive; a newer list has a higher number
     serials: frozenset[int]
 
 
 class Admission(Protocol):
-    """Judges what the cluster's CA signed; a pure function of its arguments and the CA."""
+    """Verifies the statements that the cluster's CA signed; a pure function of the arguments and the CA."""
 
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
-        """None when the certificate does not admit this key at this time."""
+        """None when the certificate does not admit the client's key at ``time_ns``."""
         ...
 
     def revoked(self, encoded: bytes) -> RevokedCertificates | None:
-        """None when this is no list that the CA signed."""
+        """None when ``encoded`` is no list that the CA signed."""
         ...
 
     def changes_replica(self, command: bytes, *, time_ns: int) -> bool:
-        """Whether the CA orders at this time a change to a replica, after which the others go on."""
+        """Whether ``command`` is the CA's command, valid at ``time_ns``, to change one replica and keep the rest."""
         ...
 
     def appointed(self, command: bytes, *, time_ns: int) -> bytes | None:
-        """The administrators who decide in the CA's place, as it orders at this time; None when it does not."""
+        """The administrators that the CA appoints as successors; None unless the command is valid at ``time_ns``."""
         ...
 
 

@@ -1,11 +1,11 @@
-"""The versions of execution: which rules turn the agreed operations into results and state.
+"""The versions of execution: the rules that turn the agreed operations into results and state.
 
-All replicas have to execute by the same rules, but new code reaches them one after the other.  So the versions in force
-are a part of the replicated state.  New code executes as the old code did until an administrator's order switches all
-replicas at one place of the total order.
+All replicas have to execute by the same rules, but new code reaches the replicas at different times.  So the versions
+in force are a part of the replicated state.  New code executes as the old code did until an admin command switches all
+replicas at the same position of the total order.
 
-There are two numbers, written as in "1.2".  The first counts the changes of bft itself, the second those of the
-service, whose author gives it by `StateMachine.version`.
+There are two numbers, written as in "1.2".  The first counts the changes of bft, the second the changes of the service,
+as the service's author declares in `StateMachine.version`.
 """
 
 import re
@@ -26,18 +26,18 @@ class Versions(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read what `str` gives.  Raises ValueError."""
+        """Parse the text that `str` gives.  Raises ValueError."""
         match = _TEXT.fullmatch(text)
         if match is None:
             raise ValueError(f'{text!r} is not two versions, such as "1.2"')
         return cls(*map(int, match.groups()))
 
     def includes(self, others: "Versions") -> bool:
-        """Whether code that knows these versions, and all before them, knows `others` too."""
+        """Whether code that knows these versions, and all earlier versions, knows `others` too."""
         return self.bft >= others.bft and self.service >= others.service
 
     def is_next_after(self, others: "Versions") -> bool:
-        """Whether this is a step from `others`: one up, in one of the numbers or in both."""
+        """Whether the versions are a step from `others`: either number, or both, higher by 1."""
         return self != others and self.bft - others.bft in (0, 1) and self.service - others.service in (0, 1)
 
 
@@ -45,7 +45,7 @@ FIRST: Final = Versions(1, 1)
 
 
 class UnknownVersion(Exception):
-    """The replicas have agreed on versions that this code does not know, so it must not execute anything more."""
+    """The replicas have agreed on versions that this code does not know, so the replica must not execute more."""
 
     def __init__(self, agreed: Versions, known: Versions) -> None:
         super().__init__(agreed, known)

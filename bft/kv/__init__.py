@@ -1,7 +1,7 @@
-"""The built-in service, a key-value store, and the encoding that clients share with it.  See docs/key-value.md.
+"""The built-in service, a key-value store, and the encoding that service and clients share.  See docs/key-value.md.
 
-It has compare-and-swap, transactions, keys that expire, and the history of its changes.  A revision is the number of
-the operation in the agreed order, so it grows with each write.
+The store has compare-and-swap, transactions, keys that expire, and a history of changes.  A revision is the number of
+the operation in the agreed order, so the revision grows with each write.
 """
 
 from bft.kv.encoding import (

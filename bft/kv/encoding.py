@@ -1,4 +1,4 @@
-"""Encodes operations of the key-value service and decodes its results, for clients.  Tables: docs/key-value.md."""
+"""Encodes operations of the key-value service and decodes the results, for clients.  Tables: docs/key-value.md."""
 
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeGuard
@@ -44,7 +44,7 @@ _unpack_revision: Final = typed_reader(int)
 
 
 def encode_put(key: bytes, value: bytes, ttl: float | None = None, lease: int = 0) -> bytes:
-    """Ask to write `value`, to be removed after `ttl` seconds, or when `lease` is over, if that is given."""
+    """Ask to write `value`, to be removed after `ttl` seconds, or when `lease` ends, if that is given."""
     return _packed([Opcode.PUT, key, value, *_end(ttl, lease)])
 
 
@@ -59,19 +59,19 @@ def encode_delete(key: bytes) -> bytes:
 
 
 def encode_range(start: bytes = b"", end: bytes | None = None, limit: int = RANGE_LIMIT_MAX) -> bytes:
-    """Ask for start <= key < end (None: to the last key), at most `limit` (1..1000) of them; also as a query."""
+    """Ask for at most `limit` (1..1000) keys with start <= key < end (None: to the last key); also as a query."""
     return _packed([Opcode.RANGE, start, end, limit])
 
 
 def encode_cas(key: bytes, expected: bytes | None, new: bytes | None, ttl: float | None = None) -> bytes:
-    """Ask to replace `expected` by `new`; None is absence, so it also creates and deletes.  `ttl` as for a put."""
+    """Ask to replace `expected` by `new`; None is absence, so a swap can create and delete.  `ttl` as for a put."""
     return _packed([Opcode.CAS, key, expected, new, *_end(ttl)])
 
 
 def encode_txn(
     compares: Sequence[Compare], then: Sequence[TxnOperation] = (), otherwise: Sequence[TxnOperation] = ()
 ) -> bytes:
-    """Ask to carry out `then` if all of `compares` hold, else `otherwise`, in one step; ValueError if too many."""
+    """Ask to execute `then` if all of `compares` hold, otherwise `otherwise`, atomically; ValueError if too many."""
     if len(compares) > TXN_COMPARES_MAX or max(len(then), len(otherwise)) > TXN_OPERATIONS_MAX:
         raise ValueError(
             f"a transaction has at most {TXN_COMPARES_MAX} compares and {TXN_OPERATIONS_MAX} operations a branch"
@@ -84,34 +84,34 @@ def encode_txn(
 def encode_events(since: int, start: bytes = b"", end: bytes | None = None, *, previous: bool = False) -> bytes:
     """Ask for the events of revision `since` (from 1) and later of start <= key < end; also as a query.
 
-    With `previous` each event has what its key had before.  That is missing where one operation replaced so much that
-    its events would not fit in an answer with it: then a put has a version above 1, or nothing is known of what was
-    deleted.
+    With `previous` each event has the key's previous entry.  The previous entries are missing where one operation
+    replaced so much that events and entries would not fit in an answer: then a put has a version above 1, or nothing is
+    known of the deleted entry.
     """
     return _packed([Opcode.EVENTS, since, start, end, *([True] if previous else [])])
 
 
 def encode_status() -> bytes:
-    """Ask where the store stands; also as a query.  Ordered, it lets the service's clock go on, as all do."""
+    """Ask for the store's status; also as a query. Like every ordered operation, an ordered call advances the clock."""
     return _packed([Opcode.STATUS])
 
 
 def encode_position() -> bytes:
-    """Ask what `encode_status` asks, but as a query only.
+    """As `encode_status`, but as a query only.
 
-    Replicas that know it answer after they have executed all that was prepared before: see docs/reads.md.  Earlier ones
-    do not, and refuse it.
+    A replica that knows the opcode answers after executing every batch that was prepared before: see docs/reads.md.
+    Older replicas do not wait, and refuse the query.
     """
     return _packed([Opcode.POSITION])
 
 
 def encode_delete_range(start: bytes = b"", end: bytes | None = None) -> bytes:
-    """Ask to remove start <= key < end (None: to the last key), or as many of them as one operation may."""
+    """Ask to remove start <= key < end (None: to the last key), or as many keys as one operation may."""
     return _packed([Opcode.DELETE_RANGE, start, end])
 
 
 def encode_lease_grant(lease: int, ttl: float) -> bytes:
-    """Ask for a lease that lasts `ttl` seconds; the caller chooses its number, 1 to 2**63 - 1."""
+    """Ask for a lease that lasts `ttl` seconds; the caller chooses the lease's number, 1 to 2**63 - 1."""
     return _packed([Opcode.LEASE_GRANT, lease, ttl_ns(ttl)])
 
 
@@ -121,27 +121,27 @@ def encode_lease_keep_alive(lease: int) -> bytes:
 
 
 def encode_lease_revoke(lease: int) -> bytes:
-    """Ask to end a lease and to remove its keys."""
+    """Ask to end a lease and to remove the lease's keys."""
     return _packed([Opcode.LEASE_REVOKE, lease])
 
 
 def encode_lease_status(lease: int, start: bytes = b"", limit: int = RANGE_LIMIT_MAX) -> bytes:
-    """Ask how long a lease lasts, and for at most `limit` (1..1000) of its keys from `start` on; also as a query."""
+    """Ask how long a lease lasts, and for at most `limit` (1..1000) attached keys from `start` on; also as a query."""
     return _packed([Opcode.LEASE_STATUS, lease, start, limit])
 
 
 def encode_leases(first: int = 1, limit: int = RANGE_LIMIT_MAX) -> bytes:
-    """Ask for the leases from number `first` on, at most `limit` (1..1000) of them; also as a query."""
+    """Ask for at most `limit` (1..1000) leases from number `first` on; also as a query."""
     return _packed([Opcode.LEASES, first, limit])
 
 
 def encode_compact(revision: int) -> bytes:
-    """Ask to give up the events before `revision`."""
+    """Ask to compact the events before `revision`."""
     return _packed([Opcode.COMPACT, revision])
 
 
 def ttl_ns(seconds: float) -> int:
-    """Return a time to live as operations hold it; ValueError if it is none."""
+    """Return a time to live in nanoseconds, as in operations; ValueError if `seconds` is no valid ttl."""
     ns = round(seconds * 1e9) if seconds < TTL_NS_MAX else 0  # also for NaN
     if not 1 <= ns <= TTL_NS_MAX:
         raise ValueError(f"a ttl is a number of seconds, above 0 and at most {TTL_NS_MAX // 10**9}")
@@ -149,7 +149,7 @@ def ttl_ns(seconds: float) -> int:
 
 
 def _end(ttl: float | None, lease: int = 0) -> tuple[int, ...]:
-    """Return what ends a key, as an argument of its write."""
+    """Return the ttl or lease of a key, as an argument of the write."""
     if lease:
         if ttl is not None or not 1 <= lease <= LEASE_MAX:
             raise ValueError(f"a key has a ttl, or a lease with a number of 1 to {LEASE_MAX}")
@@ -182,7 +182,7 @@ def _part(operation: TxnOperation) -> list[Any]:
 
 
 def decode_put(result: bytes) -> int:
-    """Return the revision of the write; ValueError if `result` is not a put's.  The others likewise."""
+    """Return the revision of the write; ValueError if `result` is not a put's.  The other decoders likewise."""
     try:
         return _unpack_revision(result)
     except ValueError as error:
@@ -195,7 +195,7 @@ def decode_get(result: bytes) -> Entry | None:
 
 
 def decode_delete(result: bytes) -> DeleteResult:
-    """Return what a delete did; ValueError as above."""
+    """Return the result of a delete; ValueError as above."""
     return _deletion_of(_unpacked(result))
 
 
@@ -205,7 +205,7 @@ def decode_range(result: bytes) -> RangeResult:
 
 
 def decode_cas(result: bytes) -> CasResult:
-    """Return what a compare-and-swap did; ValueError as above."""
+    """Return the result of a compare-and-swap; ValueError as above."""
     match _unpacked(result):
         case [bool(swapped), int(revision), previous]:
             return CasResult(swapped, revision, _entry_of(previous))
@@ -213,7 +213,7 @@ def decode_cas(result: bytes) -> CasResult:
 
 
 def decode_txn(result: bytes, then: Sequence[TxnOperation] = (), otherwise: Sequence[TxnOperation] = ()) -> TxnResult:
-    """Return what a transaction of these branches did; ValueError as above."""
+    """Return the result of a transaction with the given branches; ValueError as above."""
     match _unpacked(result):
         case [bool(succeeded), list(parts), int(revision)]:
             branch = then if succeeded else otherwise
@@ -224,11 +224,12 @@ def decode_txn(result: bytes, then: Sequence[TxnOperation] = (), otherwise: Sequ
 
 
 def decode_events(result: bytes) -> Events | int:
-    """Return the events, or, if they are no longer all known, the first revision that is; ValueError as above.
+    """Return the events or, if some were compacted, the first revision that is complete; ValueError as above.
 
-    A watch gets this from a single replica, which may lie.  So more events than an answer can have are refused early.
+    A watch gets the result from a single replica, which may lie.  So more events than an answer can have are refused
+    early.
     """
-    containers_max = 2 * _EVENTS_MAX + 2  # an event may have an entry as an array of its own
+    containers_max = 2 * _EVENTS_MAX + 2  # an event may have an entry as a nested array
     match _unpacked(result, containers_max=containers_max):
         case [list(events), int(following), bool(expiring)]:
             return Events(tuple([_event_of(event) for event in events]), following, expiring)
@@ -238,7 +239,7 @@ def decode_events(result: bytes) -> Events | int:
 
 
 def decode_status(result: bytes) -> StoreStatus:
-    """Return where the store stands; ValueError as above."""
+    """Return the store's status; ValueError as above."""
     match _unpacked(result):
         case [int(revision), int(oldest), int(expiring)]:
             return StoreStatus(revision, oldest, expiring)
@@ -246,7 +247,7 @@ def decode_status(result: bytes) -> StoreStatus:
 
 
 def decode_delete_range(result: bytes) -> DeleteRangeResult:
-    """Return what the removal of a range did; ValueError as above."""
+    """Return the result of the removal of a range; ValueError as above."""
     return _range_deletion_of(_unpacked(result))
 
 
@@ -261,15 +262,15 @@ def decode_lease_keep_alive(result: bytes) -> float:
 
 
 def decode_lease_revoke(result: bytes) -> DeleteRangeResult:
-    """Return what happened to the lease's keys; ValueError as above.
+    """Return the result of the removal of the lease's keys; ValueError as above.
 
-    If they were very many, the others are gone for all readers too, and their events follow.
+    If the lease had very many keys, the remaining keys are gone for all readers too, and their events follow.
     """
     return decode_delete_range(result)
 
 
 def decode_lease_status(result: bytes) -> LeaseStatus:
-    """Return how long the lease lasts, and its keys; ValueError as above."""
+    """Return how long the lease lasts, and the lease's keys; ValueError as above."""
     match _unpacked(result):
         case [int(remaining_ns), int(ttl), list(keys), following] if _is_key_or_none(following):
             if all(type(key) is bytes for key in keys):
@@ -370,7 +371,7 @@ def _unpacked(result: bytes, *, containers_max: int | None = None) -> Any:
 
 
 def _without_text(fields: list[Any]) -> list[Any]:
-    """Return the fields of an operation; TypeError if one is a `str`, because the service takes none."""
+    """Return the fields of an operation; TypeError if a field is a `str`, because the service takes no text."""
     if str in map(type, fields):
         raise TypeError('keys and values are bytes, not str: write b"..." or text.encode()')
     return fields

@@ -1,17 +1,17 @@
-"""The latest changes of keys, as events: watches read them.
+"""The latest changes of keys, as events for watches.
 
-Events are appended to the record `t`, the tail.  Once the tail is large enough, its events become a segment, and the
-oldest segments are removed.  So most writes change one record of the history, and add none.
+Events are appended to the record `t`, the tail.  Once the tail is large enough, the tail's events become a segment, and
+the oldest segments are removed.  So most writes change one record of the history, and add none.
 
 `t` = header, events, revision of the last (8 bytes), revisions in the tail (4).  The header has the revision of the
-newest event that was given up (8), number of the oldest segment (8), number that the tail will have (8), revisions in
-all segments (8), their bytes (8).  `h` number (8) = revision of the last event (8), revisions (4),
-events.  An event is revision (8), length of the key (2), of the entry (4), key, entry as it is stored; the entry of a
-deleted key is the byte 3, of an expired one the byte 4.  All numbers are big-endian.  The events of one operation have
-one revision and are in one segment.
+newest compacted event (8), number of the oldest segment (8), number that the tail will have (8), revisions in all
+segments (8), bytes in all segments (8).  `h` number (8) = revision of the last event (8), revisions (4), events.  An
+event is revision (8), length of the key (2), of the entry (4), key, stored entry; the entry of a deleted key is the
+byte 3, of an expired key the byte 4.  All numbers are big-endian.  The events of one operation have the same revision
+and are in the same segment.
 
-What the key had before stands in front of its event, as one with an empty key.  So a reader can undo every event of the
-history, however little of it is left, but for operations that replaced very large values.
+The key's previous entry precedes the event, as an event with an empty key.  So a reader can undo every event of the
+history, however short the history is, except for operations that replaced very large values.
 """
 
 import struct
@@ -21,16 +21,16 @@ from typing import Final, NamedTuple
 from bft.service import ReadStore, ReadWriteStore
 
 SEGMENT_BYTES: Final = 4096
-ANSWER_BYTES_MAX: Final = 256 << 10  # of events in one answer; one revision's may go past it
-REVISION_BYTES_MAX: Final = 7 << 18  # of one operation's events: with ANSWER_BYTES_MAX they fit in a service's result
+ANSWER_BYTES_MAX: Final = 256 << 10  # of events in one answer; the events of a single revision may exceed the limit
+REVISION_BYTES_MAX: Final = 7 << 18  # of one operation's events; this and ANSWER_BYTES_MAX fit in a result
 REVISION_EVENTS_MAX: Final = 8192
-SCAN_BYTES_MAX: Final = 256 << 10  # looked through for one answer; one segment may go past it
-DELETED: Final = b"\x03"  # in place of a stored entry, whose first byte is its format
+SCAN_BYTES_MAX: Final = 256 << 10  # searched for one answer; a single segment may exceed the limit
+DELETED: Final = b"\x03"  # in place of a stored entry, which begins with the format byte
 EXPIRED: Final = b"\x04"
 _SEARCH_WORK: Final = 4  # a byte that is searched: small events take longest
 _TAIL: Final = b"t"
 _SEGMENTS: Final = b"h"
-KEYS: Final = (_TAIL, _SEGMENTS)  # what the history's keys begin with
+KEYS: Final = (_TAIL, _SEGMENTS)  # the prefixes of the history's keys
 _HEADER: Final = struct.Struct(">QQQQQ")
 _HEADER_BYTES: Final = _HEADER.size
 _TRAILER: Final = struct.Struct(">QI")
@@ -42,7 +42,7 @@ EVENT_OVERHEAD_BYTES: Final = 64  # in an answer, at most
 _EMPTY: Final = _HEADER.pack(0, 0, 0, 0, 0) + _TRAILER.pack(0, 0)
 
 
-# An event: revision, key, stored entry or what stands for none, and the stored entry before it if there was one.
+# An event: revision, key, stored entry (or DELETED or EXPIRED), and the previous stored entry, if any.
 Change = tuple[int, bytes, bytes, bytes | None]
 
 
@@ -69,9 +69,9 @@ def extent_of(store: ReadStore) -> Extent:
 
 
 def compact(store: ReadWriteStore, revision: int) -> None:
-    """Give up the events before `revision`, which is at most that of the newest one.
+    """Compact the events before `revision`, which is at most the revision of the newest event.
 
-    Nobody gets them any more.  They still take the place that the history has anyway, until newer ones need it.
+    No reader gets the compacted events any more.  Their space in the history is reclaimed only for newer events.
     """
     record = store.peek(_TAIL)
     if record is not None and _HEADER.unpack_from(record)[0] < revision - 1:
@@ -79,7 +79,7 @@ def compact(store: ReadWriteStore, revision: int) -> None:
 
 
 class EventHistory:
-    """Keeps the events of at least `revisions` revisions, or fewer if they have more than about `bytes_max`."""
+    """Keeps the events of at least `revisions` revisions, or fewer if the events exceed about `bytes_max`."""
 
     __slots__ = ("_bytes_max", "_revisions")
 
@@ -88,7 +88,7 @@ class EventHistory:
         self._bytes_max: Final = bytes_max
 
     def append(self, store: ReadWriteStore, changes: Iterable[Change]) -> None:
-        """Add events in the order of their revisions, all of an operation together."""
+        """Add events in revision order, all events of an operation together."""
         record = store.peek(_TAIL) or _EMPTY
         size = len(record)
         header = record[:_HEADER_BYTES]
@@ -138,7 +138,7 @@ class EventHistory:
 def is_unchanged(store: ReadStore, start: bytes, end: bytes | None, revision: int) -> bool:
     """Whether start <= key < end has no event after `revision`; False if a bounded search does not tell.
 
-    `revision` must not be before the newest event that was given up.
+    `revision` must not be before the newest compacted event.
     """
     last = extent_of(store).last
     if revision >= last:
@@ -150,8 +150,8 @@ def is_unchanged(store: ReadStore, start: bytes, end: bytes | None, revision: in
 def find(store: ReadStore, since: int, start: bytes, end: bytes | None, *, previous: bool = False) -> ScanResult:
     """Return the events of start <= key < end from revision `since` on, all of a revision or none.
 
-    With `previous` they have what was there before.  `since` must be after the events that are gone.  Looks through a
-    bounded part of the history; a caller that gets nothing goes on from `next`.
+    With `previous` each event has the previous entry.  `since` must be after the compacted events.  Searches a bounded
+    part of the history; a caller that gets nothing continues from `next`.
     """
     record = store.peek(_TAIL)
     last = extent_of(store).last

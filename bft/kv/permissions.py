@@ -12,9 +12,9 @@ _EVERYTHING: Final = (b"", None)
 
 
 def permit(view: LiveView, opcode: int, arguments: list[Any]) -> None:
-    """Raise OperationRefused unless the client has the rights for an operation whose arguments are of the right types.
+    """Raise OperationRefused unless the client has the rights for an operation; the arguments' types are valid.
 
-    The parts of a transaction are operations of their own, in both branches.
+    Each part of a transaction, in both branches, is checked as a separate operation.
     """
     if view.grants is not None:
         for need in _needs(view.grants, opcode, arguments):
@@ -40,7 +40,7 @@ def _needs(grants: Grants, opcode: int, arguments: list[Any]) -> Iterator[_Need]
             pass
         case (Opcode.TXN | Opcode.STATUS | Opcode.LEASE_KEEP_ALIVE | Opcode.LEASE_REVOKE | Opcode.LEASE_STATUS, *_):
             pass
-        case _:  # a lease of one who writes no key, a list of all leases, a compaction, and what has no place here yet
+        case _:  # a lease for a client that may write no key, a list of all leases, a compaction, any new opcode
             yield "write", *_EVERYTHING
             yield "read", *_EVERYTHING
 
@@ -50,7 +50,7 @@ def _only(key: bytes) -> tuple[bytes, bytes]:
 
 
 def _lease_of(opcode: int, arguments: list[Any]) -> tuple[Access, int] | None:
-    """Return the lease that an operation uses, as an end, and the right that it takes on the lease's keys."""
+    """Return the right that an operation needs on a lease's keys, and the lease as an end."""
     match opcode, *arguments:
         case (Opcode.PUT, _, _, int(end)) | (Opcode.CAS, _, _, _, int(end)) if end >= OF_LEASE:
             return "write", end
@@ -62,10 +62,10 @@ def _lease_of(opcode: int, arguments: list[Any]) -> tuple[Access, int] | None:
 
 
 def _permit_lease(view: LiveView, grants: Grants, access: Access, end: int) -> None:
-    """A lease belongs to those who may write all its keys and, while it has none, to the client that began it.
+    """A lease belongs to the clients that may write all the lease's keys; a lease without keys, to the grantor.
 
-    This holds for a write with the lease, too: otherwise anybody could put a key of his own there, after which the
-    holder may not keep the lease alive any more.  The error does not name a key, because the client may not know it.
+    The rule holds for a write with the lease, too: otherwise any client could attach its own key, after which
+    the holder may not keep the lease alive.  The error names no key, because the client may not know the key.
     """
     if grants.may(access, *_EVERYTHING):
         return

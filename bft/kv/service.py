@@ -1,4 +1,4 @@
-"""The built-in service: decodes an operation, carries it out, keeps its events."""
+"""The built-in service: decodes and executes an operation, and keeps the events."""
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
@@ -54,11 +54,10 @@ _PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, Opcode.PUT))  # without a ttl
 
 
 class KeyValue(StateMachine):
-    """The built-in service; all its state is in the store.
+    """The built-in service; all state is in the store.
 
-    Watches can go back `history_revisions` revisions, or fewer if their events have more than `history_bytes`.  All
-    clients of one certified name have at most `leases_per_name` leases.  Raises ValueError for options that cannot
-    work.
+    Watches can go back `history_revisions` revisions, or fewer if the events have more than `history_bytes`.  All
+    clients of one certified name have at most `leases_per_name` leases.  Raises ValueError for invalid options.
     """
 
     uncounted = (*history.KEYS, CLOCK)
@@ -94,14 +93,14 @@ class KeyValue(StateMachine):
         if edit.events:
             self._history.append(ctx.store, edit.events)
             work += sum([len(previous) >> 1 for *_, previous in edit.events if previous is not None])
-        ctx.store.work = work  # the write that made an event paid for the rest of its record, and for its removal
+        ctx.store.work = work  # the write that made an event paid for the rest of the record, and for the removal
 
     def due_ns(self, store: ReadStore) -> int | None:
         """When the next entry expires."""
         return next_expiry_ns(store)
 
     def on_due(self, ctx: Context) -> None:
-        """Remove entries that have expired, so that watches hear of them."""
+        """Remove entries that have expired, so that watches get the events."""
         self._finish(ctx, Edit(ctx, leases_max=self._leases_max))
 
     def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
@@ -117,7 +116,7 @@ class KeyValue(StateMachine):
         events: list[history.Change] = []
         store, revision, grants = ctx.store, ctx.revision, ctx.grants
         begin: bytes = b""
-        end: bytes | None = b""  # the keys that the client may write, around the last one that was looked up
+        end: bytes | None = b""  # the keys that the client may write, around the last key that was looked up
         for operation in islice(operations, start, None):
             put = _plain_put(operation)
             if put is None:
@@ -156,13 +155,13 @@ class KeyValue(StateMachine):
         return Poll(pack_strict(result), later)
 
     def nearly_full(self, store: ReadStore) -> Iterator[tuple[str, str, int, int]]:
-        """The names with more than half of the leases that they may have."""
+        """The names that hold more than half of the allowed leases."""
         for name, held in leases_by_name(store):
             if 2 * held > self._leases_max:
                 yield name, "leases", held, self._leases_max
 
     def provable(self, key: bytes) -> bool:
-        """Entries are provable: a client that gets proofs may read all of them."""
+        """Entries are provable: a client that gets proofs may read all entries."""
         return key.startswith(TABLE)
 
 
@@ -176,8 +175,8 @@ def _decode(operation: bytes) -> tuple[Any, ...]:
         decoded = _unpack_txn(operation) if is_transaction else _unpack_flat(operation)
     except ValueError as error:
         raise OperationRefused("bad_operation", "not an operation of the key-value service") from error
-    # How deep an array may be nested depends on whether msgpack has its C part: so no nested array gets further than
-    # this, where both answer alike.  `True` and `1.0` equal the opcode 1.
+    # How deep an array may be nested depends on whether msgpack has the C extension: so every nested array is refused
+    # here, where both builds answer alike.  `True` and `1.0` equal the opcode 1.
     if (
         type(decoded) is not tuple
         or not decoded
@@ -194,7 +193,7 @@ _unpack_put: Final = typed_reader(tuple[int, _Key, _Value])
 
 
 def _plain_put(operation: bytes) -> tuple[int, bytes, bytes] | None:
-    """Return opcode, key and value if this is a put without a ttl that cannot be refused."""
+    """Return opcode, key and value if the operation is a put without a ttl that cannot be refused."""
     try:
         put = _unpack_put(operation)
     except ValueError:
@@ -218,7 +217,7 @@ _BYTES_OR_NIL: Final[_Types] = frozenset({bytes, type(None)})
 _INT: Final[_Types] = frozenset({int})
 _BOOL: Final[_Types] = frozenset({bool})
 _ARRAY: Final[_Types] = frozenset({tuple})
-_SIGNATURES: Final[dict[int, tuple[int, tuple[_Types, ...]]]] = {  # arguments: how many at least, their types
+_SIGNATURES: Final[dict[int, tuple[int, tuple[_Types, ...]]]] = {  # arguments: minimum number, types
     Opcode.PUT: (2, (_BYTES, _BYTES, _INT)),
     Opcode.GET: (1, (_BYTES,)),
     Opcode.DELETE: (1, (_BYTES,)),
@@ -238,14 +237,14 @@ _SIGNATURES: Final[dict[int, tuple[int, tuple[_Types, ...]]]] = {  # arguments: 
 
 
 def _permitted(view: LiveView, opcode: int, arguments: list[Any]) -> list[Any]:
-    """As `_validated`, if the client has the rights for it.  Every operation and every part of one passes here."""
+    """As `_validated`, if the client has the rights.  Every operation and every part of a transaction passes here."""
     fitting = _validated(opcode, arguments)
     permit(view, opcode, fitting)
     return fitting
 
 
 def _validated(opcode: int, arguments: list[Any]) -> list[Any]:
-    """Return the arguments if they are of the number and types that this operation takes."""
+    """Return the arguments if their number and types fit the opcode."""
     least, types = _SIGNATURES[opcode]
     if least <= len(arguments) <= len(types):
         for argument, allowed in zip(arguments, types, strict=False):
@@ -373,7 +372,7 @@ def _delete_range(edit: Edit, start: bytes, end: bytes | None) -> tuple[int, int
 
 
 def _delete_whole_range(edit: Edit, start: bytes, end: bytes | None) -> tuple[int, int, None]:
-    """Remove all keys, or let the store refuse it."""
+    """Remove all keys, or let the store refuse the operation."""
     deleted = sum([edit.delete(key) for key, _ in edit.range(start, end)])
     return deleted, edit.revision if deleted else 0, None
 
@@ -393,7 +392,7 @@ def _compare_and_swap(
 
 
 def _end(edit: Edit, argument: int | None) -> int | None:
-    """Return what ends a key that is written with this ttl or lease."""
+    """Return the end of a key that is written with the given ttl or lease."""
     if argument is None:
         return None
     if argument < OF_LEASE:
@@ -480,7 +479,7 @@ def _part(view: LiveView, operation: object) -> tuple[int, list[Any]]:
 def _is_unchanged(edit: Edit, start: bytes, end: bytes | None, revision: int) -> bool:
     """Whether no key of the range changed after `revision`; False if that is not known.
 
-    What expired just now has changed.  So has what is over and was not removed yet, which may be in any range.
+    A key that expired just now has changed.  So has an expired key that was not removed yet, which may be in any range.
     """
     if not edit.is_settled or revision < edit.extent.compacted:
         return False

@@ -1,19 +1,19 @@
-"""The keys of the key-value service: entries and leases, and when they are over.
+"""The keys of the key-value service: entries, leases, and their expiry.
 
-What ends a key is its `end`: the time at which it expires or, from 2**63 on, a lease: 2**63 and the lease's number.
+A key's `end` is the key's expiry time or, from 2**63 on, a lease: 2**63 plus the lease's number.
 The store holds these records; numbers have 8 bytes, big-endian:
 
     k key         an entry: format (1 byte), mod_revision, create_revision, version, end (format 2), value
-    x end key     empty: the entries that end, in the order in which they do; after them those of each lease
-    l end         a lease: when it is over, its ttl, the name of the client that began it
-    y time end    empty: the leases, in the order in which they are over
-    n name        how many leases the clients of this name began that are not over
+    x end key     empty: the entries with a ttl, by expiry time; then the entries of each lease
+    l end         a lease: expiry time, ttl, the name of the client that granted the lease
+    y time end    empty: the leases, by expiry time
+    n name        how many live leases the clients of the name hold
     c             while something expires: a time before which nothing does, number of leases and of keys with a ttl
 
-Time is the agreed clock (`ctx.time_ns`), which advances only as time passes at correct replicas.  Its error is added to
-every ttl, so a key or a lease lives as long as was asked for, or a little longer.
+Time is the agreed clock (`ctx.time_ns`), which advances only as time passes at correct replicas.  The clock's error is
+added to every ttl, so a key or a lease lives as long as was asked for, or a little longer.
 
-No reader sees an entry whose time or lease is over.  Each operation removes a few of them, so that watches hear of it.
+No reader sees an expired entry.  Each operation removes a few expired entries, so that watches get the events.
 """
 
 import struct
@@ -43,7 +43,7 @@ from bft.service import (
 )
 
 TABLE: Final = b"k"
-EXPIRE_MAX: Final = 64  # entries and leases that are over and that one operation removes; readers see no others either
+EXPIRE_MAX: Final = 64  # expired entries and leases that one operation removes; readers do not see the rest either
 _TABLE_END: Final = b"l"
 _QUEUE: Final = b"x"
 _LEASES: Final = b"l"
@@ -60,9 +60,9 @@ _HEADER: Final = struct.Struct(">BQQQ")
 _END: Final = struct.Struct(">Q")
 _HEADER_BYTES: Final = _HEADER.size
 _EXPIRING_HEADER_BYTES: Final = _HEADER_BYTES + _END.size
-_QUEUED_BYTES: Final = 1 + _END.size  # before the name of what is queued
-_REPLACED_BYTES_MAX: Final = REVISION_BYTES_MAX - 2 * KEY_BYTES_MAX  # of a value and the entry before it, in one event
-_REPLACED_TOGETHER_MAX: Final = 4096  # larger ones are work, and count for the very operation
+_QUEUED_BYTES: Final = 1 + _END.size  # before the queued key or lease
+_REPLACED_BYTES_MAX: Final = REVISION_BYTES_MAX - 2 * KEY_BYTES_MAX  # of a value and the previous entry, in one event
+_REPLACED_TOGETHER_MAX: Final = 4096  # larger entries are work, and are charged to a single operation
 _FIRST_LEASE: Final = _END.pack(OF_LEASE)
 
 Fields = tuple[int, int, int, bytes] | tuple[int, int, int, bytes, int]
@@ -74,7 +74,7 @@ def stored_key(key: bytes) -> bytes:
 
 
 def decode_entry(stored: bytes) -> Entry:
-    """Return the entry that a proof shows to be in the store; ValueError if it is none."""
+    """Return the entry that a proof shows to be in the store; ValueError if the bytes are no entry."""
     if len(stored) < _HEADER_BYTES or stored[0] not in (_PERMANENT, _EXPIRING) or len(stored) < value_offset(stored):
         raise ValueError("not a stored entry")
     return Entry.of(*fields_of(stored))
@@ -86,7 +86,7 @@ def value_offset(stored: bytes) -> int:
 
 
 def fields_of(stored: bytes) -> Fields:
-    """Return an entry as results have it: mod_revision, create_revision, version, value and, if there is one, end."""
+    """Return an entry's fields as in results: mod_revision, create_revision, version, value and, if any, end."""
     _, mod_revision, create_revision, version = _HEADER.unpack_from(stored)
     if stored[0] == _PERMANENT:
         return mod_revision, create_revision, version, stored[_HEADER_BYTES:]
@@ -94,19 +94,19 @@ def fields_of(stored: bytes) -> Fields:
 
 
 def numbers_of(stored: bytes) -> tuple[int, int, int]:
-    """Return an entry's mod_revision, create_revision and version, without a copy of its value."""
+    """Return an entry's mod_revision, create_revision and version, without a copy of the value."""
     _, mod_revision, create_revision, version = _HEADER.unpack_from(stored)
     return mod_revision, create_revision, version
 
 
 def _end_of(stored: bytes) -> int:
-    """Return what ends an entry of format 2."""
+    """Return the end of an entry of format 2."""
     end: int = _END.unpack_from(stored, _HEADER_BYTES)[0]
     return end
 
 
 def next_expiry_ns(store: ReadStore) -> int | None:
-    """A time at which something may expire, and before which nothing does."""
+    """The earliest time at which a key or a lease may expire."""
     next_ns, expiring = _read_clock(store.peek(CLOCK))
     return next_ns if expiring else None
 
@@ -147,13 +147,13 @@ def _leases_of(store: ReadStore, name: bytes) -> int:
 
 
 def leases_by_name(store: ReadStore) -> Iterator[tuple[str, int]]:
-    """Yield each name whose clients began leases that are not over, and how many."""
+    """Yield each name that holds leases, and the number of leases."""
     for place, record in store.range(_HELD, _HELD_END):
         yield place[len(_HELD) :].decode(), int.from_bytes(record)
 
 
 class LiveView:
-    """The store as a reader sees it: without entries whose time or lease is over and that were not removed yet."""
+    """A reader's view of the store: without the expired entries that were not removed yet."""
 
     __slots__ = ("_store", "expiring", "grants", "lost_revisions", "now_ns")
 
@@ -170,7 +170,7 @@ class LiveView:
 
     @property
     def extent(self) -> Extent:
-        """Return the revisions that watches can ask for; in a restored cluster they begin after the lost ones."""
+        """Return the revisions that watches can ask for; in a restored cluster, only after the lost revisions."""
         last, compacted = extent_of(self._store)
         before = self.lost_revisions.stop - 1
         return Extent(max(last, before), max(compacted, before))
@@ -186,12 +186,12 @@ class LiveView:
         return None if stored is None or self._is_expired(stored) else stored
 
     def range(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes | None]]:
-        """Yield key and stored entry of start <= key < end, in key order; None in place of an entry that is over."""
+        """Yield key and stored entry of start <= key < end, in key order; None in place of an expired entry."""
         for key, stored in self._store.range(TABLE + start, _TABLE_END if end is None else TABLE + end):
             yield key[len(TABLE) :], None if self._is_expired(stored) else stored
 
     def lease(self, end: int) -> tuple[int, int]:
-        """Return when a lease is over and its ttl.  Raises OperationRefused if there is none, or it is over."""
+        """Return a lease's expiry time and ttl.  Raises OperationRefused if the lease is missing or has expired."""
         record = self._store.peek(_LEASES + _END.pack(end))
         expires_ns, ttl_ns = (0, 0) if record is None else _LEASE_RECORD.unpack_from(record)
         if expires_ns <= self.now_ns:
@@ -199,16 +199,16 @@ class LiveView:
         return expires_ns, ttl_ns
 
     def holder(self, end: int) -> bytes | None:
-        """Return the name of the client that began a lease; None if there is none."""
+        """Return the name of the client that granted a lease; None if there is none."""
         record = self._store.peek(_LEASES + _END.pack(end))
         return None if record is None else record[_LEASE_RECORD.size :]
 
     def left_ns(self, expires_ns: int) -> int:
-        """Return how long what expires then lasts at least."""
+        """Return the minimum time that is left until `expires_ns`."""
         return max(expires_ns - self.now_ns - CLOCK_ERROR_NS, 0)
 
     def leases(self, first: int) -> Iterator[int]:
-        """Yield the leases that are not over, as ends, from `first` on."""
+        """Yield the leases that have not expired, as ends, from `first` on."""
         for place, record in self._store.range(_LEASES + _END.pack(first), _LEASES_END):
             if _LEASE_RECORD.unpack_from(record)[0] > self.now_ns:
                 yield _END.unpack_from(place, len(_LEASES))[0]
@@ -230,7 +230,7 @@ class LiveView:
 
 
 class Edit(LiveView):
-    """One operation's reads and writes; `events` is what it changed."""
+    """One operation's reads and writes; `events` lists the changes."""
 
     __slots__ = (
         "_clock",
@@ -265,12 +265,12 @@ class Edit(LiveView):
 
     @property
     def is_settled(self) -> bool:
-        """Whether everything that is over has been removed, so that its events are known."""
+        """Whether all expired keys and leases have been removed, so that all events are known."""
         return not self.expiring or self._next_ns > self.now_ns
 
     @property
     def is_half_spent(self) -> bool:
-        """Whether an operation that may leave further keys for another one should do so: half of a limit is reached."""
+        """Whether half of a limit is reached, so that an operation that may leave keys for later should stop."""
         return (
             self._writable.work > OPERATION_WORK_MAX // 2
             or self._event_bytes > REVISION_BYTES_MAX // 2
@@ -278,7 +278,7 @@ class Edit(LiveView):
         )
 
     def compact(self, revision: int) -> None:
-        """Give up the events before `revision`."""
+        """Compact the events before `revision`."""
         compact(self._writable, revision)
 
     def close(self) -> None:
@@ -296,7 +296,7 @@ class Edit(LiveView):
     # --- entries ------------------------------------------------------------------------------------------------------
 
     def put(self, key: bytes, value: bytes, end: int | None = None) -> None:
-        """Write a key, which lasts until `end`.  Raises OperationRefused if key or value are out of bounds."""
+        """Write a key that lasts until `end`.  Raises OperationRefused if key or value are out of bounds."""
         _check_bounds(key, value)
         revision = create_revision = self._ctx.revision
         version = 1
@@ -319,7 +319,7 @@ class Edit(LiveView):
         self._note(key, stored, held)
 
     def delete(self, key: bytes) -> bool:
-        """Remove a key; return whether it was there."""
+        """Remove a key; return whether the key existed."""
         held = self._writable.peek(TABLE + key)
         if held is None or (held[0] == _EXPIRING and self._dequeue(key, held) is None):
             return False
@@ -328,9 +328,9 @@ class Edit(LiveView):
         return True
 
     def _dequeue(self, key: bytes, held: bytes) -> bytes | None:
-        """Forget what ends `key`, because it is replaced or removed.
+        """Take `key` out of the expiry queue, because the key is replaced or removed.
 
-        Returns its entry, or None if that is over already: then it is removed here.
+        Returns the key's entry, or None if the entry has already expired: then the entry is removed here.
         """
         end = _end_of(held)
         if end < OF_LEASE:
@@ -345,9 +345,9 @@ class Edit(LiveView):
     # --- leases -------------------------------------------------------------------------------------------------------
 
     def grant(self, end: int, ttl_ns: int) -> None:
-        """Begin a lease.  Raises OperationRefused if there is one, also if it is over and some of its keys are left.
+        """Grant a lease.  Raises OperationRefused if the lease exists, even as an expired lease with keys left.
 
-        Likewise if clients of this name have as many as they may: a lease is under no key, so no quota counts it.
+        Likewise if the client's name has the maximum of leases: a lease is under no key, so no quota counts leases.
         """
         if self._writable.peek(_LEASES + _END.pack(end)) is not None:
             raise OperationRefused("lease_exists", f"there is a lease {end - OF_LEASE}, or a few of its keys are left")
@@ -361,7 +361,7 @@ class Edit(LiveView):
         self._begin_lease(end, self.after(ttl_ns), ttl_ns, holder)
 
     def keep_alive(self, end: int) -> int:
-        """Begin the ttl of a lease anew and return it.  Raises OperationRefused if there is none, or it is over."""
+        """Restart a lease's ttl and return the ttl.  Raises OperationRefused if the lease is missing or has expired."""
         expires_ns, ttl_ns = self.lease(end)
         holder = self.holder(end) or b""
         self._end_lease(end, expires_ns)
@@ -369,9 +369,9 @@ class Edit(LiveView):
         return ttl_ns
 
     def revoke(self, end: int) -> int:
-        """End a lease and remove its keys; return how many.  Raises OperationRefused if there is none, or it is over.
+        """End a lease and remove the lease's keys; return how many.  Raises OperationRefused as `keep_alive` does.
 
-        If they are very many, the others follow with the next operations, as if they had expired.
+        If the keys are very many, the next operations remove the remaining keys, as after an expiry.
         """
         expires_ns, ttl_ns = self.lease(end)
         self._release_lease(end, expires_ns)
@@ -381,7 +381,7 @@ class Edit(LiveView):
         return removed
 
     def after(self, ttl_ns: int) -> int:
-        """Return the time at which what begins now is over."""
+        """Return the expiry time of a ttl that begins now."""
         return self.now_ns + ttl_ns + CLOCK_ERROR_NS
 
     def _begin_lease(self, end: int, expires_ns: int, ttl_ns: int, holder: bytes) -> None:
@@ -397,7 +397,7 @@ class Edit(LiveView):
         self.expiring -= 1
 
     def _release_lease(self, end: int, expires_ns: int) -> None:
-        """End a lease for good: its holder may begin another one."""
+        """End a lease for good, so that the holder may be granted another lease."""
         holder = self.holder(end)
         self._end_lease(end, expires_ns)
         if holder:
@@ -412,7 +412,7 @@ class Edit(LiveView):
     def _has_keys(self, end: int) -> bool:
         return next(self.keys_of(end, b""), None) is not None
 
-    # --- what is over -------------------------------------------------------------------------------------------------
+    # --- expiry -------------------------------------------------------------------------------------------------------
 
     def _schedule_expiry(self, expires_ns: int) -> None:
         """Note that one more key or lease expires."""
@@ -420,7 +420,7 @@ class Edit(LiveView):
         self.expiring += 1
 
     def _expire(self) -> None:
-        """Remove entries whose time or lease is over, and such leases, at most `EXPIRE_MAX`."""
+        """Remove expired entries and expired leases, at most `EXPIRE_MAX`."""
         until = _END.pack(self.now_ns + 1)
         removed = self._remove(_QUEUE, _QUEUE + until, EXPIRE_MAX)
         self.expiring -= removed
@@ -457,7 +457,7 @@ class Edit(LiveView):
         return removed
 
     def _note(self, key: bytes, entry: bytes, previous: bytes | None) -> None:
-        """Add an event.  Raises OperationRefused if those of this operation would not fit in one answer."""
+        """Add an event.  Raises OperationRefused if the operation's events would not fit in one answer."""
         self._event_bytes += len(key) + len(entry) + EVENT_OVERHEAD_BYTES
         if self._event_bytes > REVISION_BYTES_MAX or len(self.events) == REVISION_EVENTS_MAX:
             raise OperationRefused("too_much_work", "one operation changes too much: divide it")

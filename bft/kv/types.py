@@ -5,19 +5,19 @@ from enum import IntEnum, unique
 from typing import Final, Self
 
 KEY_BYTES_MAX: Final = 2048
-VALUE_BYTES_MAX: Final = 3 << 19  # 1.5 MiB, what etcd takes by default
+VALUE_BYTES_MAX: Final = 3 << 19  # 1.5 MiB, etcd's default limit
 RANGE_LIMIT_MAX: Final = 1000
-RANGE_BYTES_MAX: Final = 1 << 20  # of a page; a single entry may go past it
+RANGE_BYTES_MAX: Final = 1 << 20  # of a page; a single entry may exceed the limit
 TXN_COMPARES_MAX: Final = 128
 TXN_OPERATIONS_MAX: Final = 128  # in each branch
-TXN_RESULT_BYTES_MAX: Final = 7 << 18  # of what the reads of a transaction return, about
+TXN_RESULT_BYTES_MAX: Final = 7 << 18  # of the results of a transaction's reads, about
 TTL_NS_MAX: Final = 10**18  # 31 years
 LEASE_MAX: Final = (1 << 63) - 1
-OF_LEASE: Final = 1 << 63  # what ends a key is a time, or from here on a lease: this and its number
+OF_LEASE: Final = 1 << 63  # a key's end is a time or, from here on, a lease: OF_LEASE + the lease's number
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
-    """Return the end of the range of the keys that start with `prefix`; None: there is nothing behind them."""
+    """Return the end of the range of the keys that start with `prefix`; None: no key follows the range."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
@@ -71,23 +71,23 @@ class EventKind(IntEnum):
 
     PUT = 0
     DELETE = 1
-    EXPIRE = 2  # its time or its lease was over
+    EXPIRE = 2  # the key's ttl or lease expired
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """The value of a key and its revisions; `version` counts its writes since it was created."""
+    """The value and the revisions of a key; `version` counts the writes since the key was created."""
 
     value: bytes
     mod_revision: int
     create_revision: int
     version: int
     expires_ns: int | None = None  # time of the service's clock at which the key expires; None: never
-    lease: int = 0  # the lease with which the key ends; 0: none
+    lease: int = 0  # the key's lease; 0: none
 
     @classmethod
     def of(cls, mod_revision: int, create_revision: int, version: int, value: bytes, end: int | None = None) -> Self:
-        """The entry of these fields; `end` is a time, or a lease from `OF_LEASE` on."""
+        """The entry with the given fields; `end` is a time, or a lease from `OF_LEASE` on."""
         if end is None or end < OF_LEASE:
             return cls(value, mod_revision, create_revision, version, end)
         return cls(value, mod_revision, create_revision, version, lease=end - OF_LEASE)
@@ -95,7 +95,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
-    """Whether the key was there, and the revision of its deletion (0 if it was not)."""
+    """Whether the key existed, and the revision of the deletion (0 if the key did not exist)."""
 
     deleted: bool
     revision: int
@@ -115,9 +115,9 @@ class DeleteRangeResult:
 
 @dataclass(frozen=True, slots=True)
 class LeaseStatus:
-    """How long a lease lasts at least, how long it was granted for, both in seconds, and the first of its keys.
+    """A lease's minimum remaining time and granted ttl, both in seconds, and the lease's first keys.
 
-    `next` is the key at which to go on if it has more keys, otherwise None.
+    `next` is the key at which to continue if the lease has more keys, otherwise None.
     """
 
     remaining: float
@@ -128,7 +128,7 @@ class LeaseStatus:
 
 @dataclass(frozen=True, slots=True)
 class Leases:
-    """Leases in the order of their numbers; `next` is the number at which to go on if there are more, else None."""
+    """Leases by ascending number; `next` is the number at which to continue if there are more, otherwise None."""
 
     leases: tuple[int, ...]
     next: int | None
@@ -153,7 +153,7 @@ class RangeResult:
 
 @dataclass(frozen=True, slots=True)
 class CasResult:
-    """Whether the key had the expected value, the revision of the write (0 if none), and the entry before it."""
+    """Whether the key had the expected value, the revision of the write (0 if none), and the previous entry."""
 
     swapped: bool
     revision: int
@@ -170,7 +170,7 @@ _RELATIONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Compare:
-    """One condition of a transaction.  A key that is not there has no value (None), and 0 for its numbers.
+    """One condition of a transaction.  A missing key has no value (None), and 0 as version and revisions.
 
     The relations are "==", "!=", "<" and ">"; ValueError for any other.
     """
@@ -209,8 +209,8 @@ class Compare:
     def unchanged(cls, start: bytes, end: bytes | None, revision: int) -> Self:
         """No key of start <= key < end (None: to the last key) was written or removed after ``revision``.
 
-        Never holds if one was.  May fail to hold although none was, if the store no longer knows the changes since
-        then, or has to look at too many of them: read the range again, and use the revision of that.
+        Never holds if a key changed.  May fail to hold although no key changed, if the store no longer knows the
+        changes since then, or has to search too many changes: read the range again, and use the new revision.
         """
         return cls(start, Target.CHANGES, Relation.EQUAL, revision, end)
 
@@ -223,7 +223,7 @@ def _relation(text: str) -> Relation:
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Part of a transaction: write.  The key is removed after `ttl` seconds, or when `lease` is over, if given."""
+    """Part of a transaction: write.  The key is removed after `ttl` seconds, or when `lease` ends, if given."""
 
     key: bytes
     value: bytes
@@ -249,7 +249,7 @@ class Delete:
 class DeleteRange:
     """Part of a transaction: remove start <= key < end (None: to the last key).
 
-    Either all of them, or the transaction is refused with `too_much_work`: that many fit in no single operation.
+    Removes all keys, or the transaction is refused with `too_much_work`: that many keys fit in no single operation.
     """
 
     start: bytes = b""
@@ -271,7 +271,7 @@ TxnPart = int | Entry | DeleteResult | DeleteRangeResult | RangeResult | None
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """Which branch a transaction took, what its operations returned, and its revision (0 if it wrote nothing)."""
+    """The branch that a transaction took, the operations' results, and the revision (0 if nothing was written)."""
 
     succeeded: bool
     results: tuple[TxnPart, ...]
@@ -280,18 +280,18 @@ class TxnResult:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One change of one key.  Events of one operation have one revision."""
+    """A change of one key.  The events of an operation have the same revision."""
 
     revision: int
     kind: EventKind
     key: bytes
-    entry: Entry | None  # what was written; None unless it is a PUT
-    previous: Entry | None = None  # what the key had before, if that was asked for and is known: see `encode_events`
+    entry: Entry | None  # the written entry; None except for a PUT
+    previous: Entry | None = None  # the key's previous entry, if asked for and known: see `encode_events`
 
 
 @dataclass(frozen=True, slots=True)
 class Events:
-    """Events in the order of their revisions, all of a revision together; `next` is the revision to ask for next."""
+    """Events in revision order, all events of a revision together; `next` is the revision to ask for next."""
 
     events: tuple[Event, ...]
     next: int
@@ -300,7 +300,7 @@ class Events:
 
 @dataclass(frozen=True, slots=True)
 class StoreStatus:
-    """The revisions that the store knows, and how much in it expires."""
+    """The revisions that the store knows, and how many keys and leases expire."""
 
     revision: int  # of the last write; 0: there was none
     oldest: int  # the first revision whose events are all still known

@@ -1,4 +1,4 @@
-"""The one error with which a service refuses an operation."""
+"""The only error with which a service refuses an operation."""
 
 from typing import Final
 
@@ -7,9 +7,10 @@ MESSAGE_LENGTH_MAX: Final = 256
 
 
 class OperationRefused(Exception):
-    """A service raises this to refuse an operation: its writes are rolled back, the client gets `code` and `message`.
+    """A service raises OperationRefused to refuse an operation: the operation's writes are rolled back.
 
-    `code` is 1..32 printable ASCII characters; a message beyond 256 characters is cut.
+    The client gets a `bft.ApplicationError` with `code` and `message`.  `code` is 1..32 printable ASCII characters; a
+    message beyond 256 characters is cut.
     """
 
     def __init__(self, code: str, message: str = "") -> None:

@@ -1,4 +1,4 @@
-"""The access rights of one client, as a service sees them in `ctx.grants`."""
+"""The access rights of a client, which a service finds in `ctx.grants`."""
 
 from bisect import bisect_right
 from collections.abc import Iterable
@@ -22,7 +22,7 @@ _EVERYTHING: Final[Range] = (b"", None)
 
 
 class Grants:
-    """The rights of one name while rights are on."""
+    """The access rights of a certified name while access control is enabled."""
 
     __slots__ = ("_ranges", "_roles", "name")
 
@@ -44,7 +44,7 @@ class Grants:
         return last is None or (end is not None and end <= last)
 
     def around(self, access: Access, key: bytes) -> Range | None:
-        """Return the longest range with this key that is granted as a whole; None if the key is not."""
+        """Return the longest range around `key` that is granted as a whole; None if the key is not granted."""
         starts, ends = self._ranges[access]
         place = bisect_right(starts, key) - 1
         if place < 0:
@@ -53,7 +53,7 @@ class Grants:
         return (starts[place], last) if last is None or key < last else None
 
     def permit(self, access: Access, start: bytes, end: bytes | None) -> None:
-        """Raise OperationRefused unless `may`; it names the right that is missing."""
+        """Raise OperationRefused unless `may`; the error names the missing right."""
         if not self.may(access, start, end):
             raise OperationRefused(DENIED, f"{self.name} has no right to {access} {described(start, end)}")
 
@@ -63,7 +63,7 @@ class Grants:
         return bool(self._ranges["write"][0])
 
     def holds(self, role: str) -> bool:
-        """Whether the name has this role; root has every role."""
+        """Whether the name has `role`; root has every role."""
         return role in self._roles or ROOT in self._roles
 
 
@@ -84,7 +84,7 @@ def shown(key: bytes) -> str:
 
 
 def _merged(ranges: Iterable[Range]) -> tuple[list[bytes], list[bytes | None]]:
-    """Starts and ends, ascending, of the ranges without their overlaps; those that touch become one."""
+    """Starts and ends, ascending, of the ranges; ranges that overlap or touch are merged."""
     starts: list[bytes] = []
     ends: list[bytes | None] = []
     for start, end in sorted(ranges, key=itemgetter(0)):

@@ -13,7 +13,7 @@ _UTF8_BYTES_MAX: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Ok:
-    """The operation took effect; `value` is what the service returned."""
+    """The operation took effect; `value` is the service's return value."""
 
     value: bytes
 
@@ -42,7 +42,7 @@ def encode_error(code: str, message: str) -> bytes:
 
 
 def decode_result(encoded: bytes) -> Ok | Error:
-    """Return the result that `encoded` holds; ValueError if it holds none."""
+    """Return the result that `encoded` holds; ValueError for any other bytes."""
     kind = encoded[:1]
     if kind == _OK:
         return Ok(encoded[1:])

@@ -1,7 +1,7 @@
-"""The interface between a replicated service and the framework: `StateMachine` and its contexts.
+"""The interface between a replicated service and the framework: `StateMachine` and the contexts.
 
-A service is a deterministic function over `ctx.store`.  Everything that it may depend on is in the context and in the
-operation; it keeps nothing between calls except in the store, and reads no clock, randomness or file.
+A service is a deterministic function over `ctx.store`.  The service may depend only on the context and the operation,
+keeps nothing between calls except in the store, and reads no clock, randomness or file.
 """
 
 from abc import ABC, abstractmethod
@@ -13,20 +13,20 @@ from bft.service.grants import Grants
 
 NO_QUERIES: Final = "no_queries"
 OPERATION_WORK_MAX: Final = 32 << 20  # of one operation or query; see `ReadStore`
-STORE_BYTES_MAX: Final = 1 << 30  # what a service may hold, unless cluster.toml or an administrator says otherwise
+STORE_BYTES_MAX: Final = 1 << 30  # of a service's data, unless cluster.toml or an administrator says otherwise
 
 
 class ReadStore(Protocol):
     """Ordered byte keys, read-only.
 
-    Each call is counted as work, and so are the bytes that it returns.  An operation or query that does too much gets
+    Each call is counted as work, and so are the returned bytes.  An operation or query that does too much gets
     OperationRefused `too_much_work` from the store, at every replica at the same call.  See docs/own-services.md.
     """
 
     def get(self, key: bytes) -> bytes | None: ...
 
     def peek(self, key: bytes) -> bytes | None:
-        """As `get`, but the value's length costs nothing: for a caller that looks at its first few bytes only."""
+        """As `get`, but the value's length costs nothing: for a caller that looks at the first few bytes only."""
         ...
 
     def charge(self, work: int) -> None:
@@ -38,8 +38,8 @@ class ReadStore(Protocol):
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield (key, value) for start <= key < end in key order (`end=None`: to the last key), at most `limit`.
 
-        The caller may write to the store meanwhile: the range skips a key that was deleted ahead of it, and may miss
-        one that was added.  Every replica sees the same.
+        The caller may write to the store meanwhile: the range skips a key that was deleted ahead of the cursor, and may
+        miss a key that was added.  Every replica sees the same.
         """
         ...
 
@@ -47,28 +47,28 @@ class ReadStore(Protocol):
 class ReadWriteStore(ReadStore, Protocol):
     """Ordered byte keys; writes last only if the operation returns.  Keys 1..4096 bytes, values up to 2 MiB."""
 
-    work: int  # what this operation has cost so far
+    work: int  # the operation's cost so far
 
     def put(self, key: bytes, value: bytes) -> None: ...
 
     def delete(self, key: bytes) -> bool:
-        """Remove `key`; False if it was not there."""
+        """Remove `key`; False if the key did not exist."""
         ...
 
 
 class _ClientContext:
-    """The client of an operation or query, and its rights."""
+    """The client of an operation or query, and the client's access rights."""
 
     __slots__ = ("client", "client_name", "grants", "version")
     client: bytes  # raw 32-byte Ed25519 public key
-    client_name: str  # as its certificate says
-    grants: Grants | None  # on keys; None while rights are off, when every client may use every key
+    client_name: str  # as the client's certificate says
+    grants: Grants | None  # on keys; None while access control is disabled, when every client may use every key
     version: int  # of the service's rules, in force at every replica: see `StateMachine.version`
 
     def require(self, role: str) -> None:
-        """Refuse the operation unless the client has this role, by OperationRefused `permission_denied`.
+        """Refuse the operation unless the client has `role`, by OperationRefused `permission_denied`.
 
-        While rights are off nobody has a role, so that a forgotten `bft rights enable` opens nothing.
+        While access control is disabled no client has a role, so that a forgotten `bft rights enable` opens nothing.
         """
         if self.grants is None:
             raise OperationRefused("permission_denied", f"this takes the role {role}, and access control is disabled")
@@ -77,7 +77,7 @@ class _ClientContext:
 
 
 class Context(_ClientContext):
-    """Everything that an ordered operation may depend on besides its own bytes.  Valid during its `apply` only."""
+    """Everything that an ordered operation may depend on besides the operation's bytes.  Valid during `apply` only."""
 
     __slots__ = ("lost_revisions", "revision", "seq", "store", "time_ns")
 
@@ -95,22 +95,22 @@ class Context(_ClientContext):
         version: int = 1,
     ) -> None:
         self.store: Final = store
-        # The agreed clock, the only one: it increases with every batch, and advances as time passes at correct
-        # replicas. It measures durations and is no calendar: it does not count outages of the cluster.
+        # The agreed clock, a service's only clock: increases with every batch, and advances as time passes at correct
+        # replicas.  The clock measures durations and is no calendar, because outages of the cluster do not count.
         self.time_ns: Final = time_ns
         self.client = client
         self.client_name = client_name
         self.grants = grants
         self.version = version
-        self.seq: Final = seq  # of the batch; several operations share one, and a restored cluster counts anew
+        self.seq: Final = seq  # of the batch, so shared by several operations; a restored cluster counts anew
         self.revision: Final = revision  # number of this operation in the agreed order, from 1, never reused
         # In a cluster that was restored from a backup: revisions that the old cluster may have given out after the
-        # backup.  A client may remember them, but here they never happened.
+        # backup.  A client may remember such a revision, which never existed in the restored cluster.
         self.lost_revisions: Final = lost_revisions
 
 
 class ReadContext(_ClientContext):
-    """Everything that a query may depend on: the store after the last ordered operation, its seq and its time."""
+    """Everything that a query may depend on: the store, seq and time after the last ordered operation."""
 
     __slots__ = ("lost_revisions", "seq", "store", "time_ns")
 
@@ -146,72 +146,74 @@ class Poll(NamedTuple):
 class StateMachine(ABC):
     """A service: a deterministic function over `ctx.store`; created once a process.
 
-    It gets the cluster's `[service_options]` as keyword arguments, the same at every replica.
+    The constructor gets the cluster's `[service_options]` as keyword arguments, the same at every replica.
     """
 
     version: int = 1
     """The newest rules that this code knows.
 
-    Raise it when the same operations shall have other results or write something else, and keep what was: `apply` looks
-    at `ctx.version`, which `bft cluster upgrade` raises at all replicas at once when they have the new code.
+    Raise the version when the same operations shall have other results or other writes, and keep the old behaviour:
+    `apply` looks at `ctx.version`, which `bft cluster upgrade` raises at all replicas at once, when all run the new
+    code.
     """
 
     uncounted: tuple[bytes, ...] = ()
-    """Beginnings of keys that do not count against `store_bytes_max`, because the service itself bounds their size."""
+    """Prefixes of keys that do not count against `store_bytes_max`, because the service bounds their size."""
 
     quota_prefix: bytes = b""
-    """What stands in the store before the keys that clients name: quotas are for these."""
+    """The prefix, in the store, of the keys that clients name: quotas apply to such keys."""
 
     @abstractmethod
     def apply(self, ctx: Context, operation: bytes) -> bytes:
-        """Execute one ordered operation and return its result, at most 2 MiB.
+        """Execute one ordered operation and return the result, at most 2 MiB.
 
-        A client may send any bytes as `operation`: treat them as hostile.  Raise `OperationRefused` to refuse it.  Any
-        other exception is a bug of the service: it rolls back as well, the client gets `internal`, the replica logs it.
-        `MemoryError` and `RecursionError` depend on the host, not on the operation, and stop the replica.
+        A client may send any bytes as `operation`: treat the bytes as hostile.  Raise `OperationRefused` to refuse the
+        operation.  Any other exception is a bug of the service: the writes are rolled back as well, the client gets
+        `internal`, and the replica logs the exception.  `MemoryError` and `RecursionError` depend on the host, not on
+        the operation, and stop the replica.
         """
 
     def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
-        """Execute several operations in one call, for speed: the first ones from `start` on; return their results.
+        """Execute several consecutive operations from `start` on in one call, for speed; return the results.
 
         Returns none by default; then `apply` executes the operation at `start`.  Results and state must be the same as
-        if `apply` executed one after the other, with revisions from `ctx.revision` on.  None of these operations may be
-        refused or do much work.
+        if `apply` executed the operations in turn, with revisions from `ctx.revision` on.  No operation that is
+        executed here may be refused or do much work.
         """
         return []
 
     def due_ns(self, store: ReadStore) -> int | None:
-        """When something ends by itself, on the agreed clock: `on_due` is then called, even if no client asks."""
+        """When something next expires, on the agreed clock: `on_due` is then called, even if no client asks."""
         return None
 
     def on_due(self, ctx: Context) -> None:  # noqa: B027 - most services have nothing to do
-        """Write what time alone has changed; `ctx.client` is empty.  May leave a part for the next call."""
+        """Write the changes that time alone causes; `ctx.client` is empty.  May leave a part for the next call."""
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
-        """Answer a read without ordering it; nothing can be written."""
+        """Answer a read that is not ordered; nothing can be written."""
         raise OperationRefused(NO_QUERIES, "this service answers no queries")
 
     def poll(self, ctx: ReadContext, operation: bytes) -> Poll:
         """Answer a read of a client that is willing to wait for news.
 
         If the result has `later`, the replica asks that operation each time the state has changed, until there is news.
-        If the client's time is over before, it gets `answer`.  Make `later` cheap: let it begin after the part of the
-        state that this call has looked at.
+        A client that times out before gets `answer`.  Make `later` cheap: let `later` begin after the part of the state
+        that this call has looked at.
         """
         return Poll(self.query(ctx, operation))
 
     def nearly_full(self, store: ReadStore) -> Iterable[tuple[str, str, int, int]]:
-        """For operators: what is half used up of the limits that the service itself sets.
+        """For operators: the service's own limits that are half used up.
 
         Yields the name or prefix that has the limit, the unit, how many are used, and how many there may be.
         """
         return ()
 
     def provable(self, key: bytes) -> bool:
-        """Whether every client may have the stored value of `key`, with a proof; by default none may.
+        """Whether every client may have the stored value of `key`, with a proof; by default no client may.
 
         A proof that nothing is stored under `key` may show another record, the neighbour in the Merkle tree.  So return
-        True only if all clients of the cluster may read everything.  While rights are on, a client that may not read
-        all keys gets no proof anyway.
+        True only if all clients of the cluster may read everything.  While access control is enabled, a client that may
+        not read all keys gets no proof anyway.
         """
         return False

@@ -1,6 +1,6 @@
 """Whether a service is deterministic: the same operations, under conditions that must not matter, give the same states.
 
-A replica whose service is not deterministic stops at the next checkpoint.  This finds it before that.
+A replica with a nondeterministic service stops at the next checkpoint.  The check finds the bug before deployment.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from bft.service import StateMachine
 from bft.service.loader import load_service, parts_of
 from bft.testing.harness import grant
 
-_CLIENTS = 3  # operations come from these in turn
+_CLIENTS = 3  # the clients send the operations in turn
 _EPOCH_NS = 1_800_000_000 * 10**9
 _BATCH = 4  # operations at one sequence number and agreed time
 _SHOWN_BYTES = 80
 
 
 class NotDeterministic(AssertionError):
-    """Two executions differed; the text says at which operation, and in what."""
+    """Two executions differed; the text names the operation and the difference."""
 
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """One way to execute the operations; none may make a difference."""
+    """A way to execute the operations; no condition may make a difference."""
 
     name: str
     hash_seed: str
@@ -54,11 +54,11 @@ CONDITIONS = (
 def check_determinism(
     service: type[StateMachine] | str, operations: Sequence[bytes], *, roles: Sequence[str] = ()
 ) -> bytes:
-    """The state's Merkle root after ``operations``, if it and every result are the same under all `CONDITIONS`.
+    """The state's Merkle root after ``operations``, if the root and every result are the same under all `CONDITIONS`.
 
-    Each runs in a process and an empty directory of its own.  ``service`` is a class that can be imported, or its name
-    "package.module:Class".  Its callers have these ``roles``.  Raises NotDeterministic, and ValueError when the service
-    cannot be found or run.
+    Each condition runs in a separate process and empty directory.  ``service`` is a class that can be imported, or the
+    name "package.module:Class".  The clients have the given ``roles``.  Raises NotDeterministic, and ValueError when
+    the service cannot be found or run.
 
     >>> from bft.kv import KeyValue, encode_put
     >>> len(check_determinism(KeyValue, [encode_put(b"key", b"value")]))
@@ -110,7 +110,7 @@ def _execute(
 def _difference(
     name: str, operations: Sequence[bytes], roles: Sequence[str], first: Condition, second: Condition
 ) -> str:
-    """What differs after the last of these operations: executed once more, for a small report instead of all states."""
+    """Describe the difference after the last operation; executes again, for a small report instead of all states."""
     (result, state), (other_result, other_state) = (
         _execute(name, operations, roles, condition, items=True) for condition in (first, second)
     )
@@ -134,7 +134,7 @@ def _short(value: bytes | None) -> str:
 
 
 def _run(name: str, operations: Sequence[bytes], roles: Sequence[str], restart_every: int, *, items: bool) -> Any:
-    importlib.import_module(parts_of(name)[0])  # once: each life below begins with the module as it is after that
+    importlib.import_module(parts_of(name)[0])  # once: each incarnation below begins with the freshly imported module
     length = restart_every or max(len(operations), 1)
     trail: list[Any] = []
     result, state = b"", None
@@ -145,7 +145,7 @@ def _run(name: str, operations: Sequence[bytes], roles: Sequence[str], restart_e
 
 
 def _in_a_process(*task: Any) -> Any:
-    """What `_run_incarnation` returns, executed by a fork: what a service keeps in its module or class ends with it."""
+    """Return the result of `_run_incarnation` from a fork, so that state in the service's module or class is lost."""
     forking = multiprocessing.get_context("fork")
     receiving, sending = forking.Pipe(duplex=False)
     process = forking.Process(target=lambda: sending.send(_run_incarnation(*task)))
@@ -162,7 +162,7 @@ def _in_a_process(*task: Any) -> Any:
 def _run_incarnation(
     name: str, operations: Sequence[bytes], roles: Sequence[str], first: int, held: list[Any] | None
 ) -> tuple[list[Any], bytes, Any]:
-    """One life of a replica, which begins with nothing but what was in the store: its trail, last result and state."""
+    """Run a replica from start to stop, with nothing but the store's content; return trail, last result and state."""
     state = ReplicatedState(load_service(name))
     if held is not None:
         state.restore(first, held)

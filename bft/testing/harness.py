@@ -29,11 +29,11 @@ class ServiceHarness:
         self._service: Final = _ExceptionRecorder(service)
         self._state: Final = ReplicatedState(self._service)
         self._seq = 0
-        self.time_ns = 1_800_000_000 * SECOND  # the agreed time; add to it to let time pass
+        self.time_ns = 1_800_000_000 * SECOND  # the agreed time; increase the value to let time pass
 
     @property
     def version(self) -> int:
-        """The version of the service's rules in force; set it to an earlier one to see what it did before."""
+        """The version of the service's rules in force; set an earlier version to test the earlier behaviour."""
         return self._state.versions.service
 
     @version.setter
@@ -43,7 +43,7 @@ class ServiceHarness:
     def call(self, operation: bytes, *, client: str = "alice") -> bytes:
         """The result of an ordered operation.
 
-        Raises OperationRefused as a client gets it; of the error `internal` the service's own exception is the cause.
+        Raises OperationRefused with the code that a client gets; for `internal` the service's exception is the cause.
         """
         self._seq += 1
         self.time_ns += 1
@@ -57,7 +57,7 @@ class ServiceHarness:
         return self._result(self._state.query(operation, client=_key(client), client_name=client))
 
     def grant(self, client: str, role: str) -> None:
-        """Give a client a role, and turn rights on."""
+        """Give a client a role, and enable access control."""
         grant(self._state, client, role)
 
     def _result(self, encoded: bytes) -> bytes:
@@ -75,13 +75,13 @@ class ServiceHarness:
 
 
 def grant(state: ReplicatedState, client: str, role: str) -> None:
-    """Give a client a role, and turn rights on."""
+    """Give a client a role, and enable access control."""
     for command in (("add-role", role), ("grant-role", client, role), ("grant-role", "harness", ROOT), ("enable",)):
         state.change_rights(encode_access_command(*command), client_name="harness", is_administrator=True)
 
 
 class _ExceptionRecorder(StateMachine):
-    """The service; remembers its exceptions, which no client sees."""
+    """Wraps the service and records the service's exceptions, which no client sees."""
 
     def __init__(self, service: StateMachine) -> None:
         self._service = service

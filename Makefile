@@ -12,7 +12,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 MAKEFLAGS += --no-print-directory
-# Tests start hundreds of programs.  Each would compile the sources again where the environment forbids to keep byte code.
+# Tests start hundreds of programs.  Each would compile the sources again if the environment forbade byte code files.
 export PYTHONDONTWRITEBYTECODE :=
 
 BIN := .venv/bin
@@ -59,22 +59,22 @@ crash: $(READY) ## Kill replica processes at random under load, ROUNDS=50 times:
 soak: $(READY) ## Let one cluster work for MINUTES=30, through kills and pauses: no write and no event may be lost
 	@SOAK_MINUTES=$(MINUTES) $(PY) -m pytest -q -s tests/e2e/test_soak.py -m slow
 
-attacks: $(READY) ## Measure what a client keeps beside a hostile client or replica: ARGS='bundles state', or all
+attacks: $(READY) ## Measure a client's throughput beside a hostile client or replica: ARGS='bundles state', or all
 	@$(PY) -m tests.attacks.run $(ARGS)
 
 mutants: $(READY) ## Weaken the protocol in known ways; the tests must catch each
 	@$(PY) -m tests.mutants.run
 
-twins: $(READY) ## Run one replica twice, with the two kept apart for DEPTH=2 rounds, in BUDGET=300 ways
+twins: $(READY) ## Run one replica twice, with the twins partitioned for DEPTH=2 rounds, in BUDGET=300 ways
 	@$(PY) -m bft.sim.run_twins --depth $(DEPTH) --budget $(BUDGET)
 
 mutants-sim: $(READY) ## Count how many of BUDGET=300 seeds the simulator needs to find each weakness
 	@$(PY) -m tests.mutants.seeds --seeds $(BUDGET)
 
-track-record: $(READY) ## Put known bugs of other systems into our code; their scenarios must fail
+track-record: $(READY) ## Put known bugs of other systems into the code; each bug's scenario must fail
 	@$(PY) -m tests.mutants.track_record
 
-bench: $(READY) ## Measure this machine: one caller, many, bundles, an equivocating primary (< 5 minutes)
+bench: $(READY) ## Measure this machine: concurrency 1, high concurrency, bundles, an equivocating primary (< 5 minutes)
 	@$(BIN)/bft bench suite
 
 lock: $(READY) ## Pin the newest allowed dependencies again, with hashes (needs pip-tools)

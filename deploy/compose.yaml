@@ -1,6 +1,6 @@
 # The replicas of `bft cluster init DIR --replicas 4` on this machine, each in a container with its own limits:
 #   BFT_CLUSTER=/path/to/DIR BFT_USER=$(id -u):$(id -g) docker compose --file deploy/compose.yaml up --detach
-# They use the host's network, so that DIR works as it is for clients on this machine.  docs/deploy.md, Containers
+# The containers use the host's network, so that DIR works unchanged for clients on this machine.  docs/deploy.md, Containers
 
 x-replica: &replica
   image: bft

@@ -1,4 +1,4 @@
-"""`make demo`: four replica processes, a primary that begins to equivocate, and how the cluster deals with it.
+"""`make demo`: four replica processes, a primary that begins to equivocate, and how the cluster recovers.
 
 Uses only the `bft` command and the SDK.  The exit code is 0 only if every claim was seen to hold.
 """
@@ -24,14 +24,14 @@ import bft
 from bft.errors import BftError
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
-from deploy.load import Load
+from deploy.load import DemoLoad
 from deploy.show import Show
 
 REPLICAS: Final = 4
 EQUIVOCATOR: Final = 0  # the primary of view 0
 CORRECT: Final = tuple(replica for replica in range(REPLICAS) if replica != EQUIVOCATOR)
 BEHAVIOUR: Final = "equivocate_split"
-_BY_HAND: Final = 20  # keys written and read one after the other
+_SEQUENTIAL_KEYS: Final = 20  # keys written and read one after the other
 _VIEW_CHANGE_S: Final = 30.0
 _SETTLE_S: Final = 30.0
 _POLL_S: Final = 0.1
@@ -39,7 +39,7 @@ _DIGITS: Final = 32  # of a digest that people compare
 
 
 class DemoFailed(Exception):
-    """Something that should have happened did not; `args[0]` names it."""
+    """An expected event did not happen; `args[0]` names the event."""
 
 
 @dataclass(slots=True)
@@ -62,14 +62,14 @@ class Findings:
         return bool(self.checks) and all(holds for _, holds in self.checks)
 
 
-class Cluster:
+class DemoCluster:
     """The `bft` command, applied to one cluster."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
     async def bft(self, *arguments: str | Path, codes: Sequence[int] = (0,)) -> str:
-        """Carry out a command line and return its output.  Raises DemoFailed."""
+        """Run a command line and return the output. Raises DemoFailed."""
         command = [sys.executable, "-P", "-m", "bft.cli.main", *map(str, arguments)]
         process = await asyncio.create_subprocess_exec(
             *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
@@ -77,7 +77,7 @@ class Cluster:
         try:
             out, err = await process.communicate()
         finally:
-            if process.returncode is None:  # we are interrupted
+            if process.returncode is None:  # the demo is interrupted
                 process.terminate()
                 await process.wait()
         if process.returncode not in codes:
@@ -100,8 +100,8 @@ class Cluster:
             launcher.stop([self.replica(replica) for replica in range(REPLICAS)], grace_s=5.0)
 
 
-async def demo(cluster: Cluster, show: Show, *, callers: int, seconds: float) -> Findings:
-    """The whole story.  Raises DemoFailed or BftError when it cannot go on."""
+async def demo(cluster: DemoCluster, show: Show, *, concurrency: int, seconds: float) -> Findings:
+    """Run all steps of the demo. Raises DemoFailed or BftError when a step fails."""
     found = Findings()
     show.step("a CA, keys and certificates for four replicas and two clients")
     base_port = free_base_port(REPLICAS)
@@ -110,11 +110,11 @@ async def demo(cluster: Cluster, show: Show, *, callers: int, seconds: float) ->
     await cluster.bft("cluster", "up", cluster.directory, "--behaviour", f"{EQUIVOCATOR}={BEHAVIOUR}@signal")
 
     async with bft.connect(cluster.directory) as store:
-        await _by_hand(store, show)
-        load = Load(store, callers)
+        await _sequential(store, show)
+        load = DemoLoad(store, concurrency)
         load.begin("before")
         async with _running(load):
-            show.step(f"load: {callers} concurrent callers, each writes and reads back")
+            show.step(f"load: {concurrency} concurrent workers, each writes and reads back")
             await show.watch(load, seconds)
             load.begin("attack")
             await _attack(cluster, show, found)
@@ -134,8 +134,8 @@ async def demo(cluster: Cluster, show: Show, *, callers: int, seconds: float) ->
 
 
 @contextlib.asynccontextmanager
-async def _running(load: Load) -> AsyncIterator[None]:
-    """Run the load in the background until the block ends, and wait for its last calls."""
+async def _running(load: DemoLoad) -> AsyncIterator[None]:
+    """Run the load in the background until the block ends, and wait for the last calls."""
     task = asyncio.ensure_future(load.run())
     try:
         yield
@@ -146,9 +146,9 @@ async def _running(load: Load) -> AsyncIterator[None]:
         await asyncio.gather(task, return_exceptions=True)
 
 
-async def _by_hand(store: bft.Client, show: Show) -> None:
-    show.step(f"{_BY_HAND} writes and reads, one after the other")
-    for number in range(_BY_HAND):
+async def _sequential(store: bft.Client, show: Show) -> None:
+    show.step(f"{_SEQUENTIAL_KEYS} writes and reads, one after the other")
+    for number in range(_SEQUENTIAL_KEYS):
         key, value = f"hand/{number:02}".encode(), f"value {number}".encode()
         await store.put(key, value)
         entry = await store.get(key)
@@ -156,7 +156,7 @@ async def _by_hand(store: bft.Client, show: Show) -> None:
             raise DemoFailed(f"{key.decode()} does not hold what was written")
 
 
-async def _attack(cluster: Cluster, show: Show, found: Findings) -> None:
+async def _attack(cluster: DemoCluster, show: Show, found: Findings) -> None:
     """Let the primary equivocate; wait until a quorum works in a later view."""
     process = launcher.find(cluster.replica(EQUIVOCATOR))
     if process is None:
@@ -177,7 +177,7 @@ async def _attack(cluster: Cluster, show: Show, found: Findings) -> None:
     found.check("replica 0 is no longer the primary", primary != EQUIVOCATOR)
 
 
-async def _until_stable(cluster: Cluster, show: Show, load: Load) -> None:
+async def _until_stable(cluster: DemoCluster, show: Show, load: DemoLoad) -> None:
     """On a slow machine, go on until there is a checkpoint to compare."""
     deadline = time.monotonic() + _SETTLE_S
     while time.monotonic() < deadline:
@@ -187,8 +187,8 @@ async def _until_stable(cluster: Cluster, show: Show, load: Load) -> None:
         await show.watch(load, 1.0)
 
 
-async def _evidence(cluster: Cluster, show: Show, found: Findings) -> None:
-    """Save the proof, and verify it with only the public configuration."""
+async def _evidence(cluster: DemoCluster, show: Show, found: Findings) -> None:
+    """Save the proof, and verify the saved file with only the public configuration."""
     proofs = cluster.directory / "proofs"
     listed = json.loads(await cluster.bft("evidence", "list", cluster.directory, "--save", proofs, "--json"))
     accused = [proof["accused"] for proof in listed]
@@ -207,13 +207,13 @@ async def _evidence(cluster: Cluster, show: Show, found: Findings) -> None:
     show.line(f"the other says {verified['second'][:_DIGITS]}...")
 
 
-async def _all_there(store: bft.Client, load: Load) -> bool:
+async def _all_there(store: bft.Client, load: DemoLoad) -> bool:
     held = {key: entry.value async for key, entry in store.scan(prefix=b"load/")}
     return all(held.get(key) == value for key, value in load.written.items())
 
 
-async def _settled(cluster: Cluster, show: Show, found: Findings) -> None:
-    """Wait until the correct replicas executed the same batches, then compare their states and stable checkpoints."""
+async def _settled(cluster: DemoCluster, show: Show, found: Findings) -> None:
+    """Wait until the correct replicas executed the same batches, then compare states and stable checkpoints."""
     show.step("the correct replicas' states, compared")
     deadline = time.monotonic() + _SETTLE_S
     while True:
@@ -234,10 +234,10 @@ async def _settled(cluster: Cluster, show: Show, found: Findings) -> None:
 
 
 @contextlib.contextmanager
-def _workplace(show: Show, *, keep: bool) -> Iterator[Cluster]:
-    """A directory for a cluster.  Its processes end with the block, and its files go unless something failed."""
+def _temporary_cluster(show: Show, *, keep: bool) -> Iterator[DemoCluster]:
+    """A temporary cluster. The processes end with the block, and the files are deleted unless something failed."""
     directory = Path(tempfile.mkdtemp(prefix="bft-demo-"))
-    cluster = Cluster(directory / "demo")
+    cluster = DemoCluster(directory / "demo")
     failed = True
     try:
         yield cluster
@@ -256,15 +256,15 @@ def _workplace(show: Show, *, keep: bool) -> Iterator[Cluster]:
 def main(arguments: Sequence[str]) -> int:
     """Run the demo; 0 if every claim held."""
     parser = argparse.ArgumentParser(prog="python -m deploy.demo", description=__doc__.splitlines()[0])
-    parser.add_argument("--callers", type=int, default=32, help="concurrent callers of the load")
-    parser.add_argument("--seconds", type=float, default=8.0, help="load before the attack, and again after it")
+    parser.add_argument("--concurrency", type=int, default=32, help="operations in flight at a time")
+    parser.add_argument("--seconds", type=float, default=8.0, help="load before the attack, and again afterwards")
     parser.add_argument("--keep", action="store_true", help="keep the cluster's files and logs")
     options = parser.parse_args(arguments)
     show = Show(Console(highlight=False, width=None if sys.stdout.isatty() else 120))
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # ends as Ctrl-C does
     try:
-        with _workplace(show, keep=options.keep) as cluster:
-            found = asyncio.run(demo(cluster, show, callers=options.callers, seconds=options.seconds))
+        with _temporary_cluster(show, keep=options.keep) as cluster:
+            found = asyncio.run(demo(cluster, show, concurrency=options.concurrency, seconds=options.seconds))
             if not found.verdict:
                 raise DemoFailed("not everything held")
     except (DemoFailed, BftError) as error:

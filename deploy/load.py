@@ -1,4 +1,4 @@
-"""Load for the demo: concurrent callers that write, read back what they wrote, and measure."""
+"""Load for the demo: concurrent workers that write a value, read the value back, and measure the latency."""
 
 import asyncio
 import secrets
@@ -16,7 +16,7 @@ _VALUE_BYTES: Final = 64
 
 
 @dataclass(slots=True)
-class Measured:
+class PhaseStats:
     """The measurements of one phase."""
 
     name: str
@@ -31,7 +31,7 @@ class Measured:
 
     @property
     def throughput(self) -> float:
-        """Operations a second."""
+        """In ops/s."""
         return self.operations / max(self.seconds, 1e-9)
 
     def percentile_ms(self, percentile: float) -> float:
@@ -39,21 +39,21 @@ class Measured:
         return 1000 * ordered[min(int(len(ordered) * percentile / 100), len(ordered) - 1)]
 
 
-class Load:
-    """Callers that work until `stop`.  Every failure and every wrong answer is kept."""
+class DemoLoad:
+    """Workers that run until `stop`. Every failure and every wrong answer is kept."""
 
-    def __init__(self, store: Client, callers: int) -> None:
+    def __init__(self, store: Client, concurrency: int) -> None:
         self._store = store
-        self._callers = callers
+        self._concurrency = concurrency
         self._stop = False
         self._last_s = time.monotonic()
-        self.written: dict[bytes, bytes] = {}  # acknowledged, so it must be there afterwards
+        self.written: dict[bytes, bytes] = {}  # acknowledged writes, which must be readable afterwards
         self.errors: list[str] = []
         self.longest_pause_s = 0.0  # without any operation completing
-        self.phases: list[Measured] = []
+        self.phases: list[PhaseStats] = []
 
     @property
-    def phase(self) -> Measured:
+    def phase(self) -> PhaseStats:
         """The current phase."""
         return self.phases[-1]
 
@@ -66,24 +66,24 @@ class Load:
         now = time.monotonic()
         if self.phases:
             self.phase.ended_s = now
-        self.phases.append(Measured(name, now))
+        self.phases.append(PhaseStats(name, now))
 
     def stop(self) -> None:
-        """Let every caller finish its current call."""
+        """Let every worker finish the current call."""
         self._stop = True
 
     async def run(self) -> None:
-        """All callers, until `stop`."""
+        """Run all workers until `stop`."""
         self._last_s = time.monotonic()
-        async with asyncio.TaskGroup() as callers:
-            for caller in range(self._callers):
-                callers.create_task(self._call(caller))
+        async with asyncio.TaskGroup() as workers:
+            for worker in range(self._concurrency):
+                workers.create_task(self._call(worker))
         self.phase.ended_s = time.monotonic()
 
-    async def _call(self, caller: int) -> None:
+    async def _call(self, worker: int) -> None:
         number = 0
         while not self._stop:
-            key = f"load/{caller:03}/{number:06}".encode()
+            key = f"load/{worker:03}/{number:06}".encode()
             value = secrets.token_bytes(_VALUE_BYTES)
             number += 1
             try:

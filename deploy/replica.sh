@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Start one replica on this host, in the foreground, from its directory: replica.sh DIR
-# DIR is a replica-N as `bft cluster init` made it.  The `bft` command is found beside this checkout, else on PATH;
+# DIR is a replica-N from `bft cluster init`.  The `bft` command is found beside this checkout, otherwise on PATH;
 # BFT=/path/to/bft names another.  Settings are overridden by BFT_ variables (BFT_LISTEN_PEER=0.0.0.0:7100 ...).
 set -euo pipefail
 

@@ -10,13 +10,13 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 from rich.table import Table
 
-from deploy.load import Load
+from deploy.load import DemoLoad
 
 _REFRESH_S: Final = 0.25
 _PLAIN_EVERY_S: Final = 2.0
 
 
-class Outcome(Protocol):
+class DemoResult(Protocol):
     """The content of the final table."""
 
     checks: list[tuple[str, bool]]
@@ -49,14 +49,14 @@ class Show:
         self._console.print("[bold red]the demo failed:[/]", end=" ")
         self._console.print(text, markup=False)
 
-    async def watch(self, load: Load, seconds: float) -> None:
-        """Show the load for this long."""
+    async def watch(self, load: DemoLoad, seconds: float) -> None:
+        """Show the load's progress for `seconds`."""
         if self._console.is_terminal:
             await self._watch_bar(load, seconds)
         else:
             await self._watch_lines(load, seconds)
 
-    async def _watch_bar(self, load: Load, seconds: float) -> None:
+    async def _watch_bar(self, load: DemoLoad, seconds: float) -> None:
         columns = (
             TextColumn("        "),
             BarColumn(bar_width=40),
@@ -72,16 +72,16 @@ class Show:
                 await asyncio.sleep(min(_REFRESH_S, left))
         self.line(_summary(load))
 
-    async def _watch_lines(self, load: Load, seconds: float) -> None:
+    async def _watch_lines(self, load: DemoLoad, seconds: float) -> None:
         end = time.monotonic() + seconds
         while (left := end - time.monotonic()) > 0:
             await asyncio.sleep(min(_PLAIN_EVERY_S, left))
             self.line(_summary(load))
 
-    def result(self, load: Load, outcome: Outcome) -> None:
+    def result(self, load: DemoLoad, outcome: DemoResult) -> None:
         """The numbers, each claim, the verdict."""
         numbers = Table(box=box.SIMPLE_HEAD, pad_edge=False)
-        for heading in ("phase", "seconds", "operations", "per second", "p50", "p99", "longest"):
+        for heading in ("phase", "seconds", "operations", "ops/s", "p50", "p99", "longest"):
             numbers.add_column(heading, justify="left" if heading == "phase" else "right")
         for phase in load.phases:
             latencies = [f"{phase.percentile_ms(p):.1f} ms" for p in (50, 99, 100)]
@@ -100,7 +100,7 @@ class Show:
 _PHASES: Final = {"before": "correct primary", "attack": "equivocation", "after": "new primary"}
 
 
-def _facts(load: Load, outcome: Outcome) -> Mapping[str, str]:
+def _facts(load: DemoLoad, outcome: DemoResult) -> Mapping[str, str]:
     roots = sorted(set(outcome.roots.values()))
     return {
         "operations": f"{load.operations:,}",
@@ -112,7 +112,7 @@ def _facts(load: Load, outcome: Outcome) -> Mapping[str, str]:
     }
 
 
-def _summary(load: Load) -> str:
+def _summary(load: DemoLoad) -> str:
     phase = load.phase
     return (
         f"{load.operations:>8,} operations  {phase.throughput:>7,.0f}/s  "

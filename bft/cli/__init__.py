@@ -1,4 +1,5 @@
-"""The `bft` command. Options and printing only; the work is done by `bft.ops` and the SDK.
+"""The `bft` command: options and printing only. `bft.ops` and the SDK do the work.
 
-One module for each group of commands, which `main` assembles.  They share `options`, `asking`, `output` and `hints`.
+Each group of commands has a module, and `main` assembles the groups.  The modules share `calls`, `options`, `output`
+and `hints`.
 """

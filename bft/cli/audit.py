@@ -1,4 +1,4 @@
-"""`bft audit`: who changed which right, quota or member, with proof for those who keep it."""
+"""`bft audit`: the changes to access rights, quotas and members, with proofs that can be saved."""
 
 import base64
 from pathlib import Path
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from bft.cli.asking import where_to_administer
+from bft.cli.calls import admin_options
 from bft.cli.options import PATH
 from bft.cli.output import examples, print_json, print_table
 from bft.ops.escaping import plain
@@ -21,20 +21,20 @@ if TYPE_CHECKING:
     epilog=examples(
         "bft audit --cluster mycluster",
         "bft audit --since 2026-12-01 --json",
-        "bft audit --save trail        (again and again: it adds what is new)",
+        "bft audit --save trail        (each run adds the new lines)",
         "bft audit --check trail --cluster mycluster/cluster.toml",
     )
 )
-@where_to_administer
+@admin_options
 @click.option("--since", metavar="DATE", type=click.DateTime(["%Y-%m-%d", "%Y-%m-%dT%H:%M:%S"]), help="In UTC.")
 @click.option("--save", metavar="DIR", type=PATH, help="Add the lines that DIR does not have yet, with a proof.")
-@click.option("--check", metavar="DIR", type=PATH, help="Ask no replica, but prove the lines that were saved in DIR.")
+@click.option("--check", metavar="DIR", type=PATH, help="Verify the lines that were saved in DIR, offline.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def audit(*, since: "datetime | None", save: Path | None, check: Path | None, as_json: bool, **where: Any) -> None:
-    """List who changed which right, quota or member, when, and who approved it.
+    """List every change to access rights, quotas and members, with time, author and approvals.
 
-    It takes the role `root`, or an administrator's certificate while rights are off. `--check` needs only cluster.toml,
-    and exits with 8 if a line was changed, invented or left out.
+    Needs the role `root`, or an administrator's certificate while access control is disabled. `--check` needs only
+    cluster.toml, and exits with 8 if a line was changed, invented or left out.
     """
     from bft.ops.audit_trail import fetch_trail, verify_trail
 
@@ -63,27 +63,27 @@ def _is_since(line: "AuditLine | Gap", moment: "datetime") -> bool:
 
 def _row(line: "AuditLine | Gap") -> tuple[str, str, str, str]:
     from bft.ops.audit_trail import moment
-    from bft.ops.descriptions import in_words
+    from bft.ops.descriptions import describe_command
     from bft.proofs.audit import Gap
 
     if isinstance(line, Gap):
-        return f"{line.first}-{line.last}", "", "", "the cluster had given these up before they were asked for"
+        return f"{line.first}-{line.last}", "", "", "the cluster evicted these lines before they were fetched"
     by = line.by if not line.approved_by else f"{line.by}, approved by {', '.join(line.approved_by)}"
-    return str(line.number), moment(line.time_ns), by, plain(in_words(line.kind, line.change))
+    return str(line.number), moment(line.time_ns), by, plain(describe_command(line.kind, line.change))
 
 
 def _document(line: "AuditLine | Gap") -> dict[str, Any]:
-    from bft.ops.descriptions import in_words
+    from bft.ops.descriptions import describe_command
     from bft.proofs.audit import Gap
 
     if isinstance(line, Gap):
-        return {"given_up": [line.first, line.last]}
+        return {"evicted": [line.first, line.last]}
     return {
         "line": line.number,
         "time_ns": line.time_ns,
         "by": line.by,
         "approved_by": line.approved_by,
-        "what": in_words(line.kind, line.change),
+        "what": describe_command(line.kind, line.change),
         "kind": line.kind.name.lower(),
         "change_base64": base64.b64encode(line.change).decode(),
     }

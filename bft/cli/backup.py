@@ -1,11 +1,11 @@
-"""`bft backup` and `bft restore`: the certified state in a file, and a new cluster that begins with it."""
+"""`bft backup` and `bft restore`: the certified state in a file, and a new cluster that begins with that state."""
 
 import time
 from pathlib import Path
 
 import click
 
-from bft.cli.asking import as_administrator
+from bft.cli.calls import as_administrator
 from bft.cli.options import PATH, REPLICAS, cluster_directory, file_argument, keys_option, offline
 from bft.cli.output import Group, examples, print_json, show_transfer
 
@@ -26,7 +26,7 @@ class _TakeByDefault(Group):
     ),
 )
 def backup() -> None:
-    """Copy the certified state of a running cluster to a file (DIR --out FILE), verify such a file."""
+    """Copy the certified state of a running cluster to a file (DIR --out FILE), or verify a backup."""
 
 
 @backup.command(epilog=examples("bft backup take mycluster --out state.backup"))
@@ -39,8 +39,8 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
     """Copy the state at the latest stable checkpoint of the cluster in DIR to a file.
 
     The state comes from one replica at a time and is checked against a quorum's certificate, so no replica can forge
-    it. A checkpoint is taken every 128 batches (checkpoint_interval). With --fresh the key-value service executes reads
-    until one is due.
+    the backup. A checkpoint is taken every 128 batches (checkpoint_interval). With --fresh the key-value service
+    executes reads until the next checkpoint is due.
     """
     from bft.ops.backup import take_backup
 
@@ -58,9 +58,9 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
 @backup.command(epilog=examples("bft backup verify state.backup --cluster mycluster"))
 @offline
 def verify(file: Path, cluster: Path, as_json: bool) -> None:
-    """Check a backup without asking any replica: only the public keys in cluster.toml count.
+    """Check a backup offline, with only the public keys in cluster.toml.
 
-    Exits with 8 when FILE is not what a quorum certified.
+    Exits with 8 when FILE does not hold a state that a quorum certified.
     """
     from bft.ops.backup import verify_backup
     from bft.proofs.epochs import public_epochs
@@ -76,8 +76,8 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
             | {"signers": signers, "items": sum(1 for _ in found.state.items())}
         )
         return
-    told = ", ".join(map(str, signers))
-    click.echo(f"valid: the state of {config.cluster} at checkpoint {certificate.seq}, certified by replicas {told}")
+    listed = ", ".join(map(str, signers))
+    click.echo(f"valid: the state of {config.cluster} at checkpoint {certificate.seq}, certified by replicas {listed}")
 
 
 @click.command(
@@ -86,7 +86,7 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 @file_argument
 @keys_option
 @click.option("--out", "directory", type=PATH, required=True, help="The new cluster's directory.")
-@click.option("--replicas", "-n", type=REPLICAS, help="How many. Default: as many as there were.")
+@click.option("--replicas", "-n", type=REPLICAS, help="Number of replicas. Default: as in the old cluster.")
 @click.option("--base-port", "-p", type=click.IntRange(1, 65_000), default=7100, show_default=True, help="First port.")
 @click.option("--name", help="First part of the cluster's id. Default: the directory's name.")
 @click.option("--host", "hosts", multiple=True, help="As for `bft cluster init`.")
@@ -104,9 +104,9 @@ def restore(
 ) -> None:
     """Make a new cluster in DIR that begins with the state in FILE: new CA, new keys, new id.
 
-    All keys and values and the agreed time are kept. Sessions are not: clients open new ones, with new certificates.
-    Writes after the backup are lost, so revisions jump ahead: a client that goes on from an older revision is told to
-    read anew.
+    All keys and values and the agreed time are kept. Sessions are not: clients open new sessions, with new
+    certificates. Writes after the backup are lost, so revisions jump ahead: a client that resumes from an older
+    revision is told to read again.
     """
     from bft.ops.backup import restore_backup
     from bft.ops.provisioning import Plan, next_step

@@ -5,7 +5,7 @@ from shlex import quote
 
 import click
 
-from bft.cli.asking import as_administrator
+from bft.cli.calls import as_administrator
 from bft.cli.options import PATH, AfterDirectory, Real, cluster_directory
 from bft.cli.output import Group, examples
 
@@ -21,9 +21,10 @@ def ca() -> None:
 @cluster_directory
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show(directory: Path, as_json: bool) -> None:
-    """List the certificates in DIR: the CA's, the replicas', the clients', and others that the CA issued.
+    """List the certificates in DIR: of the CA, the replicas, the clients, and any other that the CA issued.
 
-    Those that are revoked or expire within 30 days are marked. With --json: files, serial numbers and fingerprints too.
+    Certificates that are revoked or expire within 30 days are marked. --json adds files, serial numbers and
+    fingerprints.
     """
     from bft.cli.output import print_json, print_table, short
     from bft.ops.certificates import listed
@@ -44,15 +45,15 @@ def show(directory: Path, as_json: bool) -> None:
 )
 @cluster_directory
 @click.argument("name")
-@click.option("--admin", is_flag=True, help="An administrator's instead of a client's.")
-@click.option("--days", type=click.IntRange(1, 3650), default=825, show_default=True, help="How long it is valid.")
+@click.option("--admin", is_flag=True, help="Issue an administrator's certificate, not a client's.")
+@click.option("--days", type=click.IntRange(1, 3650), default=825, show_default=True, help="Days of validity.")
 @click.option("--out", type=PATH, help="Directory to make. Default: DIR/clients/NAME.")
-@click.option("--public-key", metavar="PEM", type=PATH, help="Of a key that its owner keeps: make only DIR/NAME.crt.")
+@click.option("--public-key", metavar="PEM", type=PATH, help="Certify an existing key; writes only DIR/NAME.crt.")
 def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, public_key: Path | None) -> None:
-    """Make key and certificate of a client NAME, signed by the CA in DIR/ca.
+    """Make a key and a certificate for the client NAME, signed by the CA in DIR/ca.
 
-    Anybody who has these two files, cluster.toml and ca.crt can use the cluster under this name. Existing files are
-    replaced only if their certificate is revoked.
+    The two files, with cluster.toml and ca.crt, let any holder use the cluster as NAME. Existing files are replaced
+    only if the old certificate is revoked.
     """
     from bft.ops.certificates import CertificateRegistry
     from bft.ops.directory import CLIENTS
@@ -83,14 +84,14 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
 @cluster_directory
 @click.argument("name")
 @click.option(
-    "--host", "hosts", multiple=True, help="Address or name at which a gateway serves; without it, a client's."
+    "--host", "hosts", multiple=True, help="A gateway's address or host name. Omit for a client's certificate."
 )
-@click.option("--days", type=click.IntRange(1, 825), default=90, show_default=True, help="How long it is valid.")
-@click.option("--out", type=PATH, default=Path(), help="Directory for NAME.crt and NAME.key. Default: this one.")
+@click.option("--days", type=click.IntRange(1, 825), default=90, show_default=True, help="Days of validity.")
+@click.option("--out", type=PATH, default=Path(), help="Directory for NAME.crt and NAME.key. Default: the current.")
 def etcd(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Path) -> None:
-    """Make key and certificate for `bft etcd` on an address that others reach, or for a client of it.
+    """Make a key and a certificate for an etcd gateway that other machines reach, or for a gateway's client.
 
-    They are of no use at the replicas. They cannot be revoked, so they are short-lived.
+    The replicas do not accept such certificates. The certificates cannot be revoked, and are therefore short-lived.
     """
     from bft.ops.certificates import CertificateRegistry
     from bft_crypto.certificates import is_name
@@ -113,12 +114,13 @@ def etcd(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Pat
 )
 @cluster_directory
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
-@click.option("--days", type=click.IntRange(1, 3650), help="How long it is valid. Default: as of a new one.")
+@click.option("--days", type=click.IntRange(1, 3650), help="Days of validity. Default: as for a new certificate.")
 def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
-    """Give the keys of clients, administrators or replicas (replica-N) new certificates before the old ones expire.
+    """Renew the certificates of clients, administrators or replicas (replica-N); the keys stay the same.
 
-    The old certificates stay valid until then, so nobody is interrupted. A certificate whose files went to another
-    machine is written to DIR/NAME.crt: copy it there, in place of the old client.crt or replica.crt.
+    An old certificate stays valid until its expiry, so no client or replica is interrupted. If the files were moved to
+    another machine, the new certificate is written to DIR/NAME.crt: copy the file there, in place of the old client.crt
+    or replica.crt.
     """
     from bft.ops.certificates import CertificateRegistry
 
@@ -131,9 +133,9 @@ def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
 @ca.command("renew-ca", epilog=examples("bft ca renew-ca mycluster"))
 @cluster_directory
 def renew_ca(directory: Path) -> None:
-    """Give the CA a new certificate before the old one expires, which ends the whole cluster.
+    """Renew the CA's certificate; an expired CA stops the whole cluster.
 
-    Key and name of the CA stay, so old and new certificates work together until the old CA's last day.
+    The CA keeps the same key and name, so old and new certificates work together until the old CA certificate expires.
     """
     from bft.ops.certificates import CertificateRegistry
     from bft.proofs.epochs import load_epochs
@@ -156,7 +158,7 @@ def renew_ca(directory: Path) -> None:
     "--serial", "serials", metavar="HEX", multiple=True, help="Only this certificate, and no other of the same key."
 )
 @as_administrator
-@click.option("--timeout", type=Real(0.01), default=30.0, show_default=True, help="How many seconds to wait for it.")
+@click.option("--timeout", type=Real(0.01), default=30.0, show_default=True, help="Seconds to wait for the cluster.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def revoke(
     directory: Path,
@@ -167,11 +169,11 @@ def revoke(
     timeout: float,
     as_json: bool,
 ) -> None:
-    """Shut clients and administrators out of the cluster, with every certificate that was issued to their names.
+    """Revoke every certificate that was issued to the named clients and administrators.
 
-    The CA signs a new list of revoked certificates, DIR/ca/revoked.crl, and the cluster takes it over. Without NAME
-    this sends the latest list again. The key of a replica cannot be revoked, because it is pinned: `bft cluster
-    reconfigure --replace` puts a new replica in its place.
+    The CA signs a new revocation list, DIR/ca/revoked.crl, and sends the list to the cluster. Without NAME the command
+    sends the latest list again. The key of a replica is pinned and cannot be revoked: replace the replica with `bft
+    cluster reconfigure --replace`.
     """
     from bft.cli.output import print_json
     from bft.ops.revocation import revoke_certificates

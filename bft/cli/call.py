@@ -7,13 +7,13 @@ from typing import Any
 
 import click
 
-from bft.cli.asking import as_bytes, asked, common
-from bft.cli.options import Words
+from bft.cli.calls import as_bytes, operation_options, operation_result
+from bft.cli.options import OperandCommand
 from bft.cli.output import examples, print_json
 
 
 @click.command(
-    cls=Words,
+    cls=OperandCommand,
     epilog=examples(
         "bft call increment --cluster mycluster",
         "bft call --hex 9202c40178 --print-hex",
@@ -25,16 +25,16 @@ from bft.cli.output import examples, print_json
 @click.option("--hex", "hexadecimal", metavar="DIGITS", help="The operation in hexadecimal.")
 @click.option("--file", "path", metavar="FILE", help="A file that holds the operation; - for stdin.")
 @click.option("--print-hex", is_flag=True, help="Print the result in hexadecimal.")
-@common
+@operation_options
 def call(
     text: str | None, *, hexadecimal: str | None, path: str | None, print_hex: bool, as_json: bool, **where: Any
 ) -> None:
     """Have the cluster's service execute an operation, given as TEXT, with --hex or with --file, and print the result.
 
-    The result is printed as it is, with a line feed if a terminal shows it. Exits with 1 if the service refuses.
+    The result is printed unchanged, with a line feed if stdout is a terminal. Exits with 1 if the service refuses.
     """
     operation = _operation(text, hexadecimal, path)
-    with asked(where, lambda client: client.call(operation)) as result:
+    with operation_result(where, lambda client: client.call(operation)) as result:
         if as_json:
             print_json({"result_base64": base64.b64encode(result.value).decode(), "seq": result.seq})
         elif print_hex:

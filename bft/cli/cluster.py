@@ -1,14 +1,14 @@
-"""`bft cluster`: make, start, watch and stop the replicas of a cluster."""
+"""`bft cluster`: create, start, watch and stop the replicas of a cluster."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.asking import as_administrator
+from bft.cli.calls import as_administrator
 from bft.cli.hints import current_hints
 from bft.cli.options import PATH, REPLICAS, AfterDirectory, Real, cluster_directory
-from bft.cli.output import Group, examples, hint_at_threshold, print_table, show_transfer
+from bft.cli.output import Group, examples, print_table, show_transfer, warn_if_unanimous
 from bft.errors import ExitCode
 from bft.ops.escaping import plain
 from bft.service.loader import KEY_VALUE
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from bft.ops.lifecycle import NotReady, ReplicaStopped
 
 _BASE_PORT: Final = 7100
-_PORTS_APART: Final = 100  # from the administrators' ports, as these are from the clients'
+_PORTS_APART: Final = 100  # the dashboard is as far above the admin ports as the admin ports are above the client ports
 
 
 @click.group(
@@ -31,7 +31,7 @@ _PORTS_APART: Final = 100  # from the administrators' ports, as these are from t
     ),
 )
 def cluster() -> None:
-    """Make a cluster, start, watch and stop it."""
+    """Create, start, watch and stop a cluster."""
 
 
 @cluster.command(
@@ -48,7 +48,7 @@ def cluster() -> None:
     type=REPLICAS,
     default=4,
     show_default=True,
-    help="How many: 4 tolerate one faulty replica, 7 two, 3f+1 tolerate f.",
+    help="Number of replicas: 4 tolerate one faulty replica, 7 two, 3f+1 tolerate f.",
 )
 @click.option(
     "--base-port",
@@ -56,14 +56,14 @@ def cluster() -> None:
     type=click.IntRange(1, 65_000),
     default=_BASE_PORT,
     show_default=True,
-    help="First port for replicas; clients use those 100 above, administrators those 200 above.",
+    help="First port for replicas; the client ports are 100 higher, the admin ports 200 higher.",
 )
 @click.option("--name", help="First part of the cluster's id. Default: the directory's name.")
 @click.option(
     "--host",
     "hosts",
     multiple=True,
-    help="Where others reach the replicas: once for all, or once for each, in order. Default: 127.0.0.1.",
+    help="The replicas' advertised host: give one for all, or one for each replica. Default: 127.0.0.1.",
 )
 @click.option("--listen", metavar="ADDRESS", help="Address to listen on, such as 0.0.0.0. Default: --host.")
 @click.option(
@@ -71,7 +71,7 @@ def cluster() -> None:
     metavar="ADDRESS",
     default="127.0.0.1",
     show_default=True,
-    help="Address of health, status and metrics, which anybody who reaches it can read.",
+    help="Address for health, status and metrics, which are served without authentication.",
 )
 @click.option(
     "--service", metavar="MODULE:CLASS", default=KEY_VALUE, show_default=True, help="The state machine to replicate."
@@ -81,10 +81,10 @@ def cluster() -> None:
     type=click.IntRange(1, 1 << 20),
     default=1024,
     show_default=True,
-    help="Room for the service's data, in MiB. `bft rights set-store-limit` changes it later.",
+    help="Size limit of the service's data, in MiB; see also `bft rights set-store-limit`.",
 )
 @click.option("--admins", metavar="NAME,NAME,...", help="Administrators who decide together. Default: one, `admin`.")
-@click.option("--threshold", type=click.IntRange(1), help="How many of them it takes. Default: more than half.")
+@click.option("--threshold", type=click.IntRange(1), help="Approvals needed. Default: more than half.")
 def init(
     directory: Path,
     *,
@@ -99,10 +99,11 @@ def init(
     admins: str | None,
     threshold: int | None,
 ) -> None:
-    """Make a cluster's files in DIR: CA, keys, certificates, configuration.
+    """Create a cluster's files in DIR: CA, keys, certificates, configuration.
 
-    DIR must be new or empty. Each DIR/replica-N has everything that replica needs: move it to the machine that runs it.
-    DIR/ca/ca.key stays where it is. With `--admins`, nobody gets in or gets rights until enough of them approve it.
+    DIR must be new or empty. Each DIR/replica-N has everything that replica N needs: move the directory to the
+    replica's machine. DIR/ca/ca.key stays on this machine. With `--admins`, no client is admitted or granted access
+    rights until enough administrators approve.
     """
     from bft.ops.provisioning import Plan, create_cluster, next_step
 
@@ -130,13 +131,13 @@ def init(
             f"{plan.threshold} of {', '.join(together)} decide together: move each {directory / 'clients'}/NAME to its "
             "owner"
         )
-        hint_at_threshold(plan.threshold, len(together))
+        warn_if_unanimous(plan.threshold, len(together))
     click.echo(next_step(directory, plan))
 
 
 @cluster.command(epilog=examples("bft cluster up mycluster", "bft cluster up mycluster --replica 2"))
 @cluster_directory
-@click.option("--replica", type=click.IntRange(0), help="Only this one.")
+@click.option("--replica", type=click.IntRange(0), help="Only this replica.")
 @click.option("--timeout", type=Real(0.1), default=30.0, show_default=True, help="Seconds to wait for the cluster.")
 @click.option(
     "--behaviour",
@@ -148,8 +149,8 @@ def init(
 def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[str, ...]) -> None:
     """Start the replicas whose files are in DIR, and wait until the cluster can execute requests.
 
-    If some of its replicas are on other machines, wait only until those in DIR answer. Replicas that run already are
-    left alone. Each replica is a process that writes to DIR/replica-N/replica.log.
+    If some replicas are on other machines, wait only until the replicas in DIR answer. Replicas that already run are
+    left alone. Each replica is a process that logs to DIR/replica-N/replica.log.
     """
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up, parse_behaviours
@@ -178,20 +179,21 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     )
 )
 @cluster_directory
-@click.option("--replica", type=click.IntRange(0), help="Only this one.")
+@click.option("--replica", type=click.IntRange(0), help="Only this replica.")
 @click.option(
     "--rolling/--together",
     default=True,
     show_default=True,
-    help="One at a time, so that clients notice nothing; or all at once, so that clients wait until they are back.",
+    help="One replica at a time, without downtime; or all at once, while clients wait.",
 )
 @click.option("--grace", type=Real(0), default=20.0, show_default=True, help="Seconds until a replica is killed.")
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for each replica.")
 def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float, timeout: float) -> None:
-    """Restart the replicas that `up` started in DIR, the primary last, each when the one before votes again.
+    """Restart the replicas that `up` started in DIR, one at a time and the primary last.
 
-    Stops when one does not come back, or when the cluster could not do without the next; the others go on running. If
-    you interrupt it, `bft cluster up` starts what is down.
+    Each restart waits until the previous replica votes again. The command stops when a replica does not come back, or
+    when the cluster could not do without the next replica; the remaining replicas keep running. After an interrupt,
+    `bft cluster up` starts any replica that is down.
     """
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up, shut_down
@@ -211,12 +213,12 @@ def restart(directory: Path, replica: int | None, *, rolling: bool, grace: float
 
 @cluster.command(epilog=examples("bft cluster down mycluster"))
 @cluster_directory
-@click.option("--replica", type=click.IntRange(0), help="Only this one.")
+@click.option("--replica", type=click.IntRange(0), help="Only this replica.")
 @click.option("--grace", type=Real(0), default=10.0, show_default=True, help="Seconds until a replica is killed.")
 def down(directory: Path, replica: int | None, grace: float) -> int:
     """Stop the replicas that `up` started in DIR; harmless when none runs.
 
-    Exits with 1 if a replica of the cluster still answers on this machine, because something else started it.
+    Exits with 1 if a replica that was started in another way still answers on this machine.
     """
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import shut_down
@@ -235,9 +237,9 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 @cluster_directory
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def status(directory: Path, as_json: bool) -> int:
-    """Show each replica, whether the cluster makes progress, and how many more faults it tolerates.
+    """Show each replica, whether the cluster makes progress, and how many more faults the cluster tolerates.
 
-    Each line of the table is what that replica says of itself. Exits with 7 when the cluster makes no progress.
+    Each row of the table is a replica's own, unverified report. Exits with 7 when the cluster makes no progress.
     """
     from bft.cli.output import print_json, print_table
     from bft.ops.directory import ClusterDirectory
@@ -260,10 +262,10 @@ def status(directory: Path, as_json: bool) -> int:
 @click.option("--image", required=True, help="The container image, built from deploy/Dockerfile.")
 @click.option("--storage", metavar="SIZE", default="10Gi", show_default=True, help="Size of each replica's volume.")
 def kubernetes(directory: Path, image: str, storage: str) -> None:
-    """Print the Kubernetes objects that run the replicas in DIR, with their keys, as JSON.
+    """Print the Kubernetes objects that run the replicas in DIR as JSON, private keys included.
 
-    Make the cluster with `--host bft-0 --host bft-1 ...`: these become the names of its services. To apply them again
-    restarts no replica. A replica that `bft cluster reconfigure` waits for is among them.
+    Create the cluster with `--host bft-0 --host bft-1 ...`: the hosts become the names of the Services. Applying the
+    objects again restarts no replica. The output includes a new replica that `bft cluster reconfigure` is waiting for.
     """
     from bft.cli.output import print_json
     from bft.config import load_cluster
@@ -279,7 +281,7 @@ def _show_log(error: "ReplicaStopped | NotReady") -> None:
 
 
 def _cells(row: dict[str, Any], primary: int | None) -> list[str]:
-    """A line of the table, which fits into a terminal of 80 columns."""
+    """A row of the table, narrow enough for a terminal of 80 columns."""
     from bft.cli.output import shown
 
     numbers = [shown(row[key]) for key in ("view", "last_executed", "stable_checkpoint")]
@@ -296,7 +298,7 @@ def _cells(row: dict[str, Any], primary: int | None) -> list[str]:
 
 @cluster.command(epilog=examples("bft cluster logs mycluster --replica 0", "bft cluster logs mycluster --follow"))
 @cluster_directory
-@click.option("--replica", type=click.IntRange(0), help="Only this one.")
+@click.option("--replica", type=click.IntRange(0), help="Only this replica.")
 @click.option(
     "--lines",
     "-n",
@@ -307,7 +309,7 @@ def _cells(row: dict[str, Any], primary: int | None) -> list[str]:
 )
 @click.option("--follow", "-f", is_flag=True, help="Print new lines as they come, until Ctrl-C.")
 def logs(directory: Path, replica: int | None, lines: int, follow: bool) -> None:
-    """Print what the replicas in DIR wrote."""
+    """Print the logs of the replicas in DIR."""
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import read_logs
 
@@ -326,8 +328,8 @@ def logs(directory: Path, replica: int | None, lines: int, follow: bool) -> None
 def dashboard(directory: Path, listen: str, port: int | None) -> None:
     """Show the cluster in DIR in the browser, live, until Ctrl-C.
 
-    While a page is open, it asks the replicas what `bft cluster status` asks, and changes nothing. There is no login:
-    anybody who reaches the address sees the condition of the cluster, but none of its data.
+    While a page is open, the dashboard polls the replicas as `bft cluster status` does, and changes nothing. There is
+    no login: every visitor sees the health of the cluster, but none of the stored data.
     """
     import asyncio
 
@@ -353,9 +355,9 @@ def dashboard(directory: Path, listen: str, port: int | None) -> None:
     )
 )
 @cluster_directory
-@click.option("--replicas", "-n", type=REPLICAS, help="How many. Default: as many as now.")
-@click.option("--replace", "replaced", metavar="ID", type=click.IntRange(0), help="Put a new replica in its place.")
-@click.option("--host", "hosts", multiple=True, help="Of each new replica. Default: the first one's.")
+@click.option("--replicas", "-n", type=REPLICAS, help="The new number of replicas.")
+@click.option("--replace", "replaced", metavar="ID", type=click.IntRange(0), help="Replace this replica.")
+@click.option("--host", "hosts", multiple=True, help="Host of each new replica. Default: replica 0's.")
 @click.option("--base-port", "-p", type=click.IntRange(1, 65_000), help="First port of the new replicas.")
 @click.option("--listen", metavar="ADDRESS", help="As for `bft cluster init`.")
 @as_administrator
@@ -369,12 +371,12 @@ def reconfigure(
     listen: str | None,
     identity: str,
 ) -> None:
-    """Change the replicas of the running cluster in DIR, one at a time, while it works.
+    """Add, remove or replace replicas of the running cluster in DIR, one at a time and without downtime.
 
-    Clients notice nothing, and find the present replicas by themselves. A new replica gets the state first, then the
-    others add it. A replica on another machine than this one is to be started there: the command says how, and
-    waits. If it is interrupted, give it again. Where several administrators decide, it waits until they have approved
-    each change.
+    Clients notice nothing, and find the current replicas automatically. A new replica gets the state first, and then
+    the cluster adds the replica. For a replica on another machine, the command says how to start the replica there, and
+    waits. After an interrupt, run the command again. Where several administrators decide, the command waits for the
+    approval of each change.
     """
     if (replicas is None) == (replaced is None):
         raise click.UsageError("say how many --replicas there are to be, or which one to --replace")
@@ -404,14 +406,14 @@ def reconfigure(
     metavar="N",
     type=click.IntRange(0),
     multiple=True,
-    help="Do not wait for replica N, which may be faulty. It stops until its version is newer.",
+    help="Do not wait for replica N, which may be faulty. Replica N stops until it gets the new version.",
 )
 @click.option("--timeout", type=Real(0.1), default=60.0, show_default=True, help="Seconds to wait for the replicas.")
 def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout: float) -> None:
-    """Let all replicas in DIR execute by the newest version that they know, from one batch on.
+    """Switch all replicas in DIR to the newest version of execution that the replicas know, at the same batch.
 
-    Do this after the new version is installed everywhere: until then new replicas execute as the old ones do. Nothing
-    stops meanwhile. There is no way back to the old version.
+    Run the command after the new version is installed everywhere: until then new replicas execute as the old replicas
+    do. The cluster keeps serving meanwhile. There is no way back to the old version.
     """
     from bft.ops.directory import ClusterDirectory
     from bft.ops.observation import observe
@@ -429,16 +431,16 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
 @cluster.command(cls=AfterDirectory, epilog=examples("bft cluster administrators trade north south west --threshold 2"))
 @cluster_directory
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
-@click.option("--threshold", type=click.IntRange(1), help="How many of them it takes. Default: more than half.")
+@click.option("--threshold", type=click.IntRange(1), help="Approvals needed. Default: more than half.")
 @as_administrator
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def administrators(directory: Path, *, names: tuple[str, ...], threshold: int | None, identity: str, yes: bool) -> None:
     """Let several administrators decide together from now on, in place of the CA in DIR.
 
-    First give each one a certificate with `bft ca issue DIR NAME --admin`, and let each connect once with `bft
-    proposals`: so nobody is locked out by a wrong key. All clients that the CA certified stay.
+    First give each administrator a certificate with `bft ca issue DIR NAME --admin`, and have each connect once with
+    `bft proposals`, so that a wrong key locks no administrator out. All clients that the CA certified stay.
 
-    There is no way back. Later the administrators change who they are with `bft propose administrators`.
+    There is no way back. Later, `bft propose administrators` changes the set of administrators.
     """
     from bft.ops.administrators import appoint, plan_appointment
 
@@ -448,8 +450,8 @@ def administrators(directory: Path, *, names: tuple[str, ...], threshold: int | 
         click.echo(f"  {name} with the key {certificate.public_key.hex()}")
     click.echo(f"these clients stay: {', '.join(sorted(plan.staying)) or 'none'}")
     for subject, key in dict.fromkeys((found.subject_identity, found.public_key) for found in plan.dropped):
-        click.echo(f"shut out, because a name has one key: {subject.role} {subject.name} with the key {key.hex()}")
-    hint_at_threshold(plan.threshold, len(plan.deciding))
+        click.echo(f"loses access, because a name has one key: {subject.role} {subject.name} with the key {key.hex()}")
+    warn_if_unanimous(plan.threshold, len(plan.deciding))
     click.echo("the CA alone will admit nobody and change nothing any more, and there is no way back")
     if not yes and not click.confirm("let them decide?"):
         return

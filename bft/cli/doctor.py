@@ -1,4 +1,4 @@
-"""`bft doctor`: what is wrong with a cluster, and what to do about it."""
+"""`bft doctor`: a cluster's problems, each with a remedy."""
 
 from pathlib import Path
 
@@ -14,7 +14,7 @@ from bft.errors import ExitCode
 @cluster_directory
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def doctor(directory: Path, as_json: bool) -> int:
-    """Say what is wrong with the cluster in DIR, and what to do about it.
+    """Diagnose the cluster in DIR, and suggest a remedy for each problem.
 
     Asks every replica twice, a second apart. Exits with 7 when the cluster makes no progress.
     """

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import click
 
-from bft.cli.asking import as_client
+from bft.cli.calls import as_client
 from bft.cli.options import PATH, cluster_directory
 from bft.cli.output import examples
 from bft.config import Address
@@ -43,23 +43,24 @@ class _Listen(click.ParamType[str]):
     type=_Listen(),
     default="127.0.0.1:2379",
     show_default=True,
-    help="Where etcd's clients find it: host:port, or unix:PATH.",
+    help="Address for etcd clients: host:port, or unix:PATH.",
 )
 @click.option("--certificate", metavar="FILE", type=PATH, help="Serve with TLS; `bft ca etcd` makes this file.")
 @click.option("--key", metavar="FILE", type=PATH, help="The certificate's key.")
 @as_client
 def etcd(directory: Path, listen: str, certificate: Path | None, key: Path | None, identity: str) -> None:
-    """Serve etcd's v3 interface, for programs that know etcd and not us.
+    """Serve etcd's v3 API, for programs that were written for etcd.
 
-    A client of etcd believes whoever answers it. So run this process beside each client: it is the one that checks that
-    enough replicas agree. Any number of them may work side by side. docs/etcd.md says what differs from etcd.
+    An etcd client trusts any server that answers. So run a gateway beside each client: the gateway checks that enough
+    replicas agree. Any number of gateways may work side by side. docs/etcd.md lists the differences from etcd.
 
-    The identity needs the right to read all keys, and a program that reaches the address can use the whole store. So an
-    address that other machines reach needs a certificate, and then clients need one too, which `bft ca etcd` makes.
+    The gateway's identity needs permission to read all keys, and a program that reaches the address can use the whole
+    store. So an address that other machines reach needs a certificate, and then each client needs a certificate too;
+    `bft ca etcd` makes both kinds.
     """
     if (certificate is None) != (key is None):
         raise click.UsageError("--certificate and --key belong together")
-    if certificate is None and not _is_of_this_machine(listen):
+    if certificate is None and not _is_local(listen):
         raise click.UsageError(
             f"other machines may reach {listen}: give --certificate and --key, which `bft ca etcd` makes"
         )
@@ -77,12 +78,12 @@ def etcd(directory: Path, listen: str, certificate: Path | None, key: Path | Non
             listen,
             identity=identity,
             credentials=credentials,
-            ready=lambda: click.echo(f"etcd's clients find it at {listen}"),
+            ready=lambda: click.echo(f"serving etcd clients at {listen}"),
         )
     )
 
 
-def _is_of_this_machine(listen: str) -> bool:
+def _is_local(listen: str) -> bool:
     if listen.startswith(_UNIX):
         return True
     host = Address.parse(listen).host

@@ -1,4 +1,4 @@
-"""`bft evidence`: proofs that a replica contradicted itself.  Anybody can check them with the public keys alone."""
+"""`bft evidence`: proofs that a replica signed conflicting statements, verifiable with the public keys alone."""
 
 from functools import partial
 from pathlib import Path
@@ -10,7 +10,7 @@ from bft.cli.options import PATH, cluster_directory, offline
 from bft.cli.output import Group, examples, print_json, print_table, short
 
 if TYPE_CHECKING:
-    from bft.ops.evidence import Proof
+    from bft.ops.evidence import VerifiedEvidence
     from bft.protocol.messages import Evidence
 
 
@@ -29,9 +29,9 @@ def evidence() -> None:
 @click.option("--save", metavar="TO", type=PATH, help="Write each proof to a file in this directory.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def list_evidence(directory: Path, save: Path | None, as_json: bool) -> None:
-    """List the proofs of misbehaviour that the replicas of the cluster in DIR have.
+    """List the proofs of misbehaviour that the replicas of the cluster in DIR hold.
 
-    Every proof is verified here before it is shown.
+    Only proofs that verify on this machine are shown.
     """
     from bft.ops.directory import ClusterDirectory
     from bft.ops.evidence import collect
@@ -50,16 +50,15 @@ def list_evidence(directory: Path, save: Path | None, as_json: bool) -> None:
 @click.option("--save", metavar="TO", type=PATH, help="Write each proof to a file there.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def audit(directories: tuple[Path, ...], save: Path | None, as_json: bool) -> None:
-    """Compare the logs of several replicas, and prove which replicas contradicted themselves.
+    """Compare the write-ahead logs of several replicas, and prove which replicas signed conflicting statements.
 
-    Each DIR is a replica's directory, or a copy of it. Nothing in it is changed, and no replica has to run. If two
-    replicas executed different batches, this finds at least f + 1 culprits (2 of 4), and never accuses a correct
-    replica.
+    Each DIR is a replica's directory, or a copy. The audit changes no file, and no replica has to run. If two replicas
+    executed different batches, the audit finds at least f + 1 culprits (2 of 4). A correct replica is never accused.
     """
     from bft.ops.evidence import audit_logs
 
     found = audit_logs(directories)
-    _print(found, save, where="compared", none="no replica contradicted itself in these logs", as_json=as_json)
+    _print(found, save, where="compared", none="no replica contradicted itself in these WALs", as_json=as_json)
 
 
 @evidence.command(epilog=examples("bft evidence verify proofs/replica-0.evidence --cluster mycluster"))
@@ -90,8 +89,8 @@ def _what(proof: "Evidence") -> str:
     return f"two conflicting {first}s" if first == second else f"a {second} that hides its {first}"
 
 
-def _print(found: "list[Proof]", save: Path | None, *, where: str, none: str, as_json: bool) -> None:
-    """Save each proof and print its row, or print `none`; `where` heads the column of the holders."""
+def _print(found: "list[VerifiedEvidence]", save: Path | None, *, where: str, none: str, as_json: bool) -> None:
+    """Save each proof and print a row for each, or print `none`; `where` heads the column of the holders."""
     from bft.ops.evidence import describe
 
     rows = [

@@ -1,4 +1,4 @@
-"""Puts the directory that the user named into the commands that a message suggests, so that they can be pasted.
+"""Puts the directory that the user named into the commands that a message suggests, ready for pasting.
 
 The code that raises an error seldom knows that directory.  So a message suggests a command in backticks without the
 directory, as in `bft ca show`, or with `DIR` where operands follow, as in `bft ca issue DIR alice`.
@@ -18,14 +18,14 @@ _HINT: Final = re.compile(r"`bft ([^`]+)`")
 
 @dataclass(slots=True)
 class Hints:
-    """The directories that one command line named; the `obj` of its click context."""
+    """The directories that a command line named; the `obj` of the click context."""
 
     root: click.Command  # `bft`
     cluster: Path | None = None
     replica: Path | None = None
 
     def complete(self, text: str) -> str:
-        """The text, with the directory in each suggested command that takes one."""
+        """The text, with the directory in each suggested command that takes a directory."""
         return _HINT.sub(lambda hint: f"`bft {' '.join(self._completed(hint[1].split(' ')))}`", text)
 
     def _completed(self, words: list[str]) -> list[str]:
@@ -43,7 +43,7 @@ class Hints:
         return [*name, named, *rest] if not rest or rest[0].startswith("--") else words
 
     def _command(self, words: list[str]) -> tuple[click.Command, list[str]]:
-        """The command with which these words begin, and the words of its name."""
+        """The command that the first words name, and the words of that name."""
         command, context = self.root, click.Context(self.root)
         name: list[str] = []
         for word in words:

@@ -1,7 +1,7 @@
 """`bft kv`: the built-in key-value service from the shell.
 
-Keys and values are given as text (UTF-8).  Values are printed as they are.  With --json they are text, or base64 where
-they are not UTF-8.
+Keys and values are given as text (UTF-8).  Values are printed unchanged.  With --json a value is text if valid UTF-8,
+and otherwise base64.
 """
 
 import json
@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.asking import as_bytes, as_line, asked, common, entry_document, field, where_to_ask
-from bft.cli.options import PATH, Real, Words, check_place
+from bft.cli.calls import as_bytes, as_line, client_options, entry_document, field, operation_options, operation_result
+from bft.cli.options import PATH, OperandCommand, Real, check_output_path
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import ExitCode
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 _TTL: Final = click.option("--ttl", type=Real(1e-9, 1e9), help="Remove the key after this many seconds.")
 _LEASE: Final = click.IntRange(1, (1 << 63) - 1)
 _GRACE_S: Final = 10.0  # from SIGTERM to SIGKILL, if the lock lasts so long
-_SIGNAL_BASE: Final = 128  # of exit codes, as shells have it
+_SIGNAL_BASE: Final = 128  # shells exit with 128 + the signal's number
 _CONDITIONS: Final = "exists KEY, absent KEY, value|version|create|mod KEY ==|!=|<|> WHAT"
 _OPERATIONS: Final = "put KEY VALUE [ttl=SECONDS], get KEY, del KEY, range START [END]"
 
@@ -46,12 +46,12 @@ _OPERATIONS: Final = "put KEY VALUE [ttl=SECONDS], get KEY, del KEY, range START
 def kv() -> None:
     """Read and write the key-value service.
 
-    The cluster orders every operation, reads included, so all of them are linearizable. Exceptions are `watch`, and
-    `get` with another --consistency.
+    The cluster orders every operation, reads included, so every operation is linearizable. The exceptions are `watch`,
+    and `get` with another --consistency.
     """
 
 
-kv.command_class = Words
+kv.command_class = OperandCommand
 
 
 @kv.command(
@@ -65,12 +65,12 @@ kv.command_class = Words
 @click.argument("key")
 @click.argument("value")
 @_TTL
-@click.option("--lease", type=_LEASE, metavar="_LEASE", default=None, help="Remove the key when this lease is over.")
-@common
+@click.option("--lease", type=_LEASE, metavar="LEASE", default=None, help="Remove the key when this lease ends.")
+@operation_options
 def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: bool, **where: Any) -> None:
-    """Write VALUE under KEY. With - as VALUE, read it from stdin."""
+    """Write VALUE under KEY. With - as VALUE, read the value from stdin."""
     data = sys.stdin.buffer.read() if value == "-" else as_bytes(value)
-    with asked(where, lambda client: client.put(as_bytes(key), data, ttl=ttl, lease=lease or 0)) as revision:
+    with operation_result(where, lambda client: client.put(as_bytes(key), data, ttl=ttl, lease=lease or 0)) as revision:
         if as_json:
             print_json({**field("key", as_bytes(key)), "revision": revision})
         else:
@@ -100,7 +100,7 @@ def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: 
     type=PATH,
     help="Save the proof of a stale read, for `bft receipt verify`.",
 )
-@common
+@operation_options
 def get(
     key: str,
     *,
@@ -110,9 +110,9 @@ def get(
     as_json: bool,
     **where: Any,
 ) -> int:
-    """Print the value of KEY; exits with 1 if there is none.
+    """Print the value of KEY; exits with 1 if KEY does not exist.
 
-    The value is printed as it is, with a line feed if stdout is a terminal. For a read that was not ordered, stderr
+    The value is printed unchanged, with a line feed if stdout is a terminal. For a read that was not ordered, stderr
     says where the answer comes from.
     """
     if consistency != "stale" and (max_age is not None or proof is not None):
@@ -120,7 +120,7 @@ def get(
     if consistency != "ordered" and where["receipt"] is not None:
         raise click.UsageError("--receipt goes with --consistency ordered; a stale read has --proof")
     if proof is not None:
-        check_place(proof)
+        check_output_path(proof)
 
     async def ask(client: "RecordingClient") -> "tuple[Entry | None, str]":
         if consistency == "stale":
@@ -133,7 +133,7 @@ def get(
         how = "" if read is None or consistency == "ordered" else f"{read.consistency}, sequence number {read.seq}"
         return entry, how
 
-    with asked(where, ask, session=consistency != "stale") as (entry, how):
+    with operation_result(where, ask, session=consistency != "stale") as (entry, how):
         if as_json:
             print_json(None if entry is None else entry_document(as_bytes(key), entry))
         elif entry is not None:
@@ -148,12 +148,12 @@ def get(
 @kv.command("del", epilog=examples("bft kv del greeting --cluster mycluster", "bft kv del --prefix user/"))
 @click.argument("key")
 @click.option("--prefix", is_flag=True, help="Remove all keys that begin with KEY.")
-@common
+@operation_options
 def delete(key: str, *, prefix: bool, as_json: bool, **where: Any) -> int:
-    """Remove KEY; exits with 1 if there is none."""
+    """Remove KEY; exits with 1 if KEY does not exist."""
     if prefix:
         return _delete_all(as_bytes(key), where, as_json=as_json)
-    with asked(where, lambda client: client.delete(as_bytes(key))) as result:
+    with operation_result(where, lambda client: client.delete(as_bytes(key))) as result:
         if as_json:
             print_json({**field("key", as_bytes(key)), "deleted": result.deleted, "revision": result.revision})
         elif result.deleted:
@@ -172,17 +172,21 @@ def delete(key: str, *, prefix: bool, as_json: bool, **where: Any) -> int:
 )
 @click.argument("start", default="")
 @click.argument("end", required=False)
-@click.option("--prefix", help="Only keys that begin with this.")
-@click.option("--limit", type=click.IntRange(1, 1000), default=1000, show_default=True, help="Entries at most.")
-@common
+@click.option("--prefix", help="Only keys with this prefix.")
+@click.option(
+    "--limit", type=click.IntRange(1, 1000), default=1000, show_default=True, help="Maximum number of entries."
+)
+@operation_options
 def range_(start: str, end: str | None, *, prefix: str | None, limit: int, as_json: bool, **where: Any) -> None:
-    """List the entries from START up to but without END, in key order; without END, to the last key.
+    """List the entries from START up to but excluding END, in key order; without END, up to the last key.
 
-    A terminal gets a table, anything else lines of key, tab and value.
+    A terminal gets a table; a pipe or file gets lines of key, tab and value.
     """
     last = None if end is None else as_bytes(end)
     stem = None if prefix is None else as_bytes(prefix)
-    with asked(where, lambda client: client.range(as_bytes(start), last, prefix=stem, limit=limit)) as result:
+    with operation_result(
+        where, lambda client: client.range(as_bytes(start), last, prefix=stem, limit=limit)
+    ) as result:
         if as_json:
             items = [entry_document(key, entry) for key, entry in result.items]
             following = {} if result.next is None else field("next", result.next)
@@ -221,7 +225,7 @@ def range_(start: str, end: str | None, *, prefix: str | None, limit: int, as_js
 @click.option("--new", metavar="VALUE", help="The new value.")
 @click.option("--delete", "delete_", is_flag=True, help="Remove KEY instead of writing a value.")
 @_TTL
-@common
+@operation_options
 def cas(
     key: str,
     *,
@@ -233,7 +237,7 @@ def cas(
     as_json: bool,
     **where: Any,
 ) -> int:
-    """Compare the value of KEY and write, in one step; exits with 1 if KEY has another value."""
+    """Compare the value of KEY and write, atomically; exits with 1 if KEY has another value."""
     if (expect is None) != expect_absent:
         raise click.UsageError("give one of --expect VALUE and --expect-absent")
     if (new is None) != delete_:
@@ -242,7 +246,7 @@ def cas(
         raise click.UsageError("--ttl goes with --new")
     expected = None if expect is None else as_bytes(expect)
     replacement = None if new is None else as_bytes(new)
-    with asked(where, lambda client: client.cas(as_bytes(key), expected, replacement, ttl=ttl)) as result:
+    with operation_result(where, lambda client: client.cas(as_bytes(key), expected, replacement, ttl=ttl)) as result:
         if as_json:
             before = None if result.previous is None else entry_document(as_bytes(key), result.previous)
             print_json(
@@ -262,10 +266,10 @@ def cas(
 
 
 @kv.command(short_help="Print the revision of the last write.", epilog=examples("bft kv status --cluster mycluster"))
-@common
+@operation_options
 def status(*, as_json: bool, **where: Any) -> None:
-    """Print the revision of the last write, and the oldest from which `watch` can begin."""
-    with asked(where, lambda client: client.store_status()) as found:
+    """Print the revision of the last write, and the oldest revision at which `watch` can begin."""
+    with operation_result(where, lambda client: client.store_status()) as found:
         if as_json:
             print_json({"revision": found.revision, "oldest": found.oldest, "expiring": found.expiring})
         else:
@@ -283,7 +287,7 @@ def _delete_all(prefix: bytes, where: dict[str, Any], *, as_json: bool) -> int:
             deleted += removed.deleted
         return deleted
 
-    with asked(where, ask) as deleted:
+    with operation_result(where, ask) as deleted:
         if as_json:
             print_json({**field("prefix", prefix), "deleted": deleted})
         else:
@@ -304,21 +308,21 @@ def _delete_all(prefix: bytes, where: dict[str, Any], *, as_json: bool) -> int:
     ),
 )
 def lease() -> None:
-    """Grant, renew and revoke leases: the keys of a lease are gone when it is over.
+    """Grant, renew and revoke leases: the keys of a lease are deleted when the lease ends.
 
-    The lease ends by itself unless it is renewed in time.
+    A lease expires unless a client renews the lease in time.
     """
 
 
 @lease.command(epilog=examples("bft kv lease grant 60 --cluster mycluster"))
 @click.argument("ttl", metavar="SECONDS", type=Real(1e-9, 1e9))
-@common
+@operation_options
 def grant(ttl: float, *, as_json: bool, **where: Any) -> None:
-    """Begin a lease that lasts for SECONDS, and print its number."""
+    """Grant a lease that lasts for SECONDS, and print the lease's number."""
     from bft import kv
 
     number = secrets.randbelow(kv.LEASE_MAX) + 1
-    with asked(where, lambda client: client.call(kv.encode_lease_grant(number, ttl))):
+    with operation_result(where, lambda client: client.call(kv.encode_lease_grant(number, ttl))):
         if as_json:
             print_json({"lease": number, "ttl": ttl})
         else:
@@ -326,13 +330,13 @@ def grant(ttl: float, *, as_json: bool, **where: Any) -> None:
 
 
 @lease.command(epilog=examples("bft kv lease renew 4711 --cluster mycluster"))
-@click.argument("number", metavar="_LEASE", type=_LEASE)
-@common
+@click.argument("number", metavar="LEASE", type=_LEASE)
+@operation_options
 def renew(number: int, *, as_json: bool, **where: Any) -> None:
-    """Begin the time of _LEASE anew."""
+    """Renew LEASE for the full time to live."""
     from bft import kv
 
-    with asked(where, lambda client: client.call(kv.encode_lease_keep_alive(number))) as result:
+    with operation_result(where, lambda client: client.call(kv.encode_lease_keep_alive(number))) as result:
         ttl = kv.decode_lease_keep_alive(result.value)
         if as_json:
             print_json({"lease": number, "ttl": ttl})
@@ -341,16 +345,16 @@ def renew(number: int, *, as_json: bool, **where: Any) -> None:
 
 
 @lease.command(epilog=examples("bft kv lease revoke 4711 --cluster mycluster"))
-@click.argument("number", metavar="_LEASE", type=_LEASE)
-@common
+@click.argument("number", metavar="LEASE", type=_LEASE)
+@operation_options
 def revoke(number: int, *, as_json: bool, **where: Any) -> None:
-    """End _LEASE and remove its keys."""
+    """End LEASE and remove the attached keys."""
     from bft import kv
 
     async def ask(client: "RecordingClient") -> "DeleteRangeResult":
         return kv.decode_lease_revoke((await client.call(kv.encode_lease_revoke(number))).value)
 
-    with asked(where, ask) as removed:
+    with operation_result(where, ask) as removed:
         if as_json:
             print_json({"lease": number, "deleted": removed.deleted, "revision": removed.revision})
         else:
@@ -358,16 +362,16 @@ def revoke(number: int, *, as_json: bool, **where: Any) -> None:
 
 
 @lease.command("status", epilog=examples("bft kv lease status 4711 --cluster mycluster"))
-@click.argument("number", metavar="_LEASE", type=_LEASE)
-@common
+@click.argument("number", metavar="LEASE", type=_LEASE)
+@operation_options
 def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
-    """Print how long _LEASE lasts at least, and its keys, the first 1000."""
+    """Print how long LEASE lasts at least, and the first 1000 attached keys."""
     from bft import kv
 
     async def ask(client: "RecordingClient") -> "LeaseStatus":
         return kv.decode_lease_status((await client.call(kv.encode_lease_status(number))).value)
 
-    with asked(where, ask) as found:
+    with operation_result(where, ask) as found:
         if as_json:
             keys = [field("key", key) for key in found.keys]
             print_json({"lease": number, "remaining": found.remaining, "ttl": found.ttl, "keys": keys})
@@ -378,15 +382,15 @@ def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
 
 
 @lease.command("list", epilog=examples("bft kv lease list --cluster mycluster"))
-@common
+@operation_options
 def list_(*, as_json: bool, **where: Any) -> None:
-    """Print the numbers of all leases, the first 1000."""
+    """Print the numbers of the first 1000 leases."""
     from bft import kv
 
     async def ask(client: "RecordingClient") -> "Leases":
         return kv.decode_leases((await client.call(kv.encode_leases())).value)
 
-    with asked(where, ask) as found:
+    with operation_result(where, ask) as found:
         if as_json:
             print_json({"leases": found.leases})
         else:
@@ -407,19 +411,19 @@ def list_(*, as_json: bool, **where: Any) -> None:
 )
 @click.argument("name")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
-@click.option("--value", default="", help="What `bft kv holder` tells others.")
+@click.option("--value", default="", help="The value that `bft kv holder` prints.")
 @click.option("--wait", type=Real(0.001), metavar="SECONDS", help="Give up after this time. Default: never.")
 @click.option(
-    "--ttl", type=Real(1, 1e9), default=10.0, show_default=True, help="Seconds without the cluster that cost the lock."
+    "--ttl", type=Real(1, 1e9), default=10.0, show_default=True, help="Seconds without renewal until the lock is lost."
 )
-@where_to_ask
+@client_options
 def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None, ttl: float, **where: Any) -> int:
-    """Run COMMAND while holding the lock NAME; those that wait get the lock in their order.
+    """Run COMMAND while holding the lock NAME; waiters get the lock in order of arrival.
 
-    Exits as COMMAND does. If the cluster cannot be reached for so long that the lock may be lost, COMMAND and what it
-    started are killed before somebody else can get the lock. They cannot read from the terminal. BFT_LOCK_TOKEN is
-    their token, which grows from holder to holder: with it a guarded system can refuse what a lost holder still sends.
-    Only `kill -9` of this command itself leaves COMMAND running without the lock.
+    Exits as COMMAND does. If the cluster is unreachable for so long that the lock may be lost, COMMAND and its child
+    processes are killed before another client can get the lock. COMMAND cannot read from the terminal. BFT_LOCK_TOKEN
+    is a fencing token, which grows from holder to holder, so that a guarded system can refuse late requests of a former
+    holder. Only `kill -9` of `bft kv lock` leaves COMMAND running without the lock.
     """
     import asyncio
 
@@ -453,10 +457,10 @@ def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None,
 
 
 async def _stop(process: "asyncio.subprocess.Process", held: "Lock") -> None:
-    """End the command and what it started, at the latest when the lock may be lost."""
+    """End the command's whole process group, at the latest when the lock may be lost."""
     import asyncio
 
-    with suppress(ProcessLookupError):  # nothing of it is left
+    with suppress(ProcessLookupError):  # the process group is already gone
         if process.returncode is None and held.lease.remaining:
             os.killpg(process.pid, signal.SIGTERM)
             with suppress(TimeoutError):
@@ -467,9 +471,9 @@ async def _stop(process: "asyncio.subprocess.Process", held: "Lock") -> None:
 
 @click.command(epilog=examples("bft kv holder scheduler --cluster mycluster"))
 @click.argument("name")
-@where_to_ask
+@client_options
 def holder(name: str, **where: Any) -> int:
-    """Print the --value of the holder of the lock NAME; exits with 1 if nobody holds it."""
+    """Print the --value of the holder of the lock NAME; exits with 1 if the lock is free."""
     import asyncio
 
     from bft.client import connect
@@ -490,7 +494,7 @@ def holder(name: str, **where: Any) -> int:
 
 
 @click.command(
-    cls=Words,
+    cls=OperandCommand,
     short_help="Compare several keys, and execute one of two lists of operations.",
     epilog=examples(
         "bft kv txn --if 'absent lock' --then 'put lock alice ttl=30' --else 'get lock' --cluster mycluster",
@@ -501,20 +505,20 @@ def holder(name: str, **where: Any) -> int:
 @click.option("--if", "conditions", multiple=True, metavar="CONDITION", help=f"All must hold: {_CONDITIONS}.")
 @click.option("--then", multiple=True, metavar="OPERATION", help=f"Executed if all conditions hold: {_OPERATIONS}.")
 @click.option("--else", "otherwise", multiple=True, metavar="OPERATION", help="Executed otherwise.")
-@common
+@operation_options
 def txn(
     *, conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str], as_json: bool, **where: Any
 ) -> int:
-    """Compare, and execute one of two lists of operations, in one step; exits with 1 if a condition does not hold.
+    """Check conditions and execute the --then or the --else operations, atomically; exits with 1 if a condition fails.
 
     Every option may be repeated. Words are split as in a shell, so quote a value that has blanks. A terminal gets a
-    table, anything else lines of operation, tab and result.
+    table; a pipe or file gets lines of operation, tab and result.
     """
     compares = [_condition(text) for text in conditions]
     branches = [_operation(text) for text in then], [_operation(text) for text in otherwise]
     if not any(branches):
         raise click.UsageError("give at least one --then or --else")
-    with asked(where, lambda client: client.txn(compares, *branches)) as result:
+    with operation_result(where, lambda client: client.txn(compares, *branches)) as result:
         texts = then if result.succeeded else otherwise
         if as_json:
             results = [_document(part) for part in result.results]
@@ -608,7 +612,7 @@ def _shown(part: Any) -> str:
 
 
 @click.command(
-    cls=Words,
+    cls=OperandCommand,
     short_help="Print every change of the keys that begin with PREFIX.",
     epilog=examples(
         "bft kv watch user/ --cluster mycluster",
@@ -625,14 +629,14 @@ def _shown(part: Any) -> str:
     help="Begin with the events of this revision. Default: with the next change.",
 )
 @click.option("--count", type=click.IntRange(1), help="End after this many revisions.")
-@where_to_ask
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object a revision.")
+@client_options
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per revision.")
 def watch(prefix: str, *, key: str | None, since: int | None, count: int | None, as_json: bool, **where: Any) -> None:
-    """Print every change of the keys that begin with PREFIX, once at least one correct replica vouches for it.
+    """Print every change of the keys that begin with PREFIX, once at least one correct replica vouches for the change.
 
-    Goes on until Ctrl-C. Each event is a line of revision, kind, key and value, with tabs between them. A transaction
-    makes several events of one revision; with --json they are one line. To go on later without loss or repetition,
-    give --since the revision after the last one that you handled. Exits with 1 if the events since REVISION are no
+    Runs until Ctrl-C. Each event is a line of revision, kind, key and value, separated by tabs. A transaction makes
+    several events of the same revision, which --json prints on a single line. To resume without loss or repetition,
+    give --since the revision after the last revision that you handled. Exits with 1 if the events since REVISION are no
     longer known.
     """
     import asyncio

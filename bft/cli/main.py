@@ -13,26 +13,26 @@ from bft.cli.hints import Hints
 from bft.errors import ApplicationError, BftError, ExitCode, NoQuorum, Timeout
 from bft.ops.escaping import plain
 
-_INTERRUPTED: Final = 130  # 128 + SIGINT, as shells have it
+_INTERRUPTED: Final = 130  # 128 + SIGINT, as in shells
 
-# name -> (module, attribute, what it does); modules are loaded when they are needed, so that help comes at once
+# name -> (module, attribute, summary); modules are loaded on demand, so that help comes at once
 _COMMANDS: Final = {
-    "cluster": ("bft.cli.cluster", "cluster", "Make a cluster, start, watch and stop it."),
+    "cluster": ("bft.cli.cluster", "cluster", "Create, start, watch and stop a cluster."),
     "replica": ("bft.cli.replica", "replica", "Run one replica in the foreground."),
     "kv": ("bft.cli.kv", "kv", "Read and write the key-value service."),
-    "etcd": ("bft.cli.etcd", "etcd", "Serve etcd's interface, for programs that know etcd."),
+    "etcd": ("bft.cli.etcd", "etcd", "Serve etcd's v3 API, for programs written for etcd."),
     "call": ("bft.cli.call", "call", "Have a service of your own execute an operation."),
-    "backup": ("bft.cli.backup", "backup", "Save the certified state to a file, verify such a file."),
+    "backup": ("bft.cli.backup", "backup", "Save the certified state to a file, or verify a backup."),
     "restore": ("bft.cli.backup", "restore", "Make a new cluster that begins with a backup."),
     "ca": ("bft.cli.ca", "ca", "Show, issue, renew and revoke the cluster's certificates."),
-    "rights": ("bft.cli.rights", "rights", "Say who may read and write which keys, and how much."),
-    "audit": ("bft.cli.audit", "audit", "List who changed which right, quota or member, with proof."),
+    "rights": ("bft.cli.rights", "rights", "Manage access control and quotas."),
+    "audit": ("bft.cli.audit", "audit", "List changes to access rights, quotas and members."),
     "propose": ("bft.cli.propose", "propose", "Ask the other administrators to approve an admin command."),
-    "proposals": ("bft.cli.propose", "proposals", "List what administrators proposed, and who approved it."),
-    "approve": ("bft.cli.propose", "approve", "Approve what another administrator proposed."),
+    "proposals": ("bft.cli.propose", "proposals", "List the administrators' proposals and approvals."),
+    "approve": ("bft.cli.propose", "approve", "Approve another administrator's proposal."),
     "evidence": ("bft.cli.evidence", "evidence", "List, save, audit and verify proofs of misbehaviour."),
     "receipt": ("bft.cli.receipt", "receipt", "Verify proofs of results."),
-    "doctor": ("bft.cli.doctor", "doctor", "Say what is wrong with a cluster, and what to do about it."),
+    "doctor": ("bft.cli.doctor", "doctor", "Diagnose a cluster, and suggest remedies."),
     "bench": ("bft.cli.bench", "bench", "Measure throughput and latency, also under attack."),
     "sim": ("bft.cli.sim", "sim", "Run the protocol in the deterministic simulator."),
 }
@@ -47,8 +47,8 @@ Example:
 \b
 Exit codes:
   0  done                          5  the disk failed or is full
-  1  carried out, and failed       6  a data directory is damaged or foreign
-  2  the command makes no sense    7  the cluster, or too much of it, does not answer
+  1  the command ran, and failed   6  a data directory is damaged or foreign
+  2  invalid command line          7  too few replicas answer
   3  a setting is wrong            8  a proof does not hold
   4  file, port or permission      9  a replica's state is not the quorum's
   130  interrupted                10  a replica is too old for the cluster
@@ -57,7 +57,7 @@ Exit codes:
 
 
 class LazyGroup(click.Group):
-    """A group whose commands are imported when they are called."""
+    """A group that imports each command on first use."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(_COMMANDS)
@@ -74,12 +74,12 @@ class LazyGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         name = args[0]
         if name not in _COMMANDS and not name.startswith("-"):
-            meant = " or ".join(f"'bft {command}'" for command in self._alike(ctx, name))
+            meant = " or ".join(f"'bft {command}'" for command in self._similar(ctx, name))
             raise click.UsageError(f"No such command '{name}'" + (f": did you mean {meant}?" if meant else ""), ctx)
         return super().resolve_command(ctx, args)
 
-    def _alike(self, ctx: click.Context, name: str) -> list[str]:
-        """The groups' commands of this name, because `bft status` lacks its group; otherwise names spelt alike."""
+    def _similar(self, ctx: click.Context, name: str) -> list[str]:
+        """Subcommands with the name, because `bft status` only lacks the group; otherwise similarly spelt commands."""
         from difflib import get_close_matches
 
         groups = {group: self.get_command(ctx, group) for group in _COMMANDS}
@@ -98,13 +98,13 @@ class LazyGroup(click.Group):
 @click.version_option(__version__, prog_name="bft")
 @click.pass_context
 def bft(ctx: click.Context) -> None:
-    """A replicated service that gives correct answers even while some of its replicas lie."""
+    """A replicated service that gives correct answers even while some replicas lie."""
     ctx.with_resource(_showing_client_log())
 
 
 @contextmanager
 def _showing_client_log() -> Iterator[None]:
-    """Print on stderr what the SDK logs: that a client waits for the cluster, and why."""
+    """Print the SDK's log messages on stderr: that a client waits for the cluster, and why."""
     import logging
 
     class Notices(logging.Handler):
@@ -128,7 +128,7 @@ def main() -> NoReturn:
 
 
 def run(arguments: list[str]) -> int:
-    """Carry out a command line and return its exit code.  Every foreseen failure is one line on stderr."""
+    """Run a command line and return the exit code. Every foreseen failure is one line on stderr."""
     hints = Hints(bft)
     try:
         result: Any = bft.main(arguments, obj=hints, prog_name="bft", standalone_mode=False)
@@ -142,12 +142,12 @@ def run(arguments: list[str]) -> int:
     except (click.Abort, KeyboardInterrupt):
         return _fail("interrupted", _INTERRUPTED)
     except BftError as error:
-        return _fail(hints.complete(_told(error)), error.exit_code)
+        return _fail(hints.complete(_error_text(error)), error.exit_code)
     except SystemExit as error:
         if error.code != 1:
             raise
-        # click and rich end like this when the reader of our output is gone (`bft ... | head`).  Nothing is wrong then,
-        # and our own commands return their code.
+        # click and rich exit with 1 when the reader of stdout is gone (`bft ... | head`), which is no failure.  The
+        # commands of `bft` return an exit code instead of raising SystemExit.
         return ExitCode.OK
     except OSError as error:
         if error.strerror is None:
@@ -157,7 +157,7 @@ def run(arguments: list[str]) -> int:
     return result if isinstance(result, int) else ExitCode.OK
 
 
-# The replicas' refusals are part of the replicated state, so they name no command of this program.
+# The replicas' refusals are part of the replicated state, and therefore name no command of the CLI.
 _COMMAND_FOR: Final = {
     "needs_approval": "bft propose",
     "no_proposal": "bft proposals",
@@ -166,7 +166,7 @@ _COMMAND_FOR: Final = {
 }
 
 
-def _told(error: BftError) -> str:
+def _error_text(error: BftError) -> str:
     match error:
         case ApplicationError(code=code) if code in _COMMAND_FOR:
             return f"{code}: {error} (`{_COMMAND_FOR[code]}`)"

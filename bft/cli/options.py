@@ -12,7 +12,7 @@ import click
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.errors import EnvironmentFailure
 
-# click checks nothing: the code that opens a file says more about what is wrong, with the right exit code.
+# click checks nothing: the code that opens a file reports a problem more precisely, with the right exit code.
 PATH: Final = click.Path(path_type=Path, readable=False)
 _CLUSTER_FILE: Final = "cluster.toml"
 _UNNAMED: Final = f"name the cluster's directory, or set {CLUSTER_VARIABLE}"
@@ -29,8 +29,8 @@ keys_option = click.option(
 )
 
 
-def check_place(file: Path) -> None:
-    """Check that a file can be made there, before the cluster is asked for its content.  Raises EnvironmentFailure."""
+def check_output_path(file: Path) -> None:
+    """Check that the file can be created, before the cluster is asked for the content. Raises EnvironmentFailure."""
     if not file.parent.is_dir():
         raise EnvironmentFailure(f"{file.parent}: no such directory")
     if file.is_dir():
@@ -38,7 +38,7 @@ def check_place(file: Path) -> None:
 
 
 class Real(click.FloatRange):
-    """A range of numbers.  It refuses `nan`, which click lets through because it is beyond no bound."""
+    """A range of numbers that refuses `nan`; click accepts `nan`, because `nan` exceeds no bound."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         converted = super().convert(value, param, ctx)
@@ -61,7 +61,9 @@ class _Replicas(click.IntRange):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if str(value) in {"1", "2", "3"}:
-            self.fail("to outvote f liars takes 3f + 1 replicas, so fewer than 4 tolerate no fault", param, ctx)
+            self.fail(
+                "to outvote f faulty replicas takes 3f + 1 replicas, so fewer than 4 tolerate no fault", param, ctx
+            )
         return super().convert(value, param, ctx)
 
 
@@ -72,7 +74,7 @@ cluster_directory = click.argument(
 
 
 class AfterDirectory(click.Command):
-    """A command with more words after `cluster_directory`: when the first one is no cluster, BFT_CLUSTER names it."""
+    """A command with operands after `cluster_directory`: BFT_CLUSTER applies when the first word names no cluster."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         first = self.make_parser(ctx).parse_args(list(args))[0].get("directory")
@@ -88,13 +90,13 @@ class AfterDirectory(click.Command):
             raise click.UsageError(_UNNAMED, ctx) from None
 
 
-class Words(click.Command):
-    """A command whose words may be negative numbers, which click takes for options."""
+class OperandCommand(click.Command):
+    """A command whose operands may be negative numbers, which click would take for options."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = [parameter for parameter in self.params if isinstance(parameter, click.Option)]
         with_value = {name for option in options if not option.is_flag for name in option.opts}
-        left, told, words = list(args), [], []
+        left, flags, words = list(args), [], []
         while left:
             word = left.pop(0)
             if word == "--":
@@ -103,12 +105,12 @@ class Words(click.Command):
             if word == "-" or not word.startswith("-") or _NEGATIVE.match(word):
                 words.append(word)
                 continue
-            told.append(word)
+            flags.append(word)
             if word in with_value:
-                told += left[:1]
+                flags += left[:1]
                 del left[:1]
         try:
-            return super().parse_args(ctx, [*told, "--", *words])
+            return super().parse_args(ctx, [*flags, "--", *words])
         except click.NoSuchOption as error:
             if error.possibilities:
                 raise

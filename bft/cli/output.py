@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Group(click.Group):
-    """A group whose help shows the whole first sentence of each command; click would cut it at the end of the line."""
+    """A group whose help shows the whole first sentence of each command; click would cut a long sentence."""
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         found = [(name, self.get_command(ctx, name)) for name in self.list_commands(ctx)]
@@ -23,17 +23,17 @@ class Group(click.Group):
 
 
 def examples(*lines: str) -> str:
-    """The examples at the end of a command's help; the first character keeps click from wrapping them."""
+    """The examples at the end of a command's help; the first character keeps click from wrapping the lines."""
     return "\b\n" + "\n".join(("Example:" if len(lines) == 1 else "Examples:", *(f"  {line}" for line in lines)))
 
 
 def print_json(document: Any) -> None:
-    """One JSON document, readable."""
+    """Print a JSON document, indented."""
     click.echo(json.dumps(document, indent=2))
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title: str | None = None) -> "Table":
-    """A table.  Columns whose heading ends in `#` are aligned right."""
+    """A table. A column with a heading that ends in `#` is aligned right."""
     from rich import box
     from rich.table import Table
     from rich.text import Text
@@ -42,12 +42,12 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title: str |
     for column in columns:
         made.add_column(column.removesuffix("#"), justify="right" if column.endswith("#") else "left", overflow="fold")
     for row in rows:
-        made.add_row(*map(Text, row))  # rich would read markup in a str, and a cell may hold the words of a liar
+        made.add_row(*map(Text, row))  # rich reads markup in a str, and a cell may hold a faulty replica's text
     return made
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]], *, title: str | None = None) -> None:
-    """Print a table, as wide as it needs unless a terminal bounds it."""
+    """Print a table, as wide as the content needs unless a terminal bounds the width."""
     from rich.console import Console
 
     console = Console(highlight=False, width=None if sys.stdout.isatty() else 160)
@@ -71,7 +71,7 @@ def show_transfer(replica: int, received: int, missing: int, read: int) -> None:
         click.echo(text, nl=False, err=True)
 
 
-def hint_at_threshold(threshold: int, administrators: int) -> None:
-    """Point out that one lost key would end all changes."""
+def warn_if_unanimous(threshold: int, administrators: int) -> None:
+    """Warn if a single lost key would block all admin commands."""
     if threshold == administrators > 1:
         click.echo("all of them are needed, so one lost key would end all changes: a lower --threshold is safer")

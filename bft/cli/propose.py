@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
-from bft.cli.asking import ask, decided, make_proposal, propose_commands, where_to_administer
+from bft.cli.calls import admin_options, call_as_admin, make_proposal, propose_commands, send_decision
 from bft.cli.hints import current_hints
 from bft.cli.options import PATH
 from bft.cli.output import Group, examples, print_json, print_table
@@ -31,13 +31,14 @@ _DAY_NS: Final = 86_400 * 10**9
     ),
 )
 @click.option(
-    "--days", type=click.IntRange(1, 30), default=7, show_default=True, help="How long others may approve it."
+    "--days", type=click.IntRange(1, 30), default=7, show_default=True, help="Days until the proposal expires."
 )
 @click.pass_context
 def propose(context: click.Context, days: int) -> None:
-    """Ask the other administrators to approve an admin command; you approve it by proposing it.
+    """Ask the other administrators to approve an admin command; proposing counts as your own approval.
 
-    Enough approvals carry it out at once. docs/rights.md shows how several administrators work together.
+    The cluster applies the command as soon as enough administrators have approved. docs/rights.md shows how several
+    administrators work together.
     """
     propose_commands(context, valid_ns=days * _DAY_NS)
 
@@ -56,9 +57,9 @@ propose.add_command(_below_propose(rights))
 
 @propose.command(epilog=examples("bft propose admit mycluster/clients/alice/client.crt --cluster mycluster"))
 @click.argument("certificate", type=PATH)
-@where_to_administer
+@admin_options
 def admit(certificate: Path, **where: Any) -> None:
-    """Let the name and the key in CERTIFICATE use the cluster. A key that the name had before is shut out."""
+    """Let the name and the key in CERTIFICATE use the cluster. An earlier key of the same name loses access."""
     from bft_crypto.certificates import Role
 
     found = _read(certificate)
@@ -70,23 +71,23 @@ def admit(certificate: Path, **where: Any) -> None:
 
 @propose.command(epilog=examples("bft propose expel alice --cluster mycluster"))
 @click.argument("name")
-@where_to_administer
+@admin_options
 def expel(name: str, **where: Any) -> None:
-    """Shut the client NAME out. Its connections end at once."""
+    """End the access of the client NAME. The client's connections are closed at once."""
     _propose_admission(where, "expel", name)
 
 
 @propose.command(epilog=examples("bft propose administrators north south east.crt --threshold 2"))
 @click.argument("administrators", metavar="NAME|CERTIFICATE...", nargs=-1, required=True)
-@click.option("--threshold", type=click.IntRange(1), required=True, help="How many of them it takes from then on.")
-@where_to_administer
+@click.option("--threshold", type=click.IntRange(1), required=True, help="Approvals needed from then on.")
+@admin_options
 def administrators(administrators: tuple[str, ...], threshold: int, **where: Any) -> None:
-    """Let these administrators decide from now on, and no others.
+    """Replace the set of administrators that decide.
 
-    A present one is given by its name, a new one, or one with a new key, by its certificate. All other proposals that
-    are still open end.
+    Give a current administrator by name. Give a new administrator, or an administrator with a new key, by certificate.
+    The change ends all other open proposals.
     """
-    present = _asked(where)[1].deciding
+    present = _fetch_proposals(where)[1].deciding
     named = []
     for word in administrators:
         if word in present:
@@ -99,23 +100,23 @@ def administrators(administrators: tuple[str, ...], threshold: int, **where: Any
 
 @propose.command(epilog=examples("bft propose withdraw 3f9a2c1b0d44 --cluster mycluster"))
 @click.argument("identifier")
-@where_to_administer
+@admin_options
 def withdraw(identifier: str, **where: Any) -> int:
-    """Take back what you proposed, while it waits for approvals."""
+    """Withdraw a proposal that you made and that still waits for approvals."""
     from bft.governance.pending_commands import encode_decision
 
-    time_ns, _, found = _asked(where)
-    return decided(where, encode_decision("withdraw", _find(identifier, found, time_ns).digest))
+    time_ns, _, found = _fetch_proposals(where)
+    return send_decision(where, encode_decision("withdraw", _find(identifier, found, time_ns).digest))
 
 
 @click.command(epilog=examples("bft proposals --cluster mycluster --as north", "bft proposals --json"))
-@where_to_administer
+@admin_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, with all administrators and clients.")
 def proposals(*, as_json: bool, **where: Any) -> None:
-    """List what administrators proposed, who approved it, and what has become of it."""
+    """List the administrators' proposals, each with approvals and state."""
     from bft.ops.descriptions import brief, identifier, state
 
-    time_ns, deciding, found = _asked(where)
+    time_ns, deciding, found = _fetch_proposals(where)
     if as_json:
         print_json(_document(time_ns, deciding, found))
         return
@@ -133,17 +134,17 @@ def proposals(*, as_json: bool, **where: Any) -> None:
 
 @click.command(epilog=examples("bft approve 3f9a2c1b0d44 --cluster mycluster --as south", "bft approve"))
 @click.argument("identifiers", metavar="[PROPOSAL]...", nargs=-1)
-@click.option("--yes", is_flag=True, help="Do not ask; for scripts that know what was proposed.")
-@where_to_administer
+@click.option("--yes", is_flag=True, help="Do not ask; for scripts that have checked the proposal.")
+@admin_options
 def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> int:
-    """Approve what another administrator proposed, after it was shown to you.
+    """Review and approve another administrator's proposal.
 
-    Without PROPOSAL, go through all that wait for you. Your signature is for exactly what is shown.
+    Without PROPOSAL, go through all proposals that wait for your approval. You sign exactly the command that is shown.
     """
     from bft.governance.pending_commands import encode_decision
     from bft.ops.descriptions import summary
 
-    time_ns, deciding, found = _asked(where)
+    time_ns, deciding, found = _fetch_proposals(where)
     waiting = [each for each in found if each.is_open(time_ns) and _own_name(where) not in each.approvals]
     wanted = [_find(each, found, time_ns) for each in identifiers] if identifiers else waiting
     if not wanted:
@@ -154,7 +155,7 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> int:
             click.echo(summary(each, time_ns, deciding))
             if not click.confirm("approve it?"):
                 continue
-        result = max(result, decided(where, encode_decision("approve", each.digest)))
+        result = max(result, send_decision(where, encode_decision("approve", each.digest)))
     return result
 
 
@@ -165,14 +166,14 @@ def _propose_admission(where: dict[str, Any], *words: Any) -> NoReturn:
     make_proposal(where, RequestKind.ADMISSION, encode_admission(*words))
 
 
-def _asked(where: dict[str, Any]) -> "tuple[int, Administrators, list[PendingCommand]]":
+def _fetch_proposals(where: dict[str, Any]) -> "tuple[int, Administrators, list[PendingCommand]]":
     from bft.governance.pending_commands import decode_proposals, encode_decision
 
-    return decode_proposals(ask(where, lambda admin: admin.decide(encode_decision("show"))))
+    return decode_proposals(call_as_admin(where, lambda admin: admin.decide(encode_decision("show"))))
 
 
 def _find(text: str, found: "list[PendingCommand]", time_ns: int) -> "PendingCommand":
-    """The open proposal whose digest begins so."""
+    """The open proposal with a digest that begins with `text`."""
     alike = [each for each in found if text and each.digest.hex().startswith(text)]
     if len(alike) != 1:
         raise click.UsageError(f"{len(alike)} proposals begin with {text!r}: `bft proposals` lists them")
@@ -198,7 +199,7 @@ def _read(path: Path) -> "Certificate":
 
 
 def _document(time_ns: int, deciding: "Administrators", found: "list[PendingCommand]") -> dict[str, Any]:
-    from bft.ops.descriptions import exactly, state, what
+    from bft.ops.descriptions import describe_proposal, exact_command, state
 
     return {
         "threshold": deciding.threshold,
@@ -208,8 +209,8 @@ def _document(time_ns: int, deciding: "Administrators", found: "list[PendingComm
             {
                 "id": each.digest.hex(),
                 "proposer": each.proposer,
-                "what": what(each),
-                "command": exactly(each),
+                "what": describe_proposal(each),
+                "command": exact_command(each),
                 "approved": list(each.approvals),
                 "open": each.is_open(time_ns),
                 "state": state(each, time_ns, deciding),

@@ -33,7 +33,7 @@ def receipt() -> None:
 @receipt.command(epilog=examples("bft receipt verify put.receipt --cluster mycluster/cluster.toml"))
 @offline
 def verify(file: Path, cluster: Path, as_json: bool) -> None:
-    """Check a receipt, or a proof of what is stored, without asking any replica.
+    """Check a receipt, or a proof of a stored value, without asking any replica.
 
     Needs only the public keys in cluster.toml. Exits with 8 when FILE proves nothing.
     """
@@ -58,7 +58,7 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     result = verified.result
     said = _shown(result.value) if isinstance(result, Ok) else f"error {result.code}: {_plain(result.message)}"
     signers = ", ".join(map(str, verified.signers))
-    asked = _asked(verified.operation) if config.service == KEY_VALUE else _shown(verified.operation)
+    asked = _operation_text(verified.operation) if config.service == KEY_VALUE else _shown(verified.operation)
     click.echo(f"valid: replicas {signers} of {verified.cluster} signed this, at least one of them a correct one")
     click.echo(f"  client           {verified.client.hex()}")
     click.echo(f"  asked            {asked}")
@@ -112,8 +112,8 @@ def document(verified: "Verified") -> dict[str, Any]:
     }
 
 
-def _asked(operation: bytes) -> str:
-    """An operation of the key-value service, as a user would type it."""
+def _operation_text(operation: bytes) -> str:
+    """An operation of the key-value service, in the form that a user would type."""
     from bft.kv import Opcode
 
     match _unpacked(operation):
@@ -124,7 +124,7 @@ def _asked(operation: bytes) -> str:
 
 
 def _shown(data: bytes) -> str:
-    """Bytes for people: the value that they encode if they are MessagePack, otherwise their text."""
+    """Bytes for people: the decoded value if the bytes are MessagePack, otherwise the bytes as text."""
     value = _unpacked(data)
     return _cut(_plain(data if value is None else value))
 
@@ -137,13 +137,13 @@ def _unpacked(data: bytes) -> Any:
         value = unpack_bounded(data, array_max=len(data))
     except ValueError:
         return None
-    # A text that happens to be MessagePack is a single character: more likely it is what it looks like.
+    # Printable text that happens to be MessagePack is a single character, and more likely text than a number.
     is_text = data.isascii() and data.decode("ascii").isprintable()
     return value if isinstance(value, list) or (type(value) is int and not is_text) else None
 
 
 def _plain(value: Any, depth: int = 0) -> str:
-    """A value as text.  `repr` escapes what does not print, so that a hostile file cannot steer the terminal."""
+    """A value as text. `repr` escapes unprintable characters, so that a hostile file cannot control the terminal."""
     if isinstance(value, list):
         if depth == _DEPTH_MAX:
             return "[...]"

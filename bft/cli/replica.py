@@ -1,4 +1,4 @@
-"""`bft replica`: runs one replica in the foreground, for service managers and containers, and repairs its data."""
+"""`bft replica`: runs a replica in the foreground, for service managers and containers, and repairs damaged data."""
 
 import os
 from pathlib import Path
@@ -14,7 +14,7 @@ from bft.cli.output import Group, examples, print_json
     cls=Group, epilog=examples("bft replica run mycluster/replica-0", "bft replica repair mycluster/replica-0")
 )
 def replica() -> None:
-    """Run one replica in the foreground, or repair its data."""
+    """Run a replica in the foreground, or repair a replica's data."""
 
 
 @replica.command(epilog=examples("bft replica run mycluster/replica-0"))
@@ -27,7 +27,7 @@ def run(directory: Path) -> int:
     """
     from bft.node import run as run_replica
 
-    # For the commands of clients BFT_CLUSTER names a cluster's directory; a replica must not take it for its own
+    # For client commands BFT_CLUSTER names a cluster's directory; a replica must not mistake the variable for the
     # setting "cluster".
     os.environ.pop("BFT_CLUSTER", None)
     return run_replica(directory)
@@ -38,16 +38,16 @@ def run(directory: Path) -> int:
 @click.option(
     "--force",
     is_flag=True,
-    help="Set the data aside even if nothing is wrong with it, or if it belongs to another replica.",
+    help="Set the data aside even if the data is sound, or belongs to another replica.",
 )
 @click.option("--delete", is_flag=True, help="Delete the data instead of keeping a copy.")
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON document.")
 def repair(directory: Path, force: bool, delete: bool, as_json: bool) -> None:
-    """Say what is wrong with the data of the replica in DIR, which must not run, and set it aside if it is damaged.
+    """Check the data of the stopped replica in DIR, and set the data aside if damaged.
 
-    The replica then joins again like one that lost its disk: it takes the state from its peers and signs nothing until
-    what it may have said before no longer matters. Until then it counts as faulty: repair no more than f replicas (1 of
-    4) at a time, the next when this one takes part again. A sound directory is left as it is.
+    The replica then rejoins as after a lost disk: the replica fetches the state from the peers, and signs nothing until
+    no earlier statement can matter any more. Meanwhile the replica counts as faulty: repair no more than f replicas (1
+    of 4) at a time, and the next only when a repaired replica votes again. A sound directory is left unchanged.
     """
     from bft.ops.repair import repair_replica
 

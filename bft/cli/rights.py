@@ -1,11 +1,11 @@
-"""`bft rights`: who may read and write which keys, with the words of `etcdctl role` and `etcdctl user`."""
+"""`bft rights`: role-based access control and quotas, with the verbs of `etcdctl role` and `etcdctl user`."""
 
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from bft.cli.asking import as_bytes, field, where_to_administer
-from bft.cli.options import Words
+from bft.cli.calls import admin_options, as_bytes, field
+from bft.cli.options import OperandCommand
 from bft.cli.output import Group, examples, print_json, print_table
 
 if TYPE_CHECKING:
@@ -25,45 +25,49 @@ if TYPE_CHECKING:
     ),
 )
 def rights() -> None:
-    """Say who may read and write which keys, and how much: roles have permissions, and certified names have roles.
+    """Manage access control and quotas: roles have permissions on keys, and certified names have roles.
 
-    Until `enable`, every client may do everything. The role `root` may do everything, and alone may change rights.
+    Until `enable`, every client may do everything. The role `root` may do everything, and only `root` may change access
+    rights.
     """
 
 
-rights.command_class = Words
+rights.command_class = OperandCommand
 
 
 @rights.command(epilog=examples("bft rights enable --cluster mycluster"))
-@where_to_administer
+@admin_options
 def enable(**where: Any) -> None:
-    """Refuse from now on what no role permits. You need the role `root`, so that nobody is locked out."""
+    """Enable access control: refuse every operation that no role permits.
+
+    You need the role `root`, to rule out a lockout.
+    """
     _change(where, "enable")
-    click.echo("rights are on")
+    click.echo("access control is enabled")
 
 
 @rights.command(epilog=examples("bft rights disable --cluster mycluster"))
-@where_to_administer
+@admin_options
 def disable(**where: Any) -> None:
-    """Let every client do everything. Roles and grants stay for the next `enable`."""
+    """Disable access control: every client may do everything. Roles and grants stay for the next `enable`."""
     _change(where, "disable")
-    click.echo("rights are off")
+    click.echo("access control is disabled")
 
 
 @rights.command("add-role", epilog=examples("bft rights add-role orders"))
 @click.argument("role")
-@where_to_administer
+@admin_options
 def add_role(role: str, **where: Any) -> None:
-    """Make ROLE, which has no permission yet."""
+    """Create ROLE, without any permission."""
     _change(where, "add-role", role)
     click.echo(f"added role {role}")
 
 
 @rights.command("delete-role", epilog=examples("bft rights delete-role orders"))
 @click.argument("role")
-@where_to_administer
+@admin_options
 def delete_role(role: str, **where: Any) -> None:
-    """Remove ROLE, also from everybody who has it."""
+    """Delete ROLE, and revoke the role from every holder."""
     _change(where, "delete-role", role)
     click.echo(f"deleted role {role}")
 
@@ -81,9 +85,9 @@ def delete_role(role: str, **where: Any) -> None:
 @click.argument("key")
 @click.argument("end", required=False)
 @click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
-@where_to_administer
+@admin_options
 def grant_permission(role: str, access: str, key: str, end: str | None, *, prefix: bool, **where: Any) -> None:
-    """Permit ROLE to read or write KEY, or the keys from KEY up to but without END."""
+    """Permit ROLE to read or write KEY, or the keys from KEY up to but excluding END."""
     keys = _range(key, end, prefix=prefix)
     _change(where, "grant-permission", role, access, *keys)
     click.echo(f"{role} has {access} on {_described(keys)}")
@@ -96,9 +100,9 @@ def grant_permission(role: str, access: str, key: str, end: str | None, *, prefi
 @click.argument("key")
 @click.argument("end", required=False)
 @click.option("--prefix", is_flag=True, help="All keys that begin with KEY.")
-@where_to_administer
+@admin_options
 def revoke_permission(role: str, key: str, end: str | None, *, prefix: bool, **where: Any) -> None:
-    """Take a permission from ROLE, named as it was granted."""
+    """Revoke a permission from ROLE; name the keys exactly as in the grant."""
     keys = _range(key, end, prefix=prefix)
     _change(where, "revoke-permission", role, *keys)
     click.echo(f"{role} has no permission of its own on {_described(keys)} any more")
@@ -107,9 +111,9 @@ def revoke_permission(role: str, key: str, end: str | None, *, prefix: bool, **w
 @rights.command("grant-role", epilog=examples("bft rights grant-role north orders"))
 @click.argument("name")
 @click.argument("role")
-@where_to_administer
+@admin_options
 def grant_role(name: str, role: str, **where: Any) -> None:
-    """Give ROLE to the client or administrator whose certificate says NAME."""
+    """Grant ROLE to the client or administrator with the certified name NAME."""
     _change(where, "grant-role", name, role)
     click.echo(f"{name} has the role {role}")
 
@@ -117,9 +121,9 @@ def grant_role(name: str, role: str, **where: Any) -> None:
 @rights.command("revoke-role", epilog=examples("bft rights revoke-role north orders"))
 @click.argument("name")
 @click.argument("role")
-@where_to_administer
+@admin_options
 def revoke_role(name: str, role: str, **where: Any) -> None:
-    """Take ROLE from NAME. It counts for everything that is executed after this."""
+    """Revoke ROLE from NAME. The change applies to every operation that is executed afterwards."""
     _change(where, "revoke-role", name, role)
     click.echo(f"{name} does not have the role {role} any more")
 
@@ -131,11 +135,11 @@ def revoke_role(name: str, role: str, **where: Any) -> None:
 @click.argument("prefix")
 @click.option("--mib", type=click.IntRange(0, 1 << 20), help="MiB that the keys may take. Default: any number.")
 @click.option("--keys", type=click.IntRange(0, 1 << 40), help="How many keys there may be. Default: any number.")
-@where_to_administer
+@admin_options
 def set_quota(prefix: str, mib: int | None, keys: int | None, **where: Any) -> None:
-    """Limit what is stored under the keys that begin with PREFIX, whoever writes them.
+    """Limit the size and the number of the keys that begin with PREFIX, for all writers together.
 
-    A key counts with its value and 512 bytes. What is stored already stays, also if it is more.
+    The size of a key includes the value and 512 bytes of overhead. Existing keys stay, even above the quota.
     """
     _change(where, "set-quota", as_bytes(prefix), None if mib is None else mib << 20, keys)
     click.echo(f"the quota of {_under(as_bytes(prefix))}: {_quota(mib, keys)}")
@@ -143,30 +147,30 @@ def set_quota(prefix: str, mib: int | None, keys: int | None, **where: Any) -> N
 
 @rights.command("set-store-limit", epilog=examples("bft rights set-store-limit --mib 4096 --cluster mycluster"))
 @click.option("--mib", type=click.IntRange(1, 1 << 20), required=True, help="MiB that the service's data may take.")
-@where_to_administer
+@admin_options
 def set_store_limit(mib: int, **where: Any) -> None:
-    """Change how much the whole store may hold, at all replicas and while they work.
+    """Change how much the whole store may hold, at all replicas and without a restart.
 
-    Before you raise the limit, make sure that every replica has the memory and the disk for it (docs/durability.md).
-    A limit below the present size deletes nothing: the store refuses writes that would make it larger.
+    Before you raise the limit, make sure that every replica has enough memory and disk space (docs/durability.md). A
+    limit below the current size deletes nothing: the store only refuses to grow.
     """
     _change(where, "set-store-limit", mib << 20)
     click.echo(f"the store's limit: {mib} MiB")
 
 
 @rights.command(epilog=examples("bft rights show --cluster mycluster", "bft rights show --as north --json"))
-@where_to_administer
+@admin_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show(*, as_json: bool, **where: Any) -> None:
-    """List roles and grants. A client without the role `root` sees its own."""
-    from bft.cli.asking import ask
+    """List roles and grants. A client without the role `root` sees only its own roles."""
+    from bft.cli.calls import call_as_admin
     from bft.governance.access_control import AccessControl, encode_access_command
 
-    found = AccessControl(ask(where, lambda admin: admin.rights(encode_access_command("show"))))
+    found = AccessControl(call_as_admin(where, lambda admin: admin.rights(encode_access_command("show"))))
     if as_json:
         print_json(_document(found))
         return
-    click.echo(f"rights are {'on' if found.enabled else 'off: every client may do everything'}")
+    click.echo(f"access control is {'enabled' if found.enabled else 'disabled: every client may do everything'}")
     if found.roles:
         permissions = [
             (role, access, _described(keys)) for role, held in found.roles.items() for keys, access in held.items()
@@ -233,9 +237,9 @@ def _described(keys: tuple[bytes, bytes | None]) -> str:
 
 
 def _change(where: dict[str, Any], *words: str | bytes | int | None) -> None:
-    from bft.cli.asking import give
+    from bft.cli.calls import submit_command
     from bft.governance.access_control import encode_access_command
     from bft.protocol.messages import RequestKind
 
     command = encode_access_command(*words)
-    give(where, RequestKind.RIGHTS, command, lambda admin: admin.rights(command))
+    submit_command(where, RequestKind.RIGHTS, command, lambda admin: admin.rights(command))

@@ -1,4 +1,4 @@
-"""`bft sim`: seeds of the deterministic simulator, many at once or one with its full trace."""
+"""`bft sim`: runs the deterministic simulator on many seeds, or on a single seed with the full trace."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 )
 @click.option("--seeds", default=200, show_default=True, type=click.IntRange(1), help="How many seeds.")
 @click.option("--start", default=0, show_default=True, type=click.IntRange(0), help="The first seed.")
-@click.option("--seed", type=click.IntRange(0), help="One seed only, with its whole trace.")
+@click.option("--seed", type=click.IntRange(0), help="Run a single seed, with the full trace.")
 @click.option(
     "-n", "--replicas", "sizes", multiple=True, type=click.IntRange(1, 31), help="Cluster size; may be repeated. [4, 7]"
 )
@@ -35,12 +35,12 @@ if TYPE_CHECKING:
     "behaviours",
     multiple=True,
     metavar="N=NAME",
-    help="Replica N misbehaves so in every run, as of `bft cluster up`; may be repeated.",
+    help="Replica N misbehaves in every run, as with `bft cluster up`; may be repeated.",
 )
-@click.option("--budget", type=Real(0), help="Seconds after which no more results are waited for.")
-@click.option("--shrink", is_flag=True, help="With --seed: make a failing run small, and show what is left of it.")
-@click.option("--show-options", is_flag=True, help="Print what the seeds draw; run nothing.")
-@click.option("--jobs", default=0, type=click.IntRange(0), help="Processes; one a core by default.")
+@click.option("--budget", type=Real(0), help="Stop waiting for results after this many seconds.")
+@click.option("--shrink", is_flag=True, help="With --seed: minimise a failing run, and print the result.")
+@click.option("--show-options", is_flag=True, help="Print the options that the seeds draw; run nothing.")
+@click.option("--jobs", default=0, type=click.IntRange(0), help="Number of processes. Default: one per core.")
 @click.option("--quiet", is_flag=True, help="With --seed: no trace.")
 @click.option("--list-behaviours", is_flag=True, help="Print the catalogue of Byzantine behaviours and end.")
 @click.option("--json", "as_json", is_flag=True, help="Print the results as JSON.")
@@ -62,9 +62,8 @@ def sim(  # noqa: PLR0917 - click passes them by name
     """Run whole clusters in the deterministic simulator, under faults that each seed draws.
 
     Every safety property is checked after every event; after the faults end, every request has to complete while the
-    Byzantine replicas go on.  What the clients were told has to be linearizable.
-
-    Exits with 1 when a property did not hold, and prints the command that shows it again.
+    Byzantine replicas keep misbehaving.  The clients' history has to be linearizable. Exits with 1 when a property did
+    not hold, and prints the command that reproduces the violation.
     """
     from bft.sim.campaign import Draw, Summary, run_seeds, within
 
@@ -229,7 +228,7 @@ def _with_progress(results: Iterator[SeedResult], total: int) -> Iterator[SeedRe
         for result in results:
             bad += result.violation is not None
             events += result.events
-            rate = f"{events / max(time.monotonic() - started, 1e-9):,.0f} events a second"
+            rate = f"{events / max(time.monotonic() - started, 1e-9):,.0f} events/s"
             progress.update(bar, advance=1, bad=f"{bad} violations" if bad else "", rate=rate)
             yield result
 
@@ -254,13 +253,13 @@ def _print_summary(summary: Summary) -> None:
     click.echo("seeds with " + ", ".join(f"{family} {count}" for family, count in drawn.most_common()))
     _print_coverage(summary)
     rate = sum(result.events for result in summary.results) / max(summary.seconds, 1e-9)
-    click.echo(f"{len(summary.results)} runs in {summary.seconds:.1f} s, {rate:,.0f} events a second")
+    click.echo(f"{len(summary.results)} runs in {summary.seconds:.1f} s, {rate:,.0f} events/s")
     for result in sorted(summary.violations, key=lambda r: (r.n, r.seed))[:10]:
         click.echo(f"\nVIOLATION {result.violation}")
 
 
 def _print_coverage(summary: Summary) -> None:
-    """Few lines: how much of what can happen did, and whether further seeds still find more; --json has it all."""
+    """Print a few lines of coverage, and whether further seeds still add coverage; --json has all counts."""
     from bft.sim.coverage import rare_last
 
     counts = summary.coverage

@@ -1,4 +1,4 @@
-"""Accusations that a replica shows: each is verified before anybody reads that a replica is faulty."""
+"""Verifies each accusation in a replica's status before the accused replica is reported as faulty."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def open_evidence(body: bytes, config: "ClusterConfig") -> "Evidence":
-    """The evidence in a frame's body, if it proves the accused faulty.  Raises VerificationFailed."""
+    """The evidence in a frame's body, if the evidence proves the accused faulty. Raises VerificationFailed."""
     from bft.codec import Limits, MessageType
     from bft.codec.auth import Authenticator
     from bft.core.evidence import proves
@@ -22,18 +22,18 @@ def open_evidence(body: bytes, config: "ClusterConfig") -> "Evidence":
         proof: Any = authenticator.open_peer(0, MessageType.EVIDENCE, body)
     except InvalidMessage as error:
         raise VerificationFailed(str(error)) from error
-    # The authenticator refuses such evidence too.  It is checked again, because a verdict depends on it.
+    # The authenticator refuses such evidence too.  The check is repeated, because a verdict depends on the result.
     if not proves(proof, Quorums.of(config.parameters.n), config.parameters):
         raise VerificationFailed("the two statements do not contradict each other")
     opened: Evidence = proof
     return opened
 
 
-def sort_out(shown: Sequence[dict[str, Any]], config: "ClusterConfig") -> "tuple[tuple[Evidence, ...], str]":
-    """The proofs that hold, and what is wrong with the first of the others; "" if all hold.
+def verify_accusations(shown: Sequence[dict[str, Any]], config: "ClusterConfig") -> "tuple[tuple[Evidence, ...], str]":
+    """The valid proofs, and the reason why the first invalid proof fails; "" if all are valid.
 
-    `shown` is the `evidence` of a replica's status.  An accusation that does not hold says something about the replica
-    that shows it, and nothing about the accused.
+    `shown` is the `evidence` of a replica's status.  An invalid accusation says something about the accuser, and
+    nothing about the accused.
     """
     proofs, trouble = [], ""
     for accusation in shown:

@@ -28,7 +28,7 @@ class Appointment(NamedTuple):
 
 
 def plan_appointment(directory: Path, names: Sequence[str], threshold: int | None = None) -> Appointment:
-    """The effect of letting `threshold` of these decide, by default more than half.  Raises ConfigurationError."""
+    """Plan to let `threshold` of the named decide, by default more than half. Raises ConfigurationError."""
     names = tuple(dict.fromkeys(names))
     threshold = threshold or len(names) // 2 + 1
     with CertificateRegistry.open(directory) as registry:

@@ -1,4 +1,4 @@
-"""Has the cluster apply an admin command: at once, or when enough administrators have approved it."""
+"""Has the cluster apply an admin command: at once, or after enough administrators' approvals."""
 
 import asyncio
 import time
@@ -27,10 +27,10 @@ async def submit(
     same: int | None = None,
     report: Report = ignore,
 ) -> None:
-    """Have an admin command applied: at once or, where several administrators decide, when enough have approved it.
+    """Have an admin command applied: at once or, where several administrators decide, after enough approvals.
 
-    `sign` makes the command, which is void after a time in ns since 1970.  The cluster itself says who decides: that
-    may have changed since cluster.toml was made.  `same`: see `_when_approved`.
+    `sign` makes the command, given the expiry in ns since 1970.  The cluster's answer says whether approvals are
+    needed, because cluster.toml may be out of date.  `same`: see `_when_approved`.
     """
     try:
         await directly(sign(time.time_ns() + COMMAND_VALID_NS))
@@ -43,11 +43,10 @@ async def submit(
 async def _when_approved(
     client: Client, kind: RequestKind, command: bytes, *, same: int | None, report: Report
 ) -> None:
-    """Propose an admin command and wait until the cluster has applied it.
+    """Propose an admin command and wait until the cluster has applied the command.
 
-    An open proposal is taken up again if its first `same` bytes, by default all, are those of the command.
-
-    Raises BftError if the proposal comes to nothing.
+    An open proposal is reused if the first `same` bytes, by default all, equal the command's. Raises BftError if the
+    proposal expires, is withdrawn or is refused.
     """
     admin = Admin(client)
     time_ns, deciding, found = decode_proposals(await admin.decide(encode_decision("show")))

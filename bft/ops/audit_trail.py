@@ -1,4 +1,4 @@
-"""Fetches the audit trail of a cluster, saves it with proofs, and verifies a saved trail."""
+"""Fetches the audit trail of a cluster, saves the trail with proofs, and verifies a saved trail."""
 
 import asyncio
 from datetime import UTC, datetime
@@ -19,7 +19,7 @@ _SUFFIX: Final = ".receipt"
 def fetch_trail(
     cluster: Path, directory: Path | None = None, *, identity: str = "admin", timeout_s: float = 30.0
 ) -> tuple[list[AuditLine | Gap], str]:
-    """Ask the cluster for all lines, or for those that `directory` lacks and save them; also returns a summary."""
+    """Fetch all lines, or fetch and save the lines that `directory` lacks; also returns a summary."""
     saved = None
     if directory is not None:
         directory.mkdir(exist_ok=True)
@@ -55,7 +55,7 @@ def fetch_trail(
 
 
 def _differs(first: AuditLine | None, saved: AuditLine) -> bool:
-    """Whether the cluster's next line says that the saved one is not its own."""
+    """Whether the cluster's next line shows that the saved line belongs to another trail."""
     return first is not None and first.number == saved.number + 1 and not follows(first, saved)
 
 

@@ -1,4 +1,4 @@
-"""Copies the certified state of a cluster to a file, verifies such a file, and makes a new cluster from it."""
+"""Copies the certified state of a cluster to a file, verifies a backup, and restores a backup as a new cluster."""
 
 import asyncio
 import time
@@ -43,7 +43,7 @@ def take_backup(
         )
     if out.exists():
         raise EnvironmentFailure(f"{out} exists and is never overwritten: name another file")
-    due = asyncio.run(_order_up_to_a_checkpoint(directory, config, identity)) if fresh else 0
+    due = asyncio.run(_advance_to_checkpoint(directory, config, identity)) if fresh else 0
     reader = StateReader(config, who, files.open_certificate, progress)
     certificate, state = asyncio.run(reader.read(at_least=due))
     proven = files.open_certificate(certificate, config)
@@ -52,12 +52,12 @@ def take_backup(
 
 
 def verify_backup(file: Path, epochs: Epochs) -> files.Backup:
-    """The content of a backup that a quorum of one of these epochs certified.  Raises VerificationFailed."""
+    """The content of a backup that a quorum of any given epoch certified. Raises VerificationFailed."""
     return epochs.find(lambda config: files.verify(file, config))
 
 
 def restore_backup(file: Path, epochs: Epochs, directory: Path, plan: Plan) -> tuple[ClusterConfig, int, bytes]:
-    """Make a new cluster that begins with a backup; the service and its settings are the old cluster's, not the plan's.
+    """Create a cluster that begins with a backup; the service and its settings are the old cluster's, not the plan's.
 
     Returns the new configuration, the backup's checkpoint and the genesis root.  Raises BftError.
     """
@@ -73,8 +73,8 @@ def restore_backup(file: Path, epochs: Epochs, directory: Path, plan: Plan) -> t
     return made, found.certificate.seq, root
 
 
-async def _order_up_to_a_checkpoint(cluster: Path, config: ClusterConfig, identity: str) -> int:
-    """Order batches without effect until a checkpoint is due, and return its sequence number."""
+async def _advance_to_checkpoint(cluster: Path, config: ClusterConfig, identity: str) -> int:
+    """Send requests without effect until a checkpoint is due, and return the checkpoint's sequence number."""
     if config.service != KEY_VALUE:
         raise ConfigurationError(
             f"--fresh is for the key-value service: only {config.service} knows which of its operations do nothing"

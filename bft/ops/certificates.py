@@ -1,4 +1,4 @@
-"""The certificates of a cluster's directory: lists, renews and revokes them."""
+"""Lists, renews and revokes the certificates in a cluster's directory."""
 
 import time
 from collections.abc import Iterable, Iterator
@@ -30,13 +30,13 @@ from bft_crypto.revocation import RevocationList, verify_revocations
 
 REPLICA_CERTIFICATE: Final = "replica.crt"
 _SOON_NS: Final = 30 * 86_400 * 10**9
-_APPOINTED: Final = "appointed"  # in the CA's directory: its admin command that several administrators decide
+_APPOINTED: Final = "appointed"  # in the CA's directory: the admin command that appointed several administrators
 _SERIAL_BITS: Final = 159  # RFC 5280 §4.1.2.2
 _NOT_REVOKED: Final = "a replica's key is pinned: `bft cluster reconfigure --replace` puts a new one in its place"
 
 
 class CertificateRegistry:
-    """The CA in a cluster's directory, and everything that it signed."""
+    """The CA in a cluster's directory, and everything that the CA signed."""
 
     def __init__(self, cluster: ClusterDirectory, authority: CertificateAuthority) -> None:
         self._cluster = cluster
@@ -61,7 +61,7 @@ class CertificateRegistry:
             yield cls(cluster, authority)
 
     def renew_authority(self) -> str:
-        """Renew the CA's certificate, also in the cluster's directory and in those of its replicas; until when."""
+        """Renew the CA's certificate, also in the cluster's and replicas' directories; returns the expiry."""
         directory = self._cluster.directory
         self.authority = self.authority.renew()
         for path in (directory / CA_FILE, *directory.glob(f"replica-*/{CA_FILE}")):
@@ -69,18 +69,19 @@ class CertificateRegistry:
         return _date(read_authority(self.authority.der).not_after)
 
     def renew(self, name: str, *, days: int | None) -> tuple[Path, str]:
-        """A new certificate for the key of a client or of `replica-N`: where it is, and until when it is valid.
+        """Renew the certificate of a client or of `replica-N`; returns the file and the expiry.
 
-        It takes the old one's place.  If that went to another machine, it is DIR/NAME.crt.
+        The new certificate replaces the old file.  If the old file went to another machine, the new file is
+        DIR/NAME.crt.
         """
         directory = self._cluster.directory
         places = (directory / CLIENTS / name / CERTIFICATE_FILE, directory / name / REPLICA_CERTIFICATE)
         path = next((place for place in places if is_name(name) and place.exists()), directory / f"{name}.crt")
         old = _read(path) if path in places else self._latest(name)
-        self._verify(old)  # only a key that this CA certified before is certified again
+        self._verify(old)  # only a key that the CA certified before is certified again
         if old.serial in _serials(self.authority.revocations):
             raise ConfigurationError(f"{name} is revoked: `bft ca issue DIR {name}` makes a new key and certificate")
-        self.authority.keep(old.pem, old.serial)  # the CA may have issued it before it kept copies
+        self.authority.keep(old.pem, old.serial)  # the CA may lack a copy of the old certificate
         replace(path, self._issue_again(old, days), mode=0o644)
         return path, _date(_read(path).not_after)
 
@@ -109,7 +110,7 @@ class CertificateRegistry:
         return issue(subject.name, key, days=days or LEAF_DAYS)
 
     def find(self, names: Iterable[str], serials: Iterable[str]) -> dict[int, str]:
-        """The certificates to revoke, by serial number: all that these names ever got, and these single ones."""
+        """The certificates to revoke, by serial number: all that were ever issued to `names`, and the `serials`."""
         issued = [certificate for _, certificate in read_issued(self._cluster.directory / CA_DIRECTORY)]
         found: dict[int, str] = {}
         for name in names:
@@ -132,7 +133,7 @@ class CertificateRegistry:
         return found
 
     def _in_use(self, name: str) -> Iterator[Certificate]:
-        """The certificate in a client's directory, if this CA issued it; older CAs kept no copies."""
+        """The certificate in a client's directory, if issued by this CA; the CA may lack a copy."""
         path = self._cluster.directory / CLIENTS / name / CERTIFICATE_FILE
         if is_name(name) and path.exists():
             with suppress(InvalidCertificate):
@@ -141,23 +142,23 @@ class CertificateRegistry:
                 yield found
 
     def _verify(self, certificate: Certificate, *, at_time_ns: int | None = None) -> None:
-        """Raises InvalidCertificate unless this CA issued it, and it is valid at this time.  Default: its first day."""
+        """Raises InvalidCertificate unless issued by this CA and valid at `at_time_ns`, by default on the first day."""
         authority, moment = self.authority, certificate.not_before if at_time_ns is None else at_time_ns
         verify_certificate(certificate.der, authority.der, cluster=authority.cluster, at_time_ns=moment)
 
-    def check_may_tell(self, identity: str, revoked: Iterable[int]) -> None:
-        """Refuse, before anything is signed, an administrator that the cluster would not listen to."""
+    def check_not_revoked(self, identity: str, revoked: Iterable[int]) -> None:
+        """Refuse, before anything is signed, an administrator that is revoked or about to be revoked."""
         who = load_identity(identity_directory(self._cluster.directory, identity), self._cluster.config)
         if Certificate.from_der(who.certificate).serial in _serials(self.authority.revocations) | set(revoked):
             raise InvalidArgument(f"{identity} is revoked itself, or would be: tell the cluster --as somebody else")
 
     @property
     def several_decide(self) -> bool:
-        """Whether several administrators decide in place of this CA, as far as is known here."""
+        """Whether several administrators decide in place of the CA, as far as the local files show."""
         return self._cluster.config.administrators.threshold > 0 or self._appointed.exists()
 
     def note_appointed(self, command: bytes) -> None:
-        """Remember that the cluster took these administrators in the CA's place."""
+        """Record that the cluster accepted the appointment of administrators in the CA's place."""
         replace(self._appointed, command, mode=0o644)
 
     @property
@@ -165,7 +166,7 @@ class CertificateRegistry:
         return self._cluster.directory / CA_DIRECTORY / _APPOINTED
 
     def in_force(self) -> list[Certificate]:
-        """The certificates of clients and administrators with which one can connect today, the newest first."""
+        """The certificates of clients and administrators that are valid and not revoked today, the newest first."""
         revoked = _serials(self.authority.revocations)
         found = []
         for _, certificate in _files(self._cluster.directory):
@@ -176,7 +177,7 @@ class CertificateRegistry:
         return sorted(found, key=lambda certificate: certificate.not_before, reverse=True)
 
     def revoke(self, serials: Iterable[int], *, besides: bytes = b"") -> RevocationList:
-        """Sign a list that adds these certificates, and those on the list `besides`."""
+        """Sign a revocation list that adds `serials`, and the entries of the list `besides`."""
         held = verify_revocations(besides, self.authority.der) if besides else None
         try:
             return self.authority.revoke(serials, besides=held)
@@ -214,7 +215,7 @@ def listed(directory: Path) -> Iterator[dict[str, Any]]:
 
 
 def _files(directory: Path) -> Iterator[tuple[Path, Certificate]]:
-    """Every certificate in the directory, once: where it is used, or otherwise the CA's copy."""
+    """Every certificate in the directory, once: the holder's file, or otherwise the CA's copy."""
     seen: set[int] = set()
     for path in sorted((*directory.glob("replica-*/replica.crt"), *directory.glob(f"{CLIENTS}/*/{CERTIFICATE_FILE}"))):
         certificate = _read(path)
@@ -233,7 +234,7 @@ def _read(path: Path) -> Certificate:
 
 
 def _serial(text: str) -> int:
-    """A serial number, also as `openssl` prints it."""
+    """Parse a serial number, also in the form that `openssl` prints."""
     try:
         serial = int(text.replace(":", ""), 16)
     except ValueError:

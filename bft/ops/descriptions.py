@@ -1,4 +1,4 @@
-"""Admin commands and their proposals in plain words, for the audit trail and for administrators who approve them."""
+"""Admin commands and proposals in plain words, for the audit trail and for approving administrators."""
 
 import re
 from contextlib import suppress
@@ -21,10 +21,10 @@ _SECOND_NS: Final = 10**9
 _ACCESSES: Final = {"read": "read", "write": "write", "readwrite": "read and write"}
 
 
-def in_words(kind: RequestKind, command: bytes) -> str:
-    """Return what the command tells the replicas to do, for people; names and keys in it are escaped where needed."""
+def describe_command(kind: RequestKind, command: bytes) -> str:
+    """Describe the effect of an admin command for people; names and keys are escaped where needed."""
     if kind is RequestKind.RIGHTS:
-        return _about_rights(unpack(command))
+        return _about_access_control(unpack(command))
     if kind is RequestKind.REVOKE:
         serials = ", ".join([f"{int.from_bytes(serial):x}" for serial in unpack(command)])
         return f"revoke the certificates {serials}"
@@ -49,7 +49,7 @@ def _about_admission(command: list[Any]) -> str:
         case ["admit", name, key, is_administrator]:
             return f"admit the {'administrator' if is_administrator else 'client'} {name} with the key {key.hex()}"
         case ["expel", name]:
-            return f"shut {name} out"
+            return f"expel {name}"
         case ["administrators", threshold, deciding]:
             return f"let {threshold} of these administrators decide, and no others: {_with_keys(deciding)}"
         case ["administrators", threshold, deciding, clients]:
@@ -63,10 +63,10 @@ def _with_keys(deciding: list[Any]) -> str:
     return ", ".join([f"{name} with the key {key.hex()}" for name, key in deciding])
 
 
-def _about_rights(command: list[Any]) -> str:
+def _about_access_control(command: list[Any]) -> str:
     match command:
         case ["enable" | "disable" as switch]:
-            return f"turn rights {'on' if switch == 'enable' else 'off'}"
+            return f"{switch} access control"
         case ["add-role" | "delete-role" as verb, role]:
             return f"{verb.removesuffix('-role')} the role {role}"
         case ["grant-permission", role, access, start, end]:
@@ -93,21 +93,21 @@ def _about_limits(command: list[Any]) -> str:
 
 
 def identifier(proposal: PendingCommand) -> str:
-    """The beginning of its digest, by which people name it."""
+    """The short prefix of the digest that names a proposal on the command line."""
     return proposal.digest.hex()[:_ID_LENGTH]
 
 
-def what(proposal: PendingCommand) -> str:
+def describe_proposal(proposal: PendingCommand) -> str:
     """The command in words.  A hostile administrator may have proposed any bytes."""
     try:
-        return plain(in_words(proposal.kind, proposal.command))
+        return plain(describe_command(proposal.kind, proposal.command))
     except Exception:  # noqa: BLE001 (whatever a decoder makes of them)
         return "an admin command that this version of bft cannot read: do not approve it"
 
 
 def brief(proposal: PendingCommand) -> str:
-    """As `what`, with the beginnings of keys, for a table."""
-    return re.sub(r"\b([0-9a-f]{12})[0-9a-f]{52}\b", r"\1", what(proposal))
+    """As `describe_proposal`, with shortened keys, for a table."""
+    return re.sub(r"\b([0-9a-f]{12})[0-9a-f]{52}\b", r"\1", describe_proposal(proposal))
 
 
 def changes(proposal: PendingCommand, now: Administrators) -> list[str]:
@@ -123,15 +123,15 @@ def changes(proposal: PendingCommand, now: Administrators) -> list[str]:
     found += [f"{name} is new" for name in after.deciding if name not in now.deciding]
     found += [f"{name} has another key" for name, key in after.deciding.items() if now.deciding.get(name, key) != key]
     found += [
-        f"{name} has another key, and the present one is shut out"
+        f"{name} has another key, and the current key loses access"
         for name, client in after.admitted.items()
         if now.admitted.get(name, client).key != client.key
     ]
     return found
 
 
-def exactly(proposal: PendingCommand) -> str:
-    """The whole command, of which `what` may shorten long keys."""
+def exact_command(proposal: PendingCommand) -> str:
+    """The whole command; `describe_proposal` may shorten long keys."""
     kind = proposal.kind.name.lower()
     if proposal.kind in (RequestKind.RIGHTS, RequestKind.ADMISSION):
         with suppress(ValueError, TypeError):
@@ -144,10 +144,10 @@ def _word(value: object) -> str:
 
 
 def state(proposal: PendingCommand, time_ns: int, deciding: Administrators) -> str:
-    """What has become of it, or what it waits for."""
+    """The proposal's outcome, or the approvals that are still missing."""
     if proposal.outcome:
         outcome = decode_result(proposal.outcome)
-        return plain(f"{outcome.code}: {outcome.message}") if isinstance(outcome, Error) else "carried out"
+        return plain(f"{outcome.code}: {outcome.message}") if isinstance(outcome, Error) else "applied"
     if not proposal.is_open(time_ns):
         return "not approved in time"
     missing = deciding.threshold - len(proposal.approvals)
@@ -163,9 +163,9 @@ def _duration(ns: int) -> str:
 
 def summary(proposal: PendingCommand, time_ns: int, deciding: Administrators) -> str:
     """Several lines with everything that an approval is for."""
-    lines = [f"proposal {identifier(proposal)} of {proposal.proposer}", f"  what:      {what(proposal)}"]
-    if proposal.kind is not RequestKind.ADMISSION:  # of which `what` says all
-        lines.append(f"  exactly:   {exactly(proposal)}")
+    lines = [f"proposal {identifier(proposal)} of {proposal.proposer}", f"  what:      {describe_proposal(proposal)}"]
+    if proposal.kind is not RequestKind.ADMISSION:  # the description of an admission is already exact
+        lines.append(f"  exactly:   {exact_command(proposal)}")
     if proposal.is_open(time_ns):
         lines += [f"  changes:   {change}" for change in changes(proposal, deciding)]
     lines += [f"  approved:  {', '.join(proposal.approvals)}", f"  state:     {state(proposal, time_ns, deciding)}"]

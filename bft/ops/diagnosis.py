@@ -1,4 +1,4 @@
-"""Finds out what is wrong with a cluster, and what to do about it."""
+"""Diagnoses a cluster's problems, and suggests a remedy for each."""
 
 import sys
 import sysconfig
@@ -15,8 +15,8 @@ from bft.core.quorum import Quorums
 from bft.ops import launcher
 from bft.ops.directory import CA_DIRECTORY, ClusterDirectory
 from bft.ops.escaping import plain
-from bft.ops.health import Verdict, judge, stands_still, stuck
-from bft.ops.lifecycle import final_frame
+from bft.ops.health import Verdict, is_stalled, judge, stuck
+from bft.ops.lifecycle import last_message
 from bft.ops.observation import Observation, check_certificate, observe
 from bft.ops.upgrade import NotYet, next_versions
 from bft_crypto.ca import KEY_FILE, REVOCATIONS_FILE
@@ -31,24 +31,24 @@ def diagnose(cluster: ClusterDirectory) -> tuple[Verdict, list[str]]:
     observations = observe(cluster)
     quorums = Quorums.of(len(cluster.config.replicas))
     verdict = judge(observations, cluster.config.parameters)
-    if verdict.progress and stands_still(earlier, observations, quorums):
+    if verdict.progress and is_stalled(earlier, observations, quorums):
         summary = "makes no progress now: requests wait, and none was executed within a second"
         verdict = replace(verdict, progress=False, tolerates=0, summary=summary)
     findings = [
         *verdict.findings,
         *stuck(earlier, observations),
         *_nearly_full(observations, weak=quorums.weak),
-        *_nearly_used_up(observations, weak=quorums.weak),
-        *_short_of_room(observations),
-        *_untold(cluster, observations, weak=quorums.weak),
-        *_last_words(cluster, observations),
+        *_near_quota(observations, weak=quorums.weak),
+        *_low_on_disk(observations),
+        *_revocations_differ(cluster, observations, weak=quorums.weak),
+        *_stopped_replicas(cluster, observations),
     ]
     notes = [*_newer_version(observations, quorums), *(_slow_python() if cluster.local else ())]
     return replace(verdict, findings=tuple(findings)), notes
 
 
 def _newer_version(observations: Sequence[Observation], quorums: Quorums) -> list[str]:
-    """That the replicas could execute by newer rules: after an installation the last step is easily forgotten."""
+    """A note if the replicas could execute by a newer version: the last step of an upgrade is easily forgotten."""
     try:
         wanted = next_versions(observations, quorums)
     except NotYet:
@@ -59,10 +59,10 @@ def _newer_version(observations: Sequence[Observation], quorums: Quorums) -> lis
 
 
 def _slow_python() -> list[str]:
-    """What makes this Python slow, because it most likely also runs the replicas of this machine."""
+    """Reasons why the running Python is slow; the same Python most likely runs the local replicas."""
     notes = []
     build = sysconfig.get_config_vars()
-    # Debian optimises too, but removes all traces of it from the settings; then PGO_PROF_USE_FLAG is empty.
+    # Debian optimises too, but removes all traces from the build settings; then PGO_PROF_USE_FLAG is empty.
     if build.get("PGO_PROF_USE_FLAG") and "--enable-optimizations" not in build.get("CONFIG_ARGS", ""):
         notes.append(
             f"{sys.executable} was built without optimisation, which costs a replica up to a third of its speed: use "
@@ -74,19 +74,19 @@ def _slow_python() -> list[str]:
             "MSGPACK_PUREPYTHON, or install its wheel for this Python"
         )
     if google_crc32c.implementation != "c":
-        notes.append("google-crc32c runs without its compiled part, which makes the log slow: install its wheel")
+        notes.append("google-crc32c runs without its compiled part, which makes the WAL slow: install its wheel")
     return notes
 
 
 def _nearly_full(observations: Sequence[Observation], *, weak: int) -> list[str]:
-    """That the service's store is nearly full, if f+1 replicas say so."""
+    """A finding that the service's store is nearly full, if f+1 replicas say so."""
     stores = [store for o in observations if (store := o.get("store")) is not None]
     if sum(10 * store["bytes"] > 9 * store["bytes_max"] for store in stores) < weak:
         return []
     return ["the store is nearly full: delete something, or raise its limit with `bft rights set-store-limit`"]
 
 
-def _nearly_used_up(observations: Sequence[Observation], *, weak: int) -> list[str]:
+def _near_quota(observations: Sequence[Observation], *, weak: int) -> list[str]:
     """The quotas that are nearly used up, if f+1 replicas say so."""
     said: Counter[tuple[str, str]] = Counter()
     for o in observations:
@@ -102,8 +102,8 @@ def _nearly_used_up(observations: Sequence[Observation], *, weak: int) -> list[s
     ]
 
 
-def _short_of_room(observations: Sequence[Observation]) -> list[str]:
-    """The replicas whose disk is nearly full."""
+def _low_on_disk(observations: Sequence[Observation]) -> list[str]:
+    """A finding for each replica with a nearly full disk."""
     return [
         f"replica {o.id} has {disk['free_bytes'] >> 20} MB left on its disk and refuses large requests: delete "
         "data from the store, or give it a larger disk"
@@ -112,17 +112,17 @@ def _short_of_room(observations: Sequence[Observation]) -> list[str]:
     ]
 
 
-def _untold(cluster: ClusterDirectory, observations: Sequence[Observation], *, weak: int) -> list[str]:
-    """That the cluster and the CA have different lists of revoked certificates.
+def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observation], *, weak: int) -> list[str]:
+    """A finding if the cluster and the CA have different revocation lists.
 
-    `bft ca revoke` was killed before it told the cluster, or the CA's directory is an old copy.
+    Either `bft ca revoke` was killed before sending the list, or the CA's directory is an old copy.
     """
     authority = cluster.directory / CA_DIRECTORY
     revocations = authority / REVOCATIONS_FILE
     try:
         (authority / KEY_FILE).stat()
         latest = sha256(revocations.read_bytes()).hex() if revocations.exists() else ""
-    except OSError:  # the CA is kept elsewhere, or not ours to read
+    except OSError:  # the CA is kept elsewhere, or the user may not read the key
         return []
     if sum(o.get("revocations") not in (None, latest) for o in observations) < weak:
         return []
@@ -132,15 +132,15 @@ def _untold(cluster: ClusterDirectory, observations: Sequence[Observation], *, w
     return [f"the cluster holds another list of revoked certificates than the CA: `{tell}` tells it"]
 
 
-def _last_words(cluster: ClusterDirectory, observations: Sequence[Observation]) -> list[str]:
-    """For each replica of this machine that does not answer: the last line of its log, and how to start it again."""
+def _stopped_replicas(cluster: ClusterDirectory, observations: Sequence[Observation]) -> list[str]:
+    """For each local replica that does not answer: the last log line, and how to start the replica again."""
     found = []
     for observation in observations:
         directory = cluster.replica(observation.id)
         if observation.reachable or not directory.is_dir():
             continue
         lines = launcher.tail(directory / launcher.LOG_FILE, 1)
-        last = final_frame(lines)
+        last = last_message(lines)
         process = launcher.find(directory)
         state = "does not run" if process is None else "runs"
         if process is None and not any(line.startswith("error: ") for line in lines):  # killed, or the machine was off

@@ -27,10 +27,10 @@ def replica_directory(cluster: Path, replica: int) -> Path:
 
 @dataclass(frozen=True, slots=True)
 class ClusterDirectory:
-    """A cluster's directory, with its configuration."""
+    """A cluster's directory, with the cluster's configuration."""
 
     directory: Path
-    config: ClusterConfig  # of the present epoch, as far as it is known here
+    config: ClusterConfig  # of the current epoch, as far as the local files show
 
     @classmethod
     def open(cls, directory: Path) -> "ClusterDirectory":
@@ -42,14 +42,14 @@ class ClusterDirectory:
 
     @property
     def local(self) -> list[int]:
-        """The replicas whose files are here."""
+        """The local replicas: the replicas with a directory here."""
         return [entry.id for entry in self.config.replicas if self.replica(entry.id).is_dir()]
 
     def replica(self, replica: int) -> Path:
         return replica_directory(self.directory, replica)
 
     def select(self, replica: int | None) -> list[int]:
-        """The replicas of this machine that a command is about: this one, or all.  Raises EnvironmentFailure."""
+        """The local replicas that a command is about: `replica`, or all. Raises EnvironmentFailure."""
         local = self.local
         if replica is None:
             if not local:
@@ -62,10 +62,10 @@ class ClusterDirectory:
         return [replica]
 
     def admin_address(self, replica: int) -> Address:
-        """A replica's administrators' port: where it listens if its files are here, otherwise as advertised."""
+        """The address of a replica's admin port: the listen address of a local replica, otherwise as advertised."""
         if self.replica(replica).is_dir():
             try:
                 return load_replica(self.replica(replica), {}).listen_admin
-            except BftError:  # the replica cannot start with such a file, and says why when it is started
+            except BftError:  # the replica cannot start with such a file, and reports the reason at startup
                 pass
         return self.config.replicas[replica].admin

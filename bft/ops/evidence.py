@@ -1,4 +1,4 @@
-"""Proofs that a replica contradicted itself: collects them from replicas or their logs, saves and verifies them.
+"""Collects, saves and verifies proofs that a replica signed conflicting statements, from replicas or from WALs.
 
 A file of evidence is the EVIDENCE frame of docs/protocol.md, byte for byte.
 """
@@ -27,22 +27,22 @@ from bft.storage.wal_format import Identity
 from bft.storage.wal_segments import read
 
 
-class Proof(NamedTuple):
-    """Verified evidence against one replica, and where it was found."""
+class VerifiedEvidence(NamedTuple):
+    """Verified evidence against a replica, and where the evidence was found."""
 
     evidence: Evidence
     held_by: list[int]
     recorded_at: int | None = None  # the batch that put the replica's guilt on record
 
     def save(self, directory: Path) -> Path:
-        """Write the evidence to a file in this directory, and return the file."""
+        """Write the evidence to a file in `directory`, and return the file."""
         directory.mkdir(parents=True, exist_ok=True)
         file = directory / f"replica-{self.evidence.accused}.evidence"
         file.write_bytes(encode_frame(self.evidence))
         return file
 
 
-def collect(cluster: ClusterDirectory, *, report: Report = ignore) -> list[Proof]:
+def collect(cluster: ClusterDirectory, *, report: Report = ignore) -> list[VerifiedEvidence]:
     """The proofs that the running replicas hold; accusations that prove nothing go to `report`.  Raises NoQuorum."""
     observations = observe(cluster)
     check_certificate(cluster, observations)
@@ -51,19 +51,19 @@ def collect(cluster: ClusterDirectory, *, report: Report = ignore) -> list[Proof
             f"no replica of {cluster.config.cluster} answers: start them with "
             f"`bft cluster up {quote(str(cluster.directory))}`"
         )
-    proofs: dict[int, Proof] = {}
+    proofs: dict[int, VerifiedEvidence] = {}
     recorded = _recorded(observations, weak=Quorums.of(len(cluster.config.replicas)).weak)
     for observation in observations:
-        if observation.baseless:
-            report(f"replica {observation.id} shows evidence that proves nothing: {observation.baseless}")
+        if observation.invalid_evidence:
+            report(f"replica {observation.id} shows evidence that proves nothing: {observation.invalid_evidence}")
         for evidence in observation.proofs:
-            proof = proofs.setdefault(evidence.accused, Proof(evidence, [], recorded.get(evidence.accused)))
+            proof = proofs.setdefault(evidence.accused, VerifiedEvidence(evidence, [], recorded.get(evidence.accused)))
             proof.held_by.append(observation.id)
     return [proofs[accused] for accused in sorted(proofs)]
 
 
-def audit_logs(directories: Sequence[Path]) -> list[Proof]:
-    """The contradictions in the logs in these replicas' directories, which are only read."""
+def audit_logs(directories: Sequence[Path]) -> list[VerifiedEvidence]:
+    """The contradictions in the WALs in the replicas' directories; no file is changed."""
     configs = [in_present_epoch(load_replica(directory, replica_environment())) for directory in directories]
     cluster = configs[0].cluster
     if any(config.cluster.domain != cluster.domain for config in configs):
@@ -75,11 +75,11 @@ def audit_logs(directories: Sequence[Path]) -> list[Proof]:
         for truncated, entries in (read(config.data, Identity(cluster.cluster, config.id)) for config in configs)
     ]
     proofs = proofs_in(logs, genuine=authenticator.is_genuine)
-    return [Proof(proof, [config.id for config in configs]) for proof in proofs]
+    return [VerifiedEvidence(proof, [config.id for config in configs]) for proof in proofs]
 
 
 def verify_file(file: Path, epochs: Epochs) -> Evidence:
-    """The evidence in a file, if it holds in one of the epochs.  Raises VerificationFailed."""
+    """The evidence in a file, if valid in any of the epochs. Raises VerificationFailed."""
     try:
         return epochs.find(lambda config: open_evidence(_frame_body(file.read_bytes(), config), config))
     except VerificationFailed as error:
@@ -106,7 +106,7 @@ def describe(proof: Evidence) -> dict[str, Any]:
 
 
 def _recorded(observations: Sequence[Observation], *, weak: int) -> dict[int, int]:
-    """The batches that put a replica's guilt on record, as f+1 replicas tell them."""
+    """The batch that recorded each conviction, where f+1 replicas agree."""
     told = Counter(pair for o in observations for pair in (o.get("convictions") or {}).items())
     return {accused: seq for (accused, seq), replicas in told.items() if replicas >= weak}
 

@@ -1,7 +1,7 @@
-"""Judges what the replicas of a cluster say of themselves: does it work, what does it still tolerate, what is wrong.
+"""Judges a cluster by the replicas' reports: progress, remaining fault tolerance, and problems.
 
-Up to f replicas may say anything.  So a claim about the cluster counts when f+1 replicas make it, an accusation counts
-when its signatures hold, and everything else is shown as the words of the replica that says it.
+Up to f replicas may say anything.  So a claim about the cluster counts when f+1 replicas make the claim, an accusation
+counts when the signatures verify, and everything else is shown as a quotation of the reporting replica.
 """
 
 from collections import Counter
@@ -23,21 +23,21 @@ _MANY_REJECTIONS: Final = 100  # a second; every view change causes a few
 class Verdict:
     """The condition of a cluster."""
 
-    progress: bool  # it can execute requests
-    tolerates: int  # how many more replicas may fail before it cannot
+    progress: bool  # the cluster can execute requests
+    tolerates: int  # how many more replicas may fail before progress stops
     summary: str  # one line
-    findings: tuple[str, ...]  # everything that is not as it should be
+    findings: tuple[str, ...]  # every problem that was found
 
 
 def cluster_status(cluster: ClusterDirectory) -> dict[str, Any]:
-    """Ask all replicas, and return what `bft cluster status --json` prints.  Raises ConfigurationError."""
+    """Ask all replicas, and return the document of `bft cluster status --json`. Raises ConfigurationError."""
     observations = observe(cluster)
     check_certificate(cluster, observations)
     return describe(cluster, observations)
 
 
 def describe(cluster: ClusterDirectory, observations: Sequence[Observation]) -> dict[str, Any]:
-    """The verdict and every replica's own words, for programs."""
+    """The verdict and every replica's own report, for programs."""
     verdict = judge(observations, cluster.config.parameters)
     quorums = Quorums.of(cluster.config.parameters.n)
     rows = [observation.row(quorums) for observation in observations]
@@ -48,7 +48,7 @@ def describe(cluster: ClusterDirectory, observations: Sequence[Observation]) -> 
         "n": len(rows),
         "quorum": quorums.quorum,
         "reachable": sum(row["reachable"] for row in rows),
-        "view": view,  # in which most replicas work
+        "view": view,  # the view of most working replicas
         "primary": None if view is None else quorums.primary(view),
         "progress": verdict.progress,
         "tolerates": verdict.tolerates,
@@ -70,33 +70,33 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
         *_views(reachable),
         *_connections(reachable),
         *_clocks(reachable),
-        *_silent(reachable),
+        *_recovering(reachable),
         *_behind(reachable, quorums),
         *_states(reachable, quorums),
-        *_guilty(reachable),
+        *_convicted(reachable),
     )
     if obstacle:
         return Verdict(False, 0, obstacle, findings)
-    guilty = {proof.accused for o in reachable for proof in o.proofs}
-    sound = [o for o in in_view if o.id not in guilty and not o.get("transferring")]
-    tolerates = max(0, min(quorums.f - len(guilty), len(sound) - quorums.quorum))
+    convicted = {proof.accused for o in reachable for proof in o.proofs}
+    sound = [o for o in in_view if o.id not in convicted and not o.get("transferring")]
+    tolerates = max(0, min(quorums.f - len(convicted), len(sound) - quorums.quorum))
     at_work = f"{len(in_view)} of {quorums.n} replicas work in view {working}, primary {quorums.primary(working or 0)}"
-    return Verdict(True, tolerates, f"makes progress{_reserve(tolerates, quorums.f)}: {at_work}", findings)
+    return Verdict(True, tolerates, f"makes progress{_tolerance_note(tolerates, quorums.f)}: {at_work}", findings)
 
 
-def _reserve(tolerates: int, most: int) -> str:
+def _tolerance_note(tolerates: int, most: int) -> str:
     if tolerates == most:
         return ""
     return f", but tolerates {f'only {tolerates}' if tolerates else 'no'} further fault{'s' * (tolerates > 1)}"
 
 
 def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], parameters: Parameters) -> str:
-    """Why the cluster executes nothing; "" if it can."""
+    """Why the cluster executes nothing; "" if nothing is in the way."""
     quorums = Quorums.of(parameters.n)
     if len(reachable) < quorums.quorum:
         return f"makes no progress: {len(reachable)} of {quorums.n} replicas answer, {quorums.quorum} are needed"
     if len(in_view) < quorums.quorum:
-        if len(lost := _without_disk(reachable)) > quorums.f:
+        if len(lost := _with_amnesia(reachable)) > quorums.f:
             return (
                 f"makes no progress, and none will come by itself: replicas {_listed(lost)} say that they lost their "
                 f"disks, {quorums.f} may; docs/durability.md has the ways out (More than f disks are lost)"
@@ -107,8 +107,10 @@ def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], 
         )
     if (primary := quorums.primary(in_view[0].get("view"))) not in {o.id for o in in_view}:
         return f"makes no progress until the next view: primary {primary} does not answer"
-    with_room = [o for o in in_view if o.get("last_executed") < o.get("stable_checkpoint")["seq"] + parameters.window]
-    if len(with_room) < quorums.quorum:
+    below_high_watermark = [
+        o for o in in_view if o.get("last_executed") < o.get("stable_checkpoint")["seq"] + parameters.window
+    ]
+    if len(below_high_watermark) < quorums.quorum:
         return (
             f"makes no progress until a checkpoint is stable: {parameters.window} batches came after the last one; if "
             "it stays so, docs/own-services.md has the way out"
@@ -121,7 +123,7 @@ def _listed(replicas: Sequence[int]) -> str:
 
 
 def _quoted(words: str) -> str:
-    """A replica's own words, which cannot end the quotation."""
+    """Quote a replica's text so that the text cannot end the quotation."""
     return '"' + words.replace('"', "'") + '"'
 
 
@@ -147,7 +149,7 @@ def _views(reachable: Sequence[Observation]) -> list[str]:
 
 
 def _connections(reachable: Sequence[Observation]) -> list[str]:
-    """Missing connections between replicas that both answer; the others are known to be down."""
+    """Missing connections between replicas that both answer; a replica that is down has a separate finding."""
     up = {o.id for o in reachable}
     return [
         f"replica {o.id} reports no connection to replica {peer['id']}"
@@ -159,7 +161,7 @@ def _connections(reachable: Sequence[Observation]) -> list[str]:
 
 
 def _clocks(reachable: Sequence[Observation]) -> list[str]:
-    """Clocks so far apart that a replica may vote for nobody's proposals but its own."""
+    """Clocks so far apart that a replica may refuse the proposals of every other replica."""
     times = {o.id: o.get("time") for o in reachable if o.get("time") is not None}
     if not times or max(times.values()) - min(times.values()) < _CLOCKS_APART_S:
         return []
@@ -169,7 +171,7 @@ def _clocks(reachable: Sequence[Observation]) -> list[str]:
 
 def _behind(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
     stable = sorted((o.get("stable_checkpoint")["seq"] for o in reachable), reverse=True)
-    newest = stable[quorums.f] if len(stable) > quorums.f else 0  # f+1 replicas are as far, at least one a correct one
+    newest = stable[quorums.f] if len(stable) > quorums.f else 0  # f+1 replicas are so far, so a correct replica is
     found = []
     for o in reachable:
         if o.get("transferring"):
@@ -189,7 +191,7 @@ def _so_far(transfer: dict[str, Any] | None) -> str:
     )
 
 
-def _silent(reachable: Sequence[Observation]) -> list[str]:
+def _recovering(reachable: Sequence[Observation]) -> list[str]:
     return [
         f"replica {o.id} does not vote: {_quoted(o.get('recovery_state'))}"
         for o in reachable
@@ -197,14 +199,14 @@ def _silent(reachable: Sequence[Observation]) -> list[str]:
     ]
 
 
-def _without_disk(reachable: Sequence[Observation]) -> list[int]:
-    """The replicas that do not vote because they lost what they had said."""
-    silent = {o.id: o.get("recovery_state") for o in reachable if o.get("recovery_state")}
-    if not silent:
+def _with_amnesia(reachable: Sequence[Observation]) -> list[int]:
+    """The replicas that do not vote because of amnesia: the record of earlier votes is lost."""
+    recovering = {o.id: o.get("recovery_state") for o in reachable if o.get("recovery_state")}
+    if not recovering:
         return []
-    from bft.core.amnesia import LOST  # loads half the core, which a healthy cluster's status does without
+    from bft.core.amnesia import LOST  # loads half the core; a healthy cluster's status avoids the cost
 
-    return [replica for replica, why in silent.items() if why.startswith(LOST)]
+    return [replica for replica, why in recovering.items() if why.startswith(LOST)]
 
 
 def _states(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
@@ -229,7 +231,7 @@ def _states(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
     return found
 
 
-def _guilty(reachable: Sequence[Observation]) -> list[str]:
+def _convicted(reachable: Sequence[Observation]) -> list[str]:
     holders: dict[int, list[int]] = {}
     for o in reachable:
         for proof in o.proofs:
@@ -239,11 +241,13 @@ def _guilty(reachable: Sequence[Observation]) -> list[str]:
         for accused, held in sorted(holders.items())
     ]
     return proven + [
-        f"replica {o.id} shows evidence that proves nothing: {o.baseless}" for o in reachable if o.baseless
+        f"replica {o.id} shows evidence that proves nothing: {o.invalid_evidence}"
+        for o in reachable
+        if o.invalid_evidence
     ]
 
 
-def stands_still(earlier: Sequence[Observation], later: Sequence[Observation], quorums: Quorums) -> bool:
+def is_stalled(earlier: Sequence[Observation], later: Sequence[Observation], quorums: Quorums) -> bool:
     """Whether f+1 replicas had requests waiting at both observations, and no correct one executed further meanwhile."""
     waiting = [
         after

@@ -1,7 +1,7 @@
-"""The Kubernetes objects that run a cluster, as `bft cluster kubernetes` prints them.
+"""The Kubernetes objects that run a cluster, for `bft cluster kubernetes`.
 
-Every replica has a Secret, a Service and a StatefulSet of its own, so that no pod can read the key of another replica.
-The Services have the host names of the replicas (`bft cluster init --host bft-0 --host bft-1 ...`).
+Every replica has a separate Secret, Service and StatefulSet, so that no pod can read the key of another replica. The
+Services have the host names of the replicas (`bft cluster init --host bft-0 --host bft-1 ...`).
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ Manifest = dict[str, Any]
 _FILES: Final = ("ca.crt", "cluster.toml", "replica.crt", "replica.key", "replica.toml")
 _LABEL: Final = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")
 _USER: Final = 10001  # as in deploy/Dockerfile
-# In the data of a replica that joined later: the way from cluster.toml to the replicas that were present then.
+# In the data of a replica that joined later: the epoch-change proofs from cluster.toml to the epoch of the join.
 _EPOCHS: Final = "cluster.epochs"
-# Keys are for their owner alone, and a Secret's files belong to root.  Without a log the replica gets the mark of one
-# that never ran.  If the old volume was lost instead, the others tell the replica what it said.
+# Only the owner may read a key, and a Secret's files belong to root.  A replica without a WAL is marked as starting for
+# the first time.  If the old volume was lost instead, the peers report the replica's earlier votes.
 _PREPARE: Final = f"""\
 install -m 600 /secret/* /replica/
 ls /volume/data/base-* > /dev/null 2>&1 || touch /replica/first-start
@@ -35,7 +35,7 @@ fi
 
 
 def manifests(config: ClusterConfig, directories: Mapping[ReplicaEntry, Path], *, image: str, storage: str) -> Manifest:
-    """All objects of a cluster, as one List, with the keys of the replicas, whose files are in `directories`.
+    """All objects of a cluster as a single List, with the replicas' keys from `directories`.
 
     `storage` is the size of each replica's volume, as in "10Gi".  Raises ConfigurationError or EnvironmentFailure.
     """
@@ -69,7 +69,7 @@ def _label(text: str) -> str:
 
 
 def _service_name(entry: ReplicaEntry, replicas: Collection[ReplicaEntry]) -> str:
-    """The first part of the name that the others dial."""
+    """The first label of the host name that the peers dial."""
     name = entry.peer.host.partition(".")[0]
     if not _LABEL.fullmatch(name) or len({other.peer.host for other in replicas}) < len(replicas):
         raise ConfigurationError(
@@ -95,7 +95,7 @@ def _ports(entry: ReplicaEntry) -> dict[str, int]:
 
 
 def _disruption_budget(replicas: int, labels: dict[str, str]) -> Manifest:
-    """At most one replica is drained at a time, and none if the others could not go on."""
+    """At most one replica is drained at a time, and none if the remaining replicas could not make progress."""
     spec = {"maxUnavailable": int(replicas > 3), "selector": {"matchLabels": labels}}
     return _object("policy/v1", "PodDisruptionBudget", labels["app.kubernetes.io/instance"], labels, spec=spec)
 
@@ -119,11 +119,11 @@ def _network_policy(entry: ReplicaEntry, labels: dict[str, str]) -> Manifest:
 def _stateful_set(
     name: str, entry: ReplicaEntry, own: dict[str, str], labels: dict[str, str], *, image: str, storage: str
 ) -> Manifest:
-    """One pod.  Unlike a Deployment, a StatefulSet never runs it twice, which would make a Byzantine replica."""
+    """A single pod. Unlike a Deployment, a StatefulSet never runs a pod twice, which would make a Byzantine replica."""
     ports = _ports(entry)
     files = {"name": "files", "mountPath": "/replica"}
     volume = {"name": "volume", "mountPath": "/volume"}
-    shut = {
+    restricted = {
         "allowPrivilegeEscalation": False,
         "readOnlyRootFilesystem": True,
         "capabilities": {"drop": ["ALL"]},
@@ -137,17 +137,17 @@ def _stateful_set(
             *({"name": f"BFT_LISTEN_{port.upper()}", "value": f"0.0.0.0:{number}"} for port, number in ports.items()),
         ],
         "ports": [{"name": port, "containerPort": number} for port, number in ports.items()],
-        "startupProbe": alive | {"failureThreshold": 180},  # it does not answer while it reads its data
+        "startupProbe": alive | {"failureThreshold": 180},  # a replica does not answer while loading data
         "livenessProbe": alive | {"timeoutSeconds": 10, "failureThreshold": 6},
         "resources": {"requests": {"cpu": "500m", "memory": "512Mi"}, "limits": {"memory": "2Gi"}},
-        "securityContext": shut,
+        "securityContext": restricted,
         "volumeMounts": [files, volume],
     }
     prepare = {
         "name": "prepare",
         "image": image,
         "command": ["sh", "-euc", _PREPARE],
-        "securityContext": shut,
+        "securityContext": restricted,
         "volumeMounts": [files, volume, {"name": "secret", "mountPath": "/secret", "readOnly": True}],
     }
     pod = {
@@ -183,7 +183,7 @@ def _stateful_set(
     spec = {
         "serviceName": name,
         "replicas": 1,
-        # What changes counts from the pod's next start.  Otherwise one `kubectl apply` could stop all replicas.
+        # A change applies at the pod's next start.  Otherwise a single `kubectl apply` could stop all replicas.
         "updateStrategy": {"type": "OnDelete"},
         "selector": {"matchLabels": own},
         "template": {"metadata": {"labels": own}, "spec": pod},

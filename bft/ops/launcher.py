@@ -1,9 +1,9 @@
-"""Replica processes of this machine: started detached, recognised again later, stopped.
+"""Local replica processes: started detached, recognised again later, stopped.
 
-After a crash or a reboot another process may have the pid.  So the pid file also has the time at which the process
-started, and a process counts as the replica only if it started then and one of these is true: its command line names
-the replica's directory; its command line is gone, because it is ending; it writes the log there, because the
-directory was moved.  No other process is ever signalled.
+After a crash or a reboot another process may have the pid.  So the pid file also has the start time, and a process
+counts as the replica only if the start time matches and a second condition holds: the command line names the replica's
+directory; or the command line is gone, because the process is exiting; or the process writes the replica's log file,
+because the directory was moved.  No other process is ever signalled.
 """
 
 import contextlib
@@ -20,9 +20,9 @@ from typing import Final, NamedTuple
 PID_FILE: Final = "replica.pid"
 LOG_FILE: Final = "replica.log"
 REPLICA_MODULE: Final = "bft.node"
-# In the shell of a user BFT_CLUSTER says which cluster clients mean; a replica would take it for a setting of its own.
+# In a user's shell BFT_CLUSTER names the cluster for clients; a replica would mistake the variable for a setting.
 _NOT_INHERITED: Final = "BFT_CLUSTER"
-# The child starts its own session, because the `posix_spawn` of some Pythons (conda-forge's) has no `setsid`.
+# The child calls `setsid`, because the `posix_spawn` of some Pythons (conda-forge's) cannot start a session.
 _IN_A_NEW_SESSION: Final = "import os, sys; os.setsid(); os.execv(sys.executable, [sys.executable, *sys.argv[1:]])"
 _POLL_S: Final = 0.02
 _RECOGNISED_S: Final = 5.0
@@ -31,7 +31,7 @@ _TAIL_BYTES: Final = 64 * 1024
 
 
 class ReplicaProcess(NamedTuple):
-    """A process as the pid file names it."""
+    """A process as recorded in the pid file."""
 
     pid: int
     started: int  # clock ticks between boot and the start of the process
@@ -43,7 +43,7 @@ class Launch:
 
     process: ReplicaProcess
     already_running: bool
-    log_offset: int  # where in the log this process began to write
+    log_offset: int  # where in the log file the process began to write
 
 
 def start(
@@ -52,10 +52,10 @@ def start(
     arguments: Sequence[str] = (),
     settings: Mapping[str, str] | None = None,
 ) -> Launch:
-    """Run the replica in `directory` as a detached process, unless it runs.  Raises OSError.
+    """Run the replica in `directory` as a detached process, unless already running. Raises OSError.
 
-    The process has its own session, no terminal, and appends its output to replica.log.  `module` gets the directory
-    and `arguments`, and the environment of this process with `settings` added.  The process imports nothing from the
+    The process has a separate session and no terminal, and appends all output to replica.log.  `module` gets the
+    directory and `arguments`, and the caller's environment with `settings` added.  The process imports nothing from the
     current directory.
     """
     directory = directory.resolve()
@@ -72,7 +72,7 @@ def start(
             try:
                 os.ftruncate(descriptor, 0)
                 os.pwrite(descriptor, f"{process.pid} {process.started}\n".encode(), 0)
-            except OSError as error:  # a full disk; nobody would find the process again
+            except OSError as error:  # a full disk; without a pid file the process could not be found again
                 os.kill(process.pid, signal.SIGKILL)
                 os.waitpid(process.pid, 0)
                 raise OSError(error.errno, error.strerror, str(directory / PID_FILE)) from error
@@ -87,7 +87,7 @@ def replica_environment() -> dict[str, str]:
 
 
 def find(directory: Path) -> ReplicaProcess | None:
-    """The running process that `start` made for this directory, if there is one."""
+    """The running process that `start` made for the directory, if any."""
     directory = directory.resolve()
     try:
         known = _parse((directory / PID_FILE).read_bytes())
@@ -97,9 +97,9 @@ def find(directory: Path) -> ReplicaProcess | None:
 
 
 def is_replica(process: ReplicaProcess, directory: Path) -> bool:
-    """Whether this very process lives and runs the replica of `directory` (an absolute path).
+    """Whether exactly this process lives and runs the replica of `directory` (an absolute path).
 
-    A process that is ending has no command line any more and no exit code yet.  It still counts.
+    An exiting process has no command line any more and no exit code yet, and still counts.
     """
     stat = _stat(process.pid)
     if stat is None or not stat.alive or stat.started != process.started:
@@ -123,7 +123,7 @@ def is_stopped(process: ReplicaProcess) -> bool:
 
 
 def exit_code(process: ReplicaProcess) -> int | None:
-    """The exit code of a process that this very process started and that has ended; otherwise None."""
+    """The exit code of a child of the calling process that has ended; otherwise None."""
     try:
         pid, status = os.waitpid(process.pid, os.WNOHANG)
     except ChildProcessError:
@@ -132,9 +132,9 @@ def exit_code(process: ReplicaProcess) -> int | None:
 
 
 def stop(directories: Sequence[Path], *, grace_s: float = 10.0) -> dict[Path, bool]:
-    """Stop the replicas of these directories together: SIGTERM, after the grace period SIGKILL.
+    """Stop the replicas of the directories together: SIGTERM, after the grace period SIGKILL.
 
-    Returns, for each that was running, whether it had to be killed.
+    Returns, for each replica that was running, whether SIGKILL was needed.
     """
     running = {directory: process for directory in directories if (process := find(directory)) is not None}
     for directory, process in running.items():
@@ -153,7 +153,7 @@ def stop(directories: Sequence[Path], *, grace_s: float = 10.0) -> dict[Path, bo
 
 
 def tail(log: Path, lines: int, *, since: int = 0) -> list[str]:
-    """The last lines of a log, as far as they were written after byte `since`."""
+    """The last lines of a log file that were written after byte `since`."""
     try:
         with log.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
@@ -170,7 +170,7 @@ def tail(log: Path, lines: int, *, since: int = 0) -> list[str]:
 def _spawn(
     directory: Path, log: Path, module: str, arguments: Sequence[str], settings: Mapping[str, str]
 ) -> ReplicaProcess:
-    with _handing_nothing_down():
+    with _without_inheritable_files():
         pid = os.posix_spawn(
             sys.executable,
             [sys.executable, "-I", "-S", "-c", _IN_A_NEW_SESSION, "-P", "-m", module, str(directory), *arguments],
@@ -186,10 +186,10 @@ def _spawn(
 
 
 @contextlib.contextmanager
-def _handing_nothing_down() -> Iterator[None]:
-    """Keep a replica from inheriting open files, such as the lock of the script that called us.
+def _without_inheritable_files() -> Iterator[None]:
+    """Keep a replica from inheriting open files, such as the lock of a calling script.
 
-    Rejected: to have `posix_spawn` close them, because it refuses numbers above the limit of open files.
+    `posix_spawn` cannot close the files instead, because `posix_spawn` refuses numbers above the limit of open files.
     """
     inherited = []
     for entry in Path("/proc/self/fd").iterdir():
@@ -207,7 +207,7 @@ def _handing_nothing_down() -> Iterator[None]:
 
 
 def _recognisable(pid: int, directory: Path) -> ReplicaProcess:
-    """The new process, once it has its own session and `is_replica` knows it; both take a moment after the start."""
+    """The new process, once the session exists and `is_replica` holds; both take a moment after the start."""
     stat = _stat(pid)
     process = ReplicaProcess(pid, stat.started if stat else 0)
     deadline = time.monotonic() + _RECOGNISED_S
@@ -232,14 +232,14 @@ def _stat(pid: int) -> _Stat | None:
         text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     except OSError:
         return None
-    fields = text.rpartition(")")[2].split()  # the name before it may contain blanks and parentheses
+    fields = text.rpartition(")")[2].split()  # the process's name may contain blanks and parentheses
     return _Stat(
         alive=fields[0] not in "ZXx", stopped=fields[0] in "Tt", session=int(fields[3]), started=int(fields[19])
     )
 
 
 def _lives(process: ReplicaProcess, directory: Path) -> bool:
-    exit_code(process)  # collects our own child, which would stay a zombie
+    exit_code(process)  # reaps a child process, which would otherwise stay a zombie
     return is_replica(process, directory.resolve())
 
 

@@ -1,4 +1,4 @@
-"""Starts the replicas whose files are here and waits until the cluster works; stops them; reads their logs."""
+"""Starts the local replicas and waits until the cluster works; stops the replicas; reads the replicas' logs."""
 
 import json
 import time
@@ -18,13 +18,13 @@ from bft.ops.observation import Observation, observe
 from bft.ops.progress import Report, ignore
 from bft.protocol.parameters import ORIGIN
 
-BYZANTINE_MODULE: Final = "bft.sim.run_byzantine"  # by name only: no product module imports it
+BYZANTINE_MODULE: Final = "bft.sim.run_byzantine"  # by name only: no product module imports the simulator
 _POLL_S: Final = 0.1
 _TAIL_LINES: Final = 12
 
 
 class ReplicaStopped(BftError):
-    """A replica ended while the cluster was brought up; carries its own exit code, and the tail of its log."""
+    """A replica exited while the cluster was starting; carries the replica's exit code and last log lines."""
 
     def __init__(self, text: str, *, code: int | None, log_tail: Sequence[str]) -> None:
         super().__init__(text)
@@ -53,10 +53,10 @@ def bring_up(
     timeout_s: float = 30.0,
     report: Report = ignore,
 ) -> Verdict | None:
-    """Start this replica, or all whose files are here, and wait until they answer.  A running replica is left alone.
+    """Start `replica`, or all local replicas, and wait until each answers. A running replica is left alone.
 
-    If they are the whole cluster, they must also make progress.
-    Raises ConfigurationError, EnvironmentFailure, ReplicaStopped or NotReady.
+    If all replicas of the cluster are started, the cluster must also make progress. Raises ConfigurationError,
+    EnvironmentFailure, ReplicaStopped or NotReady.
     """
     replicas = cluster.select(replica)
     check_settings(cluster, replicas)
@@ -97,12 +97,12 @@ def bring_up(
 class Shutdown(NamedTuple):
     """The result of `shut_down`."""
 
-    stopped: dict[int, bool]  # for each replica that ran: whether it had to be killed
-    still_running: list[str]  # a line for each replica that answers although `bring_up` did not start it
+    stopped: dict[int, bool]  # for each replica that ran: whether SIGKILL was needed
+    still_running: list[str]  # a line for each replica that answers but was not started by `bring_up`
 
 
 def shut_down(cluster: ClusterDirectory, replica: int | None = None, *, grace_s: float = 10.0) -> Shutdown:
-    """Stop this replica, or all that `bring_up` started here.  A replica is killed after `grace_s`."""
+    """Stop `replica`, or all replicas that `bring_up` started here. A replica is killed after `grace_s`."""
     replicas = {cluster.replica(number): number for number in cluster.select(replica)}
     stopped = {replicas[path]: killed for path, killed in launcher.stop(list(replicas), grace_s=grace_s).items()}
     return Shutdown(stopped, _still_there(cluster, [number for number in replicas.values() if number not in stopped]))
@@ -130,7 +130,7 @@ def read_logs(
 
 
 def check_settings(cluster: ClusterDirectory, replicas: Sequence[int]) -> None:
-    """Raise ConfigurationError if one of these replicas could not start, before anything is started or stopped."""
+    """Raise ConfigurationError if any of the replicas could not start, before anything is started or stopped."""
     for replica in replicas:
         config = load_replica(cluster.replica(replica), launcher.replica_environment()).cluster
         if _settings(config) != _settings(cluster.config):
@@ -141,15 +141,15 @@ def check_settings(cluster: ClusterDirectory, replicas: Sequence[int]) -> None:
 
 
 def _settings(cluster: ClusterConfig) -> tuple[object, ...]:
-    """The settings that must be the same everywhere.  Addresses may differ, because they may lead through proxies.
+    """The settings that must be the same everywhere. Addresses may differ, for example behind proxies.
 
-    The number of replicas may change while they work.
+    The number of replicas may change while the cluster runs.
     """
     return cluster.service, cluster.service_options, replace(cluster.parameters, n=1, begins=ORIGIN)
 
 
 def start(cluster: ClusterDirectory, replica: int, behaviour: str | None = None) -> launcher.Launch:
-    """Start a replica, unless it runs.  Raises EnvironmentFailure if it runs, but without this behaviour."""
+    """Start a replica, unless already running. Raises EnvironmentFailure if `behaviour` is for a running replica."""
     directory = cluster.replica(replica)
     if behaviour is None:
         return launcher.start(directory)
@@ -160,14 +160,14 @@ def start(cluster: ClusterDirectory, replica: int, behaviour: str | None = None)
 
 
 def check_alive(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -> None:
-    """Raise ReplicaStopped, with its last words, if the process has ended."""
+    """Raise ReplicaStopped, with the replica's last message, if the process has ended."""
     directory = cluster.replica(replica).resolve()
     if launcher.is_replica(launch.process, directory):
         return
     code = launcher.exit_code(launch.process)
     lines = log_tail(cluster, replica, launch)
     raise ReplicaStopped(
-        f"replica {replica} stopped: {final_frame(lines) or 'it left no message'}", code=code, log_tail=lines
+        f"replica {replica} stopped: {last_message(lines) or 'it left no message'}", code=code, log_tail=lines
     )
 
 
@@ -182,20 +182,20 @@ def still_waiting(
             continue
         if (
             o.get("pid") != launches[o.id].process.pid
-        ):  # it has the port of our process, which is about to say so and end
+        ):  # another process has the port; the launched process is about to exit
             waiting[o.id] = f"process {o.get('pid')} answers at {o.asked}"
             continue
         peers = o.get("peers") or []
         if sum(peer["connected"] for peer in peers) < peers_needed:
             missing = [
-                f"{peer['id']} ({peer['error'] or 'not linked back'})" for peer in peers if not peer["connected"]
+                f"{peer['id']} ({peer['error'] or 'no connection back'})" for peer in peers if not peer["connected"]
             ]
-            waiting[o.id] = f"not linked with replica {', '.join(missing)}"
+            waiting[o.id] = f"not connected to replica {', '.join(missing)}"
     return waiting
 
 
 def _still_there(cluster: ClusterDirectory, replicas: Sequence[int]) -> list[str]:
-    """The replicas that answer on this machine though no process of theirs is known in the cluster's directory."""
+    """The replicas that answer on this machine although the cluster's directory has no pid of a running process."""
     return [
         f"replica {o.id} still answers at {o.asked}: process {o.get('pid')} was started in another way, or in a "
         "directory that is gone; stop it as it was started, or with `kill`"
@@ -205,12 +205,12 @@ def _still_there(cluster: ClusterDirectory, replicas: Sequence[int]) -> list[str
 
 
 def log_tail(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -> list[str]:
-    """The last lines that this process wrote."""
+    """The last lines that the launched process wrote."""
     return launcher.tail(cluster.replica(replica) / launcher.LOG_FILE, _TAIL_LINES, since=launch.log_offset)
 
 
-def final_frame(lines: Sequence[str]) -> str:
-    """Why a replica stopped, from its log: its error line, or otherwise its last line; "" if the log is empty."""
+def last_message(lines: Sequence[str]) -> str:
+    """Why a replica stopped: the error line of the log, or otherwise the last line; "" if the log is empty."""
     for line in reversed(lines):
         if line.startswith("error: "):
             return line.removeprefix("error: ")

@@ -1,8 +1,8 @@
-"""Asks the replicas of a cluster how they are.
+"""Fetches the status of a cluster's replicas.
 
-A replica whose files are here is asked over plain HTTP at its administrators' port, which listens on this machine
-alone.  Any other is asked at its port for clients, with an administrator's certificate from DIR/clients; without one,
-at the administrators' port that cluster.toml names, which only some clusters open.
+A local replica is asked over plain HTTP at the admin port, which listens on this machine alone.  A remote replica is
+asked at the client port, with an administrator's certificate from DIR/clients.  Without such a certificate a remote
+replica is asked at the admin port that cluster.toml names, which only some clusters open.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
-from bft.ops.accusations import sort_out
+from bft.ops.accusations import verify_accusations
 from bft.ops.directory import CLIENTS, ClusterDirectory
 from bft.ops.replica_status import read_identity, read_status
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from bft.protocol.messages import Evidence
 
 TIMEOUT_S: Final = 2.0
-_CONNECTION_TIMEOUT_S: Final = 4.0  # with the TLS handshake, and behind what other clients ask
+_CONNECTION_TIMEOUT_S: Final = 4.0  # includes the TLS handshake, and queueing behind other clients
 _ANSWER_BYTES_MAX: Final = 8 << 20
 _REFUSED: Final = "connection refused"
 
@@ -43,8 +43,8 @@ class Observation:
     asked: Address
     status: dict[str, Any] | None
     trouble: str  # empty if there is a status
-    proofs: "tuple[Evidence, ...]" = ()  # verified, so that each one counts even if a liar shows it
-    baseless: str = ""  # why an accusation that it shows proves nothing
+    proofs: "tuple[Evidence, ...]" = ()  # verified, so that a proof counts even from a faulty replica
+    invalid_evidence: str = ""  # why an accusation in the status proves nothing
 
     @property
     def reachable(self) -> bool:
@@ -55,7 +55,7 @@ class Observation:
         return None if self.status is None else self.status.get(key)
 
     def row(self, quorums: Quorums) -> dict[str, Any]:
-        """The replica as `bft cluster status --json` shows it."""
+        """The replica's row in `bft cluster status --json`."""
         stable = self.get("stable_checkpoint") or {}
         view = self.get("view")
         return {
@@ -86,7 +86,7 @@ class Observation:
 
 
 def observe(cluster: ClusterDirectory, replicas: Sequence[int] | None = None) -> list[Observation]:
-    """Ask these replicas, or all, at the same time."""
+    """Ask the given replicas, or all, at the same time."""
     wanted = range(len(cluster.config.replicas)) if replicas is None else replicas
     administrator = _Administrator(cluster)
     with ThreadPoolExecutor(max_workers=min(32, len(wanted))) as pool:
@@ -94,9 +94,10 @@ def observe(cluster: ClusterDirectory, replicas: Sequence[int] | None = None) ->
 
 
 def check_certificate(cluster: ClusterDirectory, observations: Sequence[Observation]) -> None:
-    """Do not call a cluster dead that nobody could ask.
+    """Do not report a cluster as down when no replica could even be asked.
 
-    Raises ConfigurationError if no replica answered, they run elsewhere, and no administrator's certificate is here.
+    Raises ConfigurationError if no replica answered, all replicas are remote, and no administrator's certificate is
+    here.
     """
     if any(o.reachable for o in observations) or cluster.local or _Administrator(cluster).directory is not None:
         return
@@ -107,7 +108,7 @@ def check_certificate(cluster: ClusterDirectory, observations: Sequence[Observat
 
 
 class _Administrator:
-    """The first administrator whose certificate is in the cluster's directory."""
+    """The first administrator with a certificate in the cluster's directory."""
 
     def __init__(self, cluster: ClusterDirectory) -> None:
         self._cluster = cluster
@@ -164,15 +165,15 @@ def _observe_one(cluster: ClusterDirectory, replica: int, administrator: _Admini
     found = over_http()
     if found.trouble != _REFUSED or administrator.directory is None:
         return found
-    there = as_administrator()  # its files may have stayed here when it went to another machine
+    there = as_administrator()  # the files may have stayed here when the replica moved to another machine
     return there if there.reachable else found
 
 
 def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Callable[[], Any]) -> Observation:
-    """Ask this replica at this address, and check what answers."""
+    """Ask a replica at an address, and validate the answer."""
     config = cluster.config
 
-    def in_vain(trouble: str) -> Observation:
+    def unreachable(trouble: str) -> Observation:
         return Observation(replica, config.replicas[replica].peer, asked, None, trouble)
 
     try:
@@ -180,22 +181,22 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
         who = read_identity(document)
         if (who["id"], who["cluster"], who["epoch"]) != (replica, config.cluster, config.epoch):
             epoch = "" if who["epoch"] == config.epoch else f"epoch {who['epoch']} of "
-            return in_vain(
+            return unreachable(
                 f"replica {who['id']} of {epoch}cluster {who['cluster']}, process {who['pid']}, answers there"
             )
         status = read_status(document, n=len(config.replicas))
     except OSError as error:
-        return in_vain((error.strerror or str(error) or "no answer").lower())
+        return unreachable((error.strerror or str(error) or "no answer").lower())
     except ValueError as error:
-        return in_vain(f"what answers there is no replica's status: {error}")
+        return unreachable(f"what answers there is no replica's status: {error}")
     except BftError as error:
-        return in_vain(str(error))
-    proofs, baseless = sort_out(status.pop("evidence") or [], config)
-    return Observation(replica, config.replicas[replica].peer, asked, status, "", proofs, baseless)
+        return unreachable(str(error))
+    proofs, invalid_evidence = verify_accusations(status.pop("evidence") or [], config)
+    return Observation(replica, config.replicas[replica].peer, asked, status, "", proofs, invalid_evidence)
 
 
 def fetch_json(address: Address, path: str, *, timeout_s: float = TIMEOUT_S) -> Any:
-    """The JSON document at an administrator's port.  Raises OSError or ValueError."""
+    """The JSON document at an admin port. Raises OSError or ValueError."""
     head, _, body = _fetch(address, path, time.monotonic() + timeout_s).partition(b"\r\n\r\n")
     version, _, status = head.partition(b"\r\n")[0].partition(b" ")
     if not version.startswith(b"HTTP/") or not status.startswith(b"200"):
@@ -207,7 +208,7 @@ def fetch_json(address: Address, path: str, *, timeout_s: float = TIMEOUT_S) -> 
 
 
 def _fetch(address: Address, path: str, until: float) -> bytes:
-    """All that is answered until then.  http.client would not do: its timeout begins anew with each byte."""
+    """The whole response, within a deadline. The timeout of http.client would restart with each byte."""
     received = bytearray()
     with socket.create_connection((address.host, address.port), timeout=until - time.monotonic()) as connection:
         connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())

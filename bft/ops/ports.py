@@ -9,9 +9,9 @@ _ATTEMPTS = 200
 
 
 def free_base_port(replicas: int, *, apart: int = 100, kinds: int = 3, host: str = "127.0.0.1") -> int:
-    """A port for `bft cluster init --base-port` such that all ports of the cluster are free.  Raises OSError.
+    """A port for `bft cluster init --base-port` such that all ports of the cluster are free. Raises OSError.
 
-    They stay reserved for a minute, in which the cluster starts: no other caller gets one of them.
+    The ports stay reserved for a minute, so that no other caller gets any of the ports while the cluster starts.
     """
     chooser = random.SystemRandom()
     for _ in range(_ATTEMPTS):
@@ -29,7 +29,7 @@ def free_base_port(replicas: int, *, apart: int = 100, kinds: int = 3, host: str
 
 
 def _reserve(host: str, port: int) -> None:
-    """Leave a closed connection (TIME_WAIT) on a port, so that only servers, which set SO_REUSEADDR, can use it."""
+    """Leave a closed connection (TIME_WAIT) on a port, so that only a server with SO_REUSEADDR can bind the port."""
     with socket.socket() as listening:
         listening.bind((host, port))  # without SO_REUSEADDR: fails when the port is in use or reserved
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

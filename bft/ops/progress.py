@@ -1,4 +1,4 @@
-"""How a long operation tells its caller what it is doing."""
+"""The callbacks through which a long operation reports progress."""
 
 from collections.abc import Callable
 from typing import TypeAlias

@@ -34,7 +34,7 @@ from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
 
 PORTS_APART: Final = 100  # peers at the base port and up, clients 100 above, administrators 200 above
 _UNFINISHED: Final = ".unfinished"
-_NAME_MAX: Final = 48  # leaves room for the random part
+_NAME_MAX: Final = 48  # leaves space for the random part
 T = TypeVar("T")
 _GIT_IGNORES: Final = "# private keys are here: none of this belongs in a repository\n*\n"
 
@@ -47,12 +47,12 @@ class Plan:
     name: str | None = None  # None: from the directory's name
     service: str = KEY_VALUE
     base_port: int = 7100
-    hosts: Sequence[str] = ("127.0.0.1",)  # where others reach the replicas: one for all, or one each
+    hosts: Sequence[str] = ("127.0.0.1",)  # the replicas' advertised hosts: a single host for all, or a host each
     listen: str | None = None  # None: on the host that is advertised
     listen_admin: str = "127.0.0.1"
     store_bytes_max: int = STORE_BYTES_MAX
-    administrators: Sequence[str] = ()  # the names of several who decide together; none: `admin` decides alone
-    threshold: int = 0  # so many of them
+    administrators: Sequence[str] = ()  # the administrators that decide together; empty: `admin` decides alone
+    threshold: int = 0  # the approvals that an admin command needs
 
 
 def next_step(directory: Path, plan: Plan) -> str:
@@ -64,7 +64,7 @@ def next_step(directory: Path, plan: Plan) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Genesis:
-    """The state that a new cluster begins with, and the settings that its service needs."""
+    """The state that a new cluster begins with, and the settings that the service needs."""
 
     root: bytes
     content: Mapping[bytes, bytes]
@@ -73,7 +73,7 @@ class Genesis:
 
 
 def create_cluster(directory: Path, plan: Plan, genesis: Genesis | None = None) -> ClusterConfig:
-    """Make the cluster's directory.  Raises EnvironmentFailure rather than touch one that holds anything."""
+    """Create the cluster's directory. Raises EnvironmentFailure rather than touch a directory that is not empty."""
     _check_free(directory)
     cluster = _cluster_id(plan.name or re.sub(r"[^A-Za-z0-9._-]", "", directory.resolve().name).strip(".") or "cluster")
     check(plan)
@@ -91,11 +91,11 @@ def create_cluster(directory: Path, plan: Plan, genesis: Genesis | None = None) 
                 add_identity(staging / CLIENTS / name, authority, name, role, days=LEAF_DAYS)
         return _write_replicas(staging, authority, keys, plan, genesis, administrators=administrators)
 
-    return make_whole(directory, write)
+    return create_atomically(directory, write)
 
 
 def _administrators_of(genesis: Genesis | None) -> Administrators:
-    """Those who decide together in the state that the cluster begins with."""
+    """The administrators that decide together in the genesis state."""
     return (
         CA_DECIDES
         if genesis is None
@@ -104,7 +104,7 @@ def _administrators_of(genesis: Genesis | None) -> Administrators:
 
 
 def _add_administrators(staging: Path, authority: CertificateAuthority, plan: Plan) -> Administrators:
-    """Make a key and a certificate for each."""
+    """Make a key and a certificate for each administrator."""
     keys = {}
     for name in plan.administrators:
         made = add_identity(staging / CLIENTS / name, authority, name, Role.ADMIN, days=LEAF_DAYS)
@@ -113,7 +113,7 @@ def _add_administrators(staging: Path, authority: CertificateAuthority, plan: Pl
 
 
 def _certify(staging: Path, authority: CertificateAuthority, administrators: Administrators) -> None:
-    """Have a new CA certify the keys that the state admits: their owners keep them, and get a new certificate."""
+    """Have a new CA certify the keys that the state admits: each owner keeps the key, and gets a new certificate."""
     for name, key in administrators.deciding.items():
         (staging / f"{name}.crt").write_bytes(authority.issue_admin(name, PublicKey(key)))
     for name, client in administrators.admitted.items():
@@ -122,22 +122,22 @@ def _certify(staging: Path, authority: CertificateAuthority, administrators: Adm
 
 
 def _check_free(directory: Path) -> None:
-    """Raises EnvironmentFailure if it holds anything."""
+    """Raises EnvironmentFailure unless the directory is absent or empty."""
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise EnvironmentFailure(f"{directory} exists and is never overwritten: name another directory, or remove it")
 
 
-def make_whole(directory: Path, write: Callable[[Path], T]) -> T:
-    """Make a directory with what `write` puts into it, durably and complete, or not at all.  Returns what it does."""
+def create_atomically(directory: Path, write: Callable[[Path], T]) -> T:
+    """Create a directory with the files of `write`, durably and completely, or not at all. Returns `write`'s result."""
     directory.parent.mkdir(parents=True, exist_ok=True)
-    # Left by a command that was killed; it has keys.  `mkdtemp` adds eight characters: `a` must not match `a.b`.
+    # A killed command leaves private keys behind.  `mkdtemp` adds eight characters: `a` must not match `a.b`.
     for left in directory.parent.glob(f".{escape(directory.name)}.????????{_UNFINISHED}"):
         shutil.rmtree(left)
     staging = Path(tempfile.mkdtemp(prefix=f".{directory.name}.", suffix=_UNFINISHED, dir=directory.parent))
     try:
         made = write(staging)
         (staging / ".gitignore").write_text(_GIT_IGNORES)
-        sync_tree(staging)  # without these files everything that the cluster acknowledges is lost
+        sync_tree(staging)  # without the files everything that the cluster acknowledges is lost
         staging.rename(directory)
         sync_directory(directory.parent)
     except BaseException:
@@ -149,7 +149,7 @@ def make_whole(directory: Path, write: Callable[[Path], T]) -> T:
 def add_identity(directory: Path, authority: CertificateAuthority, name: str, role: Role, *, days: int) -> Path:
     """Make key and certificate of a client or administrator in `directory`.
 
-    Raises EnvironmentFailure if it exists, unless its certificate is revoked and so of no use to anybody.
+    Raises EnvironmentFailure if the directory exists, unless the certificate there is revoked and therefore useless.
     """
     if not is_name(name):
         raise ConfigurationError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
@@ -161,13 +161,13 @@ def add_identity(directory: Path, authority: CertificateAuthority, name: str, ro
         if not _holds_revoked(directory, authority):
             raise EnvironmentFailure(
                 f"{directory} exists and is never overwritten: `bft ca renew DIR {name}` gives its key a new "
-                f"certificate, `bft ca revoke DIR {name}` shuts it out"
+                f"certificate, `bft ca revoke DIR {name}` revokes the certificate"
             ) from error
     key = PrivateKey.generate()
     issue = authority.issue_admin if role is Role.ADMIN else authority.issue_client
     certificate = issue(name, key.public, days=days)
     replace_file(directory / "client.key", key.to_pem(), mode=0o600)
-    # The certificate comes last: until then the old one is there, which is revoked, so that this can be done again.
+    # The certificate comes last: until then the old, revoked certificate stays, so that the command can be repeated.
     replace_file(directory / "client.crt", certificate, mode=0o644)
     return directory
 
@@ -175,7 +175,7 @@ def add_identity(directory: Path, authority: CertificateAuthority, name: str, ro
 def certify(
     directory: Path, authority: CertificateAuthority, name: str, role: Role, public_key: Path, *, days: int
 ) -> Path:
-    """Write DIRECTORY/NAME.crt for a key that its owner keeps.  Raises ConfigurationError or EnvironmentFailure."""
+    """Write DIRECTORY/NAME.crt for a key that stays with the owner. Raises ConfigurationError or EnvironmentFailure."""
     try:
         public = PublicKey.from_pem(read_file(public_key))
     except InvalidKey as error:
@@ -200,13 +200,13 @@ def _cluster_id(name: str) -> str:
 
 
 def check(plan: Plan) -> None:
-    """Refuse now what no replica could start with.  Raises InvalidArgument or ConfigurationError."""
+    """Refuse early a plan that no replica could start with. Raises InvalidArgument or ConfigurationError."""
     if len(plan.hosts) not in (1, plan.replicas):
         raise InvalidArgument(
             f"--host is given once, or once for each of the {plan.replicas} replicas, not {len(plan.hosts)} times"
         )
     try:
-        parts_of(plan.service)  # the service itself need not be on this machine
+        parts_of(plan.service)  # the service need not be installed on this machine
     except ServiceNotFound as error:
         raise ConfigurationError(f"--service: {error}") from error
     highest = plan.base_port + 2 * PORTS_APART + plan.replicas - 1
@@ -245,7 +245,7 @@ def _write_replicas(
         if genesis is None
         else replace(genesis.parameters, n=plan.replicas, begins=ORIGIN),
         service_options={} if genesis is None else genesis.options,
-        versions=_newest_versions(plan.service) if genesis is None else FIRST,  # a state names its own
+        versions=_newest_versions(plan.service) if genesis is None else FIRST,  # a genesis state has versions
         store_bytes_max=plan.store_bytes_max,
         genesis_root=None if genesis is None else genesis.root,
         administrators=administrators,
@@ -271,7 +271,7 @@ def _write_replicas(
 def _newest_versions(service: str) -> Versions:
     try:
         return Versions(NEWEST, load_service(service).version)
-    except ServiceNotFound:  # it is only on the replicas' machines
+    except ServiceNotFound:  # the service is installed only on the replicas' machines
         return Versions(NEWEST, 1)
 
 
@@ -281,7 +281,7 @@ def _write_public(directory: Path, config: ClusterConfig, authority: Certificate
 
 
 def _entries(keys: Sequence[PrivateKey], hosts: Sequence[str], plan: Plan) -> tuple[ReplicaEntry, ...]:
-    on_host: Counter[str] = Counter()  # replicas of one host need ports of their own
+    on_host: Counter[str] = Counter()  # replicas on the same host need different ports
     entries = []
     for replica, (key, host) in enumerate(zip(keys, hosts, strict=True)):
         port = plan.base_port + on_host[host]
@@ -292,7 +292,7 @@ def _entries(keys: Sequence[PrivateKey], hosts: Sequence[str], plan: Plan) -> tu
 
 
 def _listen_settings(entry: ReplicaEntry, plan: Plan) -> dict[str, str | int]:
-    """The settings of a replica that does not listen on its advertised addresses."""
+    """The settings of a replica that does not listen on the advertised addresses."""
     settings: dict[str, str | int] = {}
     if plan.listen is not None:
         settings["listen_peer"] = str(Address(plan.listen, entry.peer.port))

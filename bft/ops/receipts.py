@@ -1,4 +1,4 @@
-"""Saves the receipt of a result; a key-value client that remembers its last result for that purpose."""
+"""Saves the receipt of a result; a key-value client that remembers the last result for that purpose."""
 
 import asyncio
 from pathlib import Path
@@ -11,14 +11,14 @@ _PAUSE_S: Final = 0.05
 
 
 class RecordingClient(KeyValueClient):
-    """Asks through another client."""
+    """Forwards operations to another client, and remembers the last result."""
 
     __slots__ = ("_client", "last", "read")
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self.last: Result | None = None
-        self.read: Read | None = None  # the last read that could have been had without ordering it
+        self.read: Read | None = None  # the last read that did not have to be ordered
 
     async def call(self, operation: bytes, *, timeout: float | None = None) -> Result:
         self.last = await self._client.call(operation, timeout=timeout)
@@ -50,5 +50,5 @@ async def save_receipt(result: Result, path: Path) -> None:
             return result.receipt.save(path)
         except NoReceipt as error:
             if loop.time() >= deadline:
-                raise NoReceipt(f"the operation was carried out, but cannot be proven: {error}") from error
+                raise NoReceipt(f"the operation was executed, but cannot be proven: {error}") from error
         await asyncio.sleep(_PAUSE_S)

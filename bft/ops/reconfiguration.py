@@ -1,6 +1,6 @@
-"""Changes a cluster's replicas one at a time while it works: adds, replaces and removes them.
+"""Adds, replaces and removes the replicas of a running cluster, one at a time.
 
-Each change is an epoch of its own (docs/consensus.md).  A command that was interrupted goes on when it is given again.
+Each change starts a new epoch (docs/consensus.md).  An interrupted command resumes when run again.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from bft.ops.health import describe
 from bft.ops.lifecycle import start
 from bft.ops.observation import observe
 from bft.ops.progress import Report, TransferProgress, ignore
-from bft.ops.provisioning import PORTS_APART, make_whole
+from bft.ops.provisioning import PORTS_APART, create_atomically
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, ReplicaChange, load_epochs
 from bft.protocol.messages import RequestKind
 from bft.storage.backup import open_certificate, write_genesis
@@ -37,14 +37,14 @@ from bft_crypto.keys import PrivateKey
 
 _POLL_S: Final = 0.1
 _LEFT: Final = "left"  # the files of replicas that were replaced or removed
-_ENTRY: Final = "joins"  # in a new replica's directory: the change that adds it
+_ENTRY: Final = "joins"  # in a new replica's directory: the change that adds the replica
 
 
 class Site(NamedTuple):
     """The place of a new replica."""
 
     host: str | None = None  # None: where the first replica is
-    base_port: int | None = None  # None: that of the first replica.  If it is taken, the next one after the others'
+    base_port: int | None = None  # None: the first replica's. If taken: the next port above the other replicas
     listen: str | None = None  # None: on the host
 
 
@@ -75,7 +75,7 @@ async def change_members(
 
 
 def replica_directories(directory: Path) -> dict[ReplicaEntry, Path]:
-    """The files of the present replicas, and of one that was made and is about to be added.
+    """The directories of the current replicas, and of a new replica that is about to be added.
 
     Raises ConfigurationError or EnvironmentFailure.
     """
@@ -111,8 +111,8 @@ class _Members:
         return len(self._client.cluster.replicas)
 
     async def add(self, replica: int, site: Site) -> None:
-        """A new replica under this number, in place of one that may have it."""
-        await self._others_at_work(replica)
+        """Add a new replica with the given number, in place of any current replica with that number."""
+        await self._wait_for_other_replicas(replica)
         replica_dir = replica_directory(self._directory, replica)
         if replica_dir.is_dir() and self._was_member(replica_dir):
             if launcher.find(replica_dir) is not None:
@@ -126,13 +126,13 @@ class _Members:
                 f"{replica_dir / _ENTRY}: names no replica: remove {replica_dir}, and give this command again"
             )
         await self._run(replica_dir, entry)
-        await self._change(ReplicaChange(replica, entry, self._leader(replica)))
+        await self._change(ReplicaChange(replica, entry, self._next_primary(replica)))
         self._report(f"epoch {self._client.cluster.epoch}: replica {replica} at {entry.peer} is added")
 
     async def remove(self, replica: int) -> None:
         """The replica with the highest number leaves."""
-        await self._others_at_work(replica)
-        await self._change(ReplicaChange(replica, None, self._leader(replica)))
+        await self._wait_for_other_replicas(replica)
+        await self._change(ReplicaChange(replica, None, self._next_primary(replica)))
         replica_dir = replica_directory(self._directory, replica)
         if replica_dir.is_dir():
             await self._set_aside(replica_dir)
@@ -140,13 +140,13 @@ class _Members:
 
     # --- the change
 
-    def _leader(self, changing: int) -> int:
-        """The present primary, so that nobody waits for another one, unless it is the replica that changes."""
+    def _next_primary(self, changing: int) -> int:
+        """The next epoch's first primary: the current primary, to avoid a wait, unless that replica is changing."""
         primary = self._client.status().primary
         return primary if primary != changing else 0 if changing else 1
 
     async def _change(self, change: ReplicaChange) -> None:
-        """Have this epoch end; return when the next one works."""
+        """End the current epoch with the change; return when the next epoch works."""
         cluster = self._client.cluster
         authority, client = self._registry.authority, self._client
 
@@ -167,20 +167,20 @@ class _Members:
             ):  # an admin command without effect, so that a faulty primary cannot delay the end
                 await Admin(self._client).change_replica(b"")
 
-    async def _others_at_work(self, changing: int) -> None:
-        """Wait until the other replicas can do without one more: a change while one is away would stop the cluster."""
-        is_told = False
+    async def _wait_for_other_replicas(self, changing: int) -> None:
+        """Wait until the other replicas work: a change while another replica is down would stop the cluster."""
+        is_reported = False
         while True:
             cluster = ClusterDirectory.open(self._directory)
             condition = await asyncio.to_thread(describe, cluster, await asyncio.to_thread(observe, cluster))
             others = [row for row in condition["replicas"] if row["id"] != changing]
-            at_work = sum(bool(row["active"]) and not row["recovery_state"] for row in others)
-            if condition["progress"] and at_work >= min(len(others), Quorums.of(self.count + 1).quorum):
+            active = sum(bool(row["active"]) and not row["recovery_state"] for row in others)
+            if condition["progress"] and active >= min(len(others), Quorums.of(self.count + 1).quorum):
                 return
-            if not is_told:
+            if not is_reported:
                 status = f"bft cluster status {quote(str(self._directory))}"
                 self._report(f"waiting until the other replicas are at work; `{status}` says more")
-                is_told = True
+                is_reported = True
             await asyncio.sleep(_POLL_S)
 
     # --- the new replica
@@ -195,12 +195,12 @@ class _Members:
         return load_epochs(self._directory)
 
     async def _set_aside(self, replica_dir: Path) -> None:
-        """Stop the replica, if it runs here, and keep its files apart."""
+        """Stop the replica, if local, and move the replica's files aside."""
         await asyncio.to_thread(launcher.stop, [replica_dir])
         _move(replica_dir, self._directory / _LEFT / f"{replica_dir.name}-epoch-{self._client.cluster.epoch}")
 
     def _place(self, replica: int, site: Site) -> ReplicaEntry:
-        """A new replica's entry; its key comes later."""
+        """A new replica's entry, still without a key."""
         others = [entry for entry in self._client.cluster.replicas if entry.id != replica]
         host = site.host or others[0].peer.host
         ports = [address.port for entry in others for address in (entry.peer,) if address.host == host]
@@ -210,7 +210,7 @@ class _Members:
         return ReplicaEntry(replica, b"", peer, client, admin)
 
     async def _make(self, replica_dir: Path, place: ReplicaEntry, site: Site) -> None:
-        """All files of the new replica, with a recent state, so that it has little to fetch once it is added."""
+        """Write all files of the new replica, with a recent state, so that little is left to fetch after the join."""
         try:
             host_name(place.peer.host)
         except ValueError as error:
@@ -239,10 +239,10 @@ class _Members:
             if state is not None:
                 write_genesis(staging / "genesis", state)
 
-        make_whole(replica_dir, write)
+        create_atomically(replica_dir, write)
 
     async def _recent_state(self) -> list[tuple[bytes, bytes]] | None:
-        """The state of the latest checkpoint; None if there is none, or this administrator may not read it."""
+        """The state of the latest checkpoint; None without a checkpoint or without permission to read the state."""
         cluster = self._client.cluster
         who = load_identity(identity_directory(self._directory, self._identity), cluster)
         try:
@@ -252,7 +252,7 @@ class _Members:
         return [*state.items()]
 
     async def _run(self, replica_dir: Path, entry: ReplicaEntry) -> None:
-        """Start the new replica if its machine is this one, and wait until it runs."""
+        """Start the new replica if the replica's host is this machine, and wait until the replica answers."""
         here = ClusterDirectory.open(self._directory)
         hosts = {here.config.replicas[each].peer.host for each in here.local if launcher.find(here.replica(each))}
         if entry.peer.host in hosts:
@@ -268,7 +268,7 @@ class _Members:
             await asyncio.sleep(_POLL_S)
 
     async def _answers(self, entry: ReplicaEntry) -> bool:
-        """Whether the replica with this very key answers there."""
+        """Whether a replica with exactly the entry's key answers at the entry's address."""
         cluster = self._client.cluster
         who = load_identity(identity_directory(self._directory, self._identity), cluster)
         replicas = (*cluster.replicas[: entry.id], entry, *cluster.replicas[entry.id + 1 :])

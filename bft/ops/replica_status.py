@@ -1,4 +1,4 @@
-"""Reads the status of a replica, which may lie: keeps the parts that commands use, and checks the type of each.
+"""Reads the status of a possibly faulty replica: keeps the parts that commands use, and checks the type of each.
 
 The result is harmless to print and to compute with, but not necessarily true.
 """
@@ -18,11 +18,11 @@ _COUNTERS_MAX: Final = 100
 _QUOTAS_MAX: Final = 300  # two units of each quota, and limits of the service
 _ADVICE: Final = "does it run another version?"
 
-Reader: TypeAlias = Callable[[Any], Any]  # ValueError for what is not of its type
+Reader: TypeAlias = Callable[[Any], Any]  # raises ValueError for a value of the wrong type
 
 
 def read_identity(document: Any) -> dict[str, Any]:
-    """Which process of which replica, cluster and epoch answers.  Raises ValueError."""
+    """The replica, cluster, epoch and pid of the process that answers. Raises ValueError."""
     identity: dict[str, Any] = _IDENTITY(document)
     return identity
 
@@ -73,7 +73,7 @@ def _versions(value: Any) -> Versions:
 
 
 def _name(value: Any) -> str:
-    """A cluster's name has no blanks, so that no sentence can be put in its place."""
+    """A cluster's name has no blanks, so that a faulty replica cannot pass a sentence off as a name."""
     if type(value) is not str or not _NAME.fullmatch(value):
         raise ValueError
     return value
@@ -110,7 +110,7 @@ def _optional(read: Reader) -> Reader:
 
 
 def _object(parts: dict[str, Reader]) -> Reader:
-    """Reads these parts of an object.  Missing ones are None, all others are left out."""
+    """Reads the given parts of an object. A missing part is None, and an unknown part is left out."""
 
     def read_object(value: Any) -> dict[str, Any]:
         if type(value) is not dict:

@@ -13,7 +13,7 @@ from bft.ops.observation import observe
 from bft.ops.progress import Report, ignore
 
 _POLL_S: Final = 0.2
-_PATIENCE_S: Final = 10.0  # with replicas that are too busy to answer, or in a view change
+_RECOVERY_WAIT_S: Final = 10.0  # with replicas that are too busy to answer, or in a view change
 
 
 def restart_rolling(
@@ -24,9 +24,9 @@ def restart_rolling(
     timeout_s: float = 60.0,
     report: Report = ignore,
 ) -> None:
-    """Stop and start each replica whose files are here, or `only` one; the primary last, each when the last votes.
+    """Restart each local replica, or `only` that replica; the primary last, each when the previous replica votes.
 
-    Stops at the first obstacle: whatever was not restarted by then goes on running.  Raises ConfigurationError,
+    Stops at the first obstacle: the replicas that were not restarted by then keep running.  Raises ConfigurationError,
     EnvironmentFailure, ReplicaStopped or NotReady.
     """
     replicas = cluster.select(only)
@@ -39,7 +39,7 @@ def restart_rolling(
             )
     left = list(replicas)
     while left:
-        condition = _sound_condition(cluster)
+        condition = _await_fault_tolerance(cluster)
         backups = [replica for replica in left if replica != condition["primary"]]
         replica = (backups or left)[0]
         left.remove(replica)
@@ -47,9 +47,12 @@ def restart_rolling(
         _restart_one(cluster, replica, condition, grace_s=grace_s, timeout_s=timeout_s, report=report)
 
 
-def _sound_condition(cluster: ClusterDirectory) -> dict[str, Any]:
-    """The condition of a cluster that can do without one more replica.  Raises NotReady if it cannot for a while."""
-    until = time.monotonic() + _PATIENCE_S
+def _await_fault_tolerance(cluster: ClusterDirectory) -> dict[str, Any]:
+    """Wait until the cluster tolerates another fault, and return the cluster's status.
+
+    Raises NotReady after a while.
+    """
+    until = time.monotonic() + _RECOVERY_WAIT_S
     while not (condition := describe(cluster, observe(cluster)))["tolerates"]:
         if time.monotonic() > until:
             text = f"no further replica is restarted, because clients would wait meanwhile: {_trouble(condition)}"

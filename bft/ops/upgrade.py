@@ -21,7 +21,7 @@ T = TypeVar("T", int, Versions)
 
 
 class NotYet(BftError):
-    """Too few replicas know the next version, or have begun to execute by it; the text says what to do."""
+    """Too few replicas know the next version, or have begun to execute by that version; the text gives the remedy."""
 
     exit_code = ExitCode.UNAVAILABLE
 
@@ -56,24 +56,24 @@ def upgrade_cluster(
 def next_versions(
     observations: Sequence[Observation], quorums: Quorums, *, without: Collection[int] = ()
 ) -> Versions | None:
-    """The versions to switch to next; None if the replicas know no newer ones.
+    """The versions to switch to next; None if the replicas know no newer versions.
 
     Up to f replicas may claim anything.  So a version is in force, or known, if f+1 replicas say so, and a replica that
-    is proven faulty is not waited for.  Raises NotYet unless all others that answer, at least a quorum, know the next
-    versions.
+    is proven faulty is not waited for.  Raises NotYet unless all other replicas that answer, at least a quorum, know
+    the next versions.
     """
-    guilty = {proof.accused for o in observations for proof in o.proofs}
+    convicted = {proof.accused for o in observations for proof in o.proofs}
     claims = {o.id: claimed_versions(o) for o in observations if o.reachable}
     if len(claims) < quorums.quorum:
         raise NotYet(f"{len(claims)} of {quorums.n} replicas answer, and {quorums.quorum} are needed: start the others")
-    in_force = _believable([claimed for claimed, _ in claims.values()], quorums)
-    bft = _believable([known.bft for _, known in claims.values()], quorums)
-    service = _believable([known.service for _, known in claims.values()], quorums)
+    in_force = _vouched_for([claimed for claimed, _ in claims.values()], quorums)
+    bft = _vouched_for([known.bft for _, known in claims.values()], quorums)
+    service = _vouched_for([known.service for _, known in claims.values()], quorums)
     wanted = Versions(in_force.bft + (bft > in_force.bft), in_force.service + (service > in_force.service))
     if wanted == in_force:
         return None
     ready = [replica for replica, (_, known) in claims.items() if known.includes(wanted)]
-    missing = sorted(claims.keys() - {*ready, *guilty, *without})
+    missing = sorted(claims.keys() - {*ready, *convicted, *without})
     if missing or len(ready) < quorums.quorum:
         names = ", ".join(map(str, missing or sorted(claims.keys() - {*ready})))
         raise NotYet(
@@ -83,13 +83,13 @@ def next_versions(
     return wanted
 
 
-def _believable(claims: Sequence[T], quorums: Quorums) -> T:
-    """The highest that f+1 replicas reach, and so at least one correct one."""
+def _vouched_for(claims: Sequence[T], quorums: Quorums) -> T:
+    """The highest value that f+1 replicas reach, and so at least one correct replica."""
     return sorted(claims, reverse=True)[quorums.f]
 
 
 def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:
-    """The versions that a replica says are in force, and that it knows; the first ones if the replica names none."""
+    """The versions that a replica reports as in force and as known; the first versions if the replica names none."""
     claimed = observation.get("execution")
     return (FIRST, FIRST) if claimed is None else (claimed["active"], claimed["known"])
 

@@ -8,7 +8,7 @@ from tests.e2e.harness import Cluster, make, stop
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """A cluster that was made and not started; whatever runs of it at the end is ended."""
+    """A cluster that was made and not started; any process that still runs at the end is stopped."""
     cluster = make(tmp_path / "c")
     yield cluster
     stop(cluster)
@@ -16,14 +16,14 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 @pytest.fixture
 def running(cluster: Cluster) -> Cluster:
-    """A cluster of the test's own, which may break it."""
+    """A cluster for a single test, which may break the cluster."""
     cluster.up()
     return cluster
 
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A running cluster for tests that claim to leave it unharmed."""
+    """A running cluster for tests that do no harm."""
     cluster = make(tmp_path_factory.mktemp("shared") / "c")
     cluster.up()
     yield cluster

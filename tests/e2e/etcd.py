@@ -14,7 +14,7 @@ from tests.e2e.harness import ENVIRONMENT, Cluster
 def gateway(
     cluster: Cluster, *, identity: str = "default", address: str = "", kept: socket | None = None
 ) -> Iterator[str]:
-    """A gateway that runs until the block ends; its address.  It gets a socket that is `kept` as systemd passes it."""
+    """Yields the address of a gateway that runs until the block ends. A `kept` socket is passed as by systemd."""
     address = address or f"127.0.0.1:{free_base_port(1)}"
     options = ["--listen", address, "--as", identity]
     command = [sys.executable, "-m", "bft.cli.main", "etcd", str(cluster.directory), *options]

@@ -1,4 +1,4 @@
-"""A cluster of real replica processes, as its operator handles it, and load as its clients make it."""
+"""A cluster of real replica processes, handled as by an operator, and client load."""
 
 import asyncio
 import contextlib
@@ -22,20 +22,20 @@ from bft.ops.ports import free_base_port
 ROOT = Path(__file__).parents[2]
 ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT)}
 ENVIRONMENT.pop("BFT_CLUSTER", None)
-CALLERS = 8
+CONCURRENCY = 8
 
 
 @dataclass(frozen=True)
 class Cluster:
-    """A cluster of real processes, handled as its operator would."""
+    """A cluster of real processes, handled as by an operator."""
 
     directory: Path
     n: int = 4
 
     def bft(self, *arguments: str | Path, code: int = 0) -> str:
-        """Carry out a command line, which must end with this exit code; what it printed.
+        """Run a command line, which must end with the given exit code; returns the output.
 
-        In this process: starting Python a hundred times would be most of the tests' time.
+        The command runs in the test's process: starting Python a hundred times would be most of the tests' time.
         """
         with redirected() as printed:
             ended = main.run([str(argument) for argument in arguments])
@@ -68,18 +68,18 @@ def make(directory: Path) -> Cluster:
 
 
 def stop(cluster: Cluster) -> None:
-    """End what runs of it."""
+    """Stop every process of the cluster."""
     launcher.stop([*cluster.directory.glob("replica-*")], grace_s=5.0)
 
 
 @contextlib.contextmanager
 def redirected() -> Iterator[Callable[[], str]]:
-    """What the block prints goes nowhere but to the function that it is given."""
+    """Captures the block's output, which the yielded function returns."""
     buffer = io.BytesIO()
     stream = io.TextIOWrapper(buffer, write_through=True)
 
     def printed() -> str:
-        stream.flush()  # and holds it: a wrapper that goes closes its buffer
+        stream.flush()  # and keeps the wrapper alive: a collected wrapper closes the buffer
         return buffer.getvalue().decode()
 
     with contextlib.redirect_stdout(stream), contextlib.redirect_stderr(stream):
@@ -93,17 +93,17 @@ def kill(cluster: Cluster, replica: int) -> None:
 
 
 def wait_until(condition: Callable[[], bool]) -> None:
-    """Wait for what must happen; the test's timeout ends a wait in vain."""
+    """Wait until the condition holds; the test's timeout bounds the wait."""
     while not condition():
         time.sleep(0.1)
 
 
 @dataclass
 class Load:
-    """What callers did so far."""
+    """The workers' progress so far."""
 
     done: dict[bytes, bytes] = field(default_factory=dict)  # acknowledged, and read back
-    waits: list[tuple[float, float]] = field(default_factory=list)  # of writes: when each ended, and its seconds
+    waits: list[tuple[float, float]] = field(default_factory=list)  # the end time and latency of each write, in seconds
     errors: list[str] = field(default_factory=list)
 
     async def grows(self, *, by: int) -> None:
@@ -115,15 +115,15 @@ class Load:
 
 
 @contextlib.asynccontextmanager
-async def load(client: Client, *, callers: int = CALLERS) -> AsyncIterator[Load]:
-    """Callers that write and read back what they wrote, until the block ends; any error fails the test."""
+async def load(client: Client, *, concurrency: int = CONCURRENCY) -> AsyncIterator[Load]:
+    """Workers that write values and read the values back, until the block ends; any error fails the test."""
     seen = Load()
     stop = asyncio.Event()
 
-    async def call(caller: int) -> None:
+    async def call(worker: int) -> None:
         number = 0
         while not stop.is_set():
-            key, value = f"{caller}/{number:06}".encode(), f"value {number}".encode()
+            key, value = f"{worker}/{number:06}".encode(), f"value {number}".encode()
             number += 1
             began = time.monotonic()
             try:
@@ -138,8 +138,8 @@ async def load(client: Client, *, callers: int = CALLERS) -> AsyncIterator[Load]
             seen.done[key] = value
 
     async with asyncio.TaskGroup() as tasks:
-        for caller in range(callers):
-            tasks.create_task(call(caller))
+        for worker in range(concurrency):
+            tasks.create_task(call(worker))
         try:
             yield seen
         finally:

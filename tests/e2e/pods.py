@@ -1,7 +1,7 @@
-"""Runs what `bft cluster kubernetes` prints without Kubernetes, and changes the cluster's replicas meanwhile.
+"""Runs the objects of `bft cluster kubernetes` without Kubernetes, and changes the cluster's replicas meanwhile.
 
-Each pod is a process with the files, directories and environment that its StatefulSet gives it, at an address of its
-own.  The names of the services are in /etc/hosts.  So this needs a network and a mount namespace of its own:
+Each pod is a process with the files, directories and environment of the pod's StatefulSet, at a separate address.  The
+names of the services are in /etc/hosts.  So the module needs separate network and mount namespaces:
 
     unshare --user --map-root-user --net --mount python -m tests.e2e.pods DIRECTORY
 """
@@ -51,7 +51,7 @@ class Pods:
         self._running: dict[str, subprocess.Popen[bytes]] = {}
 
     def apply(self, printed: str) -> list[str]:
-        """`kubectl apply`: start the pods that do not run yet; their names."""
+        """`kubectl apply`: start the pods that do not run yet, and return the new pods' names."""
         items = json.loads(printed)["items"]
         secrets = {item["metadata"]["name"]: item["data"] for item in items if item["kind"] == "Secret"}
         sets = {item["metadata"]["name"]: item["spec"] for item in items if item["kind"] == "StatefulSet"}
@@ -93,14 +93,14 @@ class Pods:
 
 
 async def change_replicas(root: Path) -> None:
-    """From four to five, one replaced, and back to four, while callers write; no call fails."""
+    """From four to five, one replaced, and back to four, while clients write; no call fails."""
     cluster, pods = Cluster(root / "prod"), Pods(root / "pods")
 
     def objects() -> str:
         return cluster.bft("cluster", "kubernetes", cluster.directory, "--image", "bft:1")
 
     async def reconfigure(*arguments: str, starts: str) -> None:
-        """As docs/operate.md has it: the command waits until its new replica's objects are applied."""
+        """As in docs/operate.md: the command waits until the new replica's objects are applied."""
         changing = asyncio.create_subprocess_exec(
             sys.executable,
             "-m",

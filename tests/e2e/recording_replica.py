@@ -1,7 +1,7 @@
-"""`python -m tests.e2e.recording_replica DIR` is a replica that first writes down each frame that a peer sent it.
+"""`python -m tests.e2e.recording_replica DIR` is a replica that first records each frame from a peer.
 
-What was written survives `kill -9` of the process, so the record holds every statement that ever reached the protocol
-of a replica, before and after all crashes.  The link proved who sent a frame.
+The record survives `kill -9` of the process, and so holds every statement that ever reached the protocol of a replica,
+before and after all crashes.  The connection authenticated the sender of each frame.
 """
 
 import os
@@ -26,7 +26,7 @@ _STATEMENTS: Final = frozenset(
 
 
 def record_frames(path: Path) -> None:
-    """From now on, every gate of this process writes what peers send to `path` before it looks at it."""
+    """From now on, every gate of the process writes each peer frame to `path` before checking the frame."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     open_frame = Gate.open
 
@@ -40,7 +40,7 @@ def record_frames(path: Path) -> None:
 
 
 def statements(path: Path, limits: Limits) -> Iterator[Statement]:
-    """What was recorded; a frame whose writing was interrupted is left out."""
+    """The recorded statements; a partly written frame is left out."""
     data = path.read_bytes() if path.exists() else b""
     offset = 0
     while offset + _HEAD.size <= len(data):
@@ -49,7 +49,7 @@ def statements(path: Path, limits: Limits) -> Iterator[Statement]:
         if offset + length <= len(data):
             message = decode_body(kind, data[offset : offset + length], limits).unverified
             statement = (message.header if isinstance(message, Proposal) else message).message
-            if statement.replica == sender:  # a VIEW-CHANGE may be passed on by others
+            if statement.replica == sender:  # other replicas may relay a VIEW-CHANGE
                 yield statement
         offset += length
 
@@ -72,6 +72,6 @@ def contradictions(said: Iterable[Statement]) -> list[tuple[Statement, Statement
 
 
 if __name__ == "__main__":
-    home = Path(sys.argv[1])
-    record_frames(home / FRAMES)
-    sys.exit(run(home))
+    replica_dir = Path(sys.argv[1])
+    record_frames(replica_dir / FRAMES)
+    sys.exit(run(replica_dir))

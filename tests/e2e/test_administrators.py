@@ -1,4 +1,4 @@
-"""Four companies share a cluster, three administrators decide, two of them together, and a thief has the CA's key."""
+"""Four companies share a cluster, two of three administrators decide, and a thief has the CA's key."""
 
 import asyncio
 import json
@@ -27,7 +27,7 @@ ADMINISTRATORS = ("north", "south", "west")
 
 
 class Company:
-    """An administrator or client on a machine of its own, which has its key and nothing of the CA."""
+    """An administrator or client on a separate machine, with a private key and nothing of the CA."""
 
     def __init__(self, cluster: Cluster, directory: Path, name: str) -> None:
         self.name = name
@@ -37,7 +37,7 @@ class Company:
         self.take(cluster.directory)
 
     def take(self, place: Path) -> None:
-        """What everybody may know: the replicas and the CA's certificate."""
+        """The public files: the list of replicas and the CA's certificate."""
         for file in ("cluster.toml", "ca.crt"):
             shutil.copy(place / file, self.directory / file)
 
@@ -51,8 +51,8 @@ class Company:
 def close_revoked(*words: str, cluster: Path, identity: str | Path) -> bool:
     """Whether the replicas refuse the client.
 
-    In a process of its own: two refusals end the client while it dials the others, and it leaves those sockets to the
-    garbage collector, which would fail another test.
+    The client runs in a separate process: two refusals end the client while other connections are being dialled, and
+    the garbage collector's warning about the open sockets would fail another test.
     """
     command = (*BFT, "kv", *words, "--cluster", cluster, "--as", identity)
     done = subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, check=False)
@@ -66,8 +66,8 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         *("cluster", "init", cluster.directory, "--base-port", str(free_base_port(4))),
         *("--admins", ",".join(ADMINISTRATORS), "--threshold", "2"),
     )
-    for home in (cluster.directory, *(cluster.replica(i) for i in range(4))):
-        path = home / "cluster.toml"
+    for config_dir in (cluster.directory, *(cluster.replica(i) for i in range(4))):
+        path = config_dir / "cluster.toml"
         path.write_text(path.read_text() + "\n[protocol]\ncheckpoint_interval = 4\nwindow = 8\nfast_reads = true\n")
     cluster.up()
     yield cluster
@@ -89,7 +89,7 @@ def test_a_stolen_ca_key_admits_nobody_and_no_administrator_rules_alone(cluster:
     ):
         north.decides("rights", *words, code=ExitCode.FAILED)
         north.decides("propose", "rights", *words)
-    assert south.decides("approve", "--yes").count("carried out") == 4
+    assert south.decides("approve", "--yes").count("applied") == 4
     east.kv("put", "east/price", "100")
     east.kv("put", "south/price", "1", code=ExitCode.FAILED)
 
@@ -107,13 +107,13 @@ def test_a_stolen_ca_key_admits_nobody_and_no_administrator_rules_alone(cluster:
     revoked = authority.revoke([certificate.serial]).der
     change = authority.change_replica(0, bytes(32), until_ns=2**63)
 
-    async def give_orders() -> None:
+    async def send_commands() -> None:
         async with bft.connect(east.directory, identity="east") as client:
-            for order in (Admin(client).revoke(revoked), Admin(client).change_replica(change)):
+            for command in (Admin(client).revoke(revoked), Admin(client).change_replica(change)):
                 with pytest.raises(bft.ApplicationError, match="several administrators decide"):
-                    await order
+                    await command
 
-    asyncio.run(give_orders())
+    asyncio.run(send_commands())
     assert east.kv("get", "east/price") == "100"
 
 
@@ -135,7 +135,7 @@ def test_what_was_proposed_survives_restart_and_restore(cluster: Cluster, tmp_pa
         south.take(restored)
         shutil.copy(restored / "south.crt", south.directory / "clients/south/client.crt")  # of the new CA
         later = next(each for each in _proposals(south) if "later" in each["what"])
-        assert "carried out" in south.decides("approve", later["id"], "--yes")
+        assert "applied" in south.decides("approve", later["id"], "--yes")
         assert south.kv("get", "key") == "4"
     finally:
         stop(following)

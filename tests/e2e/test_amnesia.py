@@ -1,4 +1,4 @@
-"""Replicas whose data directory is deleted, or replaced by an older copy, rejoin by themselves."""
+"""A replica rejoins automatically after the data directory is deleted, or replaced by an older copy."""
 
 import shutil
 from pathlib import Path
@@ -16,9 +16,9 @@ WINDOW = 16
 
 @pytest.fixture
 def quick(cluster: Cluster) -> Cluster:
-    """A running cluster of small windows, so that little traffic passes them."""
-    for home in (cluster.directory, *(cluster.replica(replica) for replica in range(4))):
-        for config in home.glob("cluster.toml"):
+    """A running cluster with a small window, so that little traffic moves the watermarks."""
+    for config_dir in (cluster.directory, *(cluster.replica(replica) for replica in range(4))):
+        for config in config_dir.glob("cluster.toml"):
             text = config.read_text()
             config.write_text(text + f"\n[protocol]\ncheckpoint_interval = {WINDOW // 2}\nwindow = {WINDOW}\n")
     cluster.up()
@@ -30,8 +30,8 @@ def put(cluster: Cluster, *keys: str) -> None:
         cluster.bft("kv", "put", key, "value", "--cluster", cluster.directory)
 
 
-def silence(cluster: Cluster, replica: int) -> str | None:
-    """None while it does not answer."""
+def recovery_state(cluster: Cluster, replica: int) -> str | None:
+    """None while the replica does not answer."""
     said: str | None = cluster.status()["replicas"][replica]["recovery_state"]
     return said
 
@@ -58,7 +58,7 @@ def test_a_replica_whose_directory_was_deleted_follows_and_then_votes_again(quic
     put(quick, *"def")
     quick.up("--replica", "3")
     assert "data directory lost" in log_of(quick, 3)
-    wait_until(lambda: silence(quick, 3) == "")
+    wait_until(lambda: recovery_state(quick, 3) == "")
     assert "signs nothing" in log_of(quick, 3)
     its_vote_is_needed(quick, 3, without=1)
     assert quick.bft("kv", "get", "a", "--cluster", quick.directory) == "value"
@@ -75,7 +75,7 @@ def test_a_replica_whose_directory_is_an_older_copy_notices_and_votes_again(quic
     shutil.rmtree(data_of(quick, 3))
     shutil.copytree(tmp_path / "copy", data_of(quick, 3))
     quick.up("--replica", "3")
-    wait_until(lambda: silence(quick, 3) == "")
+    wait_until(lambda: recovery_state(quick, 3) == "")
     assert "signs nothing" in log_of(quick, 3)
     its_vote_is_needed(quick, 3, without=2)
 
@@ -83,27 +83,27 @@ def test_a_replica_whose_directory_is_an_older_copy_notices_and_votes_again(quic
 @pytest.mark.timeout(300)
 def test_a_replica_that_is_deployed_a_second_time_notices_and_votes_again(quick: Cluster) -> None:
     """The files of `cluster init`, copied again after a loss, look like a replica that never ran."""
-    its_vote_is_needed(quick, 3, without=2)  # peers do not keep a vote that comes after their quorum
+    its_vote_is_needed(quick, 3, without=2)  # peers do not keep a vote that comes after the quorum
     quick.up("--replica", "2")
     kill(quick, 3)
     shutil.rmtree(data_of(quick, 3))
     (quick.replica(3) / f"{FIRST_START}.done").rename(quick.replica(3) / FIRST_START)
     quick.up("--replica", "3")
-    wait_until(lambda: silence(quick, 3) == "")
+    wait_until(lambda: recovery_state(quick, 3) == "")
     assert "signs nothing" in log_of(quick, 3)
     its_vote_is_needed(quick, 3, without=1)
 
 
 @pytest.mark.timeout(300)
-def test_a_silent_replica_is_told_of_as_such(quick: Cluster) -> None:
-    """With a second replica down it cannot pass its H: `bft cluster status` and `bft doctor` say what it waits for."""
+def test_a_recovering_replica_is_reported_as_such(quick: Cluster) -> None:
+    """With a second replica down recovery cannot pass H: `bft cluster status` and `bft doctor` give the reason."""
     put(quick, "a")
     kill(quick, 3)
     kill(quick, 2)
     shutil.rmtree(data_of(quick, 3))
     quick.up("--replica", "3")
-    wait_until(lambda: bool(silence(quick, 3)))
+    wait_until(lambda: bool(recovery_state(quick, 3)))
     assert 'replica 3 does not vote: "lost its disk' in quick.bft("doctor", quick.directory, code=ExitCode.UNAVAILABLE)
     quick.up("--replica", "2")
-    wait_until(lambda: silence(quick, 3) == "")
+    wait_until(lambda: recovery_state(quick, 3) == "")
     wait_until(lambda: quick.status()["progress"])

@@ -1,4 +1,4 @@
-"""A backup of a running cluster, proven offline, and a new cluster that begins with it."""
+"""A backup of a running cluster, verified offline, and a new cluster that begins with the backup."""
 
 import json
 from collections.abc import Iterator
@@ -19,10 +19,10 @@ pytestmark = pytest.mark.e2e
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """One for all: a backup leaves it as it was."""
+    """Shared by all tests: a backup does not change the cluster."""
     cluster = make(tmp_path_factory.mktemp("source") / "c")
-    for home in (cluster.directory, *(cluster.replica(i) for i in range(4))):
-        path = home / "cluster.toml"
+    for config_dir in (cluster.directory, *(cluster.replica(i) for i in range(4))):
+        path = config_dir / "cluster.toml"
         path.write_text(path.read_text() + "\n[protocol]\ncheckpoint_interval = 4\nwindow = 8\n")
     cluster.up()
     for number in range(10):
@@ -51,7 +51,7 @@ def test_a_restored_cluster_has_what_was_certified_and_goes_on(cluster: Cluster,
         assert load_cluster(again.directory).cluster != load_cluster(cluster.directory).cluster
         again.up()
         assert again.bft("kv", "get", "k3", "--cluster", again.directory) == "v3"
-        # An application that goes on watching where it was in the old cluster would learn nothing of what it lost.
+        # An application that resumed a watch at a revision of the old cluster would not learn of the lost writes.
         watch = ("kv", "watch", "--since", "177", "--cluster", again.directory)
         assert "read anew" in again.bft(*watch, code=ExitCode.FAILED)
         for number in range(10):
@@ -67,7 +67,7 @@ def test_a_restored_cluster_has_what_was_certified_and_goes_on(cluster: Cluster,
 
 
 def test_a_fresh_backup_has_every_write_before_it(cluster: Cluster, tmp_path: Path) -> None:
-    """Also the very last one, after which the cluster has nothing to order."""
+    """Also the very last write, after which the cluster has nothing to order."""
     out = tmp_path / "state.backup"
     for number in range(3):  # wherever in the interval the last write is
         cluster.bft("kv", "put", "last", str(number), "--cluster", cluster.directory)

@@ -12,7 +12,7 @@ from tests.e2e.harness import Cluster, load, read_back
 
 pytestmark = pytest.mark.e2e
 
-# who, how, and whether evidence must have been found
+# the replica and behaviour, and whether evidence must have been found
 QUICK = [
     ("0=equivocate_split + lying_replies", True),
     ("3=garbage_signatures + flood(times=1)", False),

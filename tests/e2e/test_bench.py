@@ -22,7 +22,7 @@ SHORT = (*LIGHT, "--duration", "1")
 
 @pytest.fixture(autouse=True)
 def scratch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where the runs of a test put their temporary files."""
+    """The directory for the temporary files of a test's runs."""
     directory = tmp_path / "tmp"
     directory.mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(directory))
@@ -31,7 +31,7 @@ def scratch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def run(out: Path, *arguments: str, code: int = ExitCode.OK) -> dict[str, Any]:
-    """A run in this process, which must end with this exit code; its result."""
+    """Returns the result of a run in the test's process, which must end with the given exit code."""
     with redirected() as printed:
         ended = main.run(["bench", "run", "--out", str(out), *arguments])
     assert ended == code, printed()
@@ -40,7 +40,7 @@ def run(out: Path, *arguments: str, code: int = ExitCode.OK) -> dict[str, Any]:
 
 
 def start(out: Path, *arguments: str, command: str = "run") -> "subprocess.Popen[str]":
-    """A run in a process of its own."""
+    """A run in a separate process."""
     return subprocess.Popen(
         [sys.executable, "-m", "bft.cli.main", "bench", command, "--out", str(out), *arguments],
         env=ENVIRONMENT,
@@ -80,7 +80,7 @@ def test_a_replica_that_crashes_comes_back_before_the_verdict(tmp_path):
     assert "replica 2" in document["checks"][1]["found"]
 
 
-# Every Python process that the run starts loads this.  Its replicas acknowledge some writes and forget them.
+# Every Python process of the run loads the module, so that the replicas acknowledge and then lose some writes.
 FORGETFUL = """
 import sys
 if "bft.node" in sys.orig_argv:

@@ -1,4 +1,4 @@
-"""Real processes: who was stopped, or cut off, for thousands of operations comes back by itself."""
+"""Real processes: a replica that was stopped, or cut off, for thousands of operations catches up automatically."""
 
 import asyncio
 import json
@@ -39,8 +39,8 @@ def caught_up(cluster: Cluster, replica: int) -> bool:
 def configure(cluster: Cluster, **protocol: int) -> None:
     settings = {"checkpoint_interval": 16, "window": 32, "archive_batches_max": 32} | protocol
     lines = "".join(f"{name} = {value}\n" for name, value in settings.items())
-    for home in (cluster.directory, *(cluster.replica(i) for i in range(4))):
-        path = home / "cluster.toml"
+    for config_dir in (cluster.directory, *(cluster.replica(i) for i in range(4))):
+        path = config_dir / "cluster.toml"
         path.write_text(path.read_text() + f"\n[protocol]\n{lines}")
 
 
@@ -50,7 +50,7 @@ def log_of(cluster: Cluster, replica: int) -> list[dict[str, Any]]:
 
 
 def memory_peak(pid: int) -> int:
-    """The most that was resident so far, in bytes, but for pages of files (the saved state): those can be had back."""
+    """The peak resident memory in bytes, without file-backed pages (the saved state), which can be reclaimed."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     peak, files = (int(line.split()[1]) << 10 for line in lines if line.startswith(("VmHWM:", "RssFile:")))
     return peak - files
@@ -81,7 +81,7 @@ async def test_a_replica_that_was_away_for_thousands_of_operations_comes_back_wi
 
 @pytest.mark.slow
 async def test_what_a_stopped_replica_misses_is_not_kept_in_anybodys_memory(cluster: Cluster) -> None:
-    """On both sides, until it has caught up: 110 MB were measured while 240 MB went over the links.
+    """On both sides, until it has caught up: 110 MB were measured while 240 MB went over the connections.
 
     They are what may wait for one peer (32 MB), the batches kept to serve laggards, the window, the service's history.
     """
@@ -97,9 +97,9 @@ async def test_what_a_stopped_replica_misses_is_not_kept_in_anybodys_memory(clus
         await put(client, 50)
         before = [memory_peak(pid) for pid in pids]
         os.kill(pids[3], signal.SIGSTOP)
-        async with asyncio.TaskGroup() as callers:
+        async with asyncio.TaskGroup() as workers:
             for _ in range(WRITERS):
-                callers.create_task(put(client, WRITES))
+                workers.create_task(put(client, WRITES))
     os.kill(pids[3], signal.SIGCONT)
     await asyncio.to_thread(wait_until, lambda: caught_up(cluster, 3))
     assert [cluster.pid(replica) for replica in range(4)] == pids
@@ -110,7 +110,7 @@ async def test_what_a_stopped_replica_misses_is_not_kept_in_anybodys_memory(clus
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 async def test_who_missed_a_million_operations_comes_back_and_nobody_kept_them(cluster: Cluster) -> None:
-    """AWAY_OPERATIONS of them.  The first half fills what is kept for a while, the second one adds little to it."""
+    """AWAY_OPERATIONS operations. The first half fills the bounded buffers, and the second half adds little."""
     configure(cluster)
     cluster.up()
     pids = [cluster.pid(replica) for replica in range(4)]
@@ -126,9 +126,9 @@ async def test_who_missed_a_million_operations_comes_back_and_nobody_kept_them(c
         os.kill(pids[3], signal.SIGSTOP)
         peaks = []
         for until in (AWAY // 2, AWAY):
-            async with asyncio.TaskGroup() as callers:
+            async with asyncio.TaskGroup() as workers:
                 for _ in range(4_096):
-                    callers.create_task(put(client, until))
+                    workers.create_task(put(client, until))
             peaks.append([memory_peak(pid) for pid in pids[:3]])
     os.kill(pids[3], signal.SIGCONT)
     await asyncio.to_thread(wait_until, lambda: caught_up(cluster, 3))

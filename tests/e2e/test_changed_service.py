@@ -24,8 +24,8 @@ WINDOW = 8
 
 def configure(cluster: Cluster, old: str, new: str) -> None:
     """Change every cluster.toml alike."""
-    for home in (cluster.directory, *(cluster.replica(i) for i in range(4))):
-        path = home / "cluster.toml"
+    for config_dir in (cluster.directory, *(cluster.replica(i) for i in range(4))):
+        path = config_dir / "cluster.toml"
         assert old in path.read_text()
         path.write_text(path.read_text().replace(old, new))
 

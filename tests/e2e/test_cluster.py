@@ -136,7 +136,7 @@ def test_up_does_not_take_the_answer_of_a_foreign_process_for_that_of_its_own(ru
     try:
         said = running.bft("cluster", "up", running.directory, "--replica", "2", code=ExitCode.ENVIRONMENT)
     finally:
-        pid_file.write_bytes(known)  # so that it is stopped
+        pid_file.write_bytes(known)  # so that the cluster is stopped
     assert f"in use by process {running.pid(2)}" in said
 
 
@@ -190,7 +190,7 @@ async def test_a_killed_replica_catches_up_when_it_is_started_again(running: Clu
 
 
 async def test_load_goes_on_when_the_primary_is_stopped_and_continued(running: Cluster) -> None:
-    """SIGSTOP is a replica that is merely slow: it comes back and believes that it is still primary."""
+    """SIGSTOP makes a replica merely slow: the replica comes back and still acts as the primary."""
     pid = running.pid(0)
     async with connect(running.directory, timeout=60.0) as client, load(client) as work:
         await work.grows(by=100)
@@ -222,8 +222,8 @@ def test_garbage_without_tls_is_counted_and_harms_nobody(shared: Cluster) -> Non
 @pytest.mark.parametrize("frame", [GARBAGE, FOUR_GIB_HEADER], ids=["garbage", "4 GiB"])
 def test_a_bad_frame_of_a_certified_client_is_counted_and_harms_nobody(shared: Cluster, frame: bytes) -> None:
     config = load_cluster(shared.directory)
-    home = shared.directory / "clients" / "default"
-    context = tls.client_context(certificate=home / "client.crt", key=home / "client.key", ca=config.ca)
+    config_dir = shared.directory / "clients" / "default"
+    context = tls.client_context(certificate=config_dir / "client.crt", key=config_dir / "client.key", ca=config.ca)
     hello = encode_frame(Hello(config.cluster, config.epoch, Role.CLIENT, "default"))
     address = config.replicas[0].client
     with (
@@ -239,8 +239,8 @@ def test_a_bad_frame_of_a_certified_client_is_counted_and_harms_nobody(shared: C
 @pytest.mark.parametrize("frame", [GARBAGE, FOUR_GIB_HEADER], ids=["garbage", "4 GiB"])
 def test_a_bad_frame_of_a_certified_replica_is_counted_and_harms_nobody(shared: Cluster, frame: bytes) -> None:
     config = load_cluster(shared.directory)
-    home = shared.replica(3)
-    context = tls.client_context(certificate=home / "replica.crt", key=home / "replica.key", ca=config.ca)
+    config_dir = shared.replica(3)
+    context = tls.client_context(certificate=config_dir / "replica.crt", key=config_dir / "replica.key", ca=config.ca)
     hello = encode_frame(Hello(config.cluster, config.epoch, Role.REPLICA, "3"))
     address = config.replicas[0].peer
     with (
@@ -297,7 +297,7 @@ def until_closed(connection: socket.socket) -> None:
 
 
 def counted(replica: dict[str, dict[str, int]], port: str) -> bool:
-    """Whether the replica shows that it closed a link, or refused a frame."""
+    """Whether the replica reports a closed connection or a refused frame."""
     return bool(replica["invalid_frames"]) or bool(replica["closed_connections"][port])
 
 

@@ -35,7 +35,7 @@ STRACE = shutil.which("strace")
 
 @pytest.fixture
 def recorded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Cluster:
-    """A running cluster each of whose replicas keeps what its peers sent it."""
+    """A running cluster in which each replica records the frames from the peers."""
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     start(cluster, range(cluster.n))
     wait_until(lambda: cluster.status()["progress"])
@@ -133,7 +133,7 @@ def ended(process: subprocess.Popen[str]) -> tuple[int, list[str]]:
 
 
 def statements_of_last_group(data: Path, cluster: Cluster, replica: int) -> list[Statement]:
-    """What the replica decided to say in the last group of records that it wrote; nothing if that is a seal."""
+    """The statements in the last group of records that the replica wrote; none if that group is a seal."""
     identity = Identity(load_cluster(cluster.directory).cluster, replica)
     files = [(path.read_bytes(), path) for _, path in segments.numbered(data, segments.SEGMENT)]
     contents = [(content, whole) for whole, path in files if (content := read_content(whole, path, identity)).groups]
@@ -157,17 +157,28 @@ def statements_of_last_group(data: Path, cluster: Cluster, replica: int) -> list
 
 @pytest.mark.skipif(STRACE is None, reason="strace is not installed: no system call can be made to fail")
 async def test_a_replica_whose_fsync_fails_stops_at_once_and_says_nothing_of_what_failed(recorded: Cluster) -> None:
-    """Its last group is in the file, for only the sync failed; what it decided there never reached a peer."""
+    """The last group is in the file, because only the sync failed; the group's statements never reached a peer."""
     victim = 0
-    home = recorded.replica(victim)
+    replica_dir = recorded.replica(victim)
     unsaid: list[Statement] = []
     heard: set[Statement] = set()
     async with connect(recorded.directory, timeout=100.0) as client, load(client) as work, busy(client):
-        for number in range(60, 70):  # until it is not a seal that fails
+        for number in range(60, 70):  # until a group other than a seal fails
             await asyncio.to_thread(kill_at_once, recorded, [victim])
             trace = recorded.directory / "trace"
             inject = ("-e", "trace=fdatasync", "-e", f"inject=fdatasync:error=EIO:when={number}+")
-            command = [str(STRACE), "-f", "-D", "-o", str(trace), *inject, sys.executable, "-m", RECORDER, str(home)]
+            command = [
+                str(STRACE),
+                "-f",
+                "-D",
+                "-o",
+                str(trace),
+                *inject,
+                sys.executable,
+                "-m",
+                RECORDER,
+                str(replica_dir),
+            ]
             with process_of(command) as process:
                 code, lines = await asyncio.to_thread(ended, process)
             assert (code, len(lines)) == (ExitCode.STORAGE, 1)
@@ -175,7 +186,7 @@ async def test_a_replica_whose_fsync_fails_stops_at_once_and_says_nothing_of_wha
             assert "the replica stops" in lines[0]
             assert "(INJECTED)" in trace.read_text()
             await work.grows(by=50)  # the cluster goes on
-            unsaid = statements_of_last_group(home / "data", recorded, victim)
+            unsaid = statements_of_last_group(replica_dir / "data", recorded, victim)
             heard = set(said(recorded))
             start(recorded, [victim])
             await work.grows(by=50)
@@ -189,7 +200,7 @@ async def test_a_replica_whose_fsync_fails_stops_at_once_and_says_nothing_of_wha
 
 @contextlib.asynccontextmanager
 async def busy(client: Client) -> AsyncIterator[None]:
-    """So many writes at a time that the log is hardly ever idle."""
+    """So many writes at a time that the WAL is hardly ever idle."""
 
     async def write(number: int) -> None:
         while not done.is_set():
@@ -207,7 +218,7 @@ async def busy(client: Client) -> AsyncIterator[None]:
 
 @pytest.fixture
 def small_disk(cluster: Cluster) -> Iterator[Path]:
-    """The data directory of replica 3 on a file system of its own."""
+    """The data directory of replica 3 on a separate file system."""
     data = cluster.replica(3) / "data"
     mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=40m", "none", data], capture_output=True, check=False)
     if mounted.returncode:
@@ -217,7 +228,7 @@ def small_disk(cluster: Cluster) -> Iterator[Path]:
     subprocess.run(["umount", data], check=True)
 
 
-async def test_a_replica_whose_disk_is_full_stops_and_starts_clean_when_there_is_room(
+async def test_a_replica_whose_disk_is_full_stops_and_starts_clean_when_there_is_space(
     small_disk: Path, recorded: Cluster
 ) -> None:
     kill_at_once(recorded, [3])
@@ -255,19 +266,19 @@ async def test_a_replica_with_a_damaged_log_refuses_to_start_is_repaired_and_tak
     recorded: Cluster,
 ) -> None:
     victim = 2
-    home = recorded.replica(victim)
+    replica_dir = recorded.replica(victim)
     async with connect(recorded.directory, timeout=100.0) as client, load(client) as work:
         await work.grows(by=50)
         await asyncio.to_thread(kill_at_once, recorded, [victim])
-        segment = home / "data" / "log-0000000001"
+        segment = replica_dir / "data" / "log-0000000001"
         with segment.open("r+b") as file:
             file.seek(PAGE)
             file.write(b"\xff")
-        with process_of([sys.executable, "-m", RECORDER, str(home)]) as process:
+        with process_of([sys.executable, "-m", RECORDER, str(replica_dir)]) as process:
             code, lines = await asyncio.to_thread(ended, process)
         assert (code, len(lines)) == (ExitCode.DATA_DIRECTORY, 1)
         assert f"{segment}: damaged at byte {PAGE}" in lines[0]
-        said_by_repair = await asyncio.to_thread(recorded.bft, "replica", "repair", home)
+        said_by_repair = await asyncio.to_thread(recorded.bft, "replica", "repair", replica_dir)
         assert f"wal: damaged: {segment}" in said_by_repair
         await asyncio.to_thread(start, recorded, [victim])
         await work.grows(by=200)

@@ -1,4 +1,4 @@
-"""Answers of `bft etcd` on a real cluster, one of whose replicas lies, beside those that were recorded from etcd."""
+"""Answers of `bft etcd` on a real cluster with a faulty replica, compared with answers recorded from etcd."""
 
 import json
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ ANSWERS = json.loads((Path(__file__).parents[1] / "etcd" / "answers-3.4.23.json"
 
 @pytest.fixture(scope="module")
 def channel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[grpc.Channel]:
-    """A client's connection.  The first primary equivocates, and lies to the gateway when it is a backup."""
+    """A client's connection. The first primary equivocates, and later lies to the gateway as a backup."""
     cluster = make(tmp_path_factory.mktemp("lying") / "c")
     try:
         cluster.up("--behaviour", "0=equivocate_split + lying_replies")

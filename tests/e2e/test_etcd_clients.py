@@ -43,7 +43,7 @@ def etcdctl(address: str, *arguments: str) -> Iterator[Popen[str]]:
 
 
 def told(address: str, *arguments: str, given: str = "") -> str:
-    """What etcdctl prints; it must succeed."""
+    """The output of etcdctl, which must succeed."""
     with etcdctl(address, "--command-timeout=60s", *arguments) as process:
         printed, _ = process.communicate(given)
     assert process.returncode == 0, arguments
@@ -51,7 +51,7 @@ def told(address: str, *arguments: str, given: str = "") -> str:
 
 
 def line(process: Popen[str]) -> str:
-    """The next line that an etcdctl prints; StopIteration if it ended."""
+    """The next line that an etcdctl prints; StopIteration if the process ended."""
     assert process.stdout is not None
     return next(process.stdout)
 
@@ -71,7 +71,7 @@ def test_etcdctl_writes_reads_and_deletes(address):
 
 
 @needs_etcdctl
-def test_etcdctl_carries_out_a_transaction(address):
+def test_etcdctl_executes_a_transaction(address):
     told(address, "put", "txn", "old")
     assert told(address, "txn", given='value("txn") = "old"\n\nput txn new\n\nget txn\n\n') == "SUCCESS\n\nOK\n"
     assert told(address, "txn", given='value("txn") = "old"\n\nput txn new\n\nget txn\n\n') == "FAILURE\n\ntxn\nnew\n"
@@ -110,7 +110,7 @@ def test_etcdctl_finds_a_healthy_server_and_compacts_it(address):
 
 
 async def test_aetcd_writes_watches_and_locks(address):
-    import aetcd  # only here, so that the other tests run without it
+    import aetcd  # only here, so that the other tests do not need the package
 
     async with aetcd.Client(port=int(address.rpartition(":")[2]), timeout=60) as client:
         lease = await client.lease(600)

@@ -1,4 +1,4 @@
-"""What eight clients of etcd are told through two gateways, while the primary lies and others are killed."""
+"""The history of eight etcd clients of two gateways, while the primary lies and other replicas are killed."""
 
 import asyncio
 import random
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.e2e
 
 
 class Client:
-    """A client of one gateway, and the history of what it was told."""
+    """A client of a gateway, and the client's history."""
 
     def __init__(self, name: str, channel: grpc.aio.Channel, history: list[Operation]) -> None:
         self._name, self._channel, self._history = name, channel, history
@@ -55,12 +55,12 @@ class Client:
 
     async def _perform(self, action: Action) -> Observed:
         invoked_ns = time.monotonic_ns()
-        answer, result = await self._carry_out(action)  # no call is refused, whatever happens to the replicas
+        answer, result = await self._execute(action)  # no call is refused, whatever happens to the replicas
         witness = Witness(answer.header.revision)
         self._history.append(Operation(self._name, action, invoked_ns, time.monotonic_ns(), result, witness))
         return result
 
-    async def _carry_out(self, action: Action) -> tuple[m.TxnResponse, Observed]:
+    async def _execute(self, action: Action) -> tuple[m.TxnResponse, Observed]:
         match action:
             case PutAction(key, value):
                 return await self._call("KV/Put", m.PutRequest(key=key, value=value)), None
@@ -87,7 +87,7 @@ class Client:
 
 
 def in_order(history: list[Operation]) -> list[Operation]:
-    """The history with a place of its own for each operation: a write has its revision, and reads come after it."""
+    """The history with a distinct position for each operation: a write's revision, with the reads after the write."""
 
     def place(operation: Operation) -> tuple[int, bool, int]:
         wrote = isinstance(operation.action, PutAction) or operation.result is True

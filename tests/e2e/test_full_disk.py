@@ -1,4 +1,4 @@
-"""A cluster whose disks are too small: it refuses what does not fit, and nothing else."""
+"""A cluster with disks that are too small refuses the writes that do not fit, and nothing else."""
 
 import contextlib
 import os

@@ -1,4 +1,4 @@
-"""What eight clients are told while one replica process lies and the others are killed, judged as a whole."""
+"""The history of eight clients while a replica process lies and the other replicas are killed, judged as a whole."""
 
 import asyncio
 import json
@@ -48,8 +48,8 @@ def prepare(cluster: Cluster) -> ClusterConfig:
         parameters=replace(made.parameters, **QUICK),
         service_options={"history_revisions": 1_000_000, "history_bytes": 1 << 30},
     )
-    for home in (cluster.directory, *(cluster.replica(replica) for replica in range(cluster.n))):
-        (home / "cluster.toml").write_text(config.dump(ca="ca.crt"))
+    for config_dir in (cluster.directory, *(cluster.replica(replica) for replica in range(cluster.n))):
+        (config_dir / "cluster.toml").write_text(config.dump(ca="ca.crt"))
     for name in CLIENTS:
         cluster.bft("ca", "issue", cluster.directory, name)
     return config
@@ -57,18 +57,18 @@ def prepare(cluster: Cluster) -> ClusterConfig:
 
 @dataclass
 class Processes:
-    """The replicas; `LIAR` is Byzantine each time it runs."""
+    """The replicas; `LIAR` is Byzantine after each start."""
 
     cluster: Cluster
     behaviour: str
 
     def start(self, replicas: Iterable[int]) -> None:
         for replica in replicas:
-            home = self.cluster.replica(replica)
+            config_dir = self.cluster.replica(replica)
             if replica == LIAR:
-                launcher.start(home, "bft.sim.run_byzantine", ["--behaviour", self.behaviour])
+                launcher.start(config_dir, "bft.sim.run_byzantine", ["--behaviour", self.behaviour])
             else:
-                launcher.start(home)
+                launcher.start(config_dir)
 
     def kill(self, replicas: Iterable[int]) -> None:
         for replica in replicas:
@@ -96,7 +96,7 @@ async def running(cluster: Cluster, behaviour: str) -> AsyncIterator[Processes]:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Wait for what must happen; the test's timeout ends a wait in vain."""
+    """Wait until the condition holds; the test's timeout bounds the wait."""
     while not condition():  # noqa: ASYNC110 (the condition is not ours to signal)
         await asyncio.sleep(0.02)
 
@@ -106,7 +106,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 @dataclass
 class Use:
-    """What the clients do to three keys that all of them share."""
+    """The clients' operations on three shared keys."""
 
     recorder: Recorder = field(default_factory=Recorder)
     done: int = 0
@@ -138,7 +138,7 @@ class Use:
 
 
 async def history_of(processes: Processes, *, rounds: int, seed: int) -> tuple[list[Operation], int]:
-    """What the clients were told through so many crashes; and the view at the end."""
+    """The clients' history through the given number of crashes, and the final view."""
     chance = random.Random(seed)
     work = Use()
     async with AsyncExitStack() as stack, asyncio.TaskGroup() as users:
@@ -198,13 +198,13 @@ async def test_long_histories_through_crashes_and_a_lying_primary_are_linearizab
 
 # --- what a call that failed says about itself
 
-CALLERS: Final = 6  # a client
-SETTINGS: Final = ClientSettings(bundles_max=2, bundle_operations_max=2)  # so that calls wait their turn, too
+CONCURRENCY: Final = 6  # a client
+SETTINGS: Final = ClientSettings(bundles_max=2, bundle_operations_max=2)  # so that calls queue, too
 
 
 @dataclass
 class Calls:
-    """Each call writes a key of its own; what it was told."""
+    """Each call writes a distinct key; records the outcome of each call."""
 
     done: dict[bytes, int] = field(default_factory=dict)  # and the revision
     ambiguous: set[bytes] = field(default_factory=set)
@@ -227,13 +227,13 @@ class Calls:
                 self.ambiguous.add(key)
 
     async def settled(self, clients: list[Client]) -> None:
-        """Nothing is on its way any more."""
+        """Nothing is in flight any more."""
         await until(lambda: not any(client.status().in_flight or client.status().queued for client in clients))
 
 
 @asynccontextmanager
 async def client_lines(config: ClusterConfig, path: Path) -> AsyncIterator[list[LinkProxy]]:
-    """A line to the client port of each replica; `path` is the cluster.toml that leads over them."""
+    """A proxy to the client port of each replica; `path` is the cluster.toml that names the proxies."""
     async with AsyncExitStack() as stack:
         lines, entries = [], []
         for entry in config.replicas:
@@ -249,7 +249,7 @@ async def client_lines(config: ClusterConfig, path: Path) -> AsyncIterator[list[
 async def trouble(
     processes: Processes, links: Links, lines: list[LinkProxy], chance: random.Random, number: int
 ) -> None:
-    """One kind of fault, and its end."""
+    """Inject a fault, and then end the fault."""
     seconds = chance.uniform(0.2, 2.5)
     replicas = range(processes.cluster.n)
     match number % 4:
@@ -289,7 +289,7 @@ async def executed(cluster: Cluster, config: ClusterConfig) -> dict[bytes, list[
 
 
 async def assert_errors_are_true(cluster: Cluster, behaviour: str, *, rounds: int, seed: int) -> None:
-    """A call that was told "not executed" never is; none is executed twice; an answer is of what was executed."""
+    """A call that was told "not executed" never is; no call is executed twice; a result belongs to an executed call."""
     chance = random.Random(seed)
     config = prepare(cluster)
     told = Calls()
@@ -304,11 +304,11 @@ async def assert_errors_are_true(cluster: Cluster, behaviour: str, *, rounds: in
             await stack.enter_async_context(connect(over_lines, identity=name, timeout=60.0, settings=SETTINGS))
             for name in CLIENTS
         ]
-        async with asyncio.TaskGroup() as callers:
+        async with asyncio.TaskGroup() as workers:
             for name, client in zip(CLIENTS, clients, strict=True):
-                for number in range(CALLERS):
+                for number in range(CONCURRENCY):
                     who = f"{name}/{number}"
-                    callers.create_task(told.call(who, client, random.Random(f"{seed}/{who}")))
+                    workers.create_task(told.call(who, client, random.Random(f"{seed}/{who}")))
             for number in range(rounds):
                 await asyncio.sleep(chance.uniform(0.5, 2.0))
                 await trouble(processes, links, lines, chance, number)

@@ -1,4 +1,4 @@
-"""Replicas come and go while callers write all the time."""
+"""Replicas come and go while clients write all the time."""
 
 import asyncio
 import random
@@ -16,7 +16,7 @@ from tests.e2e.harness import Cluster, kill, load, read_back, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
 
-CALLERS = 64
+CONCURRENCY = 64
 
 
 def reconfigure(cluster: Cluster, *arguments: str, code: int = 0) -> str:
@@ -28,10 +28,10 @@ def addresses(cluster: Cluster) -> list[str]:
 
 
 async def test_four_replicas_become_seven_and_four_again_and_no_call_fails(running: Cluster, tmp_path: Path) -> None:
-    """Somebody who has only the first cluster.toml finds the present replicas, and old and new receipts verify."""
+    """A client with only the first cluster.toml finds the current replicas, and old and new receipts verify."""
     async with connect(running.directory, timeout=60.0) as client:
         first = await client.call(bft.kv.encode_put(b"first", b"1"))
-        async with load(client, callers=CALLERS) as work:
+        async with load(client, concurrency=CONCURRENCY) as work:
             await work.grows(by=500)
             for count in ("7", "4"):
                 await asyncio.to_thread(reconfigure, running, "--replicas", count)
@@ -58,7 +58,7 @@ async def test_four_replicas_become_seven_and_four_again_and_no_call_fails(runni
 async def test_a_lost_machine_is_replaced_at_another_address_and_no_call_fails(running: Cluster) -> None:
     before = addresses(running)
     async with connect(running.directory, timeout=60.0) as client:
-        async with load(client, callers=CALLERS) as work:
+        async with load(client, concurrency=CONCURRENCY) as work:
             await work.grows(by=500)
             kill(running, 2)
             shutil.rmtree(running.replica(2))
@@ -75,7 +75,7 @@ async def test_replicas_that_are_killed_while_an_epoch_ends_go_on_in_one_of_the_
     """Whenever that is: the next start finds out which, and nothing that was acknowledged is lost."""
     chance = random.Random(1)
     async with connect(running.directory, timeout=120.0) as client:
-        async with load(client, callers=8) as work:
+        async with load(client, concurrency=8) as work:
             for change in range(4):
                 await work.grows(by=100)
                 changing = asyncio.create_task(asyncio.to_thread(reconfigure, running, "--replace", str(change)))

@@ -1,4 +1,4 @@
-"""Replicas that are stopped on purpose, while callers write all the time."""
+"""Replicas that are stopped on purpose, while clients write all the time."""
 
 import asyncio
 import time
@@ -11,9 +11,9 @@ from bft.errors import ExitCode
 from bft.ops import launcher
 from tests.e2e.harness import Cluster, Load, load, read_back, wait_until
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]  # many replicas start, while 64 callers want the processor
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]  # many replicas start, while 64 workers use CPU time
 
-CALLERS = 64
+CONCURRENCY = 64
 STOPS = 3
 
 
@@ -32,7 +32,7 @@ async def test_planned_stops_of_the_primary_cost_no_call_and_at_most_three_times
     """Each primary in turn is stopped and started again.  A timeout would be 12 to 15 times the 99th percentile."""
     stalls = []
     async with connect(running.directory, timeout=60.0) as client:
-        async with load(client, callers=CALLERS) as work:
+        async with load(client, concurrency=CONCURRENCY) as work:
             await work.grows(by=5000)
             p99 = quantiles([wait for _, wait in work.waits], n=100)[-1]
             for _ in range(STOPS):
@@ -56,7 +56,7 @@ def pids(cluster: Cluster) -> list[int]:
 async def test_a_rolling_restart_reaches_all_replicas_the_primary_last_and_costs_no_call(running: Cluster) -> None:
     before = pids(running)
     async with connect(running.directory, timeout=60.0) as client:
-        async with load(client, callers=CALLERS) as work:
+        async with load(client, concurrency=CONCURRENCY) as work:
             await work.grows(by=500)
             told = await asyncio.to_thread(running.bft, "cluster", "restart", running.directory)
             await work.grows(by=500)

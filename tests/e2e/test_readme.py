@@ -1,4 +1,4 @@
-"""The README's attacks, typed in its order, do what it says of them."""
+"""The README's attacks, run in the README's order, have the effects that the README describes."""
 
 import re
 import subprocess

@@ -26,7 +26,7 @@ WRITERS: Final = 4
 KEYS: Final = 100  # of each writer
 PACE_S: Final = 0.03
 TTL_S: Final = 1.0
-DESCRIPTORS_MAX: Final = 100  # of a replica; it has about 30
+DESCRIPTORS_MAX: Final = 100  # of a replica, which has about 30
 
 Written = tuple[int, bytes, bytes | None]  # revision, key, value; None: deleted
 
@@ -38,7 +38,7 @@ def size_of(pid: int) -> tuple[int, int]:
 
 
 class Soak:
-    """What was acknowledged, what a watch told, and how the processes grew."""
+    """The acknowledged writes, the events of a watch, and the growth of the processes."""
 
     def __init__(self, cluster: Cluster, client: Client) -> None:
         self._cluster = cluster
@@ -98,7 +98,7 @@ class Soak:
         await asyncio.sleep(TTL_S / 4)
 
     async def _guest(self) -> None:
-        """Comes under the name that the others work under, and leaves."""
+        """Connects under the same name as the other clients, and leaves."""
         async with connect(self._cluster.directory, timeout=100.0) as client:
             await client.put(b"guest", b"%d" % self._guests)
         self._guests += 1
@@ -122,7 +122,7 @@ class Soak:
         processes = {f"replica {replica}": launcher.find(self._cluster.replica(replica)) for replica in range(4)}
         pids = {name: process.pid for name, process in processes.items() if process} | {"clients": os.getpid()}
         for name, pid in pids.items():
-            with contextlib.suppress(OSError):  # it was just killed
+            with contextlib.suppress(OSError):  # the replica was just killed
                 self._sizes.setdefault(name, []).append(size_of(pid))
         await asyncio.sleep(5)
 

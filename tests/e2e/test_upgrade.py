@@ -1,4 +1,4 @@
-"""Real replicas get version 2 of a service one after the other, and all begin to execute by it at one batch."""
+"""Real replicas get version 2 of a service one at a time, and all switch to version 2 at the same batch."""
 
 import os
 from pathlib import Path

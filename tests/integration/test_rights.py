@@ -78,7 +78,7 @@ async def look_at_the_audit_trail(directory, capfd):
         return told
 
     listed = await audit(directory, "--as", "root")
-    assert "turn rights on" in listed
+    assert "enable access control" in listed
     assert "set the quota of all keys that begin with 'north/' to 1 MiB and 1 keys" in listed
     await audit(directory, "--as", "root", "--save", saved)
     await asyncio.to_thread(main.run, ["rights", "add-role", "new", "--cluster", str(directory), "--as", "root"])

@@ -1,1 +1,1 @@
-"""The dashboard: a page that shows a cluster live, and its server."""
+"""The dashboard: a page that shows a cluster live, and the page's server."""

@@ -1,4 +1,4 @@
-// What the replicas say, once a second.  Their words reach the page as text only: any of them may lie.
+// Shows the replicas' reports, once a second.  A report reaches the page as text only, because any replica may lie.
 
 const MINUTE = 60; // seconds
 const SHOWN = 5 * MINUTE;
@@ -26,7 +26,7 @@ function drawn(name, attributes) {
 /** Fewer than f+1 replicas may all lie. */
 const weak = (now) => Math.floor((now.n - 1) / 3) + 1;
 
-/** What the cluster executed a second since the last answer: as many as f+1 replicas say at least. */
+/** The throughput since the last answer: the highest rate that at least f+1 replicas report. */
 function rateOf(now) {
   const seconds = before === null ? 0 : now.time - before.time;
   if (seconds <= 0) return null;
@@ -75,19 +75,19 @@ function showChart() {
   byId("from").textContent = span < 1.5 * MINUTE ? "a minute ago" : `${Math.round(span / MINUTE)} minutes ago`;
 }
 
-/** The replicas that are proven faulty; the proofs were verified before they came here. */
+/** The replicas that are proven faulty; the server has verified the proofs. */
 const convicted = (now) => new Set(now.replicas.flatMap((replica) => replica.evidence));
 
-/** How the cluster is: it works, it works with less than its full reserve, or it does not. */
+/** The cluster's health: working, working with reduced fault tolerance, or stalled. */
 const colourOf = (now) => (!now.progress ? "bad" : now.tolerates < weak(now) - 1 ? "warn" : "good");
 
-/** What a replica does, and how bad that is. */
+/** A replica's role or problem, and the severity. */
 function roleOf(replica, now) {
   if (!replica.reachable) return ["does not answer", "bad"];
   if (convicted(now).has(replica.id)) return ["proven faulty", "bad"];
   if (replica.recovery_state) return ["does not vote yet", "warn"];
   if (!replica.active) return ["in a view change", "warn"];
-  return [viewOf(now) % now.n === replica.id ? "primary" : "backup", ""]; // whatever it says itself
+  return [viewOf(now) % now.n === replica.id ? "primary" : "backup", ""]; // not the replica's own claim
 }
 
 function cardOf(replica, now) {
@@ -128,7 +128,7 @@ function tell(text) {
 /** "makes progress ..." as a sentence. */
 const verdict = (now) => now.summary.charAt(0).toUpperCase() + now.summary.slice(1);
 
-/** What a finding is about: replicas by their numbers, but not how far they are, or what they say of it. */
+/** A finding's subject: replica numbers stay, but counters and quotations are dropped. */
 const subjectOf = (finding) => finding.split(/: | \(/)[0].replace(/(?<!replica )\b\w*\d\w*/g, "");
 
 function tellNews(now) {

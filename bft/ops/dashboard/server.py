@@ -21,12 +21,12 @@ _FILES: Final = {
     "/page.css": ("page.css", "text/css"),
     "/page.js": ("page.js", "text/javascript"),
 }
-# The page loads nothing from elsewhere, and runs no script that a replica put into its status.
+# The page loads nothing from elsewhere, and runs no script that a replica put into a status document.
 _POLICY: Final = {"Content-Security-Policy": "default-src 'self'; img-src data:", "Cache-Control": "no-store"}
 
 
 async def serve(cluster: ClusterDirectory, address: Address, *, ready: Callable[[Address], object]) -> None:
-    """Serve until SIGINT or SIGTERM.  Raises EnvironmentFailure when the address cannot be had."""
+    """Serve until SIGINT or SIGTERM. Raises EnvironmentFailure when the address cannot be bound."""
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)

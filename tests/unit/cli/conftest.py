@@ -15,15 +15,15 @@ class Outcome(NamedTuple):
 
 @pytest.fixture
 def bft(capfd: pytest.CaptureFixture[str]) -> Callable[..., Outcome]:
-    """Carries out a command line as the console script does."""
+    """Runs a command line as the console script does."""
 
-    def carry_out(*arguments: str | Path) -> Outcome:
+    def execute(*arguments: str | Path) -> Outcome:
         capfd.readouterr()
         code = main.run([str(argument) for argument in arguments])
         captured = capfd.readouterr()
         return Outcome(code, captured.out, captured.err)
 
-    return carry_out
+    return execute
 
 
 @pytest.fixture(scope="session")
@@ -35,7 +35,7 @@ def _made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def cluster(_made: Path, tmp_path: Path) -> Path:
-    """A cluster's directory of the test's own; nothing listens on its ports."""
+    """A cluster's directory for a single test; nothing listens on the cluster's ports."""
     import shutil
 
     return Path(shutil.copytree(_made, tmp_path / "acme"))

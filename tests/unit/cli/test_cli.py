@@ -15,7 +15,7 @@ from bft.errors import ExitCode
 
 
 def _commands(command: click.Command, *path: str) -> Iterator[tuple[str, ...]]:
-    """Every command and group below that the help shows, as one would type it."""
+    """Every command and group below that the help shows, as a user would type the command."""
     yield path
     if isinstance(command, click.Group):
         context = click.Context(command)

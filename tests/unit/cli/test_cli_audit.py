@@ -1,4 +1,4 @@
-"""`bft evidence audit`: two histories that both look whole, and who must have signed both."""
+"""`bft evidence audit`: two histories that both look whole, and the replicas that must have signed both."""
 
 import asyncio
 import json

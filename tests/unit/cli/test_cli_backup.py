@@ -1,4 +1,4 @@
-"""A backup after a total loss: it and cluster.toml are all that is left."""
+"""After a total loss only the backup and cluster.toml are left."""
 
 from pathlib import Path
 

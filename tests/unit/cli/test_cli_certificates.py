@@ -1,4 +1,4 @@
-"""Certificates that run out, and those that must not be used any more."""
+"""Certificates that expire, and certificates that are revoked."""
 
 import io
 import json
@@ -50,7 +50,7 @@ def test_to_revoke_a_name_again_changes_nothing(bft, cluster):
 
 
 def test_every_certificate_of_the_name_is_revoked_also_those_that_are_not_here_any_more(bft, cluster, tmp_path):
-    """A thief of the client's key may have the certificate from before it was renewed."""
+    """A thief of the client's key may have the certificate from before the renewal."""
     serials = {certificate(cluster, "default").serial}
     bft("ca", "renew", cluster, "default")
     serials.add(certificate(cluster, "default").serial)
@@ -62,7 +62,7 @@ def test_every_certificate_of_the_name_is_revoked_also_those_that_are_not_here_a
 
 
 def test_a_renewed_certificate_is_revoked_though_the_ca_kept_no_copy_of_it(bft, cluster):
-    """It issued the first ones of an older cluster so."""
+    """The CA of an older cluster issued the first certificates so."""
     serials = {certificate(cluster, "default").serial}
     shutil.rmtree(cluster / "ca" / "issued")
     bft("ca", "renew", cluster, "default")
@@ -200,7 +200,7 @@ def test_a_renewed_replica_can_start(bft, cluster):
 
 
 def test_a_key_that_the_ca_did_not_certify_is_not_renewed(bft, cluster, tmp_path):
-    """Else whoever can write to a client's directory has the CA certify a key of its own."""
+    """Otherwise an attacker that can write to a client's directory has the CA certify the attacker's key."""
     stranger = CertificateAuthority.create(tmp_path / "other", CertificateAuthority.load(cluster / "ca").cluster)
     forged = stranger.issue_admin("admin", PrivateKey.generate().public)
     (cluster / "clients" / "default" / "client.crt").write_bytes(forged)
@@ -248,7 +248,7 @@ def test_the_list_says_who_is_revoked_and_who_expires_soon(bft, cluster):
 
 @pytest.mark.parametrize(("name", "directory"), [("replica-2", "replica-2"), ("alice", "clients/alice")])
 def test_a_certificate_whose_files_went_to_another_machine_is_renewed_here(bft, cluster, name, directory):
-    """docs/deploy.md has a replica's directory removed once its machine has it."""
+    """docs/deploy.md says to remove a replica's directory once the replica's machine has a copy."""
     bft("ca", "issue", cluster, "alice")
     (old_file,) = (cluster / directory).glob("*.crt") if name == "alice" else [cluster / directory / "replica.crt"]
     old = Certificate.from_pem(old_file.read_bytes())
@@ -272,7 +272,7 @@ def test_a_key_that_its_owner_keeps_gets_a_certificate(bft, cluster, tmp_path):
 def test_the_clients_that_stay_when_several_decide_are_those_with_a_valid_certificate(
     bft, cluster, tmp_path, monkeypatch
 ):
-    """Not the revoked ones, nor those of another cluster whose files are here."""
+    """Neither revoked certificates, nor another cluster's certificates that lie in the directory."""
     revoke(bft, cluster, "default")
     bft("cluster", "init", tmp_path / "other")
     shutil.copytree(tmp_path / "other" / "clients" / "default", cluster / "clients" / "stranger")
@@ -284,8 +284,8 @@ def test_the_clients_that_stay_when_several_decide_are_those_with_a_valid_certif
     told = bft("cluster", "administrators", cluster, "north").out
     assert f"north with the key {certificate(cluster, 'north').public_key.hex()}" in told
     assert "these clients stay: admin, alice\n" in told
-    assert [line for line in told.splitlines() if line.startswith("shut out")] == [
-        f"shut out, because a name has one key: client north with the key {second.hex()}"
+    assert [line for line in told.splitlines() if line.startswith("loses access")] == [
+        f"loses access, because a name has one key: client north with the key {second.hex()}"
     ]
 
 

@@ -1,4 +1,4 @@
-"""`bft cluster`, as far as it can be seen without a running replica; tests/e2e has those."""
+"""`bft cluster`, as far as testable without a running replica; tests/e2e has the other tests."""
 
 import errno
 import json
@@ -84,7 +84,7 @@ def test_no_key_of_a_cluster_that_is_made_in_a_repository_gets_into_it(bft, tmp_
 
 
 def test_every_replicas_directory_is_complete_in_itself(cluster, tmp_path):
-    """Moved elsewhere, alone, it still loads: that is how it gets to another machine."""
+    """A replica's directory still loads when moved elsewhere alone, as on the way to another machine."""
     for replica in range(4):
         moved = tmp_path / "elsewhere" / f"replica-{replica}"
         shutil.move(cluster / f"replica-{replica}", moved)
@@ -166,13 +166,13 @@ def test_what_an_init_left_that_was_killed_is_removed_by_the_next(bft, tmp_path,
 
 
 def test_every_file_of_a_new_cluster_is_on_disk_before_it_can_be_used(bft, tmp_path, monkeypatch):
-    """After a power loss in its first half minute cluster.toml and all certificates were empty, the log was not."""
+    """After a power loss in the first half minute cluster.toml and all certificates were empty, but the WAL was not."""
     synced: list[int] = []
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
     bft("cluster", "init", tmp_path / "c", "-n", "4")
     made = {path: path.stat().st_ino for path in (tmp_path / "c").rglob("*")}
     assert [path for path, inode in made.items() if inode not in synced] == []
-    assert synced[-1] == tmp_path.stat().st_ino  # and its name
+    assert synced[-1] == tmp_path.stat().st_ino  # and the directory's name
 
 
 @pytest.mark.parametrize(
@@ -230,7 +230,7 @@ def test_hosts_are_given_once_or_once_for_each_replica(bft, tmp_path):
 
 
 def run_replica(directory: Path) -> Outcome:
-    """`bft replica run`, in a process of its own as it configures logging, signals and the event loop."""
+    """`bft replica run`, in a separate process because the command configures logging, signals and the event loop."""
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
     command = [sys.executable, "-m", "bft.cli.main", "replica", "run", str(directory)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment, timeout=60)
@@ -251,7 +251,7 @@ def test_a_missing_directory_is_one_line(bft, command, tmp_path):
 
 @pytest.mark.parametrize("command", [("cluster", "status"), ("evidence", "audit")], ids=" ".join)
 def test_a_directory_without_permission_is_no_senseless_command_line(bft, command, tmp_path, monkeypatch):
-    monkeypatch.setattr("os.access", lambda *_, **__: False)  # the tests may run as root, who may everything
+    monkeypatch.setattr("os.access", lambda *_, **__: False)  # the tests may run as root, which has every permission
     assert_one_line(bft(*command, tmp_path), ExitCode.ENVIRONMENT)
 
 
@@ -417,7 +417,7 @@ def test_the_status_names_the_process_of_a_removed_cluster_that_still_has_the_po
 
 
 def test_the_replicas_of_the_next_epoch_are_not_taken_for_those_of_the_old_one(bft, cluster, monkeypatch):
-    """They may have its addresses, and its cluster's id."""
+    """Other replicas may have the same addresses, and the same cluster id."""
     name = load_cluster(cluster).cluster
     monkeypatch.setattr(observation, "fetch_json", lambda *_: {"id": 2, "cluster": name, "epoch": 1, "pid": 559})
     assert f"replica 2 of epoch 1 of cluster {name}, process 559, answers there" in bft("doctor", cluster).out
@@ -428,7 +428,7 @@ def test_the_replicas_of_the_next_epoch_are_not_taken_for_those_of_the_old_one(b
     [
         ("'--enable-shared'", "-fprofile-use", True),
         ("'--enable-optimizations' '--with-lto'", "-fprofile-use", False),
-        ("'--enable-shared'", "", False),  # Debian's: optimised, without a trace of it
+        ("'--enable-shared'", "", False),  # Debian's: optimised, without a trace in the settings
     ],
 )
 def test_the_doctor_notes_a_python_that_was_built_without_optimisation(
@@ -451,12 +451,12 @@ def test_the_doctor_notes_that_the_checksums_lack_their_compiled_part(bft, clust
 
 
 def test_a_client_without_an_answer_is_sent_to_the_doctor(bft, cluster):
-    result = bft("kv", "get", "x", "--timeout", "0.05", "--cluster", cluster)  # too short for a line that it waits
+    result = bft("kv", "get", "x", "--timeout", "0.05", "--cluster", cluster)  # too short for a line about waiting
     assert_one_line(result, ExitCode.UNAVAILABLE, f"`bft doctor {cluster}`")
 
 
 def test_the_doctor_knows_a_process_that_was_stopped_by_a_signal(bft, cluster, tmp_path, monkeypatch):
-    """It does not answer, and its log ends with nothing remarkable."""
+    """The replica does not answer, and the log ends with nothing remarkable."""
     directory = cluster / "replica-1"
     (tmp_path / "sleeper.py").write_text("import time; time.sleep(60)")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
@@ -471,7 +471,7 @@ def test_the_doctor_knows_a_process_that_was_stopped_by_a_signal(bft, cluster, t
 
 
 def test_the_doctor_says_how_to_start_a_replica_that_was_killed_and_else_why_it_stopped(bft, cluster):
-    """After `kill -9` or a power loss its log ends with nothing remarkable."""
+    """After `kill -9` or a power loss the log ends with nothing remarkable."""
     (cluster / "replica-1" / "replica.log").write_text('{"event": "view entered"}\n')
     (cluster / "replica-2" / "replica.log").write_text("error: the disk is full\n")
     out = bft("doctor", cluster).out
@@ -486,7 +486,7 @@ def test_down_without_anything_running_succeeds(bft, cluster):
 
 
 def test_down_tells_of_replicas_that_answer_though_their_directory_knows_no_process(bft, cluster, monkeypatch):
-    """As when the directory was copied to another disk, and the one that they were started in was removed."""
+    """As when the directory was copied to another disk, and the original directory was removed."""
     config = load_cluster(cluster)
     status = {
         "id": 2, "cluster": config.cluster, "epoch": 0, "pid": 559, "view": 0, "primary": 0, "active": True,
@@ -505,7 +505,7 @@ def test_logs_are_marked_with_their_replica(bft, cluster):
 
 
 def test_no_log_steers_the_terminal(bft, cluster):
-    """A replica that an intruder runs writes what it likes."""
+    """A replica that an intruder runs may log anything."""
     (cluster / "replica-1" / "replica.log").write_text("\x1b]0;owned\x07\n")
     for command in (("cluster", "logs"), ("doctor",)):
         assert "\\x1b]0;owned" in (out := bft(*command, cluster).out)

@@ -1,4 +1,4 @@
-"""The cluster in the browser: the page, and what stands behind it."""
+"""The cluster in the browser: the page and the server."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ PARTS = ("page.html", "page.css", "page.js")
 
 @contextmanager
 def served(cluster: Path) -> Iterator[str]:
-    """`bft cluster dashboard` as a process of its own; where it answers.  Ends it as Ctrl-C does."""
+    """Yields the address of `bft cluster dashboard` in a separate process, which is then ended as by Ctrl-C."""
     command = [sys.executable, "-m", "bft.cli.main", "cluster", "dashboard", str(cluster), "--port", "0"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -37,7 +37,7 @@ def served(cluster: Path) -> Iterator[str]:
 
 
 def fetch(address: str, path: str) -> tuple[str | None, str]:
-    """The policy and the body of what is there."""
+    """The policy and the body of the response."""
     with closing(HTTPConnection(address)) as connection:
         connection.request("GET", path)
         answer = connection.getresponse()
@@ -78,21 +78,21 @@ def test_the_words_of_replicas_reach_the_page_as_text_only():
 async def test_replicas_are_asked_once_for_all_open_pages(cluster, monkeypatch):
     asked = []
 
-    def observe(home: ClusterDirectory) -> list[object]:
-        asked.append(home)
+    def observe(directory: ClusterDirectory) -> list[object]:
+        asked.append(directory)
         return []
 
     monkeypatch.setattr(server, "observe", observe)
-    monkeypatch.setattr(server, "describe", lambda home, observations: {"replicas": observations})
+    monkeypatch.setattr(server, "describe", lambda directory, observations: {"replicas": observations})
     condition = server._Condition(ClusterDirectory.open(cluster))
     await asyncio.gather(*[condition.document() for _ in range(5)])
     assert len(asked) == 1
 
 
 async def test_replicas_are_asked_again_though_the_clock_was_set_back(cluster, monkeypatch):
-    """The page showed a cluster of an hour ago as if it were live."""
-    monkeypatch.setattr(server, "observe", lambda home: [])
-    monkeypatch.setattr(server, "describe", lambda home, observations: {"replicas": observations})
+    """The page showed the state of an hour ago as live."""
+    monkeypatch.setattr(server, "observe", lambda directory: [])
+    monkeypatch.setattr(server, "describe", lambda directory, observations: {"replicas": observations})
     monkeypatch.setattr(server, "_FRESH_S", 0)
     condition = server._Condition(ClusterDirectory.open(cluster))
     before = await condition.document()

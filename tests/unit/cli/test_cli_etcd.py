@@ -1,4 +1,4 @@
-"""`bft etcd` serves nobody whom it cannot tell from others."""
+"""`bft etcd` serves no client without authentication on an address that other machines reach."""
 
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -34,7 +34,7 @@ def test_a_certificate_that_is_none_is_named_before_anything_is_served(tmp_path:
 def test_clients_are_let_in_when_the_old_certificate_of_a_renewed_ca_has_expired(
     tmp_path: Path, monkeypatch, order: int
 ):
-    """gRPC's library takes one of the two by its place in the file, and which place depends on its version."""
+    """gRPC's library picks either certificate by position in the file, and the position depends on the version."""
 
     class ElevenYearsAgo(datetime):
         @classmethod

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from bft.cli.asking import as_line, entry_document
+from bft.cli.calls import as_line, entry_document
 from bft.client import Entry
 from bft.config import load_cluster
 from bft.errors import ExitCode
@@ -59,7 +59,7 @@ def test_a_client_that_names_no_identity_is_told_which_one_it_has(bft, cluster):
 @pytest.mark.parametrize("place", ["", ".", "none/file"])
 def test_where_no_file_can_be_made_nothing_is_asked(bft, cluster, options, place):
     result = bft("kv", *options, place, "--cluster", cluster, "--timeout", "0.2")
-    assert result.code == ExitCode.ENVIRONMENT  # who had asked would have been told that nobody answers
+    assert result.code == ExitCode.ENVIRONMENT  # a call to the cluster would have failed with "no answer"
     assert_one_line(result.err)
 
 
@@ -119,7 +119,7 @@ def test_a_transaction_that_makes_no_sense_is_one_line(bft, cluster, options, sa
     [((), 2), (("a", "--hex", "00"), 2), (("--hex", "0"), 2), (("--file", "/nowhere/at/all"), 4), (("a",), 7)],
 )
 def test_a_call_that_cannot_be_made_is_one_line(bft, cluster, options, code):
-    result = bft("call", *options, "--cluster", cluster, "--timeout", "0.05")  # too short for a line that it waits
+    result = bft("call", *options, "--cluster", cluster, "--timeout", "0.05")  # too short for a line about waiting
     assert result.code == code
     assert_one_line(result.err)
 

@@ -1,4 +1,4 @@
-"""One replica says of itself what it likes, and the commands that ask all of them go on."""
+"""A replica reports an arbitrary status, and the commands that ask all replicas still work."""
 
 import json
 import socket
@@ -134,7 +134,7 @@ def test_a_replica_names_no_more_peers_than_there_are():
 
 @contextmanager
 def answering(*pieces: bytes, then: bytes = b"") -> Iterator[Address]:
-    """Something at an administrator's port that sends these pieces, and then one for ever."""
+    """A server at an admin port that sends `pieces`, and then repeats `then` for ever."""
     listening = socket.create_server(("127.0.0.1", 0))
 
     def serve() -> None:

@@ -1,4 +1,4 @@
-"""What an administrator is shown before it signs."""
+"""The description that an administrator sees before signing."""
 
 import pytest
 
@@ -6,53 +6,53 @@ from bft.errors import ExitCode
 from bft.governance.access_control import encode_access_command
 from bft.governance.administrators import Administrators, AdmittedClient, encode_admission
 from bft.governance.pending_commands import PendingCommand
-from bft.ops.descriptions import changes, exactly, state, what
+from bft.ops.descriptions import changes, describe_proposal, exact_command, state
 from bft.protocol.messages import RequestKind
 
 HOUR_NS = 3600 * 10**9
 
 
-def proposal(kind: RequestKind, order: bytes) -> PendingCommand:
-    return PendingCommand(kind, order, "north", 0, 50 * HOUR_NS)
+def proposal(kind: RequestKind, command: bytes) -> PendingCommand:
+    return PendingCommand(kind, command, "north", 0, 50 * HOUR_NS)
 
 
 @pytest.mark.parametrize("kind", [RequestKind.RIGHTS, RequestKind.ADMISSION, RequestKind.UPGRADE])
-@pytest.mark.parametrize("order", [b"", b"\xff", b"\x1b[2J", b"\x91\xa5\x1b[2Jx", bytes(40)])
-def test_an_order_that_is_none_is_named_as_such_and_steers_no_terminal(kind: RequestKind, order: bytes) -> None:
-    made = proposal(kind, order)
-    assert (what(made) + exactly(made)).isprintable()
+@pytest.mark.parametrize("command", [b"", b"\xff", b"\x1b[2J", b"\x91\xa5\x1b[2Jx", bytes(40)])
+def test_an_unreadable_command_is_named_as_such_and_steers_no_terminal(kind: RequestKind, command: bytes) -> None:
+    made = proposal(kind, command)
+    assert (describe_proposal(made) + exact_command(made)).isprintable()
 
 
 def test_what_a_long_key_hides_is_shown_too() -> None:
     start, end = b"offer/" + b"x" * 100 + b"a", b"offer/" + b"x" * 100 + b"b"
     made = proposal(RequestKind.RIGHTS, encode_access_command("grant-permission", "east", "write", start, end))
-    assert start.decode() not in what(made)
-    assert start.decode() in exactly(made)
-    assert end.decode() in exactly(made)
+    assert start.decode() not in describe_proposal(made)
+    assert start.decode() in exact_command(made)
+    assert end.decode() in exact_command(made)
 
 
 def test_a_clients_whole_key_is_shown() -> None:
     made = proposal(RequestKind.ADMISSION, encode_admission("admit", "east", bytes(range(32)), False))
-    assert what(made) == f"admit the client east with the key {bytes(range(32)).hex()}"
+    assert describe_proposal(made) == f"admit the client east with the key {bytes(range(32)).hex()}"
 
 
 def test_the_audit_trail_says_who_took_the_place_of_the_ca_and_who_stayed() -> None:
     key = bytes(range(32))
-    order = encode_admission("administrators", 1, [["north", key]], [["east", bytes(32), False]])
-    assert what(proposal(RequestKind.ADMISSION, order)) == (
+    command = encode_admission("administrators", 1, [["north", key]], [["east", bytes(32), False]])
+    assert describe_proposal(proposal(RequestKind.ADMISSION, command)) == (
         f"let 1 of these administrators decide in place of the CA: north with the key {key.hex()}; "
         "these clients stay: east"
     )
 
 
 def test_another_key_does_not_hide_among_many_names() -> None:
-    """Nor another threshold, or somebody who is left out."""
+    """Nor another threshold, or an administrator that is left out."""
     keys = {name: bytes((place,)) * 32 for place, name in enumerate(("north", "south", "west", "east"))}
     now = Administrators.of(2, keys, {"shop": AdmittedClient(b"s" * 32, False)})
     after = {**keys, "south": b"x" * 32, "upland": b"u" * 32}
     del after["west"]
-    order = encode_admission("administrators", 1, [*after.items()])
-    assert changes(proposal(RequestKind.ADMISSION, order), now) == [
+    command = encode_admission("administrators", 1, [*after.items()])
+    assert changes(proposal(RequestKind.ADMISSION, command), now) == [
         "it takes 1 and not 2",
         "west decides no more",
         "upland is new",
@@ -60,7 +60,7 @@ def test_another_key_does_not_hide_among_many_names() -> None:
     ]
     again = encode_admission("admit", "shop", b"t" * 32, False)
     assert changes(proposal(RequestKind.ADMISSION, again), now) == [
-        "shop has another key, and the present one is shut out"
+        "shop has another key, and the current key loses access"
     ]
     assert changes(proposal(RequestKind.ADMISSION, b"\xff"), now) == []
 

@@ -1,4 +1,4 @@
-"""Data that no replica must start from: what `bft replica run` and `repair` say of it, and how they end."""
+"""Data that no replica must start from: the messages and exit codes of `bft replica run` and `repair`."""
 
 import asyncio
 import re
@@ -34,22 +34,24 @@ SIGNER: Final = KeySigner(PrivateKey.from_seed(bytes(31) + b"\1"), Domain("c", 0
 SAVED_AT: Final = 8
 
 
-def write(home: Path, identity: Identity | None = None) -> None:
-    """Data as a replica leaves it: a log of several segments, and the state of a stable checkpoint."""
-    config = load_replica(home)
+def write(replica_dir: Path, identity: Identity | None = None) -> None:
+    """A replica's data: a WAL of several segments, and the state of a stable checkpoint."""
+    config = load_replica(replica_dir)
     identity = identity or Identity(config.cluster.cluster, config.id)
     certificate = m.CheckpointCertificate(
         tuple(SIGNER.sign(m.Checkpoint(SAVED_AT, STATE.root, replica)) for replica in range(3))
     )
 
     async def write_all() -> None:
-        log, _ = FileWal.open(home / "data", identity, retained, segment_bytes=SEGMENT_BYTES)
+        log, _ = FileWal.open(replica_dir / "data", identity, retained, segment_bytes=SEGMENT_BYTES)
         for seq in range(1, 3 * SEGMENT_BYTES // PAGE):
             commit = SIGNER.sign(m.Commit(0, SAVED_AT + seq, STATE.root, identity.replica))
             await log.append([encode_record(fx.Committed((commit,)))])
         await log.close()
         limits = Limits.of(config.cluster.parameters)
-        data, _ = DataDirectory.open(home / "data", home / "first-start", identity, Durability.FSYNC, limits)
+        data, _ = DataDirectory.open(
+            replica_dir / "data", replica_dir / "first-start", identity, Durability.FSYNC, limits
+        )
         assert data.snapshots is not None
         data.snapshots.save(certificate, STATE, since=None)
         await data.close()
@@ -57,9 +59,9 @@ def write(home: Path, identity: Identity | None = None) -> None:
     asyncio.run(write_all())
 
 
-def start(home: Path) -> tuple[int, list[str]]:
-    """As a service manager does; how it ended, and what it said."""
-    command = [sys.executable, "-m", "bft.node", str(home)]
+def start(replica_dir: Path) -> tuple[int, list[str]]:
+    """Start the replica as a service manager does; returns the exit code and the output."""
+    command = [sys.executable, "-m", "bft.node", str(replica_dir)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
     return done.returncode, done.stderr.splitlines()
 
@@ -73,41 +75,41 @@ def flip(path: Path, offset: int) -> None:
 
 
 @pytest.fixture
-def home(cluster: Path) -> Path:
+def replica_dir(cluster: Path) -> Path:
     write(cluster / "replica-1")
     return cluster / "replica-1"
 
 
-def log_file(home: Path) -> Path:
+def log_file(replica_dir: Path) -> Path:
     """The oldest segment."""
-    return segments.numbered(home / "data", segments.SEGMENT)[0][1]
+    return segments.numbered(replica_dir / "data", segments.SEGMENT)[0][1]
 
 
-def in_the_oldest_segment(home: Path) -> None:
-    flip(log_file(home), 3 * PAGE + 60)
+def in_the_oldest_segment(replica_dir: Path) -> None:
+    flip(log_file(replica_dir), 3 * PAGE + 60)
 
 
-def in_a_record_header(home: Path) -> None:
-    flip(log_file(home), 2 * PAGE + wal_format._GROUP.size + 4)
+def in_a_record_header(replica_dir: Path) -> None:
+    flip(log_file(replica_dir), 2 * PAGE + wal_format._GROUP.size + 4)
 
 
-def in_a_group_header(home: Path) -> None:
-    flip(log_file(home), 2 * PAGE + 12)
+def in_a_group_header(replica_dir: Path) -> None:
+    flip(log_file(replica_dir), 2 * PAGE + 12)
 
 
-def in_a_segment_header(home: Path) -> None:
-    flip(log_file(home), 30)
+def in_a_segment_header(replica_dir: Path) -> None:
+    flip(log_file(replica_dir), 30)
 
 
-def in_the_saved_state(home: Path) -> None:
-    """In every place where the item stands: LMDB leaves old bytes in the free part of a page that it split."""
-    file = home / "data" / "state" / "data.mdb"
+def in_the_saved_state(replica_dir: Path) -> None:
+    """Every copy of the item: LMDB leaves old bytes in the free part of a split page."""
+    file = replica_dir / "data" / "state" / "data.mdb"
     for found in re.finditer(b"sk7" + VALUE, file.read_bytes()):
         flip(file, found.end() - 1)
 
 
-def in_the_head_of_the_saved_state(home: Path) -> None:
-    with lmdb.open(str(home / "data" / "state"), max_dbs=2, lock=False) as env:
+def in_the_head_of_the_saved_state(replica_dir: Path) -> None:
+    with lmdb.open(str(replica_dir / "data" / "state"), max_dbs=2, lock=False) as env:
         heads = env.open_db(b"head")
         with env.begin(write=True) as transaction:
             head = bytearray(transaction.get(b"head", db=heads) or b"")
@@ -115,8 +117,8 @@ def in_the_head_of_the_saved_state(home: Path) -> None:
             transaction.put(b"head", bytes(head), db=heads)
 
 
-def a_segment_that_is_gone(home: Path) -> None:
-    segments.numbered(home / "data", segments.SEGMENT)[1][1].unlink()
+def a_segment_that_is_gone(replica_dir: Path) -> None:
+    segments.numbered(replica_dir / "data", segments.SEGMENT)[1][1].unlink()
 
 
 @pytest.mark.parametrize(
@@ -132,72 +134,72 @@ def a_segment_that_is_gone(home: Path) -> None:
     ],
 )
 def test_damage_is_named_never_cut_away_and_repaired_on_demand(
-    bft: Callable[..., Any], home: Path, damage: Callable[[Path], None], part: str, says: str
+    bft: Callable[..., Any], replica_dir: Path, damage: Callable[[Path], None], part: str, says: str
 ) -> None:
-    damage(home)
-    code, (line,) = start(home)
+    damage(replica_dir)
+    code, (line,) = start(replica_dir)
     assert code == ExitCode.DATA_DIRECTORY
     assert line.startswith("error: ")
     assert says in line
-    assert f"`bft replica repair {home}`" in line
-    repaired = bft("replica", "repair", home)
+    assert f"`bft replica repair {replica_dir}`" in line
+    repaired = bft("replica", "repair", replica_dir)
     assert repaired.code == ExitCode.OK
     (damaged,) = [line for line in repaired.out.splitlines() if ": damaged: " in line]
     assert damaged.startswith(f"{part}: damaged: ")
     assert says in damaged
-    assert f"is in {home / 'data' / 'discarded-1'}" in repaired.out
-    assert not FileWal.exists(home / "data")
+    assert f"is in {replica_dir / 'data' / 'discarded-1'}" in repaired.out
+    assert not FileWal.exists(replica_dir / "data")
 
 
-def as_another_replica(home: Path, _: pytest.MonkeyPatch) -> None:
-    write(home, Identity(load_replica(home).cluster.cluster, 2))
+def as_another_replica(replica_dir: Path, _: pytest.MonkeyPatch) -> None:
+    write(replica_dir, Identity(load_replica(replica_dir).cluster.cluster, 2))
 
 
-def as_another_cluster(home: Path, _: pytest.MonkeyPatch) -> None:
-    write(home, Identity("elsewhere", 1))
+def as_another_cluster(replica_dir: Path, _: pytest.MonkeyPatch) -> None:
+    write(replica_dir, Identity("elsewhere", 1))
 
 
-def as_a_newer_version(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def as_a_newer_version(replica_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as newer:
         newer.setattr(wal_format, "FORMAT_VERSION", wal_format.FORMAT_VERSION + 1)
-        write(home)
+        write(replica_dir)
 
 
 def test_a_replica_says_in_one_line_that_its_data_has_an_older_format_and_changes_nothing(
     cluster: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    home = cluster / "replica-1"
+    replica_dir = cluster / "replica-1"
     with monkeypatch.context() as older:
         older.setattr(wal_format, "FORMAT_VERSION", wal_format.FORMAT_VERSION - 1)
-        write(home)
-    (home / "data" / f"{segments.BASE}unfinished{segments._TEMPORARY}").touch()
-    config = home / "cluster.toml"
+        write(replica_dir)
+    (replica_dir / "data" / f"{segments.BASE}unfinished{segments._TEMPORARY}").touch()
+    config = replica_dir / "cluster.toml"
     config.write_text('execution = "2.2"\n' + config.read_text())  # older code counted the versions in another way
 
     def files() -> dict[Path, bytes]:
-        return {path: path.read_bytes() for path in home.rglob("*") if path.is_file() and path.name != LOCK}
+        return {path: path.read_bytes() for path in replica_dir.rglob("*") if path.is_file() and path.name != LOCK}
 
     before = files()
-    code, (line,) = start(home)
+    code, (line,) = start(replica_dir)
     assert code == ExitCode.DATA_DIRECTORY
     assert "the data has an older format" in line
     assert not re.search("damaged|repair", line)
     assert files() == before
 
 
-def with_the_state_of_another_replica(home: Path, _: pytest.MonkeyPatch) -> None:
-    other = home.parent / "replica-2"
+def with_the_state_of_another_replica(replica_dir: Path, _: pytest.MonkeyPatch) -> None:
+    other = replica_dir.parent / "replica-2"
     write(other)
-    write(home)
-    (other / "data" / "state").replace(home.parent / "state")
-    (home / "data" / "state").replace(home.parent / "own state")
-    (home.parent / "state").replace(home / "data" / "state")
+    write(replica_dir)
+    (other / "data" / "state").replace(replica_dir.parent / "state")
+    (replica_dir / "data" / "state").replace(replica_dir.parent / "own state")
+    (replica_dir.parent / "state").replace(replica_dir / "data" / "state")
 
 
-def with_the_state_of_a_newer_version(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def with_the_state_of_a_newer_version(replica_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as newer:
         newer.setattr(snapshot, "FORMAT_VERSION", snapshot.FORMAT_VERSION + 1)
-        write(home)
+        write(replica_dir)
 
 
 @pytest.mark.parametrize(
@@ -217,13 +219,13 @@ def test_data_of_others_is_refused_and_not_thrown_away_without_force(
     written: Callable[[Path, pytest.MonkeyPatch], None],
     says: str,
 ) -> None:
-    home = cluster / "replica-1"
-    written(home, monkeypatch)
-    refused = bft("replica", "repair", home)
-    for code, lines in (start(home), (refused.code, refused.err.splitlines())):
+    replica_dir = cluster / "replica-1"
+    written(replica_dir, monkeypatch)
+    refused = bft("replica", "repair", replica_dir)
+    for code, lines in (start(replica_dir), (refused.code, refused.err.splitlines())):
         assert code == ExitCode.DATA_DIRECTORY
         assert len(lines) == 1
         assert says in lines[0]
-    assert FileWal.exists(home / "data")
-    assert bft("replica", "repair", home, "--force").code == ExitCode.OK
-    assert not FileWal.exists(home / "data")
+    assert FileWal.exists(replica_dir / "data")
+    assert bft("replica", "repair", replica_dir, "--force").code == ExitCode.OK
+    assert not FileWal.exists(replica_dir / "data")

@@ -1,4 +1,4 @@
-"""`bft sim`: what did not hold is never passed over."""
+"""`bft sim`: a violation is never passed over."""
 
 import json
 import os
@@ -57,7 +57,7 @@ def test_ctrl_c_ends_a_campaign_with_one_line(workers, later_s):
     command = [sys.executable, "-m", "bft.cli.main", "sim", "--seeds", "500", "--jobs", "2"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, start_new_session=True) as campaign:
         children = Path(f"/proc/{campaign.pid}/task/{campaign.pid}/children")
-        while len(children.read_text().split()) < workers:  # and what multiprocessing has beside them
+        while len(children.read_text().split()) < workers:  # and the helper processes of multiprocessing
             time.sleep(0.01)
         time.sleep(later_s)
         os.killpg(campaign.pid, signal.SIGINT)

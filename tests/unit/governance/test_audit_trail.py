@@ -8,7 +8,7 @@ from bft.execution.replicated_state import ReplicatedState, restored_content
 from bft.governance import audit_trail
 from bft.governance.versions import Versions
 from bft.kv import KeyValue
-from bft.ops.descriptions import in_words
+from bft.ops.descriptions import describe_command
 from bft.proofs.audit import AuditAnswer
 from bft.protocol.messages import RequestKind
 from bft.service.results import Ok
@@ -30,7 +30,7 @@ def trail(cluster: Cluster, *, after: int = 0, name: str = "admin") -> AuditAnsw
 
 
 def words(cluster: Cluster) -> list[tuple[str, str]]:
-    return [(line.by, in_words(line.kind, line.change)) for line in trail(cluster).lines]
+    return [(line.by, describe_command(line.kind, line.change)) for line in trail(cluster).lines]
 
 
 def test_what_changed_is_told_with_its_author_and_what_changed_nothing_is_not(cluster):

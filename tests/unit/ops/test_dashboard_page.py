@@ -53,7 +53,7 @@ def test_the_time_under_the_chart_is_right_however_seldom_the_page_asks():
 
 
 def test_what_goes_on_is_told_once_though_its_numbers_change():
-    """Each second another line, and a minute later nothing else was left of what had happened."""
+    """A new line came each second, and a minute later all earlier events were evicted."""
     page = shown(
         [
             answer(

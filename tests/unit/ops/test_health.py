@@ -9,8 +9,8 @@ import pytest
 from bft.config import Address
 from bft.core.amnesia import LOST
 from bft.core.quorum import Quorums
-from bft.ops.health import judge, stands_still, stuck
-from bft.ops.lifecycle import final_frame
+from bft.ops.health import is_stalled, judge, stuck
+from bft.ops.lifecycle import last_message
 from bft.ops.observation import Observation
 from bft.protocol.parameters import Parameters
 
@@ -135,15 +135,15 @@ def test_requests_that_wait_while_nothing_is_executed_are_named():
 
 def test_there_is_no_progress_while_requests_wait_and_nobody_executes_any():
     waiting = [up(i, queues={"pending": 1}) for i in range(4)]
-    assert stands_still(waiting, waiting, FOUR)
-    assert not stands_still(waiting, [*waiting[:2], up(2, last_executed=9), up(3, last_executed=9)], FOUR)
-    assert not stands_still([up(i) for i in range(4)], waiting, FOUR)
-    assert not stands_still([waiting[0], *(up(i) for i in (1, 2, 3))], waiting, FOUR)
+    assert is_stalled(waiting, waiting, FOUR)
+    assert not is_stalled(waiting, [*waiting[:2], up(2, last_executed=9), up(3, last_executed=9)], FOUR)
+    assert not is_stalled([up(i) for i in range(4)], waiting, FOUR)
+    assert not is_stalled([waiting[0], *(up(i) for i in (1, 2, 3))], waiting, FOUR)
 
 
 def test_one_replica_alone_cannot_say_that_there_is_progress():
     waiting = [up(i, queues={"pending": 1}) for i in range(4)]
-    assert stands_still(waiting, [*waiting[:3], up(3, queues={"pending": 1}, last_executed=9)], FOUR)
+    assert is_stalled(waiting, [*waiting[:3], up(3, queues={"pending": 1}, last_executed=9)], FOUR)
 
 
 def test_clocks_that_are_too_far_apart_are_told():
@@ -158,18 +158,18 @@ def test_a_flood_of_rejections_is_named():
     assert found == ['replica 1 rejected 500 messages within a second: "stale"']
 
 
-def test_the_last_words_of_a_replica_are_its_error_line():
-    assert final_frame(['{"event": "serving"}', "error: port in use", '{"event": "late"}']) == "port in use"
+def test_the_last_message_of_a_replica_is_its_error_line():
+    assert last_message(['{"event": "serving"}', "error: port in use", '{"event": "late"}']) == "port in use"
 
 
-def test_the_last_words_of_a_bug_are_the_exception_without_its_traceback():
+def test_the_last_message_of_a_bug_is_the_exception_without_its_traceback():
     line = json.dumps({"event": "stopped by a bug", "exception": "Traceback ...\n  File ...\nKeyError: 3"})
-    assert final_frame([line]) == "stopped by a bug: KeyError: 3"
+    assert last_message([line]) == "stopped by a bug: KeyError: 3"
 
 
-def test_the_last_words_may_be_no_json_or_nothing():
-    assert final_frame(["Killed"]) == "Killed"
-    assert final_frame([]) == ""
+def test_the_last_message_may_be_no_json_or_nothing():
+    assert last_message(["Killed"]) == "Killed"
+    assert last_message([]) == ""
 
 
 def test_a_replica_that_fetches_the_state_says_how_far_it_is():
@@ -220,4 +220,5 @@ def test_the_words_of_one_replica_are_never_the_tools_own():
     assert len(findings) == 4
     assert all(finding.startswith(("replica 3 ", "replicas report ")) for finding in findings)
     assert sum(f'"{lie.replace(chr(34), chr(39))}"' in finding for finding in findings) == 3
-    assert not any("the service's code" in finding for finding in findings)  # one replica's state says nothing of it
+    # A single replica's state says nothing about the service.
+    assert not any("the service's code" in finding for finding in findings)

@@ -1,4 +1,4 @@
-"""The objects that `bft cluster kubernetes` prints; docs/deploy.md says how far they were tried."""
+"""The objects that `bft cluster kubernetes` prints; docs/deploy.md says how far the objects were tested."""
 
 import re
 import shutil
@@ -60,7 +60,7 @@ def test_no_pod_can_read_the_key_of_another_replica(cluster):
         assert holders == [name]
 
 
-def test_the_key_of_the_ca_stays_at_home(cluster):
+def test_the_key_of_the_ca_is_in_no_manifest(cluster):
     key = (cluster / "ca" / "ca.key").read_bytes()
     assert not any(key in map(b64decode, secret["data"].values()) for secret in objects(cluster, "Secret").values())
 
@@ -75,7 +75,7 @@ def test_one_replica_is_drained_at_a_time(cluster):
 
 
 def test_objects_that_are_applied_again_restart_no_pod(cluster):
-    """Otherwise a new image would stop all replicas at once, because each has a StatefulSet of its own."""
+    """Otherwise a new image would stop all replicas at once, because each has a separate StatefulSet."""
     pods = objects(cluster, "StatefulSet").values()
     assert {pod["spec"]["updateStrategy"]["type"] for pod in pods} == {"OnDelete"}
 
@@ -89,7 +89,7 @@ def test_a_replica_that_is_about_to_join_is_among_them_and_knows_the_way_to_the_
     (cluster / "replica-4" / "data" / "cluster.epochs").write_bytes(b"the way")
     assert tuple(objects(cluster, "Service")) == (*NAMES, "bft-4")
     prepare(tmp_path, cluster, "bft-4")
-    prepare(tmp_path, cluster, "bft-4")  # it was started again before it was taken in
+    prepare(tmp_path, cluster, "bft-4")  # the replica was restarted before being added
     assert (tmp_path / "volume" / "data" / "cluster.epochs").read_bytes() == b"the way"
     assert (tmp_path / "replica" / "first-start").exists()
 

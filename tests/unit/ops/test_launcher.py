@@ -1,4 +1,4 @@
-"""Real processes, but no replicas: what is started is a module that sleeps."""
+"""Real processes, but no replicas: the launcher starts a module that sleeps."""
 
 import errno
 import os
@@ -36,10 +36,10 @@ time.sleep(60)
 def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     (tmp_path / "sleeper.py").write_text(SLEEPER)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    home = tmp_path / "replica-0"
-    home.mkdir()
-    yield home
-    launcher.stop([home], grace_s=0.0)
+    replica_dir = tmp_path / "replica-0"
+    replica_dir.mkdir()
+    yield replica_dir
+    launcher.stop([replica_dir], grace_s=0.0)
 
 
 def start(directory: Path, *arguments: str) -> launcher.Launch:
@@ -195,7 +195,8 @@ def test_a_process_runs_until_its_exit_code_is_known(directory):
 def stranger() -> Iterator[subprocess.Popen[bytes]]:
     """A living process that is no replica."""
     with subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"]) as process:
-        while not Path(f"/proc/{process.pid}/cmdline").read_bytes():  # the system shows it a moment after the start
+        # The system shows the process a moment after the start.
+        while not Path(f"/proc/{process.pid}/cmdline").read_bytes():
             time.sleep(0.001)
         yield process
         process.kill()
@@ -236,7 +237,7 @@ def test_a_process_that_a_full_disk_keeps_out_of_the_pid_file_is_ended(directory
     with pytest.raises(OSError, match=r"No space left on device: .*replica\.pid"):
         launcher.start(directory, "sleeper")
     pid, _started = entries[0].split()
-    with pytest.raises(ChildProcessError):  # it is no child any more: ended, and waited for
+    with pytest.raises(ChildProcessError):  # no child any more: ended and reaped
         os.waitpid(int(pid), os.WNOHANG)
 
 

@@ -1,4 +1,4 @@
-"""When `bft cluster upgrade` orders the next versions of execution, whatever f replicas claim."""
+"""When `bft cluster upgrade` switches to the next versions of execution, whatever f replicas claim."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -22,8 +22,8 @@ def new(in_force: str = "1.1", known: str = "2.2") -> dict[str, Any]:
 OLD = new(known="1.1")
 
 
-def observed(*statuses: dict[str, Any] | None, guilty: tuple[int, ...] = ()) -> list[Observation]:
-    proofs = cast("Any", tuple(SimpleNamespace(accused=accused) for accused in guilty))
+def observed(*statuses: dict[str, Any] | None, convicted: tuple[int, ...] = ()) -> list[Observation]:
+    proofs = cast("Any", tuple(SimpleNamespace(accused=accused) for accused in convicted))
     return [Observation(replica, ADDRESS, ADDRESS, status, "", proofs) for replica, status in enumerate(statuses)]
 
 
@@ -35,7 +35,7 @@ def observed(*statuses: dict[str, Any] | None, guilty: tuple[int, ...] = ()) -> 
         ((new(known="3.1"),) * 4, "2.1"),  # one step at a time
         ((new("2.2"),) * 4, None),
         ((OLD,) * 4, None),
-        (({},) * 4, None),  # they name no versions
+        (({},) * 4, None),  # the replicas name no versions
         ((new("2.2"), new("2.2"), new("2.2"), new("9.9", "9.9")), None),  # one lies
         ((OLD, OLD, OLD, new()), None),
     ],
@@ -60,7 +60,7 @@ def test_until_they_know_it_nothing_is_ordered(statuses: Any, reason: str) -> No
 
 def test_a_replica_that_is_faulty_or_given_up_is_not_waited_for() -> None:
     statuses = (new(), new(), new(), OLD)
-    assert next_versions(observed(*statuses, guilty=(3,)), FOUR) == Versions(2, 2)
+    assert next_versions(observed(*statuses, convicted=(3,)), FOUR) == Versions(2, 2)
     assert next_versions(observed(*statuses), FOUR, without=(3,)) == Versions(2, 2)
     with pytest.raises(NotYet):  # fewer than a quorum would go on
         next_versions(observed(new(), new(), None, OLD), FOUR, without=(3,))

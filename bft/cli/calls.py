@@ -1,4 +1,4 @@
-"""Shared by the commands that ask a cluster: their options, the connection, and how bytes are printed."""
+"""Shared by the commands that call a cluster: common options, the connection, and the printing of bytes."""
 
 import base64
 from collections.abc import Awaitable, Callable, Iterator
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 import click
 
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
-from bft.cli.options import PATH, Real, check_place
+from bft.cli.options import PATH, Real, check_output_path
 from bft.errors import BftError, ExitCode
 from bft.ops.escaping import plain
 
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
-_VALID_NS: Final = "bft.cli.asking.valid_ns"  # in the context of a command below `bft propose`
+_VALID_NS: Final = "bft.cli.calls.valid_ns"  # in the context of a command below `bft propose`
 
 
 def _identity_option(default: str) -> Callable[[F], F]:
-    """The one option that names the identity.  Commands differ only in the identity that they take by default."""
+    """The only option that names the identity. Commands differ only in the default identity."""
     return click.option(
         "--as",
         "identity",
@@ -54,12 +54,12 @@ _CLUSTER = click.option(
 
 
 def as_client(command: F) -> F:
-    """Add `--as` to a command that any client may give."""
+    """Add `--as` to a command that any client may run."""
     return _identity_option("default")(command)
 
 
 def as_administrator(command: F) -> F:
-    """Add `--as` to a command of administrators."""
+    """Add `--as` to a command for administrators."""
     return _identity_option("admin")(command)
 
 
@@ -68,7 +68,7 @@ _TIMEOUT = click.option(
     type=Real(0.01),
     default=30.0,
     show_default=True,
-    help="How many seconds to wait for the cluster.",
+    help="Seconds to wait for the cluster.",
 )
 _OPTIONS = (
     _CLUSTER,
@@ -78,45 +78,45 @@ _OPTIONS = (
         "--receipt",
         metavar="FILE",
         type=PATH,
-        help="Save a proof of what was asked and answered, for `bft receipt verify`.",
+        help="Save a proof of the request and the result, for `bft receipt verify`.",
     ),
     click.option("--json", "as_json", is_flag=True, help="Print JSON."),
 )
 
 
-def common(command: F) -> F:
-    """Add the options of a command that has the cluster execute one operation."""
+def operation_options(command: F) -> F:
+    """Add the options of a command that has the cluster execute a single operation."""
     for option in reversed(_OPTIONS):
         command = option(command)
     return command
 
 
-def where_to_ask(command: F) -> F:
-    """Add the options of a command that asks in its own way."""
+def client_options(command: F) -> F:
+    """Add --cluster, --as and --timeout to a command that manages the connection without `operation_result`."""
     return _CLUSTER(as_client(_TIMEOUT(command)))
 
 
-def where_to_administer(command: F) -> F:
-    """As `where_to_ask`, for a command of administrators."""
+def admin_options(command: F) -> F:
+    """As `client_options`, for a command for administrators."""
     return _CLUSTER(as_administrator(_TIMEOUT(command)))
 
 
 @contextmanager
-def asked(
-    where: dict[str, Any], question: "Callable[[RecordingClient], Awaitable[T]]", *, session: bool = True
+def operation_result(
+    where: dict[str, Any], call_with: "Callable[[RecordingClient], Awaitable[T]]", *, session: bool = True
 ) -> Iterator[T]:
-    """Connect, ask and close; yields the answer.
+    """Connect, run the operation and close; yields the result.
 
-    A receipt that cannot be had or saved is an error, but only after the caller has printed the answer.
+    A receipt that cannot be obtained or saved is an error, but only after the caller has printed the result.
     """
-    answer, failure = _ask(where, question, session=session)
+    answer, failure = _run_operation(where, call_with, session=session)
     yield answer
     if failure is not None:
         raise failure
 
 
-def _ask(
-    where: dict[str, Any], question: "Callable[[RecordingClient], Awaitable[T]]", *, session: bool
+def _run_operation(
+    where: dict[str, Any], call_with: "Callable[[RecordingClient], Awaitable[T]]", *, session: bool
 ) -> tuple[T, BftError | OSError | None]:
     import asyncio
 
@@ -125,15 +125,15 @@ def _ask(
 
     receipt: Path | None = where["receipt"]
     if receipt is not None:  # before the operation is executed
-        check_place(receipt)
+        check_output_path(receipt)
 
     async def ask() -> tuple[T, BftError | OSError | None]:
         path, identity, timeout = where["cluster"], where["identity"], where["timeout"]
         async with connect(path, identity=identity, timeout=timeout, session=session) as client:
             recording = RecordingClient(client)
             try:
-                answer = await question(recording)
-            except ValueError as error:  # the SDK refuses to send it, for example because it is too large
+                answer = await call_with(recording)
+            except ValueError as error:  # the SDK refuses the operation, for example as too large
                 raise click.UsageError(str(error)) from error
             if receipt is not None:
                 try:
@@ -151,17 +151,17 @@ def as_bytes(text: str) -> bytes:
 
 
 def as_text(value: bytes) -> str:
-    """Bytes as text; those that are not UTF-8 are escaped."""
+    """Bytes as text; bytes that are not UTF-8 are escaped."""
     return value.decode("utf-8", "backslashreplace")
 
 
 def as_line(value: bytes) -> str:
-    """Bytes as part of a line; nothing in them can steer a terminal."""
+    """Bytes as part of a line, escaped so that no byte can control a terminal."""
     return plain(as_text(value))
 
 
 def field(name: str, value: bytes) -> dict[str, str]:
-    """Bytes in JSON: as text, or in base64 where they are not UTF-8."""
+    """Bytes in JSON: as text if valid UTF-8, otherwise in base64."""
     try:
         return {name: value.decode()}
     except UnicodeDecodeError:
@@ -169,7 +169,7 @@ def field(name: str, value: bytes) -> dict[str, str]:
 
 
 def entry_document(key: bytes, entry: "Entry") -> dict[str, Any]:
-    """A key and its entry in JSON."""
+    """A key and the key's entry in JSON."""
     return {
         **field("key", key),
         **field("value", entry.value),
@@ -185,20 +185,20 @@ def entry_document(key: bytes, entry: "Entry") -> dict[str, Any]:
 
 
 def propose_commands(context: click.Context, *, valid_ns: int) -> None:
-    """Let the commands below this context propose their admin command instead of sending it."""
+    """Make the commands below the context propose an admin command instead of sending the command directly."""
     context.meta[_VALID_NS] = valid_ns
 
 
-def give(
+def submit_command(
     where: dict[str, Any], kind: "RequestKind", command: bytes, directly: "Callable[[Admin], Awaitable[bytes]]"
 ) -> bytes:
-    """Have the cluster apply an admin command, which `directly` sends, and return its answer.
+    """Have the cluster apply an admin command, which `directly` sends, and return the result.
 
-    Below `bft propose` this proposes the admin command instead, and exits.
+    Below `bft propose` the function proposes the admin command instead, and exits.
     """
     if _VALID_NS in click.get_current_context().meta:
         make_proposal(where, kind, command)
-    return ask(where, directly)
+    return call_as_admin(where, directly)
 
 
 def make_proposal(where: dict[str, Any], kind: "RequestKind", command: bytes) -> NoReturn:
@@ -206,25 +206,25 @@ def make_proposal(where: dict[str, Any], kind: "RequestKind", command: bytes) ->
     from bft.governance.pending_commands import encode_decision
 
     context = click.get_current_context()
-    context.exit(decided(where, encode_decision("propose", int(kind), command, context.meta[_VALID_NS])))
+    context.exit(send_decision(where, encode_decision("propose", int(kind), command, context.meta[_VALID_NS])))
 
 
-def ask(where: dict[str, Any], question: "Callable[[Admin], Awaitable[bytes]]") -> bytes:
-    """Connect as an administrator, ask, and close."""
+def call_as_admin(where: dict[str, Any], call_with: "Callable[[Admin], Awaitable[bytes]]") -> bytes:
+    """Connect as an administrator, make the call, and close."""
     import asyncio
 
     from bft.client import connect
     from bft.client.admin import Admin
 
-    async def asked() -> bytes:
+    async def call() -> bytes:
         async with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
-            return await question(Admin(client))
+            return await call_with(Admin(client))
 
-    return asyncio.run(asked())
+    return asyncio.run(call())
 
 
-def decided(where: dict[str, Any], decision: bytes) -> ExitCode:
-    """Have a request about one proposal ordered, and print what has become of the proposal.
+def send_decision(where: dict[str, Any], decision: bytes) -> ExitCode:
+    """Send a decision about a proposal to the cluster, and print the proposal's new state.
 
     Returns 1 if the admin command was approved and then refused.
     """
@@ -232,7 +232,7 @@ def decided(where: dict[str, Any], decision: bytes) -> ExitCode:
     from bft.ops.descriptions import summary
     from bft.service.results import Error, decode_result
 
-    time_ns, deciding, (proposal,) = decode_proposals(ask(where, lambda admin: admin.decide(decision)))
+    time_ns, deciding, (proposal,) = decode_proposals(call_as_admin(where, lambda admin: admin.decide(decision)))
     click.echo(summary(proposal, time_ns, deciding))
     is_refused = len(proposal.approvals) >= deciding.threshold and isinstance(decode_result(proposal.outcome), Error)
     return ExitCode.FAILED if is_refused else ExitCode.OK

@@ -469,7 +469,7 @@ def _not_authorised(text: str) -> Callable[[bool], BftError]:
 # Reasons of a refusal after which the request may be accepted later, in words for the caller.
 _NO_CAPACITY: Final[dict[str, str]] = {
     Rejection.OVERLOADED: "the replicas are overloaded",
-    Rejection.DISK_FULL: "the replicas have no room on disk for large requests",
+    Rejection.DISK_FULL: "the replicas have no disk space for large requests",
 }
 # Reasons of a refusal that close the client when f+1 replicas agree.
 _REVOKED: Final[dict[str, Callable[[bool], BftError]]] = {

@@ -189,7 +189,7 @@ class Rejection(StrEnum):
     WRONG_SIGNER = "signer is not the sender of the statement"
     NOT_WANTED = "not asked for"
     OVERLOADED = "overloaded"
-    DISK_FULL = "no room on disk"
+    DISK_FULL = "no disk space"
     OUTSIDE_WINDOW = "number outside the session's window"
     ALREADY_EXECUTED = "already executed"
     NOT_EVIDENCE = "statements do not conflict"

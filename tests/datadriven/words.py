@@ -138,7 +138,7 @@ class Words:
             case effects.Asked():
                 return f"asked view={record.view} low={record.low} checkpoint={record.checkpoint}"
             case effects.SigningResumed():
-                return "spoke"
+                return "signing-resumed"
 
     def reply(self, reply: Reply | Refusal, client: ClientKey) -> str:
         name = self.client_name(client)

@@ -34,7 +34,7 @@ async def put_until_refused(client: Client, value: bytes) -> int:
         try:
             await client.put(b"%d" % number, value, timeout=15.0)
         except BftError as error:
-            assert "no room on disk" in str(error)  # noqa: PT017 (it is the end of the loop)
+            assert "no disk space" in str(error)  # noqa: PT017 (it is the end of the loop)
             return number
     pytest.fail("a disk of 60 MB took 54 MB of values")
 

@@ -457,13 +457,13 @@ def test_a_call_behind_overloaded_replicas_fails_as_overloaded_and_was_not_sent(
     assert "overloaded" in str(sent.error)
 
 
-@pytest.mark.parametrize(("liar_says", "told"), [("no room on disk", "no room on disk"), ("overloaded", "overloaded")])
+@pytest.mark.parametrize(("liar_says", "told"), [("no disk space", "no disk space"), ("overloaded", "overloaded")])
 def test_a_caller_learns_that_the_disks_are_full_once_a_correct_replica_says_so(liar_says, told):
     world = World.registered()
     (sent,) = world.submit(b"a", timeout=5)
     (request,) = world.take()
     world.refuse(request, replicas=(3,), reason=liar_says)
-    world.refuse(request, replicas=(0,), reason="no room on disk")
+    world.refuse(request, replicas=(0,), reason="no disk space")
     world.pass_time(5)
     assert told in str(sent.error)
 

@@ -27,10 +27,9 @@ from bft.service.results import Ok, decode_result
 from bft.sim.administrators import SimulatedAdministrator
 from bft.sim.byzantine_clients import ClientBehaviour, ClientContext
 from bft.sim.conspiracy import Conspiracy
-from bft.sim.history import Action, CasAction, Operation, PutAction, RangeAction, Witness
+from bft.sim.history import Action, CasAction, Operation, PutAction, RangeAction, Witness, decoded, encoded
 from bft.sim.observed_state import UPGRADED
 from bft.sim.options import SimOptions
-from bft.sim.recorder import decoded, encoded
 from bft.sim.scheduler import MS, SECOND, WALL_EPOCH_NS, Scheduler
 from bft.sim.symbolic import (
     ClientSigner,
@@ -269,14 +268,11 @@ class SimulatedClient:
             self.latencies_ns.append(took_ns)
             self._record(entry, outcome)
         elif entry.signed.message.kind in (RequestKind.RIGHTS, RequestKind.UPGRADE, RequestKind.PROPOSAL):
-            self._on_decided(entry.signed.message.kind, outcome)
+            if entry.signed.message.kind is RequestKind.PROPOSAL and self._administrator is not None:
+                self._administrator.hear(outcome.results)
         elif self._former_key is not None:
             self._submit(self._registration(self._former_key))
             self._former_key = None
-
-    def _on_decided(self, kind: RequestKind, outcome: Outcome) -> None:
-        if kind is RequestKind.PROPOSAL and self._administrator is not None:
-            self._administrator.hear(outcome.results)
 
     def _on_registered(self, outcome: Outcome) -> None:
         if outcome.status is ReplyStatus.RESULT_DISCARDED:

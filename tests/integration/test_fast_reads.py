@@ -17,7 +17,6 @@ from bft.proofs.state_proof import StateProof
 from bft.service.results import encode_ok
 from bft.sim.history import Action, CasAction, DeleteAction, GetAction, Operation, PutAction, RangeAction
 from bft.sim.linearizability import check
-from bft.sim.recorder import Recorder
 from bft.state.store import application_key
 from bft.state.trie import MerkleTrie
 from tests.integration.fake_replicas import until
@@ -29,6 +28,7 @@ from tests.integration.harness import (
     running_cluster,
     until_all_executed,
 )
+from tests.recorder import Recorder
 
 QUICK: dict[str, Any] = {"request_timeout_ns": 500_000_000, "view_change_timeout_ns": 500_000_000}
 KEYS = [b"a", b"b"]

@@ -8,9 +8,9 @@ from typing import Any
 import bft
 from bft.sim.history import Action, CasAction, DeleteAction, GetAction, Listing, PutAction, RangeAction
 from bft.sim.linearizability import check, check_by_witness
-from bft.sim.recorder import Recorder
 from tests.integration.fake_replicas import until
 from tests.integration.harness import add_client, make_cluster, replica_config, running
+from tests.recorder import Recorder
 
 CLIENTS = 6
 QUICK: dict[str, Any] = {"request_timeout_ns": 500_000_000, "view_change_timeout_ns": 500_000_000}

@@ -6,22 +6,9 @@ import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from bft import kv
 from bft.client import ClientClosed, Result
 from bft.errors import ApplicationError, NoQuorum, Overloaded, Timeout
-from bft.sim.history import (
-    Action,
-    CasAction,
-    DeleteAction,
-    GetAction,
-    Listing,
-    Observed,
-    Operation,
-    PutAction,
-    RangeAction,
-    Swap,
-    Witness,
-)
+from bft.sim.history import Action, Observed, Operation, Witness, decoded, encoded
 
 
 class Caller(Protocol):
@@ -65,40 +52,3 @@ class Recorder:
         witness = Witness(result.seq, revision or None)
         self.history.append(Operation(name, action, invoked_ns, returned_ns, observed, witness))
         return observed
-
-
-def encoded(action: Action) -> bytes:
-    """The operation of the key-value service."""
-    match action:
-        case PutAction(key, value):
-            return kv.encode_put(key, value)
-        case GetAction(key):
-            return kv.encode_get(key)
-        case DeleteAction(key):
-            return kv.encode_delete(key)
-        case CasAction(key, expected, new):
-            return kv.encode_cas(key, expected, new)
-        case RangeAction(start, end):
-            return kv.encode_range(start, end)
-
-
-def decoded(action: Action, value: bytes) -> tuple[Observed, int]:
-    """The result, and the revision of the write; 0 if nothing was written."""
-    match action:
-        case PutAction():
-            return None, kv.decode_put(value)
-        case GetAction():
-            return _value(kv.decode_get(value)), 0
-        case DeleteAction():
-            deletion = kv.decode_delete(value)
-            return deletion.deleted, deletion.revision
-        case CasAction():
-            swap = kv.decode_cas(value)
-            return Swap(swap.swapped, _value(swap.previous)), swap.revision
-        case RangeAction():
-            found = kv.decode_range(value)
-            return Listing(tuple((key, entry.value) for key, entry in found.items), found.more), 0
-
-
-def _value(entry: kv.Entry | None) -> bytes | None:
-    return None if entry is None else entry.value

@@ -6,16 +6,7 @@ import random
 
 from bft.sim.behaviours.base import MS, Behaviour
 from bft.sim.behaviours.catalogue import BY_NAME, CATALOGUE, CatalogueEntry, MeasuredRole
-from bft.sim.behaviours.combinators import (
-    after,
-    in_view,
-    on_signal,
-    only_to,
-    pull_trigger,
-    then,
-    until,
-    with_probability,
-)
+from bft.sim.behaviours.combinators import pull_trigger
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.behaviours.grammar import parse
 
@@ -28,16 +19,9 @@ __all__ = [
     "BehaviourContext",
     "CatalogueEntry",
     "MeasuredRole",
-    "after",
     "draw",
-    "in_view",
-    "on_signal",
-    "only_to",
     "parse",
     "pull_trigger",
-    "then",
-    "until",
-    "with_probability",
 ]
 
 NAMES = tuple(BY_NAME)

@@ -58,6 +58,22 @@ class Behaviour:
         return result
 
 
+class Periodic(Behaviour):
+    """Every `every_ns`, broadcasts the messages that `strike` returns."""
+
+    def __init__(self, every_ns: int) -> None:
+        self._every_ns = every_ns
+
+    def strike(self, context: BehaviourContext) -> list[PeerMessage]:
+        raise NotImplementedError
+
+    def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
+        if context.now_ns < (self.wake_ns or 0):
+            return effects
+        self.wake_ns = context.now_ns + self._every_ns
+        return [*effects, *map(Broadcast, self.strike(context))]
+
+
 def own_statement(message: PeerMessage, context: BehaviourContext, kind: type[SignedMessage]) -> Any:
     """The statement if the message is the replica's own of this type; otherwise None."""
     if not isinstance(message, Authenticated) or not isinstance(message.message, kind):

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from bft.core.effects import Effect, Executed
 from bft.protocol.messages import Authenticated, Batch, Request
-from bft.sim.behaviours.base import SECOND, Behaviour
+from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.context import BehaviourContext
 
 Requests = tuple[Authenticated[Request], ...]
@@ -82,13 +82,3 @@ def oversized_batch() -> Behaviour:
 def empty_batch() -> Behaviour:
     """Sequence numbers for nothing."""
     return Stuffed(lambda *_: ())
-
-
-def clock_ahead(s: int = 3600) -> Behaviour:
-    """The primary's clock shows a future time."""
-    return WrongClock(s * SECOND)
-
-
-def clock_behind(s: int = 3600) -> Behaviour:
-    """The primary's clock shows a time long past."""
-    return WrongClock(-s * SECOND)

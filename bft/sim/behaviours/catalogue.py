@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from bft.sim.behaviours import backup, batches, clients, collusion, network, primary, transfer, view_change
-from bft.sim.behaviours.base import MS, Behaviour
+from bft.sim.behaviours.base import MS, SECOND, Behaviour
 
 
 class MeasuredRole(StrEnum):
@@ -123,8 +123,17 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "duplicate_requests", batches.duplicate_requests, _P, "each batch holds every request twice", 0, 0.85
     ),
-    CatalogueEntry("clock_ahead", batches.clock_ahead, _P, "proposes with a time s seconds ahead", 1, 0.5),
-    CatalogueEntry("clock_behind", batches.clock_behind, _P, "proposes with a time s seconds behind", 1, 0.5),
+    CatalogueEntry(
+        "clock_ahead", lambda s=3600: batches.WrongClock(s * SECOND), _P, "proposes with a time s seconds ahead", 1, 0.5
+    ),
+    CatalogueEntry(
+        "clock_behind",
+        lambda s=3600: batches.WrongClock(-s * SECOND),
+        _P,
+        "proposes with a time s seconds behind",
+        1,
+        0.5,
+    ),
     # --- silence and noise
     CatalogueEntry("silent", network.Silent, _P, "sends nothing at all", 1, 0.5),
     CatalogueEntry(
@@ -135,7 +144,9 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         lambda targets=1: network.DropTo(lambda _: targets),
         *(_P, "sends nothing to so many peers", 0, 0.7),
     ),
-    CatalogueEntry("delay", network.delay, _P, "sends everything ms milliseconds late", 1, 0.25),
+    CatalogueEntry(
+        "delay", lambda ms=300: network.Delay(ms * MS), _P, "sends everything ms milliseconds late", 1, 0.25
+    ),
     CatalogueEntry("replay", network.Replay, _B, "sends old messages again, to any peer", 0, 0.9),
     CatalogueEntry(
         "flood",
@@ -287,9 +298,13 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         "launder", collusion.Launder, _P, "batches and relays requests that a colluding client did not sign", 1, 0.5
     ),
     # --- clients
-    CatalogueEntry("lying_replies", clients.lying_replies, _B, "answers clients with made-up results", 0, 0.9),
     CatalogueEntry(
-        "split_replies", clients.split_replies, _B, "answers about half of the clients with made-up results", 0, 0.9
+        "lying_replies", lambda: clients.LyingReplies(split=False), _B, "answers clients with made-up results", 0, 0.9
+    ),
+    CatalogueEntry(
+        "split_replies",
+        lambda: clients.LyingReplies(split=True),
+        *(_B, "answers about half of the clients with made-up results", 0, 0.9),
     ),
     CatalogueEntry("no_replies", clients.NoReplies, _B, "never answers a client", 0, 0.9),
     CatalogueEntry(

@@ -52,13 +52,3 @@ class StaleReads(Behaviour):
         while len(self._first) > _ANSWERS_MAX:
             self._first.popitem(last=False)
         return self._first.setdefault(operation, result)
-
-
-def lying_replies() -> Behaviour:
-    """Lies to every client."""
-    return LyingReplies(split=False)
-
-
-def split_replies() -> Behaviour:
-    """Lies to about half of the clients."""
-    return LyingReplies(split=True)

@@ -33,7 +33,7 @@ from bft.protocol.messages import (
     Status,
     ViewChange,
 )
-from bft.sim.behaviours.base import MS, Behaviour, own_statement, send_each
+from bft.sim.behaviours.base import MS, Behaviour, own_statement, receivers, send_each
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.behaviours.view_change import wrong
 from bft.sim.conspiracy import Conspiracy
@@ -127,9 +127,8 @@ class ForgetTogether(Behaviour):
             return send_each(effect, lambda _: lie, context)
         if (new_view := own_statement(message, context, NewView)) is not None:
             return send_each(effect, lambda _: self._forged(new_view, context), context)
-        targets = [effect.to] if isinstance(effect, Send) else context.others
         kept_from = _victims(context)[1] if _reveals_commit(message) else []
-        return [Send(target, message) for target in targets if target not in kept_from]
+        return [Send(target, message) for target in receivers(effect, context) if target not in kept_from]
 
     def _forged(self, new_view: NewView, context: BehaviourContext) -> Authenticated[NewView]:
         sign, colluders = context.signer.sign, _conspiracy(context).signers

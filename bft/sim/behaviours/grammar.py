@@ -19,6 +19,7 @@ import math
 import re
 from collections.abc import Callable
 from difflib import get_close_matches
+from functools import partial
 from typing import NoReturn
 
 from bft.sim.behaviours import combinators as c
@@ -159,28 +160,24 @@ class _Parser:
         make: Callable[[Behaviour], Behaviour]
         match name:
             case "on_signal":
-                return c.on_signal(self._sum())
+                return c.OnSignal(self._sum())
             case "then":
                 first = self._sum()
                 self._expect(",", form)
                 delay_ns = self._time(form)
                 self._expect(",", form)
-                return c.then(first, delay_ns, self._sum())
+                return c.Together(c.Until(delay_ns, first), c.After(delay_ns, self._sum()))
             case "after":
-                delay_ns = self._time(form)
-                make = lambda inner: c.after(delay_ns, inner)  # noqa: E731 - one line each
+                make = partial(c.After, self._time(form))
             case "until":
-                delay_ns = self._time(form)
-                make = lambda inner: c.until(delay_ns, inner)  # noqa: E731
+                make = partial(c.Until, self._time(form))
             case "in_view":
-                views = self._views(form)
-                make = lambda inner: c.in_view(views, inner)  # noqa: E731
+                make = partial(c.InView, self._views(form))
             case "only_to":
                 targets, clients = self._targets(form)
-                make = lambda inner: c.only_to(targets, inner, clients=clients)  # noqa: E731
+                make = partial(c.OnlyTo, targets, clients=clients)
             case _:
-                chance = self._chance(form)
-                make = lambda inner: c.with_probability(chance, inner)  # noqa: E731
+                make = partial(c.WithProbability, self._chance(form))
         self._expect(",", form)
         return make(self._sum())
 
@@ -252,12 +249,12 @@ class _Parser:
         form = "@signal, @after=SECONDS, @8s or @8s..12s"
         if self._next == "signal":
             self._at += 1
-            return c.on_signal(behaviour)
+            return c.OnSignal(behaviour)
         if self._next == "after":
             self._at += 1
             self._expect("=", form)
             try:
-                return c.after(int(float(self._take()) * SECOND), behaviour)
+                return c.After(int(float(self._take()) * SECOND), behaviour)
             except ValueError:
                 self._fail(f"no number of seconds after @after=; write {form}")
         begins_ns = self._time(form)
@@ -266,5 +263,5 @@ class _Parser:
             ends_ns = self._time(form)
             if ends_ns <= begins_ns:
                 self._fail(f"it ends before it begins; write {form}")
-            behaviour = c.until(ends_ns - begins_ns, behaviour)
-        return c.after(begins_ns, behaviour)
+            behaviour = c.Until(ends_ns - begins_ns, behaviour)
+        return c.After(begins_ns, behaviour)

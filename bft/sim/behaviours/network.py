@@ -8,7 +8,7 @@ from typing import Any
 
 from bft.core.effects import Broadcast, Effect, Send, SendReply
 from bft.protocol.messages import Authenticated, Commit, PeerMessage, Prepare, Status
-from bft.sim.behaviours.base import MS, Behaviour, own_statement, receivers
+from bft.sim.behaviours.base import Behaviour, Periodic, own_statement, receivers
 from bft.sim.behaviours.context import BehaviourContext
 
 
@@ -74,23 +74,20 @@ class Replay(Behaviour):
         return (effect, Send(context.random.choice(context.others), context.random.choice(self._old)))
 
 
-class Flood(Behaviour):
+class Flood(Periodic):
     """Every `every_ns`, repeats all recent messages `times` times to all peers."""
 
     def __init__(self, every_ns: int, times: int) -> None:
-        self._every_ns = every_ns
+        super().__init__(every_ns)
         self._times = times
-        self._next_ns = 0
         self._lately: deque[PeerMessage] = deque(maxlen=8)
 
     def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
-        out = list(effects)
         self._lately.extend(effect.message for effect in effects if isinstance(effect, Send | Broadcast))
-        if context.now_ns >= self._next_ns:
-            self._next_ns = context.now_ns + self._every_ns
-            out += [Broadcast(message) for message in self._lately for _ in range(self._times)]
-        self.wake_ns = self._next_ns
-        return out
+        return super().transform(effects, context)
+
+    def strike(self, context: BehaviourContext) -> list[PeerMessage]:
+        return [message for message in self._lately for _ in range(self._times)]
 
 
 class GarbageSignatures(Behaviour):
@@ -133,8 +130,3 @@ class ShowAndHide(Behaviour):
         if vote is None:
             return (effect,)
         return [Send(target, effect.message) for target in receivers(effect, context) if target == context.others[-1]]
-
-
-def delay(ms: int = 300) -> Behaviour:
-    """Everything, so much later."""
-    return Delay(ms * MS)

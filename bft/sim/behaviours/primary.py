@@ -43,10 +43,9 @@ class Equivocate(Behaviour):
         self._story = story  # selects the batch that a backup gets; 0 is the true batch
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
-        proposal = own_proposal(effect, context)
-        if proposal is None:
+        honest = own_proposal(effect, context)
+        if honest is None:
             return (effect,)
-        honest = proposal
 
         def told(target: ReplicaId) -> Proposal:
             number = self._story(target, context)
@@ -61,10 +60,9 @@ class BodySwap(Behaviour):
     """Sends the same header to all backups, but half of the backups get a body that does not match the header."""
 
     def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
-        proposal = own_proposal(effect, context)
-        if proposal is None:
+        honest = own_proposal(effect, context)
+        if honest is None:
             return (effect,)
-        honest = proposal
         other = Proposal(honest.header, replace(honest.batch, time_ns=honest.batch.time_ns + 1))
         half = context.second_half
         return send_each(effect, lambda target: other if target in half else honest, context)

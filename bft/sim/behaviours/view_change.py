@@ -17,6 +17,7 @@ from bft.protocol.messages import (
     CheckpointCertificate,
     Digest,
     NewView,
+    PeerMessage,
     Prepare,
     PreparedCertificate,
     PrePrepare,
@@ -24,7 +25,7 @@ from bft.protocol.messages import (
     View,
     ViewChange,
 )
-from bft.sim.behaviours.base import MS, Behaviour, own_statement, receivers
+from bft.sim.behaviours.base import Behaviour, Periodic, own_statement, receivers
 from bft.sim.behaviours.context import BehaviourContext
 from bft_crypto.digests import tagged
 
@@ -81,23 +82,17 @@ class LyingViewChange(Behaviour):
         return [Send(target, lie) for target in receivers(effect, context)]
 
 
-class ViewChangeSpam(Behaviour):
+class ViewChangeSpam(Periodic):
     """VIEW-CHANGEs for ever higher views, one each `every_ns`, that prove nothing."""
 
-    def __init__(self, every_ns: int = 100 * MS, jump: int = 1, first: View = 0) -> None:
-        self._every_ns = every_ns
+    def __init__(self, every_ns: int, jump: int, first: View = 0) -> None:
+        super().__init__(every_ns)
         self._jump = jump
-        self._next_ns = 0
         self._view = first
 
-    def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
-        out = list(effects)
-        if context.now_ns >= self._next_ns:
-            self._next_ns = context.now_ns + self._every_ns
-            self._view = min(self._view + self._jump, VIEW_MAX)
-            out.append(Broadcast(context.signer.sign(ViewChange(self._view, GENESIS, (), context.id))))
-        self.wake_ns = self._next_ns
-        return out
+    def strike(self, context: BehaviourContext) -> list[PeerMessage]:
+        self._view = min(self._view + self._jump, VIEW_MAX)
+        return [context.signer.sign(ViewChange(self._view, GENESIS, (), context.id))]
 
 
 class RepeatedLeadershipTransfer(Behaviour):
@@ -107,23 +102,17 @@ class RepeatedLeadershipTransfer(Behaviour):
         return event, TransferLeadership()
 
 
-class HugeCertificates(Behaviour):
+class HugeCertificates(Periodic):
     """Every `every_ns`, a VIEW-CHANGE whose certificates repeat the sender's own vote many times."""
 
     def __init__(self, every_ns: int, votes: int) -> None:
-        self._every_ns = every_ns
+        super().__init__(every_ns)
         self._votes = votes
-        self._next_ns = 0
 
-    def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
-        out = list(effects)
-        if context.now_ns >= self._next_ns:
-            self._next_ns = context.now_ns + self._every_ns
-            vote = context.signer.sign(Checkpoint(1 << 20, wrong(NULL_DIGEST), context.id))
-            stable = CheckpointCertificate((vote,) * self._votes)
-            out.append(Broadcast(context.signer.sign(ViewChange(context.view + 1, stable, (), context.id))))
-        self.wake_ns = self._next_ns
-        return out
+    def strike(self, context: BehaviourContext) -> list[PeerMessage]:
+        vote = context.signer.sign(Checkpoint(1 << 20, wrong(NULL_DIGEST), context.id))
+        stable = CheckpointCertificate((vote,) * self._votes)
+        return [context.signer.sign(ViewChange(context.view + 1, stable, (), context.id))]
 
 
 # --- NEW-VIEWs that do not follow

@@ -40,9 +40,6 @@ class AccountabilityChecker(Checker):
             elif isinstance(effect, EvidenceFound):
                 self._on_evidence(host, effect)
 
-    def on_redundant(self, host: Host) -> None:
-        self.events += 1
-
     def on_durable(self, host: Host, records: list[Record]) -> None:
         pass
 

@@ -19,13 +19,11 @@ class Clock:
         self.wall_offset_ns = wall_offset_ns
 
     def read(self, now_ns: int) -> Instant:
-        elapsed = now_ns + now_ns * self._drift_ppm // _PPM if self._drift_ppm else now_ns
+        elapsed = now_ns + now_ns * self._drift_ppm // _PPM
         return Instant(elapsed + self._offset_ns, WALL_EPOCH_NS + elapsed + self.wall_offset_ns)
 
     def when(self, monotonic_ns: int) -> int:
         """The first virtual instant at which the monotonic clock shows at least `monotonic_ns`."""
-        if not self._drift_ppm:
-            return monotonic_ns - self._offset_ns
         at_ns = (monotonic_ns - self._offset_ns) * _PPM // (_PPM + self._drift_ppm)
         while self.read(at_ns).monotonic_ns < monotonic_ns:
             at_ns += 1

@@ -16,7 +16,7 @@ class Coverage:
     """Counts each type of event by phase of the view and by faults at work, and every unusual effect."""
 
     def __init__(self) -> None:
-        self._steps: dict[tuple[str, type, str], int] = {}
+        self._steps: Counter[tuple[str, type, str]] = Counter()
         self._happened: Counter[str] = Counter()
 
     def add(self, core: Replica, event: Event, active_faults: str) -> None:
@@ -26,8 +26,7 @@ class Coverage:
             message = event.message
             kind = type(message.message) if isinstance(message, Authenticated) else type(message)
         phase = "changing" if not core.active else "view 0" if not core.view else "later view"
-        bucket = (phase, kind, active_faults)
-        self._steps[bucket] = self._steps.get(bucket, 0) + 1
+        self._steps[phase, kind, active_faults] += 1
 
     def on_effect(self, effect: Rejected | ViewChangeStarted | EvidenceFound | CatchingUp) -> None:
         """Count an unusual effect."""

@@ -65,7 +65,7 @@ class Faults:
         self._hosts = hosts
         self._amnesia = amnesia
         self._note = note
-        self._healed = False
+        self.is_healed = False
         self.active_faults = ActiveFaults()
 
     def schedule(self) -> None:
@@ -101,13 +101,9 @@ class Faults:
         for replica in options.crash_stop:
             self._scheduler.after(self._some_time(), self._stop_for_good, self._hosts[replica])
 
-    @property
-    def is_healed(self) -> bool:
-        return self._healed
-
     def heal(self) -> None:
         """From now on the network delivers, and every replica that did not stop for good is up."""
-        self._healed = True
+        self.is_healed = True
         self._network.heal()
         self.active_faults.clear()
         self._note("heal")
@@ -129,7 +125,7 @@ class Faults:
         self.active_faults.begin(kind)
 
         def unless_healed() -> None:
-            if not self._healed:
+            if not self.is_healed:
                 self.active_faults.end(kind)
                 self._random, self._kind = chance, kind
                 call(*args)
@@ -144,7 +140,7 @@ class Faults:
         return self._hosts[max(views) % self._options.n] if views else self._hosts[0]
 
     def _partition(self) -> None:
-        if self._healed:
+        if self.is_healed:
             return
         n = self._options.n
         one = {self._victim().id, *self._random.sample(range(n), self._random.randrange(n // 2 + 1))}
@@ -155,7 +151,7 @@ class Faults:
         self._cut(sorted(links), f"partition {sorted(one)} from the rest")
 
     def _cut_one_way(self) -> None:
-        if self._healed or len(self._hosts) == 1:
+        if self.is_healed or len(self._hosts) == 1:
             return
         victim = self._victim().id
         others = [replica for replica in range(self._options.n) if replica != victim]
@@ -185,7 +181,7 @@ class Faults:
 
     def _crash(self) -> None:
         host = self._victim()
-        if self._healed or not host.up:
+        if self.is_healed or not host.up:
             return
         self._note(f"crash {host.id}")
         host.crash()
@@ -194,7 +190,7 @@ class Faults:
     def _stop_as_planned(self) -> None:
         """The replica hands over, stops and is started again, also if the faults end meanwhile."""
         host = self._victim()
-        if not self._healed and host.up:
+        if not self.is_healed and host.up:
             self._note(f"{host.id} is about to stop")
             host.transfer_leadership()
             self._stop_when_allowed(host, host.incarnation, self._scheduler.now_ns + _TRANSFER_MAX_NS)
@@ -232,7 +228,7 @@ class Faults:
         """Whether the replica may lose its disk: the replica is correct, and at most f replicas are faulty then."""
         faulty = self._amnesia.victims(self._hosts)
         return (
-            not self._healed
+            not self.is_healed
             and host.correct
             and host.up
             and host.id not in self._options.crash_stop
@@ -277,7 +273,7 @@ class Faults:
         cores = [other.core for other in self._hosts if other.correct and other.core is not None]
         repairing = any(core.repairing for core in cores)
         having = sum(core.last_executed >= self._options.parameters.begins.seq for core in cores)
-        if not self._healed and host.correct and having > 1 and not repairing and host.can_repair:
+        if not self.is_healed and host.correct and having > 1 and not repairing and host.can_repair:
             self._note(f"the state of {host.id} is damaged")
             host.damage(self._random)
 
@@ -287,7 +283,7 @@ class Faults:
 
     def _pause(self) -> None:
         host = self._victim()
-        if self._healed or not host.up:
+        if self.is_healed or not host.up:
             return
         self._note(f"pause {host.id}")
         host.pause()

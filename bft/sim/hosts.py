@@ -41,7 +41,6 @@ from bft.protocol.messages import (
     Seq,
     StateChunk,
 )
-from bft.protocol.parameters import Parameters
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.replica import ByzantineReplica
 from bft.sim.clock import Clock
@@ -49,6 +48,7 @@ from bft.sim.conspiracy import Conspiracy
 from bft.sim.disk import Disk
 from bft.sim.network import Address
 from bft.sim.observed_state import ObservedState
+from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 from bft.sim.symbolic import Registry, SymbolicAdmission, SymbolicSigner
 from bft.state.system_records import SystemRecord
@@ -112,26 +112,19 @@ class Host:
         self,
         replica: ReplicaId,
         *,
-        parameters: Parameters,
+        options: SimOptions,
         scheduler: Scheduler,
         registry: Registry,
         carrier: Carrier,
         observer: Observer,
         clock: Callable[[], Clock],
-        sync_ns: int,
-        snapshot_ns: int,
-        store_bytes_max: int,
         behaviour: Behaviour | None,
-        round_events_max: int = 1,
-        round_ns: int = 0,
-        address: Address | None = None,
-        conspiracy: Conspiracy | None = None,
-        fail_stop: bool = False,
-        old_code: bool = False,
-        administrators: bytes = b"",
+        address: Address,
+        conspiracy: Conspiracy,
+        administrators: bytes,
     ) -> None:
         self.id = replica
-        self.address = replica if address is None else address  # differs only for the second twin
+        self.address = address  # differs only for the second twin
         self.behaviour = behaviour
         self.correct = behaviour is None
         self.disk = Disk()
@@ -139,8 +132,9 @@ class Host:
         self._continues = False
         self.paused = False
         self.stopped = False  # for good
-        self.old_code = old_code  # knows version 1 alone; changes with the next start
-        self._parameters = parameters
+        self.old_code = replica in options.old_code  # knows version 1 alone; changes with the next start
+        self._options = options
+        self._parameters = options.parameters
         self._administrators = administrators  # the record that the state begins with, where several decide
         self._scheduler = scheduler
         self._carrier = carrier
@@ -148,14 +142,8 @@ class Host:
         self._registry = registry
         self._signer = SymbolicSigner(registry, replica)
         self._new_clock = clock
-        self._sync_ns = sync_ns
-        self._snapshot_ns = snapshot_ns
-        self._store_bytes_max = store_bytes_max  # as configured
-        self._round_events_max = round_events_max  # 1: each event is a round
-        self._round_ns = round_ns  # from the first event of a round to the round's end
         self._conspiracy = conspiracy
-        self._fail_stop = fail_stop  # whether a broken invariant stops the replica or the run
-        if conspiracy is not None and behaviour is not None:
+        if behaviour is not None:
             conspiracy.join(replica, self._signer)
         self._behaviour_random = random.Random(f"behaviour {scheduler.random.random()}")
         self._inbox: deque[Event] = deque()
@@ -170,7 +158,7 @@ class Host:
 
     def _boot(self) -> Replica:
         self.clock = self._new_clock()
-        self.state = ObservedState(self._store_bytes_max, old_code=self.old_code)
+        self.state = ObservedState(self._options.store_bytes_max, old_code=self.old_code)
         if self._administrators:
             self.state.records.put(SystemRecord.ADMINISTRATORS, self._administrators)
         self._releases: deque[_Release] = deque()
@@ -234,11 +222,8 @@ class Host:
             if trie is not None:
                 self.state.restore(certificate.seq, trie.items())
             core.recover(records, certificate)
-        except InvariantViolated:
-            self._on_core_exception()
-            return
-        except UnknownVersion:
-            self._stop_outdated()
+        except (InvariantViolated, UnknownVersion) as error:
+            self._on_core_exception(error)
             return
         self._observer.on_restart(self)
         continues, self._continues = self._continues, False
@@ -253,16 +238,18 @@ class Host:
         self.crash()
         self.stopped = True
 
-    def _stop_outdated(self) -> None:
-        """Stop in the middle of something, until newer code is there."""
-        self.is_outdated = True
-        self.crash()
+    def _on_core_exception(self, error: InvariantViolated | UnknownVersion) -> None:
+        """A Byzantine core may fail on its own lies; a correct core must never fail while at most f are faulty.
 
-    def _on_core_exception(self) -> None:
-        """Called in an `except` clause: a Byzantine core may fail on its own lies, a correct core must never fail."""
-        if self.behaviour is None and not self._fail_stop:
-            raise  # noqa: PLE0704 - the invariant that did not hold
-        self.stop()
+        An outdated replica stops in the middle of something, until newer code is there.
+        """
+        if isinstance(error, UnknownVersion):
+            self.is_outdated = True
+            self.crash()
+        elif self.behaviour is None and self._options.within_f:
+            raise error
+        else:
+            self.stop()
 
     def pause(self) -> None:
         self.paused = self.up
@@ -311,15 +298,15 @@ class Host:
         if self.paused:
             if len(self._inbox) < _INBOX_MAX:
                 self._inbox.append(event)
-        elif self._round_events_max == 1:
+        elif self._options.round_events_max == 1:
             self._step(event)
         else:
             self._inbox.append(event)
-            if len(self._inbox) >= self._round_events_max:
+            if len(self._inbox) >= self._options.round_events_max:
                 self._take_round()
             elif not self._round_due:
                 self._round_due = True
-                self._scheduler.after(self._round_ns, self._end_round, self.incarnation)
+                self._scheduler.after(self._options.round_ns, self._end_round, self.incarnation)
 
     def _end_round(self, incarnation: int) -> None:
         if incarnation == self.incarnation:
@@ -340,11 +327,8 @@ class Host:
                 if not self._is_redundant(core, event):
                     effects += self._observed(event, core.absorb(event, now))
             effects += self._observed(events[-1], core.absorb(events[-1], now) + core.settle(now))
-        except InvariantViolated:
-            self._on_core_exception()
-            return
-        except UnknownVersion:
-            self._stop_outdated()
+        except (InvariantViolated, UnknownVersion) as error:
+            self._on_core_exception(error)
             return
         self._apply_effects(effects)
         self._arm(core.next_deadline_ns)
@@ -377,11 +361,8 @@ class Host:
         now = self.clock.read(self._scheduler.now_ns)
         try:
             effects = core.step(event, now)
-        except InvariantViolated:
-            self._on_core_exception()
-            return
-        except UnknownVersion:
-            self._stop_outdated()
+        except (InvariantViolated, UnknownVersion) as error:
+            self._on_core_exception(error)
             return
         self._observer.on_step(self, event, effects)
         self._apply_effects(effects)
@@ -419,7 +400,7 @@ class Host:
         trie = self.state.trie_at(seq)
         if trie is None:
             return  # the same step went on to a later checkpoint and released this checkpoint
-        delay = int(self._scheduler.random.random() * 2 * self._snapshot_ns)
+        delay = int(self._scheduler.random.random() * 2 * self._options.snapshot_ns)
         self._scheduler.after(delay, self._snapshot_saved, self.incarnation, seq, trie)
 
     def _snapshot_saved(self, incarnation: int, seq: Seq, trie: MerkleTrie) -> None:
@@ -432,7 +413,7 @@ class Host:
         if self._syncing or self.disk.synced >= self._written:
             return
         self._syncing = True
-        delay = int(self._sync_ns * (0.5 + self._scheduler.exponential() / 2))
+        delay = int(self._options.sync_ns * (0.5 + self._scheduler.exponential() / 2))
         self._scheduler.after(delay, self._synced, self.incarnation, self._written)
 
     def _synced(self, incarnation: int, upto: int) -> None:

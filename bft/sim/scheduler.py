@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from heapq import heappop, heappush
+from itertools import count
 from math import log
 from typing import Any
 
@@ -19,23 +20,14 @@ class Scheduler:
     def __init__(self, seed: int) -> None:
         self.now_ns = 0
         self.random = random.Random(seed)
-        self._instants: list[int] = []  # a heap
-        self._calls: dict[int, list[tuple[Callable[..., None], tuple[Any, ...]]]] = {}  # by instant
+        self._calls: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []  # a heap
+        self._numbers = count()
 
     def at(self, at_ns: int, call: Callable[..., None], *args: Any) -> None:
-        self.push(max(self.now_ns, at_ns), call, args)
-
-    def push(self, at_ns: int, call: Callable[..., None], args: tuple[Any, ...]) -> None:
-        """As `at`, for an instant that is not past."""
-        calls = self._calls.get(at_ns)
-        if calls is None:
-            self._calls[at_ns] = [(call, args)]
-            heappush(self._instants, at_ns)
-        else:
-            calls.append((call, args))
+        heappush(self._calls, (max(self.now_ns, at_ns), next(self._numbers), call, args))
 
     def after(self, delay_ns: int, call: Callable[..., None], *args: Any) -> None:
-        self.push(self.now_ns + delay_ns, call, args)
+        self.at(self.now_ns + delay_ns, call, *args)
 
     def exponential(self) -> float:
         """A draw from the exponential distribution of mean 1, for events that happen now and then."""
@@ -43,9 +35,7 @@ class Scheduler:
 
     def run_until(self, end_ns: int) -> None:
         """Run all calls up to `end_ns`, and advance the time to `end_ns`."""
-        instants = self._instants
-        while instants and instants[0] <= end_ns:
-            self.now_ns = now_ns = heappop(instants)
-            for call, args in self._calls.pop(now_ns):
-                call(*args)
+        while self._calls and self._calls[0][0] <= end_ns:
+            self.now_ns, _, call, args = heappop(self._calls)
+            call(*args)
         self.now_ns = end_ns

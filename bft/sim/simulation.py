@@ -98,29 +98,19 @@ class Simulation(Carrier):
             Host(
                 replica,
                 address=address,
-                parameters=options.parameters,
+                options=options,
                 scheduler=self._scheduler,
                 registry=self._registry,
                 carrier=self,
                 observer=self.checker,
                 clock=self._new_clock,
-                sync_ns=options.sync_ns,
-                snapshot_ns=options.snapshot_ns,
-                store_bytes_max=options.store_bytes_max,
-                round_events_max=options.round_events_max,
-                round_ns=options.round_ns,
                 behaviour=self._behaviour(replica),
                 conspiracy=self.conspiracy,
-                fail_stop=not options.within_f,
-                old_code=replica in options.old_code,
                 administrators=first_administrators(options.administrators, keys) if options.administrators else b"",
             )
             for address, replica in enumerate(instances)
         ]
-        self._endpoints = [
-            [(host.address, host.receive, host.receive_request) for host in self.hosts if host.id == replica]
-            for replica in range(options.n)
-        ]
+        self._instances = [[host for host in self.hosts if host.id == replica] for replica in range(options.n)]
         self._target_seq = 0
         self._is_over = False
         self._client_address = len(instances)  # of the first
@@ -174,9 +164,10 @@ class Simulation(Carrier):
         except Violation as violation:
             raise self._labelled(violation) from violation.__cause__
         except Exception as error:  # an exception out of a core is a finding like any other
-            what = f"{type(error).__name__}: {error}"
-            now_ns = self._scheduler.now_ns
-            raise self._labelled(Violation(what, event=self.checker.events, now_ns=now_ns)) from error
+            raise self._labelled(self._violation(f"{type(error).__name__}: {error}")) from error
+
+    def _violation(self, what: str) -> Violation:
+        return Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
 
     def _labelled(self, violation: Violation) -> Violation:
         violation.options = self.options.describe()
@@ -211,7 +202,7 @@ class Simulation(Carrier):
         deadline_ns = scheduler.now_ns + self.options.liveness_timeout_ns
         while not self._settled():
             if scheduler.now_ns >= deadline_ns:
-                raise Violation(self._why_stuck(), event=self.checker.events, now_ns=scheduler.now_ns)
+                raise self._violation(self._why_stuck())
             scheduler.run_until(scheduler.now_ns + _SETTLED_EVERY_NS)
 
     def _upgrade_if_known(self) -> None:
@@ -228,8 +219,7 @@ class Simulation(Carrier):
         self._settle()
         versions = {host.state.versions for host in self.correct if host.core is not None}
         if versions != {UPGRADED}:
-            what = f"after the upgrade replicas execute by {', '.join(map(str, versions))}"
-            raise Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
+            raise self._violation(f"after the upgrade replicas execute by {', '.join(map(str, versions))}")
 
     def _change_replica(self) -> Run:
         """Change a replica in the midst of faults and requests.  Go on in the next epoch, and report the end."""
@@ -259,8 +249,7 @@ class Simulation(Carrier):
         """Where the epoch ended: the same place and state at every correct replica."""
         found = {(core.last_executed, core.state_root) for host in self.correct if (core := host.core) is not None}
         if len(found) != 1:
-            what = f"the epoch ended at {sorted(seq for seq, _ in found)}, or in different states"
-            raise Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
+            raise self._violation(f"the epoch ended at {sorted(seq for seq, _ in found)}, or in different states")
         return found.pop()
 
     def advance_epoch(self, states: Sequence[dict[Seq, MerkleTrie]]) -> Run:
@@ -315,15 +304,14 @@ class Simulation(Carrier):
         for checker_class in (check_by_witness, check):
             verdict = checker_class(history)
             if not verdict:  # no verdict is not enough
-                raise Violation(str(verdict), event=self.checker.events, now_ns=self._scheduler.now_ns)
+                raise self._violation(str(verdict))
 
     def _report(self) -> Run:
         cores = [host.core for host in self.correct if host.core is not None]
         last_executed = max(core.last_executed for core in cores)
         roots = {core.state_root for core in cores if core.last_executed == last_executed}
         if len(roots) != 1:
-            what = f"after {last_executed} the correct replicas' states differ"
-            raise Violation(what, event=self.checker.events, now_ns=self._scheduler.now_ns)
+            raise self._violation(f"after {last_executed} the correct replicas' states differ")
         return Run(
             options=self.options,
             trace_hash=self._trace.digest,
@@ -350,8 +338,8 @@ class Simulation(Carrier):
 
     def to_replica(self, source: Address, target: ReplicaId, message: PeerMessage) -> None:
         sender, sealed = self.hosts[source].id, self._registry.seal(message)
-        for address, receive, _ in self._endpoints[target]:
-            self._network.transmit(source, address, receive, sender, sealed)
+        for host in self._instances[target]:
+            self._network.transmit(source, host.address, host.receive, sender, sealed)
 
     def to_client(self, source: Address, client: bytes, reply: Reply | Refusal) -> None:
         known = next((known for known in self.clients if client in known.keys), None)
@@ -371,8 +359,8 @@ class Simulation(Carrier):
             self._heard.append(request)
             client = request.message.client  # any key that the client ever had
         address, sealed = self._client_address + index, self._registry.seal(request)
-        for endpoint, _, receive in self._endpoints[replica]:
-            self._network.transmit(address, endpoint, receive, client, sealed)
+        for host in self._instances[replica]:
+            self._network.transmit(address, host.address, host.receive_request, client, sealed)
 
     # --- helpers
 

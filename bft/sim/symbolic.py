@@ -82,8 +82,6 @@ class Registry:
 
     def accepts(self, message: PeerMessage) -> bool:
         """Whether `bft.codec.auth` would let the message in."""
-        if id(message) in self._verified:
-            return True
         return all(self.is_genuine(statement) for statement in statements_of(message))
 
     # --- the wire format: here simply the message object
@@ -103,7 +101,7 @@ class Registry:
     def open(self, receiver: ReplicaId, sender: ReplicaId, sealed: Any) -> PeerMessage | None:
         """A replica's message as accepted by the receiver; None: refused."""
         message: PeerMessage = sealed
-        return message if id(message) in self._verified or self.accepts(message) else None
+        return message if self.accepts(message) else None
 
     def open_request(self, receiver: ReplicaId, client: ClientKey, sealed: Any) -> Authenticated[Request] | None:
         """A request from a client's link as accepted by the replica; None: refused."""
@@ -250,8 +248,6 @@ def statements_of(message: PeerMessage) -> Iterable[Authenticated[Any]]:
 
 
 def _in_batch(batch: Batch) -> Iterable[Authenticated[Any]]:
-    if not batch.evidence:
-        return batch.requests
     return (*batch.requests, *[s for evidence in batch.evidence for s in (evidence.first, evidence.second)])
 
 

@@ -47,13 +47,8 @@ class Convictions(Mapping[ReplicaId, Seq]):
         A quorum certified the state, so the records are as good as the proofs, which STATUS brings (``EvidenceBook``).
         """
         found = records.items(SystemRecord.CONVICTION)
-        self._at = {int.from_bytes(replica): _seq_of(record) for replica, record in found}
+        self._at = {int.from_bytes(replica): unpack(record)[0] for replica, record in found}
 
 
 def _signed(statement: Authenticated[object]) -> tuple[str, bytes, bytes]:
     return type(statement.message).__name__, statement.payload, statement.signature
-
-
-def _seq_of(record: bytes) -> Seq:
-    seq: Seq = unpack(record)[0]
-    return seq

@@ -8,9 +8,9 @@ from typing import Final, NamedTuple, Protocol
 
 from bft.governance.access_control import AccessControl
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
-from bft.service import Context, OperationRefused, Poll, ReadContext, StateMachine
+from bft.service import Context, Grants, OperationRefused, Poll, ReadContext, StateMachine
 from bft.service.grants import ROOT, shown
-from bft.service.results import encode_all_ok, encode_error, encode_ok
+from bft.service.results import encode_error, encode_ok
 from bft.service.state_machine import STORE_BYTES_MAX
 from bft.state.keyspace import ReadView
 from bft.state.quotas import Limits, Usage
@@ -22,7 +22,6 @@ from bft.state.trie import MerkleTrie
 
 RESULT_BYTES_MAX: Final = 2 << 20
 _NEARLY_FULL_MAX: Final = 100
-_ONLY_BYTES: Final = frozenset({bytes})
 _FREE_WORK: Final = 5120  # an operation
 # Without the exception's class, because the class that a bug raises depends on libraries and on Python's version.
 _INTERNAL: Final = encode_error("internal", "the service failed: the log of a replica says where")
@@ -97,9 +96,8 @@ class ReplicatedState:
     """
 
     def __init__(self, service: StateMachine) -> None:
-        self.on_bug: Callable[[BaseException], None] = (
-            _ignore  # gets the exceptions of the service, which clients are not told
-        )
+        # Gets the exceptions of the service, which clients are not told.
+        self.on_bug: Callable[[BaseException], None] = lambda _: None
         self._service: Final = service
         self._store: Final = Store(service.uncounted)
         self.records: Final = SystemRecords(self._store.system)
@@ -150,17 +148,7 @@ class ReplicatedState:
         work = 0
         together = True
         while budget > 0 and len(results) < len(operations):
-            context = Context(
-                store,
-                time_ns,
-                client,
-                client_name,
-                seq,
-                self._operations + 1,
-                lost_revisions=self._lost_revisions,
-                grants=grants,
-                version=self.versions.service,
-            )
+            context = self._context(client, client_name, grants)
             if together:
                 done = self._apply_many(context, operations, len(results), budget)
                 # Not after a failure: otherwise a client could have operations executed and undone many times.
@@ -183,9 +171,8 @@ class ReplicatedState:
     def due_ns(self) -> int | None:
         """When time alone changes the state, on the agreed clock."""
         if self._due_is_stale:
-            self._store.application.work = (
-                0  # otherwise the answer would depend on queries, which replicas do not share
-            )
+            # Otherwise the answer would depend on queries, which replicas do not share.
+            self._store.application.work = 0
             try:
                 self._due_ns = self._service.due_ns(self._read_view)
             except _BUGS as bug:
@@ -200,17 +187,8 @@ class ReplicatedState:
         if self.due_ns is None or self.due_ns > time_ns:
             return
         store = self._store.application
+        context = self._context(b"", "", None)
         self._operations += 1
-        context = Context(
-            store,
-            time_ns,
-            b"",
-            "",
-            seq,
-            self._operations,
-            lost_revisions=self._lost_revisions,
-            version=self.versions.service,
-        )
         self._due_is_stale = True
         store.begin()
         try:
@@ -223,6 +201,20 @@ class ReplicatedState:
             return
         store.commit()
 
+    def _context(self, client: bytes, client_name: str, grants: Grants | None) -> Context:
+        """The context of the next operation."""
+        return Context(
+            store=self._store.application,
+            time_ns=self._last_time_ns,
+            seq=self._last_seq,
+            lost_revisions=self._lost_revisions,
+            client=client,
+            client_name=client_name,
+            grants=grants,
+            version=self.versions.service,
+            revision=self._operations + 1,
+        )
+
     def _apply_many(self, context: Context, operations: Sequence[bytes], start: int, budget: int) -> list[bytes] | None:
         """Let the service execute several operations together, no more than would fit separately.
 
@@ -231,7 +223,7 @@ class ReplicatedState:
         store = self._store.application
         store.begin()
         try:
-            results = _all_checked(self._service.apply_many(context, operations, start))
+            results = [_checked(value) for value in self._service.apply_many(context, operations, start)]
         except (MemoryError, RecursionError):
             raise
         except _BUGS:  # the same on every replica
@@ -314,11 +306,11 @@ class ReplicatedState:
     def _read_context(self, client: bytes, client_name: str) -> ReadContext:
         self._store.application.work = 0
         return ReadContext(
-            self._read_view,
-            self._last_time_ns,
-            client,
-            client_name,
-            self._last_seq,
+            store=self._read_view,
+            time_ns=self._last_time_ns,
+            seq=self._last_seq,
+            client=client,
+            client_name=client_name,
             lost_revisions=self._lost_revisions,
             grants=self._access_control.of(client_name),
             version=self.versions.service,
@@ -596,11 +588,6 @@ class ReplicatedState:
         self._sync = None
         self._forget_fetched()
 
-    def abort_sync(self) -> None:
-        """Forget the sync and the received nodes."""
-        self._sync = None
-        self._forget_fetched()
-
     def _forget_fetched(self) -> None:
         self._unfinished = None
         if self._fetched is not None:
@@ -626,10 +613,6 @@ class ReplicatedState:
         self._require_known_versions()
 
 
-def _ignore(bug: BaseException) -> None:
-    pass
-
-
 def _free_work(operation: bytes) -> int:
     """Return the work of an operation that does not count against the request: enough for a plain write."""
     return _FREE_WORK + (len(operation) >> 1)
@@ -637,13 +620,6 @@ def _free_work(operation: bytes) -> int:
 
 def _digest(value: bytes | None) -> bytes | None:
     return None if value is None else sha256(value).digest()
-
-
-def _all_checked(values: list[bytes]) -> list[bytes]:
-    """As `_checked` for each value, but without a call for each value where the results are short."""
-    if not _ONLY_BYTES.issuperset(map(type, values)) or sum(map(len, values)) > RESULT_BYTES_MAX:
-        return [_checked(value) for value in values]
-    return encode_all_ok(values)
 
 
 def _checked(value: bytes) -> bytes:

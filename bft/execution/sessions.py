@@ -35,7 +35,6 @@ class Session:
     window: int = 0  # bitmap, fewer than session_window bits
     last_used: int = 0  # position of the last executed request in the total order: the eviction order
     outcomes: dict[int, Outcome] = field(default_factory=dict)  # cached, by number; 0 is the registration
-    none_up_to: int = field(default=-1, compare=False)  # no outcome has a number up to here, nor perhaps beyond
     outcome_bytes: int = 0
 
     def prefix_given(self, request: Request) -> int:
@@ -53,14 +52,12 @@ class Session:
         while self.window & 1:
             self.window >>= 1
             self.contiguous += 1
-        if acked > self.none_up_to:
-            self._forget_up_to(acked)
+        for kept in [kept for kept in self.outcomes if kept <= acked]:
+            self._forget(kept)
 
     def keep(self, number: int, outcome: Outcome, *, most: int, bytes_max: int) -> None:
         """Cache a result; the lowest numbers are evicted when the session's results grow too many or too large."""
         self.outcomes[number] = outcome
-        if number <= self.none_up_to:
-            self.none_up_to = number - 1
         self.outcome_bytes += _size(outcome)
         while len(self.outcomes) > most or self.outcome_bytes > bytes_max:
             self._forget(min(self.outcomes))
@@ -69,14 +66,6 @@ class Session:
         """Drop every cached result."""
         self.outcomes.clear()
         self.outcome_bytes = 0
-
-    def _forget_up_to(self, acked: int) -> None:
-        """Drop the results up to ``acked``.  Numbers mostly rise by 1, but a client may skip 2**63 numbers."""
-        few = acked - self.none_up_to <= len(self.outcomes)
-        for number in range(self.none_up_to + 1, acked + 1) if few else list(self.outcomes):
-            if number <= acked and number in self.outcomes:
-                self._forget(number)
-        self.none_up_to = acked
 
     def _forget(self, number: int) -> None:
         self.outcome_bytes -= _size(self.outcomes.pop(number))

@@ -28,8 +28,6 @@ ClientKey: TypeAlias = bytes  # raw Ed25519 public key, 32 bytes: the client's i
 SessionId: TypeAlias = int
 
 M_co = TypeVar("M_co", covariant=True)
-# The start of the bytes that `tagged` hashes for an outcome: the terminated tag, then three length-prefixed parts.
-_OUTCOME_HEAD = struct.Struct(">14sx Q32s Q4Q Q32s")
 
 
 class Authenticated(Struct, Generic[M_co], frozen=True, dict=True, weakref=True):
@@ -406,20 +404,9 @@ class Outcome(Struct, frozen=True, dict=True):
 
     @cached_property
     def leaf(self) -> bytes:
-        """Merkle leaf that binds request, position and results; cached, because a client may ask again and again.
-
-        Equals ``tagged`` of the client, the four numbers, the request's digest and each result, in half the time.
-        """
-        head = _OUTCOME_HEAD.pack(
-            b"bft-outcome-v1",
-            32, self.client,
-            32, self.session, self.number, self.seq, self.status,
-            32, self.request_digest,
-        )  # fmt: skip
-        pieces = [head]
-        for result in self.results:
-            pieces += len(result).to_bytes(8), result
-        return sha256(b"".join(pieces)).digest()
+        """Merkle leaf that binds request, position and results; cached, because a client may ask again and again."""
+        numbers = struct.pack(">4Q", self.session, self.number, self.seq, self.status)
+        return tagged(b"bft-outcome-v1", self.client, numbers, self.request_digest, *self.results)
 
 
 class Reply(Struct, frozen=True, gc=False):

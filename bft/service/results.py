@@ -31,11 +31,6 @@ def encode_ok(value: bytes) -> bytes:
     return _OK + value
 
 
-def encode_all_ok(values: list[bytes]) -> list[bytes]:
-    """As `encode_ok` for each."""
-    return [_OK + value for value in values]
-
-
 def encode_error(code: str, message: str) -> bytes:
     """Return the result of a refused operation; limits on both as for `OperationRefused`."""
     return _ERROR + pack_strict([code, message])

@@ -8,6 +8,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, Protocol
 
+from msgspec import Struct
+
 from bft.service.errors import OperationRefused
 from bft.service.grants import Grants
 
@@ -56,10 +58,17 @@ class ReadWriteStore(ReadStore, Protocol):
         ...
 
 
-class _ClientContext:
-    """The client of an operation or query, and the client's access rights."""
+class ReadContext(Struct, frozen=True, kw_only=True):
+    """Everything that a query may depend on: the client, and store, seq and time after the last ordered operation."""
 
-    __slots__ = ("client", "client_name", "grants", "version")
+    store: ReadStore
+    # The agreed clock, a service's only clock: increases with every batch, and advances as time passes at correct
+    # replicas.  The clock measures durations and is no calendar, because outages of the cluster do not count.
+    time_ns: int
+    seq: int  # of the batch, so shared by several operations; a restored cluster counts anew
+    # In a cluster that was restored from a backup: revisions that the old cluster may have given out after the
+    # backup.  A client may remember such a revision, which never existed in the restored cluster.
+    lost_revisions: range
     client: bytes  # raw 32-byte Ed25519 public key
     client_name: str  # as the client's certificate says
     grants: Grants | None  # on keys; None while access control is disabled, when every client may use every key
@@ -76,64 +85,11 @@ class _ClientContext:
             raise OperationRefused("permission_denied", f"{self.client_name} does not have the role {role}")
 
 
-class Context(_ClientContext):
+class Context(ReadContext, frozen=True, kw_only=True):
     """Everything that an ordered operation may depend on besides the operation's bytes.  Valid during `apply` only."""
 
-    __slots__ = ("lost_revisions", "revision", "seq", "store", "time_ns")
-
-    def __init__(
-        self,
-        store: ReadWriteStore,
-        time_ns: int,
-        client: bytes,
-        client_name: str,
-        seq: int,
-        revision: int,
-        *,
-        lost_revisions: range,
-        grants: Grants | None = None,
-        version: int = 1,
-    ) -> None:
-        self.store: Final = store
-        # The agreed clock, a service's only clock: increases with every batch, and advances as time passes at correct
-        # replicas.  The clock measures durations and is no calendar, because outages of the cluster do not count.
-        self.time_ns: Final = time_ns
-        self.client = client
-        self.client_name = client_name
-        self.grants = grants
-        self.version = version
-        self.seq: Final = seq  # of the batch, so shared by several operations; a restored cluster counts anew
-        self.revision: Final = revision  # number of this operation in the agreed order, from 1, never reused
-        # In a cluster that was restored from a backup: revisions that the old cluster may have given out after the
-        # backup.  A client may remember such a revision, which never existed in the restored cluster.
-        self.lost_revisions: Final = lost_revisions
-
-
-class ReadContext(_ClientContext):
-    """Everything that a query may depend on: the store, seq and time after the last ordered operation."""
-
-    __slots__ = ("lost_revisions", "seq", "store", "time_ns")
-
-    def __init__(
-        self,
-        store: ReadStore,
-        time_ns: int,
-        client: bytes,
-        client_name: str,
-        seq: int,
-        *,
-        lost_revisions: range,
-        grants: Grants | None = None,
-        version: int = 1,
-    ) -> None:
-        self.store: Final = store
-        self.time_ns: Final = time_ns
-        self.client = client
-        self.client_name = client_name
-        self.grants = grants
-        self.version = version
-        self.seq: Final = seq
-        self.lost_revisions: Final = lost_revisions
+    store: ReadWriteStore
+    revision: int  # number of this operation in the agreed order, from 1, never reused
 
 
 class Poll(NamedTuple):

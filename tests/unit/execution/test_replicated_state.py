@@ -486,17 +486,6 @@ def test_the_old_state_stays_readable_during_a_sync(bench):
     assert late.state.sync_progress() == (0, 1)
 
 
-def test_an_aborted_sync_leaves_nothing_behind(bench):
-    bench.put(b"k", b"v")
-    late = Bench()
-    late.state.begin_sync(10, bench.state.checkpoint(10))
-    late.state.abort_sync()
-    assert late.state.missing_nodes(10) == []
-    assert not late.state.accept_node(b"", bench.state.read_nodes(10, [b""], 9)[0][1])
-    assert late.state.sync_progress() == (0, 0)
-    assert not late.state.sync_complete()
-
-
 def test_an_incomplete_state_is_not_adopted(bench):
     bench.put(b"k", b"v")
     late = Bench()

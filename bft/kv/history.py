@@ -15,6 +15,7 @@ history, however short the history is, except for operations that replaced very 
 """
 
 import struct
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
@@ -37,7 +38,6 @@ _TRAILER: Final = struct.Struct(">QI")
 _TRAILER_BYTES: Final = _TRAILER.size
 _SEGMENT: Final = struct.Struct(">QI")
 _EVENT: Final = struct.Struct(">QHI")
-_EVENT_BYTES: Final = _EVENT.size
 EVENT_OVERHEAD_BYTES: Final = 64  # in an answer, at most
 _EMPTY: Final = _HEADER.pack(0, 0, 0, 0, 0) + _TRAILER.pack(0, 0)
 
@@ -101,11 +101,9 @@ class EventHistory:
                     size, count, parts = _HEADER_BYTES, 0, []
                 latest = revision
                 count += 1
-            head = _EVENT.pack(revision, len(key), len(entry))
-            if previous is None:
-                event = head + key + entry
-            else:
-                event = b"".join((_EVENT.pack(revision, 0, len(previous)), previous, head, key, entry))
+            event = _EVENT.pack(revision, len(key), len(entry)) + key + entry
+            if previous is not None:
+                event = _EVENT.pack(revision, 0, len(previous)) + previous + event
             parts.append(event)
             size += len(event)
         if size >= SEGMENT_BYTES:
@@ -179,15 +177,10 @@ def find(store: ReadStore, since: int, start: bytes, end: bytes | None, *, previ
 
 def _bodies(store: ReadStore, record: bytes, since: int) -> Iterator[bytes]:
     """Yield encoded events, segment by segment, from the segment on that holds revision `since`."""
-    _, low, end, _, _ = _HEADER.unpack_from(record)
-    high = end  # binary search for the first segment whose last revision is not before `since`
-    while low < high:
-        middle = (low + high) // 2
-        if _SEGMENT.unpack_from(_segment(store, middle))[0] < since:
-            low = middle + 1
-        else:
-            high = middle
-    for number in range(low, end):
+    _, head, end, _, _ = _HEADER.unpack_from(record)
+    # The first segment whose last revision is not before `since`.
+    first = bisect_left(range(end), since, head, key=lambda number: _SEGMENT.unpack_from(_segment(store, number))[0])
+    for number in range(first, end):
         yield _segment(store, number)[_SEGMENT.size :]
     yield record[_HEADER_BYTES:-_TRAILER_BYTES]
 

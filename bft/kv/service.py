@@ -246,12 +246,9 @@ def _permitted(view: LiveView, opcode: int, arguments: list[Any]) -> list[Any]:
 def _validated(opcode: int, arguments: list[Any]) -> list[Any]:
     """Return the arguments if their number and types fit the opcode."""
     least, types = _SIGNATURES[opcode]
-    if least <= len(arguments) <= len(types):
-        for argument, allowed in zip(arguments, types, strict=False):
-            if type(argument) not in allowed:
-                break
-        else:
-            return arguments
+    fit = (type(argument) in allowed for argument, allowed in zip(arguments, types, strict=False))
+    if least <= len(arguments) <= len(types) and all(fit):
+        return arguments
     raise OperationRefused("bad_operation", f"not what a {Opcode(opcode).name.lower()} of the key-value service takes")
 
 

@@ -61,7 +61,6 @@ _END: Final = struct.Struct(">Q")
 _HEADER_BYTES: Final = _HEADER.size
 _EXPIRING_HEADER_BYTES: Final = _HEADER_BYTES + _END.size
 _QUEUED_BYTES: Final = 1 + _END.size  # before the queued key or lease
-_REPLACED_BYTES_MAX: Final = REVISION_BYTES_MAX - 2 * KEY_BYTES_MAX  # of a value and the previous entry, in one event
 _REPLACED_TOGETHER_MAX: Final = 4096  # larger entries are work, and are charged to a single operation
 _FIRST_LEASE: Final = _END.pack(OF_LEASE)
 
@@ -155,44 +154,41 @@ def leases_by_name(store: ReadStore) -> Iterator[tuple[str, int]]:
 class LiveView:
     """A reader's view of the store: without the expired entries that were not removed yet."""
 
-    __slots__ = ("_store", "expiring", "grants", "lost_revisions", "now_ns")
+    __slots__ = ("_clock", "_next_ns", "expiring", "grants", "lost_revisions", "now_ns", "store")
 
     def __init__(self, ctx: ReadContext) -> None:
-        self._store = ctx.store
+        self.store = ctx.store
         self.grants = ctx.grants
         self.lost_revisions = ctx.lost_revisions
         self.now_ns = ctx.time_ns
-        _, self.expiring = _read_clock(ctx.store.peek(CLOCK))
-
-    @property
-    def store(self) -> ReadStore:
-        return self._store
+        self._clock = ctx.store.peek(CLOCK)
+        self._next_ns, self.expiring = _read_clock(self._clock)
 
     @property
     def extent(self) -> Extent:
         """Return the revisions that watches can ask for; in a restored cluster, only after the lost revisions."""
-        last, compacted = extent_of(self._store)
+        last, compacted = extent_of(self.store)
         before = self.lost_revisions.stop - 1
         return Extent(max(last, before), max(compacted, before))
 
     def get(self, key: bytes) -> bytes | None:
         """Return the stored entry of `key`."""
-        stored = self._store.get(TABLE + key)
+        stored = self.store.get(TABLE + key)
         return None if stored is None or self._is_expired(stored) else stored
 
     def peek(self, key: bytes) -> bytes | None:
         """As `get`, for a caller that reads only a few bytes of the entry."""
-        stored = self._store.peek(TABLE + key)
+        stored = self.store.peek(TABLE + key)
         return None if stored is None or self._is_expired(stored) else stored
 
     def range(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield key and stored entry of start <= key < end, in key order; None in place of an expired entry."""
-        for key, stored in self._store.range(TABLE + start, _TABLE_END if end is None else TABLE + end):
+        for key, stored in self.store.range(TABLE + start, _TABLE_END if end is None else TABLE + end):
             yield key[len(TABLE) :], None if self._is_expired(stored) else stored
 
     def lease(self, end: int) -> tuple[int, int]:
         """Return a lease's expiry time and ttl.  Raises OperationRefused if the lease is missing or has expired."""
-        record = self._store.peek(_LEASES + _END.pack(end))
+        record = self.store.peek(_LEASES + _END.pack(end))
         expires_ns, ttl_ns = (0, 0) if record is None else _LEASE_RECORD.unpack_from(record)
         if expires_ns <= self.now_ns:
             raise OperationRefused("no_lease", f"there is no lease {end - OF_LEASE}, or it is over")
@@ -200,7 +196,7 @@ class LiveView:
 
     def holder(self, end: int) -> bytes | None:
         """Return the name of the client that granted a lease; None if there is none."""
-        record = self._store.peek(_LEASES + _END.pack(end))
+        record = self.store.peek(_LEASES + _END.pack(end))
         return None if record is None else record[_LEASE_RECORD.size :]
 
     def left_ns(self, expires_ns: int) -> int:
@@ -209,14 +205,14 @@ class LiveView:
 
     def leases(self, first: int) -> Iterator[int]:
         """Yield the leases that have not expired, as ends, from `first` on."""
-        for place, record in self._store.range(_LEASES + _END.pack(first), _LEASES_END):
+        for place, record in self.store.range(_LEASES + _END.pack(first), _LEASES_END):
             if _LEASE_RECORD.unpack_from(record)[0] > self.now_ns:
                 yield _END.unpack_from(place, len(_LEASES))[0]
 
     def keys_of(self, end: int, start: bytes) -> Iterator[bytes]:
         """Yield the keys of a lease, from `start` on."""
         queue = _QUEUE + _END.pack(end)
-        for queued, _ in self._store.range(queue + start, prefix_end(queue)):
+        for queued, _ in self.store.range(queue + start, prefix_end(queue)):
             yield queued[_QUEUED_BYTES:]
 
     def _is_expired(self, stored: bytes) -> bool:
@@ -224,7 +220,7 @@ class LiveView:
             return False
         end = _end_of(stored)
         if end >= OF_LEASE:
-            record = self._store.peek(_LEASES + _END.pack(end))
+            record = self.store.peek(_LEASES + _END.pack(end))
             end = 0 if record is None else _LEASE_RECORD.unpack_from(record)[0]
         return end <= self.now_ns
 
@@ -232,30 +228,16 @@ class LiveView:
 class Edit(LiveView):
     """One operation's reads and writes; `events` lists the changes."""
 
-    __slots__ = (
-        "_clock",
-        "_ctx",
-        "_event_bytes",
-        "_leases_max",
-        "_next_ns",
-        "_replaced_bytes",
-        "_writable",
-        "events",
-    )
+    __slots__ = ("_ctx", "_event_bytes", "_leases_max", "_replaced_bytes", "_writable", "events")
 
     def __init__(self, ctx: Context, *, leases_max: int) -> None:
         """`leases_max`: of one certified name."""
+        super().__init__(ctx)
         self._ctx = ctx
         self._leases_max = leases_max
-        store: ReadWriteStore = ctx.store
-        self._store = self._writable = store
-        self.grants = ctx.grants
-        self.lost_revisions = ctx.lost_revisions
+        self._writable = ctx.store
         self.events: list[Change] = []
         self._event_bytes = self._replaced_bytes = 0
-        self.now_ns = ctx.time_ns
-        self._clock = store.peek(CLOCK)
-        self._next_ns, self.expiring = _read_clock(self._clock)
         if self.expiring and self.now_ns >= self._next_ns:
             self._expire()
 
@@ -424,7 +406,7 @@ class Edit(LiveView):
         until = _END.pack(self.now_ns + 1)
         removed = self._remove(_QUEUE, _QUEUE + until, EXPIRE_MAX)
         self.expiring -= removed
-        for due, _ in self._store.range(_LEASE_QUEUE, _LEASE_QUEUE + until):
+        for due, _ in self.store.range(_LEASE_QUEUE, _LEASE_QUEUE + until):
             expires_ns, end = _LEASE_RECORD.unpack_from(due, len(_LEASE_QUEUE))
             removed += self._remove_keys_of(end, EXPIRE_MAX - removed)
             if removed == EXPIRE_MAX:  # this lease may have more keys
@@ -434,7 +416,7 @@ class Edit(LiveView):
         soonest = [
             _END.unpack_from(queued, len(queue))[0]
             for queue in (_QUEUE, _LEASE_QUEUE)
-            for queued, _ in self._store.range(queue, queue + _FIRST_LEASE, limit=1)
+            for queued, _ in self.store.range(queue, queue + _FIRST_LEASE, limit=1)
         ]
         self._next_ns = min(soonest, default=0)
 
@@ -445,7 +427,7 @@ class Edit(LiveView):
     def _remove(self, start: bytes, end: bytes | None, most: int | None) -> int:
         """Remove queued entries, at most `most`, until that has cost much; return how many."""
         removed = 0
-        for queued, _ in self._store.range(start, end, limit=most):
+        for queued, _ in self.store.range(start, end, limit=most):
             if self.is_half_spent:
                 break
             key = queued[_QUEUED_BYTES:]

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from hashlib import sha256
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from bft.state.trie import (
     DEPTH_MAX,
@@ -39,16 +39,13 @@ class _Partial:
 _Known: TypeAlias = Leaf | Inner | _Partial
 
 
-class _Want:
+class _Want(NamedTuple):
     """A node that is needed: the hash, the place in the parent, and the nodes at the same path in older states."""
 
-    __slots__ = ("hash", "nibble", "older", "parent")
-
-    def __init__(self, node_hash: bytes, older: tuple[_Known, ...], parent: _Partial | None, nibble: int) -> None:
-        self.hash: Final = node_hash
-        self.older: Final = older
-        self.parent: Final = parent
-        self.nibble: Final = nibble
+    hash: bytes
+    older: tuple[_Known, ...]
+    parent: _Partial | None
+    nibble: int
 
 
 class StateSync:

@@ -133,28 +133,24 @@ def verify_proof(root: bytes, key: bytes, value: bytes | None, proof: MerkleProo
 class MerkleTrie:
     """An immutable map of byte keys to byte values with a Merkle root; versions share unchanged subtrees."""
 
-    __slots__ = ("_made_by", "_made_of", "_top")
+    __slots__ = ("_made_by", "_made_of", "top")
 
     def __init__(
         self, top: Node | None = None, made_of: bytes = b"", made_by: tuple[tuple[bytes, bytes | None], ...] = ()
     ) -> None:
-        self._top: Final = top
+        self.top: Final = top
         self._made_of: Final = made_of  # root of the version to which `made_by` was applied. Empty: forgotten
         self._made_by: Final = made_by
 
     @property
     def root(self) -> bytes:
-        return EMPTY_ROOT if self._top is None else self._top.hash
-
-    @property
-    def top(self) -> Node | None:
-        return self._top
+        return EMPTY_ROOT if self.top is None else self.top.hash
 
     def update(self, changes: Mapping[bytes, bytes | None]) -> "MerkleTrie":
         """Return the trie with `changes` (None removes a key) made; hashes each node on a changed path once."""
         ordered = sorted([(sha256(key).hexdigest(), key, value) for key, value in changes.items()], key=itemgetter(0))
-        top = _update(self._top, ordered, 0, len(ordered), 0)
-        if top is self._top:
+        top = _update(self.top, ordered, 0, len(ordered), 0)
+        if top is self.top:
             return self
         if len(changes) > _REMEMBERED_MAX:
             return MerkleTrie(top)
@@ -165,7 +161,7 @@ class MerkleTrie:
         return None if leaf is None else leaf.value
 
     def leaf(self, key: bytes) -> Leaf | None:
-        node = self._top
+        node = self.top
         path = path_of(key)
         depth = 0
         while isinstance(node, Inner):
@@ -175,7 +171,7 @@ class MerkleTrie:
 
     def items(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield all (key, value) in path order, beginning at the path `start`."""
-        node = self._top
+        node = self.top
         stack: list[Node] = []
         for nibble in start:
             if not isinstance(node, Inner):
@@ -195,7 +191,7 @@ class MerkleTrie:
         if self._made_of == older.root:
             yield from self._made_by
             return
-        stack: list[tuple[Node | None, Node | None]] = [(older.top, self._top)]
+        stack: list[tuple[Node | None, Node | None]] = [(older.top, self.top)]
         while stack:
             before, after = stack.pop()
             if before is after or (before is not None and after is not None and before.hash == after.hash):
@@ -226,7 +222,7 @@ class MerkleTrie:
     def prove(self, key: bytes) -> MerkleProof:
         """Return the proof that `key` has the value that `get` returns, absence included."""
         nodes: list[bytes] = []
-        node = self._top
+        node = self.top
         for nibble in path_of(key):
             if node is None:
                 break
@@ -238,7 +234,7 @@ class MerkleTrie:
 
     def read_node(self, path: bytes) -> bytes | None:
         """Return the encoding of the node at `path`, one nibble a byte, or None.  A peer may send any bytes."""
-        node = self._top
+        node = self.top
         if node is None:
             return None if path else EMPTY_ENCODING
         for nibble in path:
@@ -301,11 +297,6 @@ def _update(node: Node | None, changes: Sequence[_Change], low: int, high: int, 
 
 def _update_leaf(old: Leaf | None, changes: Sequence[_Change], low: int, high: int, depth: int) -> Node | None:
     """As `_update`, where there is at most one leaf so far."""
-    if high - low == 1:  # by far the most frequent: one key that was there, or is new
-        _, key, value = changes[low]
-        if old is None or old.key == key:
-            unchanged = old is not None and old.value == value
-            return old if unchanged or (old is None and value is None) else _leaf(key, value)
     placed: list[_Placed] = []
     for path, key, value in changes[low:high]:
         if old is not None and key == old.key:
@@ -319,10 +310,6 @@ def _update_leaf(old: Leaf | None, changes: Sequence[_Change], low: int, high: i
     if old is not None:
         insort(placed, (sha256(old.key).hexdigest(), old), key=itemgetter(0))
     return _build(placed, 0, len(placed), depth) if placed else None
-
-
-def _leaf(key: bytes, value: bytes | None) -> Leaf | None:
-    return None if value is None else Leaf(key, value)
 
 
 def _build(placed: Sequence[_Placed], low: int, high: int, depth: int) -> Node:

@@ -94,7 +94,6 @@ _OPTIONS: Final = (
         metavar="PROFILE",
         help="Links between replicas: lan, wan, ms=20 or ms=20,mbit=50 in each direction.",
     ),
-    click.option("--shared", hidden=True, expose_value=False, help="Scripts still give it: all keys are shared now."),
 )
 
 

@@ -25,8 +25,7 @@ from bft.errors import ExitCode
 if TYPE_CHECKING:
     import asyncio
 
-    from bft.client import Change, Compare, Consistency, DeleteRangeResult, Entry, Event, Lock, TxnOperation
-    from bft.kv import Leases, LeaseStatus
+    from bft.client import Change, Compare, Consistency, Entry, Event, Lock, TxnOperation
     from bft.ops.receipts import RecordingClient
 
 _TTL: Final = click.option("--ttl", type=Real(1e-9, 1e9), help="Remove the key after this many seconds.")
@@ -351,10 +350,8 @@ def revoke(number: int, *, as_json: bool, **where: Any) -> None:
     """End LEASE and remove the attached keys."""
     from bft import kv
 
-    async def ask(client: "RecordingClient") -> "DeleteRangeResult":
-        return kv.decode_lease_revoke((await client.call(kv.encode_lease_revoke(number))).value)
-
-    with operation_result(where, ask) as removed:
+    with operation_result(where, lambda client: client.call(kv.encode_lease_revoke(number))) as result:
+        removed = kv.decode_lease_revoke(result.value)
         if as_json:
             print_json({"lease": number, "deleted": removed.deleted, "revision": removed.revision})
         else:
@@ -368,10 +365,8 @@ def lease_status(number: int, *, as_json: bool, **where: Any) -> None:
     """Print how long LEASE lasts at least, and the first 1000 attached keys."""
     from bft import kv
 
-    async def ask(client: "RecordingClient") -> "LeaseStatus":
-        return kv.decode_lease_status((await client.call(kv.encode_lease_status(number))).value)
-
-    with operation_result(where, ask) as found:
+    with operation_result(where, lambda client: client.call(kv.encode_lease_status(number))) as result:
+        found = kv.decode_lease_status(result.value)
         if as_json:
             keys = [field("key", key) for key in found.keys]
             print_json({"lease": number, "remaining": found.remaining, "ttl": found.ttl, "keys": keys})
@@ -387,10 +382,8 @@ def list_(*, as_json: bool, **where: Any) -> None:
     """Print the numbers of the first 1000 leases."""
     from bft import kv
 
-    async def ask(client: "RecordingClient") -> "Leases":
-        return kv.decode_leases((await client.call(kv.encode_leases())).value)
-
-    with operation_result(where, ask) as found:
+    with operation_result(where, lambda client: client.call(kv.encode_leases())) as result:
+        found = kv.decode_leases(result.value)
         if as_json:
             print_json({"leases": found.leases})
         else:

@@ -6,7 +6,7 @@ header in every PREPARE is verified once, and so is a request that came from the
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeVar
 
 from bft.codec import (
     Claim,
@@ -49,10 +49,8 @@ from bft_crypto.signatures import Domain
 from bft_crypto.verifier import verify
 
 S = TypeVar("S", bound=SignedMessage)
-_Unknown: TypeAlias = dict[bytes, tuple[int, Authenticated[Any]]]  # claims that are not verified yet, by cache key
 
 VERIFIED_MAX: Final = 65_536  # statements; half as many are enough for a full table of pending requests, and votes
-_KINDS: Final = tuple(bytes((kind,)) for kind in range(max(MessageType) + 1))
 _SHORT: Final = frozenset({MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT})  # not worth hashing
 _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is not valid later
     {
@@ -91,7 +89,7 @@ class VerifiedStatements:
         """Covers kind, payload (which names the signer) and signature.  Only the key of a request has 32 bytes."""
         if kind == MessageType.REQUEST:
             return statement.digest  # the request holds the digest anyway
-        return _KINDS[kind] + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
+        return bytes((kind,)) + (statement.signature + statement.payload if kind in _SHORT else statement.digest)
 
     def add(self, key: bytes) -> None:
         """Remember a statement whose own signature holds."""
@@ -114,7 +112,7 @@ class KeySigner:
 
     def __init__(self, key: PrivateKey, domain: Domain, verified: VerifiedStatements | None = None) -> None:
         self._key = key
-        self._prefixes = _prefixes(domain)
+        self._domain = domain
         self._verified = verified
         self.made = 0  # signatures
 
@@ -123,7 +121,7 @@ class KeySigner:
         kind = message_type(message)
         payload = encode_payload(message)
         self.made += 1
-        statement = Authenticated(message, payload, self._key.sign(self._prefixes[kind] + payload))
+        statement = Authenticated(message, payload, self._key.sign(self._domain.signing_input(kind, payload)))
         if self._verified is not None and not isinstance(message, BatchResult):  # replicas receive none
             self._verified.add(VerifiedStatements.key(kind, statement))
         return statement
@@ -147,7 +145,7 @@ class Authenticator:
         if len(replica_keys) != limits.n:
             raise ValueError(f"{len(replica_keys)} keys for {limits.n} replicas")
         self._keys = tuple(PublicKey(key).raw for key in replica_keys)
-        self._prefixes = _prefixes(domain)
+        self._domain = domain
         self.limits = limits
         self._quorums = Quorums.of(limits.n)
         self._verified = VerifiedStatements() if verified is None else verified
@@ -161,7 +159,7 @@ class Authenticator:
         The core decides whether `sender` may bring a statement of another signer: some statements are relayed.
         """
         decoded = self._decode_peer(sender, frame_type, body)
-        self._verify(self._unknown(decoded.claims))
+        self._verify(decoded.claims)
         return decoded.unverified
 
     def open_vote(
@@ -177,7 +175,7 @@ class Authenticator:
             raise InvalidMessage(f"a frame of type {frame_type} is no vote")
         if is_redundant(message.message):
             return None
-        self._verify(self._unknown(decoded.claims))
+        self._verify(decoded.claims)
         return message
 
     # --- the client port of a replica
@@ -187,7 +185,7 @@ class Authenticator:
         decoded: Decoded[Authenticated[Request]] = decode_body(MessageType.REQUEST, body, self.limits)
         if decoded.unverified.message.client != client_key:
             raise InvalidMessage("a request of another client than the connection's")
-        self._verify(self._unknown(decoded.claims))
+        self._verify(decoded.claims)
         return decoded.unverified
 
     # --- the SDK
@@ -224,24 +222,21 @@ class Authenticator:
         message = statement.message
         return 0 <= message.replica < self.limits.n and self._is_signed(message_type(message), statement)
 
-    def _unknown(self, claims: Sequence[Claim]) -> _Unknown:
-        """The claims that are not verified yet, each once and in the given order."""
-        by_key = {VerifiedStatements.key(*claim): claim for claim in claims}
-        return {key: claim for key, claim in by_key.items() if not self._verified.knows(key)}
-
-    def _verify(self, unknown: _Unknown) -> None:
-        """Verify up to the first that fails."""
-        for key, (kind, statement) in unknown.items():
-            self.verifications += 1
-            if not self._is_signed(kind, statement):
-                raise _forged(statement.message)
-            self._verified.add(key)
+    def _verify(self, claims: Sequence[Claim]) -> None:
+        """Verify the claims that are not verified yet, each once and in the given order, up to the first that fails."""
+        for kind, statement in claims:
+            key = VerifiedStatements.key(kind, statement)
+            if not self._verified.knows(key):
+                self.verifications += 1
+                if not self._is_signed(kind, statement):
+                    raise _forged(statement.message)
+                self._verified.add(key)
 
     def _is_signed(self, kind: int, statement: Authenticated[Any]) -> bool:
         """Whether the statement has the signature of the signer named.  The codec checked that the replica exists."""
         message = statement.message
         signer = message.client if isinstance(message, Request) else self._keys[message.replica]
-        return verify(signer, self._prefixes[kind] + statement.payload, statement.signature)
+        return verify(signer, self._domain.signing_input(kind, statement.payload), statement.signature)
 
     # --- shape
 
@@ -280,11 +275,6 @@ class Authenticator:
         if reason := self._structure_error(sender, decoded.unverified):
             raise InvalidMessage(reason)
         return decoded
-
-
-def _prefixes(domain: Domain) -> list[bytes]:
-    """For each kind of message, the signed bytes before the payload."""
-    return [domain.signing_input(kind, b"") for kind in range(len(_KINDS))]
 
 
 def _evidence_in(message: PeerMessage) -> Sequence[Evidence]:

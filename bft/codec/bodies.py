@@ -1,7 +1,7 @@
 """Reads the body of every frame, and checks all types, sizes and counts."""
 
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from types import GenericAlias
 from typing import Any, Final, cast
 
@@ -153,11 +153,6 @@ def _status(d: Decoder, body: bytes) -> Status:
     )
 
 
-def _fetch_batches(_: Decoder, body: bytes) -> FetchBatches:
-    (after,) = unpack(body, fields=1, array_max=1)
-    return FetchBatches(natural(after, "after"))
-
-
 def _certified(d: Decoder, raw: Any) -> CertifiedBatch:
     batch, commits = fields_of(raw, "certified batch", 2)
     array(commits, "commits", at_least=1, at_most=d.limits.n)
@@ -209,11 +204,6 @@ def _state_chunk(d: Decoder, body: bytes) -> StateChunk:
     seq, nodes = unpack(body, fields=2, array_max=max(d.limits.nodes_max, 2))
     array(nodes, "nodes", at_most=d.limits.nodes_max)
     return StateChunk(natural(seq, "seq"), tuple([_node(raw, len(body)) for raw in nodes]))
-
-
-def _query_stable(_: Decoder, body: bytes) -> QueryStable:
-    nonce, until, above = unpack(body, fields=3, array_max=3)
-    return QueryStable(natural(nonce, "nonce"), natural(until, "until"), natural(above, "above"))
 
 
 def _reply_stable(d: Decoder, body: bytes) -> ReplyStable:
@@ -271,11 +261,6 @@ def _replies(d: Decoder, body: bytes) -> Replies:
     return Replies(tuple(replies))
 
 
-def _refusal(_: Decoder, body: bytes) -> Refusal:
-    session, number, reason = unpack(body, fields=3, array_max=3)
-    return Refusal(natural(session, "session"), natural(number, "number"), text(reason, "reason", REFUSAL_REASON))
-
-
 def _hello(_: Decoder, body: bytes) -> Hello:
     cluster, epoch, role, name = unpack(body, fields=4, array_max=4)
     known_role = _ROLES.get(text(role, "role", 16))
@@ -289,70 +274,44 @@ def _query(d: Decoder, body: bytes) -> Query:
     return Query(natural(nonce, "nonce"), blob(operation, "operation", d.limits.request_bytes))
 
 
-def _query_answer(_: Decoder, body: bytes) -> QueryAnswer:
-    nonce, seq, result = unpack(body, fields=3, array_max=3)
-    return QueryAnswer(natural(nonce, "nonce"), natural(seq, "seq"), blob(result, "result", REPLY))
+def _flat(message: type, /, **checks: Callable[[Any, str], object]) -> Callable[[Decoder, bytes], Any]:
+    """The reader of a message without nested arrays; `checks` has the name and the check of each field, in order."""
+
+    def read(_: Decoder, body: bytes) -> Any:
+        values = unpack(body, fields=len(checks), array_max=len(checks))
+        return message(*[check(value, name) for value, (name, check) in zip(values, checks.items(), strict=True)])
+
+    return read
 
 
-def _watch(_: Decoder, body: bytes) -> Watch:
-    watch, nonce, wait_ms, operation = unpack(body, fields=4, array_max=4)
-    return Watch(
-        natural(watch, "watch"),
-        natural(nonce, "nonce"),
-        natural(wait_ms, "wait_ms"),
-        blob(operation, "operation", WATCH_OPERATION),
-    )
-
-
-def _prove(_: Decoder, body: bytes) -> Prove:
-    nonce, key = unpack(body, fields=2, array_max=2)
-    return Prove(natural(nonce, "nonce"), blob(key, "key", PROVE_KEY))
-
-
-def _proof_of_state(_: Decoder, body: bytes) -> ProofAnswer:
-    nonce, proof = unpack(body, fields=2, array_max=2)
-    return ProofAnswer(natural(nonce, "nonce"), blob(proof, "proof", REPLY))
-
-
-def _inspect(_: Decoder, body: bytes) -> Inspect:
-    (nonce,) = unpack(body, fields=1, array_max=1)
-    return Inspect(natural(nonce, "nonce"))
-
-
-def _inspection(_: Decoder, body: bytes) -> Inspection:
-    nonce, status = unpack(body, fields=2, array_max=2)
-    return Inspection(natural(nonce, "nonce"), blob(status, "status", REPLY))
-
-
-def _epoch_proofs(_: Decoder, body: bytes) -> EpochProofs:
-    (proofs,) = unpack(body, fields=1, array_max=1)
-    return EpochProofs(blob(proofs, "proofs", EPOCH_PROOFS))
+def _bytes(at_most: int) -> Callable[[Any, str], bytes]:
+    return partial(blob, at_most=at_most)
 
 
 _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.PROPOSAL: _proposal,
     MessageType.EVIDENCE: _evidence,
     MessageType.STATUS: _status,
-    MessageType.FETCH_BATCHES: _fetch_batches,
+    MessageType.FETCH_BATCHES: _flat(FetchBatches, after=natural),
     MessageType.BATCHES: _batches,
     MessageType.FETCH_BODIES: _fetch_bodies,
     MessageType.BODIES: _bodies,
     MessageType.STABLE_CHECKPOINT: _stable_checkpoint,
     MessageType.FETCH_STATE: _fetch_state,
     MessageType.STATE_CHUNK: _state_chunk,
-    MessageType.QUERY_STABLE: _query_stable,
+    MessageType.QUERY_STABLE: _flat(QueryStable, nonce=natural, until=natural, above=natural),
     MessageType.REPLY_STABLE: _reply_stable,
     MessageType.REPLIES: _replies,
-    MessageType.REFUSAL: _refusal,
+    MessageType.REFUSAL: _flat(Refusal, session=natural, number=natural, reason=partial(text, at_most=REFUSAL_REASON)),
     MessageType.HELLO: _hello,
     MessageType.QUERY: _query,
-    MessageType.QUERY_ANSWER: _query_answer,
-    MessageType.WATCH: _watch,
-    MessageType.PROVE: _prove,
-    MessageType.PROOF: _proof_of_state,
-    MessageType.INSPECT: _inspect,
-    MessageType.INSPECTION: _inspection,
-    MessageType.EPOCH_PROOFS: _epoch_proofs,
+    MessageType.QUERY_ANSWER: _flat(QueryAnswer, nonce=natural, seq=natural, result=_bytes(REPLY)),
+    MessageType.WATCH: _flat(Watch, watch=natural, nonce=natural, wait_ms=natural, operation=_bytes(WATCH_OPERATION)),
+    MessageType.PROVE: _flat(Prove, nonce=natural, key=_bytes(PROVE_KEY)),
+    MessageType.PROOF: _flat(ProofAnswer, nonce=natural, proof=_bytes(REPLY)),
+    MessageType.INSPECT: _flat(Inspect, nonce=natural),
+    MessageType.INSPECTION: _flat(Inspection, nonce=natural, status=_bytes(REPLY)),
+    MessageType.EPOCH_PROOFS: _flat(EpochProofs, proofs=_bytes(EPOCH_PROOFS)),
 }
 _BARE: Final = frozenset(  # frames that are one signed statement
     {

@@ -81,10 +81,6 @@ def _batch_fields(batch: Batch) -> tuple[Any, ...]:
     return (*fields, batch.reading_ns) if batch.reading_ns else fields
 
 
-def _proposal_fields(m: Proposal) -> tuple[Any, ...]:
-    return (signed_fields(m.header), _batch_fields(m.batch))
-
-
 def _evidence_fields(m: Evidence) -> tuple[Any, ...]:
     first, second = m.first, m.second
     return (
@@ -120,7 +116,7 @@ def _replies_fields(m: Replies) -> tuple[Any, ...]:
 
 
 _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]] = {
-    Proposal: (MessageType.PROPOSAL, _proposal_fields),
+    Proposal: (MessageType.PROPOSAL, lambda m: (signed_fields(m.header), _batch_fields(m.batch))),
     Evidence: (MessageType.EVIDENCE, _evidence_fields),
     Status: (MessageType.STATUS, _status_fields),
     FetchBatches: (MessageType.FETCH_BATCHES, lambda m: (m.after,)),

@@ -73,7 +73,7 @@ class Decoded(Struct, Generic[T], frozen=True):
 
 def encode_payload(message: SignedMessage) -> bytes:
     """The bytes that are signed for `message`."""
-    return _PAYLOADS[type(message)][1](message)
+    return pack(_PAYLOADS[type(message)][1](message))
 
 
 def message_type(message: SignedMessage) -> MessageType:
@@ -102,48 +102,24 @@ def prepared_fields(certificate: PreparedCertificate) -> tuple[Any, ...]:
     return (signed_fields(certificate.header), tuple(signed_fields(p) for p in certificate.prepares))
 
 
-def _request(m: Request) -> bytes:
-    return pack((m.client, m.session, m.number, m.acked, int(m.kind), m.operations))
+def _view_change_fields(m: ViewChange) -> tuple[Any, ...]:
+    return (m.view, stable_fields(m.stable), tuple(prepared_fields(c) for c in m.prepared), m.replica)
 
 
-def _pre_prepare(m: PrePrepare) -> bytes:
-    return pack((m.view, m.seq, m.digest, m.replica))
-
-
-def _prepare(m: Prepare) -> bytes:
-    return pack((signed_fields(m.header), m.replica))
-
-
-def _commit(m: Commit) -> bytes:
-    return pack((m.view, m.seq, m.digest, m.replica))
-
-
-def _checkpoint(m: Checkpoint) -> bytes:
-    return pack((m.seq, m.root, m.replica))
-
-
-def _view_change(m: ViewChange) -> bytes:
-    return pack((m.view, stable_fields(m.stable), tuple(prepared_fields(c) for c in m.prepared), m.replica))
-
-
-def _new_view(m: NewView) -> bytes:
+def _new_view_fields(m: NewView) -> tuple[Any, ...]:
     view_changes = tuple(signed_fields(v) for v in m.view_changes)
-    return pack((m.view, view_changes, tuple(signed_fields(p) for p in m.pre_prepares), m.replica))
+    return (m.view, view_changes, tuple(signed_fields(p) for p in m.pre_prepares), m.replica)
 
 
-def _batch_result(m: BatchResult) -> bytes:
-    return pack((m.view, m.seq, m.root, m.replica))
-
-
-_PAYLOADS: Final[dict[type, tuple[MessageType, Callable[[Any], bytes]]]] = {
-    Request: (MessageType.REQUEST, _request),
-    PrePrepare: (MessageType.PRE_PREPARE, _pre_prepare),
-    Prepare: (MessageType.PREPARE, _prepare),
-    Commit: (MessageType.COMMIT, _commit),
-    Checkpoint: (MessageType.CHECKPOINT, _checkpoint),
-    ViewChange: (MessageType.VIEW_CHANGE, _view_change),
-    NewView: (MessageType.NEW_VIEW, _new_view),
-    BatchResult: (MessageType.BATCH_RESULT, _batch_result),
+_PAYLOADS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]] = {
+    Request: (MessageType.REQUEST, lambda m: (m.client, m.session, m.number, m.acked, int(m.kind), m.operations)),
+    PrePrepare: (MessageType.PRE_PREPARE, lambda m: (m.view, m.seq, m.digest, m.replica)),
+    Prepare: (MessageType.PREPARE, lambda m: (signed_fields(m.header), m.replica)),
+    Commit: (MessageType.COMMIT, lambda m: (m.view, m.seq, m.digest, m.replica)),
+    Checkpoint: (MessageType.CHECKPOINT, lambda m: (m.seq, m.root, m.replica)),
+    ViewChange: (MessageType.VIEW_CHANGE, _view_change_fields),
+    NewView: (MessageType.NEW_VIEW, _new_view_fields),
+    BatchResult: (MessageType.BATCH_RESULT, lambda m: (m.view, m.seq, m.root, m.replica)),
 }
 
 _Key: TypeAlias = tuple[MessageType, bytes, bytes]  # kind, payload, signature

@@ -284,21 +284,10 @@ def _read_signing_resumed(payload: bytes, _: Limits) -> SigningResumed:
     return SigningResumed()
 
 
-def _unverified(kind: MessageType) -> Callable[[bytes, Limits], Any]:
-    return lambda payload, limits: decode_body(kind, payload, limits).unverified
+def _framed(kind: MessageType, record: Callable[[Any], Record]) -> Callable[[bytes, Limits], Record]:
+    """The reader of a record that is stored as the body of a frame."""
+    return lambda payload, limits: record(decode_body(kind, payload, limits).unverified)
 
-
-_checkpoint, _stable, _view_change, _new_view, _evidence, _batches = (
-    _unverified(kind)
-    for kind in (
-        MessageType.CHECKPOINT,
-        MessageType.STABLE_CHECKPOINT,
-        MessageType.VIEW_CHANGE,
-        MessageType.NEW_VIEW,
-        MessageType.EVIDENCE,
-        MessageType.BATCHES,
-    )
-)
 
 _WRITERS: Final[dict[type, tuple[RecordType, Callable[[Any], int], Callable[[Any], bytes]]]] = {
     Accepted: (RecordType.ACCEPTED, lambda r: r.proposal.header.message.seq, _write_accepted),
@@ -323,13 +312,13 @@ _READERS: Final[dict[int, Callable[[bytes, Limits], Record]]] = {
     RecordType.ACCEPTED: _read_accepted,
     RecordType.PREPARED: _read_prepared,
     RecordType.COMMITTED: _read_committed,
-    RecordType.FETCHED: lambda payload, limits: Fetched(_batches(payload, limits).batches[0]),
-    RecordType.CHECKPOINT_TAKEN: lambda payload, limits: CheckpointTaken(_checkpoint(payload, limits)),
-    RecordType.STABLE: lambda payload, limits: Stable(_stable(payload, limits).certificate),
-    RecordType.LEFT_VIEW: lambda payload, limits: LeftView(_view_change(payload, limits)),
-    RecordType.ENTERED_VIEW: lambda payload, limits: EnteredView(_new_view(payload, limits)),
+    RecordType.FETCHED: _framed(MessageType.BATCHES, lambda m: Fetched(m.batches[0])),
+    RecordType.CHECKPOINT_TAKEN: _framed(MessageType.CHECKPOINT, CheckpointTaken),
+    RecordType.STABLE: _framed(MessageType.STABLE_CHECKPOINT, lambda m: Stable(m.certificate)),
+    RecordType.LEFT_VIEW: _framed(MessageType.VIEW_CHANGE, LeftView),
+    RecordType.ENTERED_VIEW: _framed(MessageType.NEW_VIEW, EnteredView),
     RecordType.AMNESIA: _read_amnesia,
     RecordType.ASKED: _read_asked,
     RecordType.SIGNING_RESUMED: _read_signing_resumed,
-    RecordType.PROVEN: lambda payload, limits: Proven(_evidence(payload, limits)),
+    RecordType.PROVEN: _framed(MessageType.EVIDENCE, Proven),
 }

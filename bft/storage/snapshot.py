@@ -13,8 +13,8 @@ compares the root of the items with the certified root.  Integers are big endian
 import shutil
 import struct
 import subprocess
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -325,8 +325,17 @@ class SnapshotStore:
             except ValueError as error:
                 raise self._damaged(str(error)) from error
 
-    def _reading(self) -> "_Reading":
-        return _Reading(self._env, self._failure)
+    @contextmanager
+    def _reading(self) -> Iterator[Any]:
+        """A read transaction that raises a BftError in place of LMDB's errors."""
+        try:
+            transaction = self._env.begin()
+            try:
+                yield transaction
+            finally:
+                transaction.abort()
+        except lmdb.Error as error:
+            raise self._failure(error) from error
 
     def _damaged(self, damage: str) -> DataDirectoryError:
         return DataDirectoryError(f"{self.path}: the saved state is damaged: {damage}: {_REPAIR}")
@@ -348,23 +357,3 @@ class SnapshotStore:
         return StorageFailure(
             f"{self.path}: {error}: the disk failed: the replica stops; replace the disk, then start it again"
         )
-
-
-class _Reading:
-    """A read transaction that raises a BftError in place of LMDB's errors."""
-
-    def __init__(self, env: Any, failure: Callable[[lmdb.Error], BftError]) -> None:
-        self._env = env
-        self._failure = failure
-
-    def __enter__(self) -> Any:
-        try:
-            self._transaction = self._env.begin()
-        except lmdb.Error as error:
-            raise self._failure(error) from error
-        return self._transaction
-
-    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
-        self._transaction.abort()
-        if isinstance(error, lmdb.Error):
-            raise self._failure(error) from error

@@ -31,7 +31,6 @@ FORMAT_VERSION: Final = 4
 PAGE: Final = 4096  # no write to a page can harm another page
 _PADDING: Final = memoryview(bytes(PAGE))
 _MAGIC: Final = b"bft-log\0"
-_IDENTITY: Final = struct.Struct(">II")
 _HEADER: Final = struct.Struct(">8sIIIIIQQQ")
 _CHECKED_FROM: Final = 12  # the header's checksum covers the bytes from here on
 _GROUP: Final = struct.Struct(">IIIIQQ")
@@ -60,15 +59,8 @@ class Identity:
     cluster: str
     replica: int
 
-    def encode(self) -> bytes:
-        return _IDENTITY.pack(FORMAT_VERSION, self.replica) + self.cluster.encode()
-
-    def check(self, encoded: bytes, path: Path) -> None:
-        """Raises ForeignDataError if `encoded` is another replica, or in another format version."""
-        if len(encoded) < _IDENTITY.size:
-            raise DataDirectoryError(f"{path}: the header is too short to be one")
-        version, replica = _IDENTITY.unpack_from(encoded)
-        cluster = encoded[_IDENTITY.size :].decode("utf-8", "replace")
+    def check(self, version: int, cluster: str, replica: int, path: Path) -> None:
+        """Raises ForeignDataError if a file's header names another replica, or another format version."""
         if version != FORMAT_VERSION:
             raise ForeignDataError(other_format(path, version, FORMAT_VERSION))
         if (cluster, replica) != (self.cluster, self.replica):
@@ -233,7 +225,7 @@ def _read_header(data: bytes, path: Path, identity: Identity) -> Header:
     magic, seed, length, version, replica, kind, number, salt, extent = _HEADER.unpack_from(data)
     if magic != _MAGIC or not _HEADER.size <= length <= PAGE or crc32c.value(data[_CHECKED_FROM:length]) != seed:
         raise damaged(path, 0, "not a WAL file, or its header is not what was written")
-    identity.check(_IDENTITY.pack(version, replica) + data[_HEADER.size : length], path)
+    identity.check(version, data[_HEADER.size : length].decode("utf-8", "replace"), replica, path)
     if kind == FileKind.SEGMENT and len(data) < extent:
         raise damaged(path, len(data), f"the file ends here, not at {extent}")
     return Header(FileKind(kind), number, extent, Key(salt, seed))

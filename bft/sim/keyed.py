@@ -34,7 +34,7 @@ class KeyedRegistry(Registry):
 
     def __init__(self, parameters: Parameters) -> None:
         super().__init__(parameters.n)
-        keys = [PrivateKey.from_seed(_seed(b"replica", replica)) for replica in range(parameters.n)]
+        keys = [PrivateKey(_seed(b"replica", replica)) for replica in range(parameters.n)]
         limits = Limits.of(parameters)
         self._signers = [KeySigner(key, _DOMAIN) for key in keys]
         self._client_signers: dict[ClientKey, KeySigner] = {}
@@ -44,7 +44,7 @@ class KeyedRegistry(Registry):
         self._made: set[tuple[bytes, bytes]] = set()  # payload and signature of all that was signed here
 
     def client_key(self, index: int) -> ClientKey:
-        key = PrivateKey.from_seed(_seed(b"client", index))
+        key = PrivateKey(_seed(b"client", index))
         self._client_signers[key.public.raw] = KeySigner(key, _DOMAIN)
         return key.public.raw
 

@@ -7,12 +7,9 @@ DIGEST_SIZE = 32
 _LENGTH = struct.Struct(">Q")
 
 
-def sha256(first: bytes, *others: bytes) -> bytes:
-    """SHA-256 of the concatenated parts; where parts vary in length use `tagged`."""
-    digest = hashlib.sha256(first)
-    for part in others:
-        digest.update(part)
-    return digest.digest()
+def sha256(data: bytes) -> bytes:
+    """SHA-256 of `data`; for several parts that vary in length use `tagged`."""
+    return hashlib.sha256(data).digest()
 
 
 def tagged(tag: bytes, *parts: bytes) -> bytes:

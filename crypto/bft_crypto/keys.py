@@ -107,6 +107,7 @@ class PrivateKey:
     public: PublicKey
 
     def __init__(self, seed: bytes) -> None:
+        """The key of a 32-byte seed, the private key of RFC 8032.  Raises InvalidKey."""
         if len(seed) != SEED_SIZE:
             raise InvalidKey(f"a private key's seed is {SEED_SIZE} bytes")
         raw, self._expanded = crypto_sign_seed_keypair(seed)
@@ -117,11 +118,6 @@ class PrivateKey:
     def generate(cls) -> Self:
         """Make a fresh key from the system's randomness."""
         return cls(secrets.token_bytes(SEED_SIZE))
-
-    @classmethod
-    def from_seed(cls, seed: bytes) -> Self:
-        """The key of a 32-byte seed, the private key of RFC 8032.  Raises InvalidKey."""
-        return cls(seed)
 
     @classmethod
     def from_pem(cls, pem: bytes) -> Self:

@@ -15,7 +15,6 @@ from bft_crypto.verifier import verify as verify_raw
 _TAG = b"bft-signature-v1\0"
 _CLUSTER_BYTES_MAX = 2**16 - 1
 _EPOCH_MAX = 2**64 - 1
-_KINDS = tuple(bytes((kind,)) for kind in range(256))
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +38,7 @@ class Domain:
         """The exact bytes to sign for a message of `kind` (0..255, otherwise ValueError)."""
         if not 0 <= kind <= 255:
             raise ValueError("a message kind is one byte")
-        return b"".join((self._prefix, _KINDS[kind], payload))
+        return self._prefix + bytes((kind,)) + payload
 
 
 def sign(key: PrivateKey, domain: Domain, kind: int, payload: bytes) -> bytes:

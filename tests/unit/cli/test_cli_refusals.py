@@ -30,7 +30,7 @@ from bft_crypto.signatures import Domain
 SEGMENT_BYTES: Final = 16 * PAGE
 VALUE: Final = b"a value that is easily found" * 20
 STATE: Final = MerkleTrie().update({b"sk%d" % number: VALUE for number in range(100)})
-SIGNER: Final = KeySigner(PrivateKey.from_seed(bytes(31) + b"\1"), Domain("c", 0))
+SIGNER: Final = KeySigner(PrivateKey(bytes(31) + b"\1"), Domain("c", 0))
 SAVED_AT: Final = 8
 
 

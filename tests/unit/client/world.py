@@ -18,8 +18,8 @@ from bft.service.results import encode_ok
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
 
-KEY = PrivateKey.from_seed(b"c" * 32)
-REPLICA_KEYS = [PrivateKey.from_seed(bytes([replica]) * 32) for replica in range(13)]
+KEY = PrivateKey(b"c" * 32)
+REPLICA_KEYS = [PrivateKey(bytes([replica]) * 32) for replica in range(13)]
 CERTIFICATE = b"certificate"
 FRAME_HEAD_BYTES = 6
 SESSION = 7

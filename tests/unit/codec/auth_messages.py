@@ -39,10 +39,10 @@ N = 4
 PARAMETERS = Parameters(n=N)
 LIMITS = Limits.of(PARAMETERS)
 DOMAIN = Domain("demo-1", 7)
-KEYS = [PrivateKey.from_seed(bytes([i]) * 32) for i in range(N)]
+KEYS = [PrivateKey(bytes([i]) * 32) for i in range(N)]
 REPLICA_KEYS = [key.public.raw for key in KEYS]
 SIGNERS = [KeySigner(key, DOMAIN) for key in KEYS]
-CLIENT_KEY = PrivateKey.from_seed(b"c" * 32)
+CLIENT_KEY = PrivateKey(b"c" * 32)
 CLIENT = KeySigner(CLIENT_KEY, DOMAIN)
 D = bytes(range(32))
 

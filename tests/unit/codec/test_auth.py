@@ -235,7 +235,7 @@ class TestClientKeys:
             gate().open_request(KEYS[0].public.raw, body)
 
     def test_a_request_that_another_client_signed_is_refused(self):
-        other = PrivateKey.from_seed(b"d" * 32)
+        other = PrivateKey(b"d" * 32)
         _, body = encode_body(request(signer=KeySigner(other, DOMAIN)))
         with pytest.raises(InvalidMessage, match="its client did not sign"):
             gate().open_request(CLIENT_KEY.public.raw, body)

@@ -22,7 +22,7 @@ DOCUMENT = Path(__file__).parents[3] / "docs" / "protocol.md"
 def worked_example():
     """One COMMIT of replica 2, and the digest of a batch of one request, from fixed seeds."""
     domain = Domain("demo-00000000", 1)
-    key, client = PrivateKey.from_seed(bytes([2]) * 32), PrivateKey.from_seed(bytes([0xC1]) * 32)
+    key, client = PrivateKey(bytes([2]) * 32), PrivateKey(bytes([0xC1]) * 32)
     message = Request(client.public.raw, 1, 1, 0, RequestKind.APPLICATION, (b"hello",))
     request = KeySigner(client, domain).sign(message)
     batch = Batch(1_700_000_000_000_000_000, (request,))

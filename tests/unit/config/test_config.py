@@ -12,7 +12,7 @@ from bft_crypto.keys import PrivateKey
 
 
 def entry(replica: int) -> ReplicaEntry:
-    key = PrivateKey.from_seed(bytes([replica + 1]) * 32).public.raw
+    key = PrivateKey(bytes([replica + 1]) * 32).public.raw
     return ReplicaEntry(
         replica, key, Address("10.0.0.1", 7100 + replica), Address("::1", 7200 + replica), Address("localhost", 7300)
     )

@@ -30,8 +30,8 @@ from tests.paper.stage import Stage, sent
 
 PARAMETERS = Parameters(n=4)
 DOMAIN = Domain("c", 0)
-REPLICAS = [PrivateKey.from_seed(bytes([i]) * 32) for i in range(4)]
-CLIENT = PrivateKey.from_seed(b"c" * 32)
+REPLICAS = [PrivateKey(bytes([i]) * 32) for i in range(4)]
+CLIENT = PrivateKey(b"c" * 32)
 
 
 def requests(count: int) -> tuple[Authenticated[Request], ...]:

@@ -32,7 +32,7 @@ from bft_crypto.certificates import (
 from bft_crypto.keys import InvalidKey, PrivateKey
 
 CLUSTER = "demo-3f9a2c1b"
-KEY = PrivateKey.from_seed(b"\x0b" * 32)
+KEY = PrivateKey(b"\x0b" * 32)
 DAY_NS = 86_400 * 10**9
 NOW_NS = int(datetime.now(UTC).timestamp()) * 10**9
 

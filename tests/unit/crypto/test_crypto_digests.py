@@ -14,7 +14,6 @@ def test_sha256_gives_the_known_answer():
     """FIPS 180-4, "abc"."""
     known = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"
     assert sha256(b"abc").hex() == known
-    assert sha256(b"a", b"", b"bc").hex() == known
 
 
 def test_tagged_hashes_the_documented_bytes():

@@ -52,10 +52,10 @@ class TestKnownAnswers:
     """RFC 8032 §7.1"""
 
     def test_a_seed_gives_its_public_key(self, secret, public, message, signature):
-        assert PrivateKey.from_seed(bytes.fromhex(secret)).public == PublicKey.from_hex(public)
+        assert PrivateKey(bytes.fromhex(secret)).public == PublicKey.from_hex(public)
 
     def test_a_signature_is_the_expected_one(self, secret, public, message, signature):
-        assert PrivateKey.from_seed(bytes.fromhex(secret)).sign(bytes.fromhex(message)).hex() == signature
+        assert PrivateKey(bytes.fromhex(secret)).sign(bytes.fromhex(message)).hex() == signature
 
     def test_the_signature_verifies(self, secret, public, message, signature):
         assert verify(bytes.fromhex(public), bytes.fromhex(message), bytes.fromhex(signature))
@@ -91,7 +91,7 @@ def test_bytes_that_are_no_point_are_refused():
 
 def test_a_point_outside_the_prime_order_subgroup_is_refused():
     """A valid key plus the point of order 2, (0, -1), which maps (x, y) to (-x, -y)."""
-    number = int.from_bytes(PrivateKey.from_seed(b"\x07" * 32).public.raw, "little")
+    number = int.from_bytes(PrivateKey(b"\x07" * 32).public.raw, "little")
     y, sign = number & (SIGN_OF_X - 1), number & SIGN_OF_X
     with pytest.raises(InvalidKey, match="subgroup"):
         PublicKey(encoded((P - y) | (sign ^ SIGN_OF_X)))
@@ -125,7 +125,7 @@ def test_verifying_under_a_key_of_another_length_is_false(length):
 
 
 def test_every_flipped_bit_of_a_signature_makes_it_false():
-    key = PrivateKey.from_seed(b"\x01" * 32)
+    key = PrivateKey(b"\x01" * 32)
     signature = key.sign(b"data")
     for bit in range(512):
         flipped = (int.from_bytes(signature, "little") ^ (1 << bit)).to_bytes(64, "little")
@@ -134,7 +134,7 @@ def test_every_flipped_bit_of_a_signature_makes_it_false():
 
 def test_a_signature_cannot_be_turned_into_another_valid_one():
     """S + L satisfies the equation too; RFC 8032 §5.1.7 requires S < L."""
-    key = PrivateKey.from_seed(b"\x01" * 32)
+    key = PrivateKey(b"\x01" * 32)
     signature = key.sign(b"data")
     s = int.from_bytes(signature[32:], "little") + L
     assert not verify(key.public.raw, b"data", signature[:32] + encoded(s))
@@ -227,7 +227,7 @@ def p256_pem() -> bytes:
     [
         b"",
         b"hello",
-        PrivateKey.from_seed(b"\x01" * 32).to_pem()[:-40],
+        PrivateKey(b"\x01" * 32).to_pem()[:-40],
         encrypted_pem(),
         p256_pem(),
         b"x" * 100_000,
@@ -246,11 +246,11 @@ def test_a_file_that_holds_no_usable_key_is_refused_in_one_line(tmp_path, conten
 @pytest.mark.parametrize("length", [0, 31, 33])
 def test_a_seed_of_another_length_is_refused(length):
     with pytest.raises(InvalidKey):
-        PrivateKey.from_seed(bytes(length))
+        PrivateKey(bytes(length))
 
 
 def test_repr_does_not_show_the_secret():
-    key = PrivateKey.from_seed(bytes(range(32)))
+    key = PrivateKey(bytes(range(32)))
     shown = f"{key!r} {key}"
     assert bytes(range(32)).hex() not in shown
     assert repr(bytes(range(32))) not in shown

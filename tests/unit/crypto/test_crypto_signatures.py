@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain, sign, verify
 
-KEY = PrivateKey.from_seed(b"\x05" * 32)
+KEY = PrivateKey(b"\x05" * 32)
 DOMAIN = Domain("demo-3f9a2c1b", 7)
 
 domains = st.builds(Domain, st.text(max_size=4), st.integers(0, 2**64 - 1))

@@ -35,8 +35,8 @@ RECORDED = Path(__file__).with_name("recorded_execution.txt")
 DOMAIN = Domain("recorded", 0)
 START_NS = 1_800_000_000 * SECOND
 NAMES = ("admin", "ada", "bob", "eve")
-KEYS = {name: PrivateKey.from_seed(name.encode().ljust(32)) for name in NAMES}
-REPLICA = KeySigner(PrivateKey.from_seed(b"replica".ljust(32)), DOMAIN)
+KEYS = {name: PrivateKey(name.encode().ljust(32)) for name in NAMES}
+REPLICA = KeySigner(PrivateKey(b"replica".ljust(32)), DOMAIN)
 BIG = b"v" * (1 << 20)
 
 
@@ -113,7 +113,7 @@ class Script:
             for outcome in outcomes:
                 if outcome.client == KEYS[name].public.raw and outcome.session == 0 and outcome.status == 0:
                     self.sessions[name] = int.from_bytes(outcome.results[0], "big")
-        told = sha256(b"", *[outcome.leaf for outcome in outcomes]).hex()[:16]
+        told = sha256(b"".join([outcome.leaf for outcome in outcomes])).hex()[:16]
         return f"{seq} {subject}: {self.execution.root().hex()[:16]} {told}"
 
 

@@ -55,7 +55,7 @@ CLUSTER = "test-0badcafe"
 DAY_NS = 86_400 * 10**9
 CHECKPOINT = 50
 NAMES = ("nobody", "reader", "writer", "owner", "neighbour", "revoked", "barred", "expired", "admin")
-KEYS = {name: PrivateKey.from_seed(name.encode().ljust(32)) for name in NAMES}
+KEYS = {name: PrivateKey(name.encode().ljust(32)) for name in NAMES}
 COMMANDS = (
     ("add-role", "read"),
     ("grant-permission", "read", "read", b"order/", b"order0"),

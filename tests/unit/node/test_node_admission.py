@@ -13,7 +13,7 @@ from bft_crypto.signatures import Domain
 
 CLUSTER = "test-0badcafe"
 DAY_NS = 86_400 * 10**9
-KEY = PrivateKey.from_seed(b"k" * 32)
+KEY = PrivateKey(b"k" * 32)
 NAME_OF_KEY = KEY.public.raw
 
 

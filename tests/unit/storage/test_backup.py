@@ -18,7 +18,7 @@ from bft.storage import backup
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
 
-KEYS = [PrivateKey.from_seed(bytes(31) + bytes([i + 1])) for i in range(4)]
+KEYS = [PrivateKey(bytes(31) + bytes([i + 1])) for i in range(4)]
 DOMAIN = Domain("c", 0)
 NOWHERE = Address("127.0.0.1", 1)
 STATE = MerkleTrie().update({application_key(b"k%d" % i): b"v%d" % i for i in range(20)})

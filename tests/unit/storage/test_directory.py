@@ -32,7 +32,7 @@ from tests.unit.storage.test_records import accepted_in
 
 LIMITS = Limits.of(Parameters(n=4))
 OURS = Identity("c", 0)
-SIGNER = KeySigner(PrivateKey.from_seed(bytes(31) + b"\1"), Domain("c", 0))
+SIGNER = KeySigner(PrivateKey(bytes(31) + b"\1"), Domain("c", 0))
 ITEMS = [(b"key", b"value")]
 STATE = MerkleTrie().update(dict(ITEMS))
 ROOT = STATE.root

@@ -15,8 +15,8 @@ from bft_crypto.signatures import Domain
 N = 4
 LIMITS = Limits.of(Parameters(n=N))
 DOMAIN = Domain("c", 0)
-SIGNERS = [KeySigner(PrivateKey.from_seed(bytes([i + 1]) * 32), DOMAIN) for i in range(N + 1)]
-CLIENT = PrivateKey.from_seed(bytes([N + 1]) * 32).public.raw
+SIGNERS = [KeySigner(PrivateKey(bytes([i + 1]) * 32), DOMAIN) for i in range(N + 1)]
+CLIENT = PrivateKey(bytes([N + 1]) * 32).public.raw
 
 
 def prepared(seq: int) -> tuple[m.Proposal, m.PreparedCertificate]:

@@ -32,7 +32,7 @@ from bft_crypto.signatures import Domain
 from tests.seeds import some_of
 
 LIMITS = Limits.of(Parameters(n=4))
-SIGNER = KeySigner(PrivateKey.from_seed(bytes(31) + b"\1"), Domain("c", 0))
+SIGNER = KeySigner(PrivateKey(bytes(31) + b"\1"), Domain("c", 0))
 EMPTY = MerkleTrie()
 FIRST = EMPTY.update({b"k%d" % i: b"v" * i for i in range(50)})
 SECOND = FIRST.update({b"k1": b"changed", b"k2": None, b"new": b""})

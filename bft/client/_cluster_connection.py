@@ -23,7 +23,7 @@ from bft.codec import Limits, MessageType, decode_body
 from bft.codec.auth import Authenticator, KeySigner
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
-from bft.errors import BftError, InvalidMessage, NoQuorum, Timeout, VerificationFailed
+from bft.errors import BftError, NoQuorum, Timeout
 from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, ConnectionSettings
 from bft.proofs.epochs import Epochs
 
@@ -201,10 +201,7 @@ class ClusterConnection:
 
     def follow(self, proofs: bytes) -> None:
         """Follow a replica to a later epoch. Raises InvalidMessage if the epoch-change proofs do not lead there."""
-        try:
-            epochs = self._epochs.follow(proofs)
-        except VerificationFailed as error:
-            raise InvalidMessage(str(error)) from error
+        epochs = self._epochs.follow(proofs)
         if self._loop is not None:
             self._loop.call_soon(self._enter_epoch, epochs)  # not inside a callback of an old connection
 

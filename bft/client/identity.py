@@ -7,7 +7,7 @@ from pathlib import Path
 from shlex import join
 from typing import Final
 
-from bft.config import ClusterConfig, read_file
+from bft.config import ClusterConfig
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft_crypto import tls
 from bft_crypto.certificates import (
@@ -15,7 +15,6 @@ from bft_crypto.certificates import (
     InvalidCertificate,
     Role,
     Subject,
-    authority_of_pem,
     der_of_pem,
     is_name,
     verify_certificate,
@@ -48,12 +47,7 @@ def identity_directory(cluster_path: Path, identity: str | Path) -> Path:
 def load_identity(directory: Path, cluster: ClusterConfig) -> ClientIdentity:
     """Read and check the identity in ``directory``.  Raises ConfigurationError or EnvironmentFailure."""
     certificate_path, key_path = directory / CERTIFICATE_FILE, directory / KEY_FILE
-    try:
-        ca_der = authority_of_pem(read_file(cluster.ca), at_time_ns=time.time_ns())
-    except ExpiredCertificate as error:
-        raise ConfigurationError(f"{cluster.ca}: {error}") from error
-    except InvalidCertificate as error:
-        raise ConfigurationError(f"{cluster.ca}: not a cluster's CA certificate: {error}") from error
+    ca_der = cluster.read_ca()
     try:
         der = der_of_pem(certificate_path.read_bytes())
         certificate = verify_certificate(der, ca_der, cluster=cluster.cluster, at_time_ns=time.time_ns())

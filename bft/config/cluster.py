@@ -26,6 +26,7 @@ request_timeout_ms = 2000
 fast_reads = true                  # docs/reads.md
 """
 
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from pathlib import Path
@@ -34,14 +35,14 @@ from typing import Any, Final, Self
 import tomli_w
 
 from bft.config.addresses import Address
-from bft.config.table import Table, read_toml
+from bft.config.table import Table, read_file, read_toml
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.governance.administrators import CA_DECIDES, Administrators
 from bft.governance.versions import FIRST, Versions
 from bft.protocol.parameters import MS, Parameters
 from bft.service import OperationRefused
 from bft.service.state_machine import STORE_BYTES_MAX
-from bft_crypto.certificates import is_name
+from bft_crypto.certificates import ExpiredCertificate, InvalidCertificate, authority_of_pem, is_name
 from bft_crypto.keys import InvalidKey, PublicKey
 from bft_crypto.signatures import Domain
 
@@ -119,6 +120,15 @@ class ClusterConfig:
     def replica_keys(self) -> tuple[bytes, ...]:
         """The pinned public keys, by replica id."""
         return tuple(replica.public_key for replica in self.replicas)
+
+    def read_ca(self) -> bytes:
+        """The CA's certificate as DER, if valid now.  Raises ConfigurationError or EnvironmentFailure."""
+        try:
+            return authority_of_pem(read_file(self.ca), at_time_ns=time.time_ns())
+        except ExpiredCertificate as error:
+            raise ConfigurationError(f"{self.ca}: {error}") from error
+        except InvalidCertificate as error:
+            raise ConfigurationError(f"{self.ca}: not a cluster's CA certificate: {error}") from error
 
     @classmethod
     def load(cls, path: Path) -> Self:

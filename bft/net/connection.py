@@ -5,6 +5,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final, Protocol, cast
 
 from bft.codec import EpochProofs, FrameSplitter, Hello, Limits, MessageType, decode_body, encode_frame
@@ -53,17 +54,12 @@ class ConnectionHandler(Protocol):
         ...
 
 
+@dataclass(slots=True)
 class Traffic:
     """Bytes on all connections of one kind, without TLS."""
 
-    __slots__ = ("received", "sent")
-
-    def __init__(self) -> None:
-        self.sent = 0
-        self.received = 0
-
-    def document(self) -> dict[str, int]:
-        return {"sent": self.sent, "received": self.received}
+    sent: int = 0
+    received: int = 0
 
 
 class ConnectionSettings:

@@ -11,6 +11,7 @@ A replica's burst allowance is enough for several view changes.
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final
 
@@ -45,39 +46,23 @@ class Frame(Struct, frozen=True):
         return self.arrived_ns + self.source.demanded_ns - self.demanded_ns
 
 
+@dataclass(slots=True, eq=False, kw_only=True)
 class Sender:
     """A replica, or a client with all its connections."""
 
-    __slots__ = (
-        "bytes_max",
-        "charged_ns",
-        "demanded_bytes",
-        "demanded_ns",
-        "frames",
-        "items_max",
-        "key",
-        "name",
-        "paused",
-        "replica",
-        "throttled_until_ns",
-        "waiting_bytes",
-        "was_useful",
-    )
-
-    def __init__(self, *, replica: int | None, key: bytes, name: str, items_max: int, bytes_max: int) -> None:
-        self.replica: Final = replica  # None: a client
-        self.key: Final = key  # raw public key
-        self.name: Final = name  # certified: all clients of a name have one share
-        self.items_max: Final = items_max
-        self.bytes_max: Final = bytes_max
-        self.frames: deque[Frame] = deque()
-        self.waiting_bytes = 0
-        self.paused: list[Connection] = []  # not read from until the queue has capacity
-        self.was_useful = False  # whether the latest frame brought the protocol on; the node says so
-        self.demanded_ns = 0  # the time that the sender's useless frames took so far
-        self.charged_ns = 0  # the part of `demanded_ns` that was charged
-        self.demanded_bytes = 0  # of useless frames not yet charged, and of the answers
-        self.throttled_until_ns = 0  # monotonic; the further in the past, the larger the allowed burst
+    replica: int | None  # None: a client
+    key: bytes  # raw public key
+    name: str  # certified: all clients of a name have one share
+    items_max: int
+    bytes_max: int
+    frames: deque[Frame] = field(default_factory=deque)
+    waiting_bytes: int = 0
+    paused: list[Connection] = field(default_factory=list)  # not read from until the queue has capacity
+    was_useful: bool = False  # whether the latest frame brought the protocol on; the node says so
+    demanded_ns: int = 0  # the time that the sender's useless frames took so far
+    charged_ns: int = 0  # the part of `demanded_ns` that was charged
+    demanded_bytes: int = 0  # of useless frames not yet charged, and of the answers
+    throttled_until_ns: int = 0  # monotonic; the further in the past, the larger the allowed burst
 
     @property
     def has_capacity(self) -> bool:

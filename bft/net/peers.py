@@ -7,6 +7,7 @@ a replica can still receive from a peer that the replica cannot dial.
 import ssl
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from bft.codec import MessageType
@@ -81,7 +82,6 @@ class PeerNetwork:
         self.cluster: Final = cluster
         self.own: Final = own
         self.traffic: Final = settings.traffic
-        self._follow = follow
         self._on_connected = on_connected
         self._inbox = inbox
         self._warning_log = warning_log
@@ -102,8 +102,8 @@ class PeerNetwork:
         self.dialers: Final[dict[int, Dialer]] = {}
         for replica in cluster.replicas:
             if replica.id != own:
-                self.dialers[replica.id] = self._dialer(replica.id, replica.peer, client_context, settings)
-        self._unflushed = False
+                connect = partial(Connection, _OutboundHandler(self, replica.id), settings, follow=follow)
+                self.dialers[replica.id] = Dialer(replica.id, replica.peer, client_context, connect, warning_log)
         self.unsent: Counter[int] = Counter()  # frames for peers that were not connected
         self.closed_for_cause = 0  # connections closed for input that no peer of this version sends
 
@@ -121,24 +121,17 @@ class PeerNetwork:
             self.unsent[peer] += 1
         else:
             dialer.connection.send(frame)
-            self._unflushed = True
 
     def broadcast(self, frame: bytes) -> None:
         """Queue a frame for every other replica."""
-        self._unflushed = True
-        for peer, dialer in self.dialers.items():
-            if dialer.connection is None:
-                self.unsent[peer] += 1
-            else:
-                dialer.connection.send(frame)
+        for peer in self.dialers:
+            self.send(peer, frame)
 
     def flush(self) -> None:
         """Send the queued frames."""
-        if self._unflushed:
-            self._unflushed = False
-            for dialer in self.dialers.values():
-                if dialer.connection is not None:
-                    dialer.connection.flush()
+        for dialer in self.dialers.values():
+            if dialer.connection is not None:
+                dialer.connection.flush()
 
     def is_connected(self, peer: int) -> bool:
         """Whether there are connections in both directions."""
@@ -198,9 +191,3 @@ class PeerNetwork:
         if reason:
             self.closed_for_cause += reason != _REPLACED
             self._warning_log.warn(f"inbound {peer}", "connection closed", peer=peer, reason=reason)
-
-    def _dialer(self, peer: int, address: Address, context: ssl.SSLContext, settings: ConnectionSettings) -> Dialer:
-        handler = _OutboundHandler(self, peer)
-        return Dialer(
-            peer, address, context, lambda: Connection(handler, settings, follow=self._follow), self._warning_log
-        )

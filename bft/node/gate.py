@@ -38,6 +38,8 @@ _ANSWERS: Final[dict[int, type]] = {  # large, and useful only if this replica a
     MessageType.STATE_CHUNK: StateChunk,
     MessageType.REPLY_STABLE: ReplyStable,
 }
+_ADMIN_ONLY: Final[dict[int, str]] = {MessageType.INSPECT: "the status", MessageType.FETCH_STATE: "the whole state"}
+_QUESTIONS: Final = frozenset({MessageType.QUERY, MessageType.WATCH, MessageType.PROVE, *_ADMIN_ONLY})
 _LARGE_BYTES: Final = 16 << 10  # smaller requests cost less to read again than to remember
 _NAMES: Final = {int(kind): kind.name for kind in MessageType}
 
@@ -118,22 +120,14 @@ class Gate:
             request = self._open_request(frame.source.key, frame.body)
             self._clients.remember(frame.source.key, answer_key(request), frame.connection)
             return ClientRequest(request)
-        if frame.type in (MessageType.QUERY, MessageType.WATCH, MessageType.PROVE):
-            return ClientQuery(
-                frame.connection, decode_body(frame.type, frame.body, self._authenticator.limits).unverified
-            )
-        if frame.type == MessageType.INSPECT:
-            if frame.connection.certificate.subject_identity.role is not Role.ADMIN:
-                raise InvalidMessage("only an administrator reads the status")
-            return ClientQuery(
-                frame.connection, decode_body(frame.type, frame.body, self._authenticator.limits).unverified
-            )
-        if frame.type == MessageType.FETCH_STATE:
-            if frame.connection.certificate.subject_identity.role is not Role.ADMIN:
-                raise InvalidMessage("only an administrator reads the whole state")
-            question = decode_body(frame.type, frame.body, self._authenticator.limits).unverified
+        if frame.type not in _QUESTIONS:
+            raise InvalidMessage("a client sends requests, queries and watches")
+        if frame.type in _ADMIN_ONLY and frame.connection.certificate.subject_identity.role is not Role.ADMIN:
+            raise InvalidMessage(f"only an administrator reads {_ADMIN_ONLY[frame.type]}")
+        question = decode_body(frame.type, frame.body, self._authenticator.limits).unverified
+        if isinstance(question, FetchState):
             return StateQuestion(frame.connection, question)
-        raise InvalidMessage("a client sends requests, queries and watches")
+        return ClientQuery(frame.connection, question)
 
     def _open_request(self, client: ClientKey, body: bytes) -> Authenticated[Request]:
         """A client may retransmit a request until answered; while a large request waits, copies are not decoded."""

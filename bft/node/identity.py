@@ -19,7 +19,6 @@ from bft_crypto.certificates import (
     InvalidCertificate,
     Role,
     Subject,
-    authority_of_pem,
     der_of_pem,
     read_authority,
     verify_certificate,
@@ -47,12 +46,7 @@ def load_identity(config: ReplicaConfig, *, is_pinned: bool = True) -> OwnIdenti
     Raises ConfigurationError or EnvironmentFailure.
     """
     cluster = config.cluster
-    try:
-        ca_der = authority_of_pem(read_file(cluster.ca), at_time_ns=time.time_ns())
-    except ExpiredCertificate as error:
-        raise ConfigurationError(f"{cluster.ca}: {error}") from error
-    except InvalidCertificate as error:
-        raise ConfigurationError(f"{cluster.ca}: not a cluster's CA certificate: {error}") from error
+    ca_der = cluster.read_ca()
     try:
         der = der_of_pem(read_file(config.certificate))
         now_ns = time.time_ns()
@@ -123,14 +117,9 @@ class CertificateAdmission:
     def appointed(self, command: bytes, *, time_ns: int) -> bytes | None:
         """The administrators that the CA appoints by `command`; None if the command is not valid at `time_ns`."""
         signed, administrators = command[:COMMAND_SIZE], command[COMMAND_SIZE:]
-        if not self._is_given(signed, CaCommand.APPOINT, time_ns) or digest_in(signed) != sha256(administrators):
-            return None
-        return administrators
-
-    def _is_given(self, encoded: bytes, command: CaCommand, time_ns: int) -> bool:
-        return verify_command(
-            encoded, self._domain, read_authority(self._ca_der).public_raw, command, at_time_ns=time_ns
-        )
+        ca_public = read_authority(self._ca_der).public_raw
+        is_given = verify_command(signed, self._domain, ca_public, CaCommand.APPOINT, at_time_ns=time_ns)
+        return administrators if is_given and digest_in(signed) == sha256(administrators) else None
 
 
 def _check_own(config: ReplicaConfig, certificate: Certificate, *, is_pinned: bool) -> None:

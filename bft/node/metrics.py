@@ -1,6 +1,6 @@
 """The status as Prometheus metrics, computed at each scrape so that the hot path pays nothing."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, generate_latest
@@ -39,24 +39,19 @@ _NO_REJECTIONS: Final = dict.fromkeys(map(str, Rejection), 0)
 def exposition(status: dict[str, Any]) -> bytes:
     """The metrics of a `status()`, in the text format of Prometheus."""
     registry = CollectorRegistry()
-    registry.register(StatusCollector(lambda: status))
+    registry.register(StatusCollector(status))
     return generate_latest(registry)
 
 
 class StatusCollector(Collector):
     """Turns `status()` into metrics."""
 
-    def __init__(self, status: Callable[[], dict[str, Any]]) -> None:
+    def __init__(self, status: dict[str, Any]) -> None:
         self._status = status
-
-    def describe(self) -> Iterator[Metric]:
-        """Nothing, because registering must not ask for the status."""
-        yield from ()
 
     def collect(self) -> Iterator[Metric]:
         """One metric for each number of the status."""
-        status = self._status()
-        status = status | {"rejections": _NO_REJECTIONS | status["rejections"]}
+        status = self._status | {"rejections": _NO_REJECTIONS | self._status["rejections"]}
         for name, text in _GAUGES.items():
             yield GaugeMetricFamily(f"bft_{name}", text, value=status[name])
         active = status["active"] and not status["recovery_state"]

@@ -29,12 +29,12 @@ from bft.core.events import (
     TransferLeadership,
 )
 from bft.core.replica import Replica
-from bft.errors import ConfigurationError, InvalidMessage, VerificationFailed
+from bft.errors import ConfigurationError
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.net.clients import OUTBOUND_BYTES_MAX as CLIENT_OUTBOUND_BYTES_MAX
 from bft.net.clients import ClientPort
-from bft.net.connection import Connection, ConnectionSettings
+from bft.net.connection import ConnectionSettings
 from bft.net.inbox import Frame, Inbox
 from bft.net.peers import OUTBOUND_BYTES_MAX as PEER_OUTBOUND_BYTES_MAX
 from bft.net.peers import PeerNetwork
@@ -54,7 +54,6 @@ from bft.node.snapshots import SnapshotWriter
 from bft.node.spare_time import SpareTime
 from bft.node.status import StatusReport
 from bft.node.useless_frames import UselessFrames
-from bft.node.watches import Watches
 from bft.proofs.epochs import Epochs, certificate_in, make_epoch_proof
 from bft.protocol.messages import (
     Authenticated,
@@ -153,13 +152,13 @@ class Node:
         self._handoff = handoff
         self._state = _new_state(cluster, make_state) if handoff is None else handoff.state
         admission = CertificateAdmission(cluster.domain, identity.ca_der, cluster)
-        self._executor = BatchExecutor(cluster.parameters, admission, self._state)
+        self.executor: Final = BatchExecutor(cluster.parameters, admission, self._state)
         verified = VerifiedStatements()
-        self._core = make_replica(
+        self.core: Final = make_replica(
             id=config.id,
             parameters=cluster.parameters,
             signer=(signer := KeySigner(identity.key, cluster.domain, verified)),
-            executor=self._executor,
+            executor=self.executor,
             state=self._state,
         )
         # `recovered` is not kept, because the core could not free its batches then: up to hundreds of megabytes.
@@ -172,7 +171,7 @@ class Node:
         self._local: list[Event] = []  # events that the node generates
         self._has_disk_space = False  # on the disk, as this round has seen
         self._repeated_bytes = 0  # in this round, of results that clients asked for again
-        self._inbox = Inbox(self._schedule.wake, self._core.shares)
+        self._inbox = Inbox(self._schedule.wake, self.core.shares)
         warning_log = WarningLog()
         self._peers = PeerNetwork(
             cluster,
@@ -191,9 +190,9 @@ class Node:
             inbox=self._inbox,
             warning_log=warning_log,
             follow=self._follow,
-            on_connected=self._on_connected,
+            on_connected=lambda peer: self._post(Connected(peer)),
         )
-        self._clients = ClientPort(
+        self.clients: Final = ClientPort(
             listen=config.listen_client,
             server_context=identity.server_context,
             settings=ConnectionSettings(
@@ -206,26 +205,24 @@ class Node:
             ),
             inbox=self._inbox,
             warning_log=warning_log,
-            on_closed=self._on_client_closed,
+            on_closed=lambda connection: self.answers.forget(connection),  # noqa: PLW0108 (made below)
         )
-        self._answers = Answers(
+        self.answers: Final[Answers] = Answers(
             cluster,
-            self._core,
+            self.core,
             self._state,
-            self._clients,
+            self.clients,
             self._schedule.wake,
             status=lambda: json.dumps(self.status()).encode(),
-            shares=self._core.shares,
+            shares=self.core.shares,
         )
         authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, verified=verified)
-        core = self._core
-        self._gate = Gate(authenticator, self._clients, core.is_redundant, core.expects)
+        core = self.core
+        self._gate = Gate(authenticator, self.clients, core.is_redundant, core.expects)
         fast_reads = cluster.parameters.fast_reads
-        self._outgoing = Outgoing(
-            self._data.wal, self._peers, self._clients, self._schedule.wake, fast_reads=fast_reads
-        )
+        self._outgoing = Outgoing(self._data.wal, self._peers, self.clients, self._schedule.wake, fast_reads=fast_reads)
         self._snapshots = SnapshotWriter(self._data.snapshots, self._on_snapshot_saved)
-        self._scrubber = Scrubber(self._state.scrub, self._on_damage)
+        self._scrubber = Scrubber(self._state.scrub, lambda: self._post(StateDamaged()))
         self._observations = Observations()
         self._spare_time = SpareTime()
         self._free_memory = FreeMemory()
@@ -234,12 +231,12 @@ class Node:
         self._status = StatusReport(
             config=config,
             core=core,
-            executor=self._executor,
+            executor=self.executor,
             data=self._data,
             snapshots=self._snapshots,
             scrubber=self._scrubber,
             peers=self._peers,
-            clients=self._clients,
+            clients=self.clients,
             inbox=self._inbox,
             gate=self._gate,
             outgoing=self._outgoing,
@@ -249,10 +246,10 @@ class Node:
         )
         if recovered is None:
             advance_epoch(
-                config.cluster.parameters.begins, core=self._core, state=self._state, snapshots=self._snapshots
+                config.cluster.parameters.begins, core=self.core, state=self._state, snapshots=self._snapshots
             )
         else:
-            recover(config, self._data, recovered, core=self._core, state=self._state, snapshots=self._snapshots)
+            recover(config, self._data, recovered, core=self.core, state=self._state, snapshots=self._snapshots)
         self._saved_seq = self._snapshots.saved_seq
         self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
         self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
@@ -263,46 +260,9 @@ class Node:
                 agreed=self._state.store_bytes_max,
             )
 
-    # --- read-only views
-
     def status(self) -> dict[str, Any]:
         """The replica's status document, for administrators."""
         return self._status.document()
-
-    @property
-    def core(self) -> Replica:
-        """The protocol's state, to be read only."""
-        return self._core
-
-    @property
-    def executor(self) -> BatchExecutor:
-        """The replicated state machine, to be read only."""
-        return self._executor
-
-    @property
-    def peers(self) -> PeerNetwork:
-        return self._peers
-
-    @property
-    def clients(self) -> ClientPort:
-        return self._clients
-
-    @property
-    def watches(self) -> Watches:
-        return self._answers.watches
-
-    @property
-    def gate(self) -> Gate:
-        return self._gate
-
-    @property
-    def data(self) -> DataDirectory:
-        return self._data
-
-    @property
-    def saved_seq(self) -> Seq:
-        """The sequence number of the snapshot on disk; 0: there is no snapshot."""
-        return self._snapshots.saved_seq
 
     # --- lifecycle
 
@@ -310,7 +270,7 @@ class Node:
         """Listen for peers and for clients; returns both addresses.  Raises EnvironmentFailure."""
         peer_port = None if self._handoff is None else self._handoff.peer_port
         client_port = None if self._handoff is None else self._handoff.client_port
-        return self._peers.listener.bind(peer_port), self._clients.listener.bind(client_port)
+        return self._peers.listener.bind(peer_port), self.clients.listener.bind(client_port)
 
     async def run(self) -> None:
         """Serve until cancelled.
@@ -318,14 +278,14 @@ class Node:
         Raises StorageFailure or DataDirectoryError when the replica must stop, and NextEpoch when a new epoch begins.
         """
         now = self._now()
-        self._gather(self._core.step(self._start(), now), now.monotonic_ns)
+        self._gather(self.core.step(self._start(), now), now.monotonic_ns)
         self._submit()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._schedule.serve())
             tasks.create_task(self._snapshots.run())
             tasks.create_task(self._scrubber.run())
             tasks.create_task(self._peers.listener.serve())
-            tasks.create_task(self._clients.listener.serve())
+            tasks.create_task(self.clients.listener.serve())
             for dialer in self._peers.dialers.values():
                 tasks.create_task(dialer.run())
             following = await self._over
@@ -338,8 +298,7 @@ class Node:
             await asyncio.sleep(_JOINT_STOP_S)
         if not self._should_transfer_leadership():
             return
-        self._local.append(TransferLeadership())
-        self._schedule.wake()
+        self._post(TransferLeadership())
         self._snapshots.hurry()
         until = time.monotonic() + _LEADERSHIP_TRANSFER_MAX_S
         while self._should_transfer_leadership() and time.monotonic() < until:  # noqa: ASYNC110 (the core and the connections change it)
@@ -349,15 +308,15 @@ class Node:
     def _should_transfer_leadership(self) -> bool:
         """Whether this replica leads, and the connected peers alone are a quorum."""
         others = sum(map(self._peers.is_connected, self._peers.dialers))
-        return self._core.blocks_shutdown and others >= self._core.quorums.quorum
+        return self.core.blocks_shutdown and others >= self.core.quorums.quorum
 
     async def close(self) -> None:
         """Write the pending records, close all connections, release the data directory."""
         if self._outgoing.failure is None:
             await self._outgoing.drain()
         self._peers.close()
-        self._clients.close()
-        self._answers.watches.close()
+        self.clients.close()
+        self.answers.watches.close()
         await asyncio.to_thread(self._snapshots.close)  # a save may take long, and the connections are to close now
         self._outgoing.close()
         handoff = self._over.result().handoff if self._over.done() and not self._over.cancelled() else None
@@ -379,41 +338,41 @@ class Node:
         if self._outgoing.is_full:
             return None  # `Outgoing` wakes the schedule
         now = self._now()
-        self._repeated_bytes = self._answers.took_ns = 0
+        self._repeated_bytes = self.answers.took_ns = 0
         self._has_disk_space = False
         # No name holds the iterator, so the time of the last frame ends with the loop.
         for frame in self._inbox.take(
             from_replicas=_FROM_REPLICAS, from_clients=_FROM_CLIENTS, longer_alone=_LONGER_ALONE
         ):
             self._consume(frame, self._gate.open(frame), now)
-            if self._answers.took_ns > _ANSWERING_NS or self._repeated_bytes > _REPEATED_BYTES:
+            if self.answers.took_ns > _ANSWERING_NS or self._repeated_bytes > _REPEATED_BYTES:
                 break  # only clients cause such work
         return self._end_round(now)
 
     def _end_round(self, now: Instant) -> int | None:
         """Send the messages of the round that began at `now`; returns as `_run_round`."""
         self._settle(now)
-        if self._answers.has_questions():
+        if self.answers.has_questions():
             self._close_revoked()
-            self._answers.answer_early(self._round)
+            self.answers.answer_early(self._round)
         if self._round:
             self._submit()
-        if self._answers:
-            self._answers.serve(self._now())
-        if self._core.is_over:
+        if self.answers:
+            self.answers.serve(self._now())
+        if self.core.is_over:
             self._advance_epoch()
         self.counters.rounds += 1
         if self._useless.worked(time.monotonic_ns() - now.monotonic_ns):
-            self._useless.charge(primary=self._core.primary)
+            self._useless.charge(primary=self.core.primary)
         return self._next_due_ns()
 
     def _next_due_ns(self) -> int | None:
         """0 if there is more to do; otherwise when a sender's throttle ends or the core has a deadline."""
         throttle_ns = self._inbox.throttle_ns
-        if throttle_ns == 0 or self._local or self._answers:
+        if throttle_ns == 0 or self._local or self.answers:
             return 0
         throttle_ends_ns = None if throttle_ns is None else time.monotonic_ns() + throttle_ns
-        due = (self._core.next_deadline_ns, throttle_ends_ns, self._answers.early_due_ns)
+        due = (self.core.next_deadline_ns, throttle_ends_ns, self.answers.early_due_ns)
         return min([due_ns for due_ns in due if due_ns is not None], default=None)
 
     def _consume(self, frame: Frame, opened: Opened, now: Instant) -> None:
@@ -427,27 +386,27 @@ class Node:
         if opened is None:  # refused or redundant
             source.was_useful = False
         elif isinstance(opened, Received):
-            effects = self._core.absorb(opened, now)
-            source.was_useful = self._core.is_counted or any(isinstance(effect, _PROGRESS) for effect in effects)
+            effects = self.core.absorb(opened, now)
+            source.was_useful = self.core.is_counted or any(isinstance(effect, _PROGRESS) for effect in effects)
             self._gather(effects, self._inbox.took_out_ns)
             if not source.was_useful:
                 source.demanded_bytes += sum([len(answer) for _, answer in sent[answers:]])
         elif isinstance(opened, ClientRequest):
             effects = self._refuse_if_disk_is_low(opened.request.message, len(opened.request.payload))
-            effects = effects or self._core.absorb(opened, now)
+            effects = effects or self.core.absorb(opened, now)
             self._gather(effects, self._inbox.took_out_ns)
             self._repeated_bytes += sum(_result_bytes(e.reply) for e in effects if isinstance(e, fx.SendReply))
         elif isinstance(opened, ClientQuery):
             self.counters.queries += 1
             self._close_revoked()
-            self._answers.answer(opened, self._round)
+            self.answers.answer(opened, self._round)
         elif isinstance(opened, StateQuestion):
-            self._answers.ask(opened)
+            self.answers.ask(opened)
 
     def _settle(self, now: Instant) -> None:
         """Pass the local events to the core, and tell the core that the round is over."""
         began_ns = time.monotonic_ns()
-        core = self._core
+        core = self.core
         effects: list[Effect] = []
         for event in self._local:
             effects += core.absorb(event, now)
@@ -461,15 +420,15 @@ class Node:
 
     def _close_revoked(self) -> None:
         """Disconnect revoked clients, also before each read: one round may execute a revocation and later writes."""
-        governance = self._executor.admin_commands
-        self._clients.close_revoked(governance.revocations.serials, governance.administrators)
+        governance = self.executor.admin_commands
+        self.clients.close_revoked(governance.revocations.serials, governance.administrators)
 
     def _refuse_if_disk_is_low(self, request: Request, size: int) -> list[Effect]:
         """Refuse a large request while disk space is low. Small requests pass, because deletes are small."""
         if size <= _SMALL_BYTES or self._has_disk_space:
             return []
         self._has_disk_space = not self._data.is_short_of_space  # once is enough: a round writes only at the end
-        if self._has_disk_space or self._core.has_executed(request):
+        if self._has_disk_space or self.core.has_executed(request):
             return []
         return [
             fx.Rejected(request.client, type(request).__name__, Rejection.DISK_FULL),
@@ -480,9 +439,9 @@ class Node:
         """Charge the time since `began_ns` to the clients of the executed requests, by size of request and result."""
         sizes = _sizes_by_client(batches, answers)
         if total := sum(sizes.values()):
-            now_ns, core = time.monotonic_ns(), self._core
+            now_ns, core = time.monotonic_ns(), self.core
             for client, size in sizes.items():
-                core.shares.charge(self._executor.tenant_of(client), (now_ns - began_ns) * size // total, now_ns=now_ns)
+                core.shares.charge(self.executor.tenant_of(client), (now_ns - began_ns) * size // total, now_ns=now_ns)
 
     # --- effects
 
@@ -494,7 +453,7 @@ class Node:
         self._close_revoked()
         if round_.truncated is not None:  # after the certificate that allows the truncation went to the WAL
             self._data.truncate(round_.truncated)
-            connections = (self._peers.traffic, self._clients.traffic)
+            connections = (self._peers.traffic, self.clients.traffic)
             self._free_memory.release(sum([connection.sent + connection.received for connection in connections]))
 
     def _gather(self, effects: list[Effect], began_ns: int) -> None:
@@ -516,7 +475,7 @@ class Node:
                     batches.append(batch)
                     outgoing.phases.passed(seq, Phase.EXECUTED)
                     round_.executed.append(seq)
-                    self._observations.note(effect, in_view=self._core.view)
+                    self._observations.note(effect, in_view=self.core.view)
                 case fx.SaveSnapshot(seq):
                     # None if a later checkpoint of this round is stable already: then the later checkpoint is saved.
                     if (state := self._state.trie_at(seq)) is not None:
@@ -524,7 +483,7 @@ class Node:
                 case fx.TruncateWal(seq):
                     round_.truncated = seq
                 case _:
-                    self._observations.note(effect, in_view=self._core.view)
+                    self._observations.note(effect, in_view=self.core.view)
         if answers:
             outgoing.reply(round_, answers)
             self._charge_clients(batches, answers, began_ns)
@@ -535,40 +494,33 @@ class Node:
         if isinstance(record, fx.Stable):
             self._snapshots.certified(record.certificate)
 
+    def _post(self, event: Event) -> None:
+        """Have the next round pass an event of the node to the core."""
+        self._local.append(event)
+        self._schedule.wake()
+
     def _on_snapshot_saved(self, seq: Seq) -> None:
         self._saved_seq = max(self._saved_seq, seq)
-        self._local.append(SnapshotSaved(seq))
-        self._schedule.wake()
-
-    def _on_damage(self) -> None:
-        self._local.append(StateDamaged())
-        self._schedule.wake()
-
-    def _on_connected(self, peer: int) -> None:
-        self._local.append(Connected(peer))
-        self._schedule.wake()
-
-    def _on_client_closed(self, connection: Connection) -> None:
-        self._answers.forget(connection)
+        self._post(SnapshotSaved(seq))
 
     # --- the next epoch
 
     def _advance_epoch(self) -> None:
         """Advance to the next epoch once the current epoch's last checkpoint is certified and on disk."""
         self._snapshots.hurry()
-        stable = self._core.stable
+        stable = self.core.stable
         state = self._state.trie_at(stable.seq)
-        is_ready = self._saved_seq >= stable.seq >= self._core.last_executed and not self._core.repairing
+        is_ready = self._saved_seq >= stable.seq >= self.core.last_executed and not self.core.repairing
         if is_ready and state is not None and not self._over.done():
             epochs = self._epochs.extended((make_epoch_proof(stable, state),))
-            self._clients.tell_all(encode_frame(EpochProofs(epochs.since(self.config.cluster.epoch))))
-            self._over.set_result(NextEpoch(epochs, self._detach(), amnesiac=self._core.is_amnesiac))
+            self.clients.tell_all(encode_frame(EpochProofs(epochs.since(self.config.cluster.epoch))))
+            self._over.set_result(NextEpoch(epochs, self._detach(), amnesiac=self.core.is_amnesiac))
 
     def _detach(self) -> EpochHandoff | None:
-        if self._core.is_amnesiac:
+        if self.core.is_amnesiac:
             return None
-        peer_port, client_port = self._peers.listener.detach(), self._clients.listener.detach()
-        is_first = self._is_first_here() or self._core.asked_before(self._core.stable.seq)
+        peer_port, client_port = self._peers.listener.detach(), self.clients.listener.detach()
+        is_first = self._is_first_here() or self.core.asked_before(self.core.stable.seq)
         return EpochHandoff(self._state, self._data, peer_port, client_port, is_first)
 
     def _is_first_here(self) -> bool:
@@ -577,19 +529,15 @@ class Node:
 
     def _follow(self, proofs: bytes) -> None:
         """Follow a peer's proofs to a later epoch. Raises InvalidMessage if the proofs are invalid."""
-        try:
-            epochs = self._epochs.follow(proofs)
-        except VerificationFailed as error:
-            raise InvalidMessage(str(error)) from error
-        if self._core.is_over and not (self._core.is_amnesiac or self._core.repairing):
+        epochs = self._epochs.follow(proofs)
+        if self.core.is_over and not (self.core.is_amnesiac or self.core.repairing):
             # The next epoch may need this replica's copy of the state, so the state goes to disk first
             # (`_advance_epoch`).  The peers have left the epoch, and no longer announce that the checkpoint is stable.
             certificate = certificate_in(epochs.proofs[len(self._epochs.proofs)], self.config.cluster)
-            others = [vote.message.replica for vote in certificate.checkpoints if vote.message.replica != self._core.id]
-            self._local.append(Received(others[0], StableCheckpoint(certificate)))
-            self._schedule.wake()
+            others = [vote.message.replica for vote in certificate.checkpoints if vote.message.replica != self.core.id]
+            self._post(Received(others[0], StableCheckpoint(certificate)))
         elif not self._over.done():
-            self._over.set_result(NextEpoch(epochs, None, amnesiac=self._core.is_amnesiac))
+            self._over.set_result(NextEpoch(epochs, None, amnesiac=self.core.is_amnesiac))
 
     # --- start
 
@@ -636,12 +584,8 @@ def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedSt
 
 def _sizes_by_client(batches: list[Batch], answers: list[fx.SendReply]) -> dict[ClientKey, int]:
     """Each client's relative weight in the batches and answers."""
-    if len(batches) == len(answers) == len(batches[0].requests) == 1:
-        return {batches[0].requests[0].message.client: 1}
     requests = [request for batch in batches for request in batch.requests]
     sizes = dict.fromkeys([request.message.client for request in requests] + [answer.client for answer in answers], 0)
-    if requests and len(sizes) == 1:
-        return dict.fromkeys(sizes, 1)
     for request in requests:
         sizes[request.message.client] += _size_of(request)
     for answer in answers:

@@ -6,17 +6,17 @@ former member serves epoch-change proofs for a while, because some clients may k
 
 import asyncio
 import os
-import ssl
 import time
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Any, Final, NoReturn
 
 import structlog
 
 from bft import __version__
 from bft.codec import Limits
-from bft.config import Address, ReplicaConfig
-from bft.errors import InvalidMessage, Removed, VerificationFailed
+from bft.config import ReplicaConfig
+from bft.errors import Removed
 from bft.net.connection import Connection, ConnectionRefused, ConnectionSettings
 from bft.net.dialer import Dialer
 from bft.net.listener import Listener
@@ -113,32 +113,17 @@ class NonMember:
         )
         async with asyncio.TaskGroup() as tasks:
             for name, address in (("peer", self._config.listen_peer), ("client", self._config.listen_client)):
-                listener = _listener(name, address, identity.server_context, settings, warning_log)
-                tasks.create_task(listener.serve())
+                accept = partial(Connection, _RefusingHandler(), settings)
+                tasks.create_task(Listener(name, address, identity.server_context, accept, warning_log).serve())
             for entry in cluster.replicas:
                 if entry.id != self._config.id:
-                    dialer = self._dialer(entry.id, entry.peer, entry.public_key, settings, warning_log)
-                    tasks.create_task(dialer.run())
+                    connect = partial(Connection, _ProofHandler(entry.public_key), settings, follow=self._follow)
+                    tasks.create_task(Dialer(entry.id, entry.peer, identity.client_context, connect, warning_log).run())
         raise AssertionError("these tasks run until they are cancelled")
-
-    def _dialer(
-        self, peer: int, address: Address, key: bytes, settings: ConnectionSettings, warning_log: WarningLog
-    ) -> Dialer:
-        handler = _ProofHandler(key)
-        return Dialer(
-            peer,
-            address,
-            self._identity.client_context,
-            lambda: Connection(handler, settings, follow=self._follow),
-            warning_log,
-        )
 
     def _follow(self, proofs: bytes) -> None:
         """Raises InvalidMessage."""
-        try:
-            epochs = self._epochs.follow(proofs)
-        except VerificationFailed as error:
-            raise InvalidMessage(str(error)) from error
+        epochs = self._epochs.follow(proofs)
         if not self._found.done():
             self._found.set_result(epochs)
 
@@ -152,10 +137,3 @@ class NonMember:
             "uptime_s": round(time.monotonic() - self._began, 3),
             "recovery_state": "was replaced or removed" if self._was_member else WAITING_TO_JOIN,
         }
-
-
-def _listener(
-    name: str, address: Address, context: ssl.SSLContext, settings: ConnectionSettings, warning_log: WarningLog
-) -> Listener:
-    handler = _RefusingHandler()
-    return Listener(name, address, context, lambda: Connection(handler, settings), warning_log)

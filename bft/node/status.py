@@ -2,7 +2,7 @@
 
 import os
 import time
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from bft import __version__
@@ -108,7 +108,7 @@ class StatusReport:
             ],
             "clients": len(self.clients),
             "queues": {"inbox": len(self.inbox), "rounds_waiting_for_disk": len(self.outgoing), **core.sizes},
-            "traffic": {"peer": self.peers.traffic.document(), "client": self.clients.traffic.document()},
+            "traffic": {"peer": asdict(self.peers.traffic), "client": asdict(self.clients.traffic)},
             "signatures": {"made": self.signer.made, "verified": self.authenticator.verifications},
             "rounds": counters.rounds,
             "frames": counters.frames,

@@ -166,12 +166,13 @@ class Epochs:
         return pack(proofs) if proofs else b""
 
     def follow(self, encoded: bytes) -> Self:
-        """Go on from the present epoch along proofs that `since` gave.  Raises VerificationFailed."""
+        """Go on from the present epoch along proofs that a peer's `since` gave.  Raises InvalidMessage."""
         try:
-            proofs = blobs(encoded, "proofs", at_least=1, at_most=PROOFS_SENT_MAX)
+            return self.extended(blobs(encoded, "proofs", at_least=1, at_most=PROOFS_SENT_MAX))
         except InvalidMessage as error:
-            raise VerificationFailed(f"no proofs to another epoch: {error}") from error
-        return self.extended(proofs)
+            raise InvalidMessage(f"no proofs to another epoch: {error}") from error
+        except VerificationFailed as error:
+            raise InvalidMessage(str(error)) from error
 
     def extended(self, proofs: Sequence[bytes]) -> Self:
         """Advance along `proofs`.  Raises VerificationFailed."""

@@ -131,7 +131,7 @@ async def test_a_cluster_that_stopped_goes_on_where_it_was(tmp_path, interval):
         for number in range(10):
             await client.call(encode_put(b"k%d" % number, b"v%d" % number))
         await until(lambda: len({node.core.last_executed for node in nodes}) == 1)
-        await until(lambda: interval > 10 or all(node.saved_seq == 8 for node in nodes))
+        await until(lambda: interval > 10 or all(node.status()["snapshot_seq"] == 8 for node in nodes))
         executed, session, number = nodes[0].core.last_executed, client.session, client.number
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         assert [node.core.last_executed for node in nodes] == [executed] * 4

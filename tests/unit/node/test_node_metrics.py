@@ -21,7 +21,7 @@ def exported(**changes: Any) -> CollectorRegistry:
     status |= {"stable_checkpoint": {"seq": 0}, "active": True, "recovery_state": ""}
     status |= {"store": {"bytes": 0, "bytes_max": 1}, "quotas": [{"scope": "a", "unit": "keys", "used": 0, "limit": 1}]}
     registry = CollectorRegistry()
-    registry.register(metrics.StatusCollector(lambda: status | changes))
+    registry.register(metrics.StatusCollector(status | changes))
     return registry
 
 

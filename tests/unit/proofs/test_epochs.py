@@ -129,7 +129,7 @@ def test_an_epoch_ends_at_one_checkpoint_only(world):
 
 def test_garbage_leads_nowhere(world):
     for garbage in (b"", b"\x90", b"\x91\xc4\x01x", bytes(1000)):
-        with pytest.raises(VerificationFailed):
+        with pytest.raises(InvalidMessage):
             Epochs((world.config,)).follow(garbage)
 
 

@@ -8,39 +8,28 @@ Each client runs on a dedicated thread.  Many threads may use a client at once.
 
 import asyncio
 import threading
-from collections.abc import AsyncGenerator, Coroutine, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
+from functools import wraps
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from bft.client import (
-    CasResult,
     Change,
     Client,
     ClientClosed,
     ClientSettings,
     ClientStatus,
-    Compare,
-    Consistency,
-    DeleteRangeResult,
-    DeleteResult,
     Entry,
     Lease,
     Lock,
-    ProvenEntry,
-    RangeResult,
-    Read,
-    Result,
-    Stored,
-    StoreStatus,
-    TxnOperation,
-    TxnResult,
 )
 from bft.client import connect as connect_async
 from bft.kv import RANGE_LIMIT_MAX
 
 T = TypeVar("T")
+P = ParamSpec("P")
 
 __all__ = ["SyncClient", "connect"]
 
@@ -55,6 +44,18 @@ def connect(
 ) -> "SyncClient":
     """A blocking client, to be opened with ``with``; the arguments and errors are as for `bft.connect`."""
     return SyncClient(connect_async(path, identity=identity, timeout=timeout, settings=settings, session=session))
+
+
+def _blocking(
+    method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate["SyncClient", P], T]:
+    """The blocking form of a coroutine method of `Client`, with the same signature."""
+
+    @wraps(method)
+    def call(self: "SyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._run(method(self._client, *args, **kwargs))
+
+    return call
 
 
 class SyncClient:
@@ -99,8 +100,19 @@ class SyncClient:
             shut.result()
             self._thread.join()
 
-    def call(self, operation: bytes, *, timeout: float | None = None) -> Result:
-        return self._run(self._client.call(operation, timeout=timeout))
+    call = _blocking(Client.call)
+    query = _blocking(Client.query)
+    prove_stored = _blocking(Client.prove_stored)
+    prove = _blocking(Client.prove)
+    put = _blocking(Client.put)
+    get = _blocking(Client.get)
+    delete = _blocking(Client.delete)
+    delete_range = _blocking(Client.delete_range)
+    range = _blocking(Client.range)
+    cas = _blocking(Client.cas)
+    txn = _blocking(Client.txn)
+    store_status = _blocking(Client.store_status)
+    holder = _blocking(Client.holder)
 
     def status(self) -> ClientStatus:
         return self._run(self._status())
@@ -115,54 +127,6 @@ class SyncClient:
         """As `Client.lock`. The block is not cancelled: call ``check`` before each step that needs the lock."""
         return self._entered(self._client.lock(name, value=value, ttl=ttl, wait=wait))
 
-    def holder(self, name: bytes) -> Entry | None:
-        return self._run(self._client.holder(name))
-
-    def put(
-        self, key: bytes, value: bytes, *, ttl: float | None = None, lease: int = 0, timeout: float | None = None
-    ) -> int:
-        return self._run(self._client.put(key, value, ttl=ttl, lease=lease, timeout=timeout))
-
-    def query(
-        self, operation: bytes, *, consistency: Consistency = "linearizable", timeout: float | None = None
-    ) -> Read:
-        return self._run(self._client.query(operation, consistency=consistency, timeout=timeout))
-
-    def get(self, key: bytes, *, consistency: Consistency = "ordered", timeout: float | None = None) -> Entry | None:
-        return self._run(self._client.get(key, consistency=consistency, timeout=timeout))
-
-    def prove_stored(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> Stored:
-        return self._run(self._client.prove_stored(key, max_age=max_age, timeout=timeout))
-
-    def prove(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> ProvenEntry:
-        return self._run(self._client.prove(key, max_age=max_age, timeout=timeout))
-
-    def delete(self, key: bytes, *, timeout: float | None = None) -> DeleteResult:
-        return self._run(self._client.delete(key, timeout=timeout))
-
-    def delete_range(
-        self,
-        start: bytes = b"",
-        end: bytes | None = None,
-        *,
-        prefix: bytes | None = None,
-        timeout: float | None = None,
-    ) -> DeleteRangeResult:
-        return self._run(self._client.delete_range(start, end, prefix=prefix, timeout=timeout))
-
-    def range(
-        self,
-        start: bytes = b"",
-        end: bytes | None = None,
-        *,
-        prefix: bytes | None = None,
-        limit: int = RANGE_LIMIT_MAX,
-        consistency: Consistency = "ordered",
-        timeout: float | None = None,
-    ) -> RangeResult:
-        found = self._client.range(start, end, prefix=prefix, limit=limit, consistency=consistency, timeout=timeout)
-        return self._run(found)
-
     def scan(
         self,
         start: bytes = b"",
@@ -174,35 +138,11 @@ class SyncClient:
     ) -> Iterator[tuple[bytes, Entry]]:
         return self._iterate(self._client.scan(start, end, prefix=prefix, limit=limit, timeout=timeout))
 
-    def cas(
-        self,
-        key: bytes,
-        expected: bytes | None,
-        new: bytes | None,
-        *,
-        ttl: float | None = None,
-        timeout: float | None = None,
-    ) -> CasResult:
-        return self._run(self._client.cas(key, expected, new, ttl=ttl, timeout=timeout))
-
-    def txn(
-        self,
-        compare: Sequence[Compare] = (),
-        then: Sequence[TxnOperation] = (),
-        otherwise: Sequence[TxnOperation] = (),
-        *,
-        timeout: float | None = None,
-    ) -> TxnResult:
-        return self._run(self._client.txn(compare, then, otherwise, timeout=timeout))
-
     def watch(
         self, prefix: bytes = b"", *, key: bytes | None = None, since: int | None = None, previous: bool = False
     ) -> Iterator[Change]:
         """As `Client.watch`; each step waits for the next change."""
         return self._iterate(self._client.watch(prefix, key=key, since=since, previous=previous))
-
-    def store_status(self, *, timeout: float | None = None) -> StoreStatus:
-        return self._run(self._client.store_status(timeout=timeout))
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
         try:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager, aclosing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, Self
@@ -290,12 +290,9 @@ class Client(KeyValueClient):
         elif since > _REVISION_MAX:
             raise ValueError(f"a revision has at most 64 bits, not {since.bit_length()}")
         start, end = (prefix, prefix_end(prefix)) if key is None else (key, key + b"\0")
-        events = self._connection.watches.watch(start, end, max(since, 1), previous=previous)
-        try:
-            async for change in events:
+        async with aclosing(self._connection.watches.watch(start, end, max(since, 1), previous=previous)) as changes:
+            async for change in changes:
                 yield change
-        finally:
-            await events.aclose()
 
     def lease(self, ttl: float = 10) -> AbstractAsyncContextManager[Lease]:
         """A lease of ``ttl`` seconds for an ``async with`` block, kept alive until the block ends.

@@ -329,10 +329,8 @@ class Dispatcher:
         exchange.to_all = not self._connections.is_up(self.primary) or self._probe.chooses(
             outstanding=len(self._exchanges)
         )
-        if not exchange.to_all:
-            self._connections.send(self.primary, exchange.frame)
-        else:
-            self._send_to_all(exchange)
+        for replica in range(self._quorums.n) if exchange.to_all else (self.primary,):
+            self._connections.send(replica, exchange.frame)
 
     def _send_again(self, exchange: Exchange, now: float) -> None:
         """Send to all, so that the backups relay the request and watch the primary. OSDI'99 §4.1
@@ -347,10 +345,6 @@ class Dispatcher:
         for replica in range(self._quorums.n):
             if exchange.attempts == _TO_ALL or replica in refused_by or not self._connections.is_answering(replica):
                 self._connections.send(replica, exchange.frame)
-
-    def _send_to_all(self, exchange: Exchange) -> None:
-        for replica in range(self._quorums.n):
-            self._connections.send(replica, exchange.frame)
 
     # --- outcomes
 

@@ -1,6 +1,7 @@
 """An outstanding request, from the first transmission to the outcome."""
 
 import math
+from dataclasses import dataclass, field
 
 from bft.client._bundler import PendingCall
 from bft.client._retry import Backoff
@@ -8,6 +9,7 @@ from bft.client.protocol.collector import ReplyCollector
 from bft.protocol.messages import Authenticated, ReplicaId, Request
 
 
+@dataclass(slots=True, eq=False)
 class Exchange:
     """A signed request, the calls in the request, and the answers so far.
 
@@ -15,45 +17,26 @@ class Exchange:
     because the replicas need every number of a session.
     """
 
-    __slots__ = (
-        "attempts",
-        "backoff",
-        "calls",
-        "collector",
-        "earliest_deadline",
-        "frame",
-        "in_place_of",
-        "number",
-        "refusal",
-        "refused_by",
-        "request",
-        "resend_at",
-        "sent_at",
-        "to_all",
-    )
+    request: Authenticated[Request]
+    frame: bytes
+    calls: list[PendingCall]  # in the order of the request's operations
+    collector: ReplyCollector
+    backoff: Backoff
+    in_place_of: "Exchange | None" = None  # an earlier request with the same number, which may execute instead
+    attempts: int = 0
+    sent_at: float = 0.0  # the first time
+    to_all: bool = False  # whether the first transmission went to all replicas
+    resend_at: float = math.inf
+    refused_by: dict[ReplicaId, str] = field(
+        default_factory=dict
+    )  # replicas that refused the latest transmission, and why
+    refusal: str = ""  # why f+1 replicas, and so at least one correct replica, had no capacity
+    number: int = field(init=False)
+    earliest_deadline: float = field(init=False)
 
-    def __init__(
-        self,
-        request: Authenticated[Request],
-        frame: bytes,
-        calls: list[PendingCall],
-        collector: ReplyCollector,
-        backoff: Backoff,
-    ) -> None:
-        self.request = request
-        self.number = request.message.number
-        self.frame = frame
-        self.calls = calls  # in the order of the request's operations
-        self.collector = collector
-        self.backoff = backoff
-        self.in_place_of: Exchange | None = None  # an earlier request with the same number, which may execute instead
-        self.attempts = 0
-        self.sent_at = 0.0  # the first time
-        self.to_all = False  # whether the first transmission went to all replicas
-        self.resend_at = math.inf
-        self.refused_by: dict[ReplicaId, str] = {}  # replicas that refused the latest transmission, and why
-        self.refusal = ""  # why f+1 replicas, and so at least one correct replica, had no capacity
-        self.earliest_deadline = min((call.deadline for call in calls), default=math.inf)
+    def __post_init__(self) -> None:
+        self.number = self.request.message.number
+        self.earliest_deadline = min((call.deadline for call in self.calls), default=math.inf)
 
     def sign_again(self, request: Authenticated[Request], frame: bytes, collector: ReplyCollector) -> None:
         """Take the same request, signed for another epoch; each new replica gets the request once connected."""

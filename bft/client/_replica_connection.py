@@ -53,26 +53,20 @@ class FairReader:
         self._paused = False
 
     def add(self, frames: Frames) -> None:
-        if len(frames) == 1 and not self._paused:
-            self._hand_over(frames)
-            return
         self._waiting += frames
         if not self._paused:
             self._take_turn()
-
-    def _hand_over(self, frames: Frames) -> None:
-        try:
-            self._handle(frames)
-        except InvalidMessage as error:
-            self._waiting.clear()
-            self._connection.close(str(error))
 
     def _take_turn(self) -> None:
         if not self._connection.is_open:  # the last frames are lost, like the frames still in transit
             return
         loop = asyncio.get_running_loop()
         began = loop.time()
-        self._hand_over(self._next())
+        try:
+            self._handle(self._next())
+        except InvalidMessage as error:
+            self._waiting.clear()
+            self._connection.close(str(error))
         if self._waiting:
             self._paused = True
             self._connection.pause_reading()

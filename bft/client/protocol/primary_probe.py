@@ -10,9 +10,8 @@ requests, so the client sends nearly every request to all.  After a retransmissi
 well, because the backups saw the retransmitted request late and took the primary for prompt.
 """
 
-import os
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Callable
+from random import SystemRandom
 from typing import Final
 
 _USUAL: Final = 1 / 16
@@ -28,7 +27,7 @@ class PrimaryProbe:
     """Chooses for one client; times in seconds."""
 
     def __init__(self, chance: Callable[[], float] | None = None) -> None:
-        self._chance = chance or partial(next, _chances())
+        self._chance = chance or SystemRandom().random  # no primary can foresee the choice
         self._quickest: float | None = None  # of the recent requests
         self._latest = 0.0
         self._certain = 0  # how many of the next requests go to all in any case
@@ -61,13 +60,6 @@ class PrimaryProbe:
             self._quickest += (took - self._quickest) / 1024
         smoothed = self._smoothed.get(to_all, took)
         self._smoothed[to_all] = smoothed + (took - smoothed) / 8
-
-
-def _chances() -> Iterator[float]:
-    """Random numbers in [0, 1), in steps of 1/256, that no primary can foresee. One system call yields 256."""
-    while True:
-        for byte in os.urandom(256):
-            yield byte / 256
 
 
 def _is_longer(one: float, other: float) -> bool:

@@ -34,12 +34,10 @@ class Gateway:
         except ValueError:
             raise TOO_LARGE from None
 
-    def fill_header(self, header: ResponseHeader, revision: int | None = None) -> None:
-        """Fill in a header; the default revision is the latest that the gateway knows."""
-        header.cluster_id = self.cluster_id
-        header.member_id = self.member_id
-        header.raft_term = RAFT_TERM
-        header.revision = max(self.follower.known, 1) if revision is None else revision
+    def header(self, revision: int | None = None) -> ResponseHeader:
+        """The header of a response; the default revision is the latest that the gateway knows."""
+        at = max(self.follower.known, 1) if revision is None else revision
+        return ResponseHeader(cluster_id=self.cluster_id, member_id=self.member_id, raft_term=RAFT_TERM, revision=at)
 
 
 def _number(name: str) -> int:

@@ -44,7 +44,7 @@ class KVService:
             await self._follower.catch_up()
         answer = RangeResponse()
         fill_range(request, read(self._mirror, request), answer)
-        self._gateway.fill_header(answer.header, max(self._mirror.revision, 1))
+        answer.header.CopyFrom(self._gateway.header(max(self._mirror.revision, 1)))
         return answer
 
     async def put(self, request: PutRequest) -> PutResponse:
@@ -76,7 +76,7 @@ class KVService:
             self._follower.observe_revision(done.revision)
             answer.deleted += done.deleted
             start = done.next
-        self._gateway.fill_header(answer.header)
+        answer.header.CopyFrom(self._gateway.header())
         return answer
 
     async def txn(self, request: TxnRequest) -> TxnResponse:
@@ -92,9 +92,7 @@ class KVService:
         if request.revision > self._mirror.revision:
             raise FUTURE
         self._mirror.compact(kv.decode_compact(await self._gateway.ask(kv.encode_compact(request.revision))))
-        answer = HeaderOnly()
-        self._gateway.fill_header(answer.header)
-        return answer
+        return HeaderOnly(header=self._gateway.header())
 
     async def _execute(self, request: TxnRequest) -> TxnResponse:
         """Have the cluster execute the request's writes, on condition that the keys that decided are unchanged.
@@ -118,7 +116,7 @@ class KVService:
                 elif is_fresh:
                     now = max(self._mirror.revision, 1)
                     TxnResponseBuilder(plan, self._mirror.view(), now, now).fill(request, answer)
-                    self._gateway.fill_header(answer.header, now)
+                    answer.header.CopyFrom(self._gateway.header(now))
                     return answer
             await self._follower.catch_up()
             is_fresh = True
@@ -151,4 +149,4 @@ class KVService:
                     "the transaction executed, but the entries that it read are not known", ambiguous=True
                 ) from None
         TxnResponseBuilder(plan, view, before, revision).fill(request, answer)
-        self._gateway.fill_header(answer.header, revision)
+        answer.header.CopyFrom(self._gateway.header(revision))

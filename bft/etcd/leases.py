@@ -40,9 +40,7 @@ class LeaseService:
         ttl = max(request.TTL, TTL_MIN_S)
         lease = request.ID or 1 + secrets.randbelow(LEASE_MAX)
         await self._gateway.ask(kv.encode_lease_grant(lease, min(ttl, TTL_NS_MAX // 10**9)))
-        answer = LeaseGrantResponse(ID=lease, TTL=ttl)
-        self._gateway.fill_header(answer.header)
-        return answer
+        return LeaseGrantResponse(header=self._gateway.header(), ID=lease, TTL=ttl)
 
     async def revoke(self, request: LeaseRequest) -> HeaderOnly:
         """End a lease and remove the attached keys."""
@@ -50,9 +48,7 @@ class LeaseService:
             raise LEASE_NOT_FOUND
         revoked = kv.decode_lease_revoke(await self._gateway.ask(kv.encode_lease_revoke(request.ID)))
         self._gateway.follower.observe_revision(revoked.revision)
-        answer = HeaderOnly()
-        self._gateway.fill_header(answer.header)
-        return answer
+        return HeaderOnly(header=self._gateway.header())
 
     async def keep_alive(self, requests: AsyncIterator[LeaseRequest], send: Send) -> None:
         """Renew each lease; a TTL of 0 says that there is no such lease."""
@@ -65,7 +61,7 @@ class LeaseService:
                 except ApplicationError as error:
                     if error.code != _NO_LEASE:
                         raise
-            self._gateway.fill_header(answer.header)
+            answer.header.CopyFrom(self._gateway.header())
             await send(answer)
 
     async def time_to_live(self, request: LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse:
@@ -83,7 +79,7 @@ class LeaseService:
         except ApplicationError as error:
             if error.code != _NO_LEASE:
                 raise
-        self._gateway.fill_header(answer.header)
+        answer.header.CopyFrom(self._gateway.header())
         return answer
 
     async def leases(self, _: Empty) -> LeaseLeasesResponse:
@@ -95,7 +91,7 @@ class LeaseService:
             for lease in page.leases:
                 added(answer.leases).ID = lease
             following = page.next
-        self._gateway.fill_header(answer.header)
+        answer.header.CopyFrom(self._gateway.header())
         return answer
 
 

@@ -36,7 +36,8 @@ class MaintenanceService:
         mirror = self._gateway.mirror
         size = max(mirror.size, 1)
         index = max(mirror.revision, 1)
-        answer = StatusResponse(
+        return StatusResponse(
+            header=self._gateway.header(),
             version=VERSION,
             dbSize=size,
             dbSizeInUse=size,
@@ -45,8 +46,6 @@ class MaintenanceService:
             raftAppliedIndex=index,
             raftTerm=RAFT_TERM,
         )
-        self._gateway.fill_header(answer.header)
-        return answer
 
     async def alarm(self, _: Empty) -> AlarmResponse:
         """No alarms."""
@@ -60,9 +59,7 @@ class MaintenanceService:
         for key, entry in view_at(mirror, request.revision).range(b"", None):
             for part in (key, entry.value, b"%d %d %d" % (entry.mod_revision, entry.version, entry.lease)):
                 checksum = crc32(part, checksum)
-        answer = HashKVResponse(hash=checksum, compact_revision=mirror.oldest)
-        self._gateway.fill_header(answer.header)
-        return answer
+        return HashKVResponse(header=self._gateway.header(), hash=checksum, compact_revision=mirror.oldest)
 
     async def hash(self, _: Empty) -> HashKVResponse:
         """The same checksum, at the current revision."""
@@ -85,8 +82,7 @@ class MaintenanceService:
 
     async def member_list(self, _: Empty) -> MemberListResponse:
         """List only this gateway: a client uses the local gateway, and every gateway serves every call."""
-        answer = MemberListResponse()
-        self._gateway.fill_header(answer.header, 0)
+        answer = MemberListResponse(header=self._gateway.header(0))
         member = added(answer.members)
         member.ID, member.name = self._gateway.member_id, self._gateway.name
         member.peerURLs.append(self._gateway.address)
@@ -105,6 +101,4 @@ class MaintenanceService:
 
     async def no_auth(self, _: Empty) -> HeaderOnly:
         """There are no users and no roles, and authentication is off."""
-        answer = HeaderOnly()
-        self._gateway.fill_header(answer.header)
-        return answer
+        return HeaderOnly(header=self._gateway.header())

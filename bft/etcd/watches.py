@@ -132,9 +132,12 @@ class Stream:
 
     def _answer(self, number: int, *, created: bool = False, canceled: bool = False, reason: str = "") -> None:
         answer = WatchResponse(
-            watch_id=number, created=created, canceled=canceled or bool(reason), cancel_reason=reason
+            header=self._gateway.header(max(self._mirror.revision, 1)),
+            watch_id=number,
+            created=created,
+            canceled=canceled or bool(reason),
+            cancel_reason=reason,
         )
-        self._gateway.fill_header(answer.header, max(self._mirror.revision, 1))
         self._answers.append(answer)
 
     # --- responses and events -----------------------------------------------------------------------------------------
@@ -231,14 +234,12 @@ class Stream:
             yield frame
 
     def _compacted(self, number: int) -> WatchResponse:
-        frame = WatchResponse(watch_id=number, canceled=True, compact_revision=self._mirror.oldest)
-        self._gateway.fill_header(frame.header, 0)
-        return frame
+        return WatchResponse(
+            header=self._gateway.header(0), watch_id=number, canceled=True, compact_revision=self._mirror.oldest
+        )
 
     def _frame(self, watcher: Watcher) -> WatchResponse:
-        frame = WatchResponse(watch_id=watcher.number)
-        self._gateway.fill_header(frame.header, self._mirror.revision)
-        return frame
+        return WatchResponse(header=self._gateway.header(self._mirror.revision), watch_id=watcher.number)
 
 
 def _event(revision: int, change: KeyChange, *, with_replaced: bool) -> Event:

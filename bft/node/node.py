@@ -162,7 +162,7 @@ class Node:
             state=self._state,
         )
         # `recovered` is not kept, because the core could not free its batches then: up to hundreds of megabytes.
-        self._data, recovered = _open_data(config, handoff, limits)
+        self.data, recovered = _open_data(config, handoff, limits)
         if handoff is None:  # only now: beside data of another format, the versions in cluster.toml mean something else
             self._state.set_initial_versions(cluster.versions)
         self._is_amnesiac = recovered is not None and recovered.amnesiac
@@ -173,7 +173,7 @@ class Node:
         self._repeated_bytes = 0  # in this round, of results that clients asked for again
         self._inbox = Inbox(self._schedule.wake, self.core.shares)
         warning_log = WarningLog()
-        self._peers = PeerNetwork(
+        self.peers: Final = PeerNetwork(
             cluster,
             config.id,
             listen=config.listen_peer,
@@ -218,27 +218,27 @@ class Node:
         )
         authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, verified=verified)
         core = self.core
-        self._gate = Gate(authenticator, self.clients, core.is_redundant, core.expects)
+        self.gate: Final = Gate(authenticator, self.clients, core.is_redundant, core.expects)
         fast_reads = cluster.parameters.fast_reads
-        self._outgoing = Outgoing(self._data.wal, self._peers, self.clients, self._schedule.wake, fast_reads=fast_reads)
-        self._snapshots = SnapshotWriter(self._data.snapshots, self._on_snapshot_saved)
+        self._outgoing = Outgoing(self.data.wal, self.peers, self.clients, self._schedule.wake, fast_reads=fast_reads)
+        self._snapshots = SnapshotWriter(self.data.snapshots, self._on_snapshot_saved)
         self._scrubber = Scrubber(self._state.scrub, lambda: self._post(StateDamaged()))
         self._observations = Observations()
         self._spare_time = SpareTime()
         self._free_memory = FreeMemory()
-        self._useless = UselessFrames(self._peers.sources)
+        self._useless = UselessFrames(self.peers.sources)
         self.counters: Final = self._observations.counters
         self._status = StatusReport(
             config=config,
             core=core,
             executor=self.executor,
-            data=self._data,
+            data=self.data,
             snapshots=self._snapshots,
             scrubber=self._scrubber,
-            peers=self._peers,
+            peers=self.peers,
             clients=self.clients,
             inbox=self._inbox,
-            gate=self._gate,
+            gate=self.gate,
             outgoing=self._outgoing,
             signer=signer,
             authenticator=authenticator,
@@ -249,7 +249,7 @@ class Node:
                 config.cluster.parameters.begins, core=self.core, state=self._state, snapshots=self._snapshots
             )
         else:
-            recover(config, self._data, recovered, core=self.core, state=self._state, snapshots=self._snapshots)
+            recover(config, self.data, recovered, core=self.core, state=self._state, snapshots=self._snapshots)
         self._saved_seq = self._snapshots.saved_seq
         self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
         self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
@@ -270,7 +270,7 @@ class Node:
         """Listen for peers and for clients; returns both addresses.  Raises EnvironmentFailure."""
         peer_port = None if self._handoff is None else self._handoff.peer_port
         client_port = None if self._handoff is None else self._handoff.client_port
-        return self._peers.listener.bind(peer_port), self.clients.listener.bind(client_port)
+        return self.peers.listener.bind(peer_port), self.clients.listener.bind(client_port)
 
     async def run(self) -> None:
         """Serve until cancelled.
@@ -284,9 +284,9 @@ class Node:
             tasks.create_task(self._schedule.serve())
             tasks.create_task(self._snapshots.run())
             tasks.create_task(self._scrubber.run())
-            tasks.create_task(self._peers.listener.serve())
+            tasks.create_task(self.peers.listener.serve())
             tasks.create_task(self.clients.listener.serve())
-            for dialer in self._peers.dialers.values():
+            for dialer in self.peers.dialers.values():
                 tasks.create_task(dialer.run())
             following = await self._over
             self._is_handed_off = True
@@ -307,21 +307,21 @@ class Node:
 
     def _should_transfer_leadership(self) -> bool:
         """Whether this replica leads, and the connected peers alone are a quorum."""
-        others = sum(map(self._peers.is_connected, self._peers.dialers))
+        others = sum(map(self.peers.is_connected, self.peers.dialers))
         return self.core.blocks_shutdown and others >= self.core.quorums.quorum
 
     async def close(self) -> None:
         """Write the pending records, close all connections, release the data directory."""
         if self._outgoing.failure is None:
             await self._outgoing.drain()
-        self._peers.close()
+        self.peers.close()
         self.clients.close()
         self.answers.watches.close()
         await asyncio.to_thread(self._snapshots.close)  # a save may take long, and the connections are to close now
         self._outgoing.close()
         handoff = self._over.result().handoff if self._over.done() and not self._over.cancelled() else None
         if handoff is None:
-            await self._data.close()
+            await self.data.close()
         elif not self._is_handed_off:  # the node was told to stop at the same moment
             await handoff.close()
 
@@ -344,7 +344,7 @@ class Node:
         for frame in self._inbox.take(
             from_replicas=_FROM_REPLICAS, from_clients=_FROM_CLIENTS, longer_alone=_LONGER_ALONE
         ):
-            self._consume(frame, self._gate.open(frame), now)
+            self._consume(frame, self.gate.open(frame), now)
             if self.answers.took_ns > _ANSWERING_NS or self._repeated_bytes > _REPEATED_BYTES:
                 break  # only clients cause such work
         return self._end_round(now)
@@ -414,7 +414,7 @@ class Node:
         effects += core.settle(now)
         due_ns = core.next_deadline_ns
         if due_ns is not None and due_ns <= began_ns:
-            effects += core.step(Tick(self._peers.is_sending(core.primary)), self._now())
+            effects += core.step(Tick(self.peers.is_sending(core.primary)), self._now())
             self._outgoing.on_tick()
         self._gather(effects, began_ns)
 
@@ -427,7 +427,7 @@ class Node:
         """Refuse a large request while disk space is low. Small requests pass, because deletes are small."""
         if size <= _SMALL_BYTES or self._has_disk_space:
             return []
-        self._has_disk_space = not self._data.is_short_of_space  # once is enough: a round writes only at the end
+        self._has_disk_space = not self.data.is_short_of_space  # once is enough: a round writes only at the end
         if self._has_disk_space or self.core.has_executed(request):
             return []
         return [
@@ -452,8 +452,8 @@ class Node:
         self._outgoing.submit(round_, spare_ns=self._spare_time.expected_ns() if has_time else 0)
         self._close_revoked()
         if round_.truncated is not None:  # after the certificate that allows the truncation went to the WAL
-            self._data.truncate(round_.truncated)
-            connections = (self._peers.traffic, self.clients.traffic)
+            self.data.truncate(round_.truncated)
+            connections = (self.peers.traffic, self.clients.traffic)
             self._free_memory.release(sum([connection.sent + connection.received for connection in connections]))
 
     def _gather(self, effects: list[Effect], began_ns: int) -> None:
@@ -490,7 +490,7 @@ class Node:
 
     def _persist(self, record: fx.Record) -> None:
         self._outgoing.phases.saw(record)
-        self._round.entries.append(self._data.encode(record))
+        self._round.entries.append(self.data.encode(record))
         if isinstance(record, fx.Stable):
             self._snapshots.certified(record.certificate)
 
@@ -519,9 +519,9 @@ class Node:
     def _detach(self) -> EpochHandoff | None:
         if self.core.is_amnesiac:
             return None
-        peer_port, client_port = self._peers.listener.detach(), self.clients.listener.detach()
+        peer_port, client_port = self.peers.listener.detach(), self.clients.listener.detach()
         is_first = self._is_first_here() or self.core.asked_before(self.core.stable.seq)
-        return EpochHandoff(self._state, self._data, peer_port, client_port, is_first)
+        return EpochHandoff(self._state, self.data, peer_port, client_port, is_first)
 
     def _is_first_here(self) -> bool:
         """Whether no earlier process of this replica can have signed anything in this epoch."""

@@ -148,9 +148,9 @@ async def test_a_primary_that_is_about_to_stop_saves_its_state_unthrottled(tmp_p
         await client.register()
         for number in range(5):
             await client.call(encode_put(b"key", b"%d" % number))
-        await until(lambda: nodes[0].saved_seq == 4)
+        await until(lambda: nodes[0].status()["snapshot_seq"] == 4)
         await nodes[0].transfer_leadership()
-        assert nodes[0].saved_seq == 8
+        assert nodes[0].status()["snapshot_seq"] == 8
 
 
 async def test_records_read_from_the_wal_at_the_start_are_not_kept(tmp_path):

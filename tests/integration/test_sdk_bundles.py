@@ -12,7 +12,7 @@ from tests.integration.harness import make_cluster, replica_config, running
 
 def reorder(node, swapped: list[tuple[int, int]]) -> None:
     """Make the node take up a client's bundles in pairs, the later one of each first."""
-    absorb = node._core.absorb
+    absorb = node.core.absorb
     held: list[ClientRequest] = []
 
     def absorb_in_pairs(event, now):
@@ -26,7 +26,7 @@ def reorder(node, swapped: list[tuple[int, int]]) -> None:
         swapped.append((second.request.message.number, first.request.message.number))
         return absorb(second, now) + absorb(first, now)
 
-    node._core.absorb = absorb_in_pairs
+    node.core.absorb = absorb_in_pairs
 
 
 async def test_bundles_in_flight_that_the_primary_reorders_execute_once_each(tmp_path):
@@ -40,7 +40,7 @@ async def test_bundles_in_flight_that_the_primary_reorders_execute_once_each(tmp
         reorder(nodes[0], swapped)
         calls = [asyncio.ensure_future(client.put(b"%02d" % number, b"v")) for number in range(40)]
         revisions = await asyncio.gather(*calls)
-        del nodes[0]._core.absorb  # a lone bundle has no other to wait for
+        del nodes[0].core.absorb  # a lone bundle has no other to wait for
         assert any(later > earlier for later, earlier in swapped)
         assert revisions != sorted(revisions)
         entries = [entry async for _, entry in client.scan()]

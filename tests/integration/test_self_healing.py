@@ -124,7 +124,11 @@ async def test_a_bit_that_flips_in_the_saved_state_on_disk_is_found_and_written_
         await client.call(encode_put(b"key", value))
         await fill(client, 3 * INTERVAL)
         await until(
-            lambda: agree(nodes) and nodes[2].saved_seq >= INTERVAL and nodes[2].status()["scrubs"]["snapshot"] > 1
+            lambda: (
+                agree(nodes)
+                and nodes[2].status()["snapshot_seq"] >= INTERVAL
+                and nodes[2].status()["scrubs"]["snapshot"] > 1
+            )
         )
         assert [node.status()["scrubs"]["snapshot_damaged"] for node in nodes] == [0] * 4
         file = replica_config(tmp_path, 2).data / "state" / "data.mdb"

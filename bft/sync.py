@@ -53,7 +53,8 @@ def _blocking(
 
     @wraps(method)
     def call(self: "SyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self._run(method(self._client, *args, **kwargs))
+        result: T = self._run(getattr(self._client, method.__name__)(*args, **kwargs))
+        return result
 
     return call
 

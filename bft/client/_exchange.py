@@ -27,9 +27,8 @@ class Exchange:
     sent_at: float = 0.0  # the first time
     to_all: bool = False  # whether the first transmission went to all replicas
     resend_at: float = math.inf
-    refused_by: dict[ReplicaId, str] = field(
-        default_factory=dict
-    )  # replicas that refused the latest transmission, and why
+    # The replicas that refused the latest transmission, and why.
+    refused_by: dict[ReplicaId, str] = field(default_factory=dict)
     refusal: str = ""  # why f+1 replicas, and so at least one correct replica, had no capacity
     number: int = field(init=False)
     earliest_deadline: float = field(init=False)

@@ -68,8 +68,8 @@ class Admin:
     async def rights(self, command: bytes, *, timeout: float | None = None) -> bytes:
         """Show or change the access rights, as `bft rights` does; see docs/rights.md.
 
-        >>> from bft.governance.access_control import Rights, encode_access_command
-        >>> Rights(await admin.rights(encode_access_command("show"))).enabled
+        >>> from bft.governance.access_control import AccessControl, encode_access_command
+        >>> AccessControl(await admin.rights(encode_access_command("show"))).enabled
         False
         >>> try:
         ...     await admin.rights(encode_access_command("enable"))
@@ -99,9 +99,9 @@ class Admin:
 
         `bft.proofs.audit` reads the answer; the result's receipt is a proof for third parties.
 
-        >>> from bft.proofs.audit import Answer
+        >>> from bft.proofs.audit import AuditAnswer
         >>> try:
-        ...     Answer.decode((await admin.audit()).value)
+        ...     AuditAnswer.decode((await admin.audit()).value)
         ... except bft.ApplicationError as error:
         ...     print(error.code)
         permission_denied

@@ -19,8 +19,7 @@ def permit(view: LiveView, opcode: int, arguments: list[Any]) -> None:
     if view.grants is not None:
         for need in _needs(view.grants, opcode, arguments):
             view.grants.permit(*need)
-        if (lease := _lease_of(opcode, arguments)) is not None:
-            _permit_lease(view, view.grants, *lease)
+        _permit_lease(view, view.grants, opcode, arguments)
 
 
 def _needs(grants: Grants, opcode: int, arguments: list[Any]) -> Iterator[_Need]:
@@ -49,26 +48,30 @@ def _only(key: bytes) -> tuple[bytes, bytes]:
     return key, key + b"\0"
 
 
-def _lease_of(opcode: int, arguments: list[Any]) -> tuple[Access, int] | None:
-    """Return the right that an operation needs on a lease's keys, and the lease as an end."""
+def _permit_lease(view: LiveView, grants: Grants, opcode: int, arguments: list[Any]) -> None:
+    """Check an operation that names a lease.  No error names a key, because the client may not know the key."""
     match opcode, *arguments:
         case (Opcode.PUT, _, _, int(end)) | (Opcode.CAS, _, _, _, int(end)) if end >= OF_LEASE:
-            return "write", end
+            _permit_holder(view, grants, end)
         case (Opcode.LEASE_KEEP_ALIVE | Opcode.LEASE_REVOKE, lease) if 0 < lease < OF_LEASE:
-            return "write", OF_LEASE + lease
-        case (Opcode.LEASE_STATUS, lease, *_) if 0 < lease < OF_LEASE:
-            return "read", OF_LEASE + lease
-    return None
+            if not grants.may("write", *_EVERYTHING):
+                _permit_holder(view, grants, OF_LEASE + lease)
+        case (Opcode.LEASE_STATUS, lease, *_) if 0 < lease < OF_LEASE and not grants.may("read", *_EVERYTHING):
+            keys = [grants.may("read", *_only(key)) for key in view.keys_of(OF_LEASE + lease, b"")]
+            if not all(keys or [view.holder(OF_LEASE + lease) in {None, grants.name.encode()}]):
+                raise OperationRefused(DENIED, f"{grants.name} has no right to read all keys of lease {lease}")
 
 
-def _permit_lease(view: LiveView, grants: Grants, access: Access, end: int) -> None:
-    """A lease belongs to the clients that may write all the lease's keys; a lease without keys, to the grantor.
+def _permit_holder(view: LiveView, grants: Grants, end: int) -> None:
+    """A lease belongs to the name that granted the lease, while the name may write the keys that the name attached.
 
-    The rule holds for a write with the lease, too: otherwise any client could attach its own key, after which
-    the holder may not keep the lease alive.  The error names no key, because the client may not know the key.
+    So the outcome depends on nothing that another name has written.  A lease without a holder is missing or revoked,
+    and the operation itself refuses such a lease.
     """
-    if grants.may(access, *_EVERYTHING):
+    holder = view.holder(end)
+    if holder and holder != grants.name.encode():
+        raise OperationRefused(DENIED, f"lease {end - OF_LEASE} belongs to another name than {grants.name}")
+    if not holder or grants.may("write", *_EVERYTHING):
         return
-    keys = [grants.may(access, *_only(key)) for key in view.keys_of(end, b"")]
-    if not all(keys or [view.holder(end) in {None, grants.name.encode()}]):
-        raise OperationRefused(DENIED, f"{grants.name} has no right to {access} all keys of lease {end - OF_LEASE}")
+    if not all(grants.may("write", *_only(key)) for key in view.keys_of(end, b"", foreign=False)):
+        raise OperationRefused(DENIED, f"{grants.name} has no right to write all keys of lease {end - OF_LEASE}")

@@ -4,7 +4,7 @@ A key's `end` is the key's expiry time or, from 2**63 on, a lease: 2**63 plus th
 The store holds these records; numbers have 8 bytes, big-endian:
 
     k key         an entry: format (1 byte), mod_revision, create_revision, version, end (format 2), value
-    x end key     empty: the entries with a ttl, by expiry time; then the entries of each lease
+    x end key     the entries with a ttl, by expiry time; then the entries of each lease.  Empty, or `_FOREIGN`
     l end         a lease: expiry time, ttl, the name of the client that granted the lease
     y time end    empty: the leases, by expiry time
     n name        how many live leases the clients of the name hold
@@ -46,6 +46,7 @@ TABLE: Final = b"k"
 EXPIRE_MAX: Final = 64  # expired entries and leases that one operation removes; readers do not see the rest either
 _TABLE_END: Final = b"l"
 _QUEUE: Final = b"x"
+_FOREIGN: Final = b"f"  # not the lease's holder attached the key, which happens only while access control is disabled
 _LEASES: Final = b"l"
 _LEASES_END: Final = b"m"
 _LEASE_QUEUE: Final = b"y"
@@ -209,11 +210,12 @@ class LiveView:
             if _LEASE_RECORD.unpack_from(record)[0] > self.now_ns:
                 yield _END.unpack_from(place, len(_LEASES))[0]
 
-    def keys_of(self, end: int, start: bytes) -> Iterator[bytes]:
-        """Yield the keys of a lease, from `start` on."""
+    def keys_of(self, end: int, start: bytes, *, foreign: bool = True) -> Iterator[bytes]:
+        """Yield the keys of a lease, from `start` on; without `foreign`, only the keys that the holder attached."""
         queue = _QUEUE + _END.pack(end)
-        for queued, _ in self.store.range(queue + start, prefix_end(queue)):
-            yield queued[_QUEUED_BYTES:]
+        for queued, mark in self.store.range(queue + start, prefix_end(queue)):
+            if foreign or mark != _FOREIGN:
+                yield queued[_QUEUED_BYTES:]
 
     def _is_expired(self, stored: bytes) -> bool:
         if stored[0] == _PERMANENT:
@@ -294,7 +296,8 @@ class Edit(LiveView):
         else:
             packed = _END.pack(end)
             stored = b"".join((_HEADER.pack(_EXPIRING, revision, create_revision, version), packed, value))
-            self._writable.put(_QUEUE + packed + key, b"")
+            is_foreign = end >= OF_LEASE and self.holder(end) != self._ctx.client_name.encode()
+            self._writable.put(_QUEUE + packed + key, _FOREIGN if is_foreign else b"")
             if end < OF_LEASE:
                 self._schedule_expiry(end)
         self._writable.put(TABLE + key, stored)

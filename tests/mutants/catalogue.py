@@ -870,6 +870,19 @@ MUTANTS = (
         "if end < 0:",
     ),
     Mutant(
+        "access control: a lease belongs to every name that may write its keys",
+        _PERMISSIONS,
+        "if holder and holder != grants.name.encode():",
+        "if False:",
+    ),
+    Mutant(
+        "access control: a holder keeps a key alive after losing the right",
+        _PERMISSIONS,
+        'if not holder or grants.may("write", *_EVERYTHING):',
+        "if True:",
+    ),
+    Mutant("access control: a foreign key blocks a lease", _PERMISSIONS, "foreign=False", "foreign=True"),
+    Mutant(
         "access control: the last administrator can lock itself out",
         _ACCESS_CONTROL,
         "if after.enabled and name != JOINT_ADMINISTRATORS and ROOT not in after.users.get(name, ()):",

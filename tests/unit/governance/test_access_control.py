@@ -253,10 +253,7 @@ READS = {
     *("get", "range", "txn that compares a range", "ask for a lease"),
     *("watch", "watch with the values before", "fast read", "fast read of a lease"),
 }
-WRITES = {
-    *("put", "delete", "delete a range"),
-    *("grant a lease", "renew a lease", "put with a lease", "revoke a lease"),
-}
+WRITES = {"put", "delete", "delete a range", "grant a lease"}  # the lease that exists is the administrator's
 ALLOWED = {
     "nobody": set(),
     "reader": READS,
@@ -326,7 +323,7 @@ def test_puts_that_are_executed_together_are_judged_one_by_one(cluster: Cluster)
     assert [isinstance(result, Ok) for result in results] == [True, True, False, True]
 
 
-def test_a_lease_belongs_to_those_who_may_write_all_its_keys(cluster: Cluster) -> None:
+def test_a_lease_with_keys_belongs_to_the_client_that_began_it(cluster: Cluster) -> None:
     """A key of somebody else in the lease would keep its holder from renewing it."""
     assert isinstance(cluster.call("neighbour", encode_lease_grant(7, 60)), Ok)
     assert isinstance(cluster.call("neighbour", encode_put(b"orders/lock", b"", lease=7)), Ok)

@@ -1,8 +1,73 @@
-"""The clients of one certified name have so many leases, and no name takes a place from another."""
+"""A lease belongs to the name that granted the lease.  A name has so many leases, and takes no place from another."""
+
+import msgpack
+import pytest
 
 from bft import kv
+from bft.kv.types import OF_LEASE
 from bft.service.results import Error, Ok
+from bft_crypto.ca import CertificateAuthority
+from tests.unit.governance.test_access_control import CLUSTER, Cluster, code, with_rights
 from tests.unit.kv.kv_client import Client
+
+LOCK, FOREIGN = b"order/lock", b"orders/x"  # `owner` may write the first key, `neighbour` both
+RENEW, REVOKE = kv.encode_lease_keep_alive(7), kv.encode_lease_revoke(7)
+ATTACH = kv.encode_put(FOREIGN, b"", lease=7)
+
+
+@pytest.fixture
+def cluster(tmp_path) -> Cluster:
+    """`owner` holds a lock with lease 7, among keys that `neighbour` may write too."""
+    cluster = with_rights(CertificateAuthority.create(tmp_path, CLUSTER), kv.KeyValue())
+    assert cluster.change("admin", "grant-role", "neighbour", "clerk") == Ok(b"")
+    assert code(cluster.call("owner", kv.encode_lease_grant(7, 60), kv.encode_put(LOCK, b"", lease=7))) == ""
+    return cluster
+
+
+@pytest.mark.parametrize("name", ["neighbour", "admin"])
+def test_no_other_name_attaches_a_key_to_a_lease(cluster, name):
+    for attach in (
+        ATTACH,
+        kv.encode_put(b"order/shared", b"", lease=7),
+        kv.encode_txn([], [kv.Put(FOREIGN, b"", lease=7)]),
+        kv.encode_txn([kv.Compare.exists(FOREIGN)], [], [kv.Delete(LOCK), kv.Put(FOREIGN, b"", lease=7)]),
+        msgpack.packb([kv.Opcode.CAS, FOREIGN, None, b"", OF_LEASE + 7]),
+    ):
+        assert cluster.call(name, attach) == Error("permission_denied", f"lease 7 belongs to another name than {name}")
+    assert [code(cluster.call("owner", operation)) for operation in (RENEW, REVOKE)] == ["", ""]
+
+
+@pytest.mark.parametrize("operation", [RENEW, REVOKE], ids=["renew", "revoke"])
+def test_another_name_renews_or_revokes_a_lease_only_with_the_right_to_write_everything(cluster, operation):
+    assert code(cluster.call("neighbour", operation)) == "permission_denied"
+    assert code(cluster.call("admin", operation)) == ""
+
+
+def test_a_lease_that_an_administrator_renewed_stays_with_its_holder(cluster):
+    assert code(cluster.call("admin", RENEW)) == ""
+    assert code(cluster.call("owner", RENEW)) == ""
+
+
+def test_a_holder_does_not_renew_the_lease_of_a_name_that_took_the_number_afterwards(cluster):
+    """Otherwise the first holder would believe that the lock is still held."""
+    assert code(cluster.call("admin", REVOKE)) == ""
+    assert code(cluster.call("neighbour", kv.encode_lease_grant(7, 60), kv.encode_put(LOCK, b"", lease=7))) == ""
+    assert code(cluster.call("owner", RENEW)) == "permission_denied"
+
+
+def test_a_key_that_another_name_attached_while_access_control_was_disabled_does_not_block_the_holder(cluster):
+    assert cluster.change("admin", "disable") == Ok(b"")
+    assert code(cluster.call("neighbour", ATTACH)) == ""
+    assert cluster.change("admin", "enable") == Ok(b"")
+    for operation in (RENEW, kv.encode_put(b"order/2", b"", lease=7), REVOKE):
+        assert code(cluster.call("owner", operation)) == ""
+
+
+def test_a_holder_that_lost_the_right_to_a_key_neither_keeps_nor_removes_the_key_through_the_lease(cluster):
+    assert cluster.change("admin", "grant-role", "owner", "other") == Ok(b"")
+    assert cluster.change("admin", "revoke-role", "owner", "clerk") == Ok(b"")
+    for operation in (RENEW, REVOKE):
+        assert code(cluster.call("owner", operation)) == "permission_denied"
 
 
 def test_the_clients_of_a_name_have_so_many_leases_and_get_another_when_one_is_revoked_or_over():

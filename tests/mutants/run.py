@@ -1,6 +1,8 @@
 """Weaken the protocol in every way of the catalogue and demand that each is caught: `make mutants`.
 
-A mutant is caught by the quick tests of the core, otherwise by the simulator within `--seeds` seeds of each n = 4, 7.
+A mutant is caught by the unit tests of the weakened file's package, otherwise by the tests of the protocol, otherwise
+by the simulator within `--seeds` seeds of each n = 4, 7.  A NameError, AttributeError, ImportError or SyntaxError
+catches nothing: such a mutant is broken code, and has to be mended.
 """
 
 from __future__ import annotations
@@ -19,19 +21,25 @@ from rich.progress import Progress
 from rich.table import Table
 
 from tests.mutants.catalogue import MUTANTS, Mutant
+from tests.mutants.first_failure import CAUGHT_BY
 
 _ROOT = Path(__file__).resolve().parents[2]
-_UNIT_TESTS = ("tests/unit/core", "tests/unit/governance", "tests/unit/scheduling", "tests/unit/execution")
-_QUICK_TESTS = ("tests/paper", "tests/datadriven")
+_PROTOCOL_TESTS = (
+    ("tests/paper", "tests/datadriven"),
+    ("tests/unit/governance", "tests/unit/execution", "tests/unit/scheduling", "tests/unit/core"),
+)
 _SEEDS = """
 import sys
 from bft.sim.options import Options
 from bft.sim.simulation import simulate
+from tests.mutants.first_failure import is_broken_code
 for seed in range(int(sys.argv[1])):
     for n in (4, 7):
         try:
             simulate(Options.draw(seed, n))
         except Exception as violation:
+            if is_broken_code(violation):
+                continue
             print(f"seed {seed}, n = {n}: {type(violation).__name__}")
             sys.exit(1)
 """
@@ -53,14 +61,12 @@ def judge(mutant: Mutant, seeds: int) -> Verdict:
     with tempfile.TemporaryDirectory(prefix="bft-mutant-") as directory:
         tree = Path(directory)
         weakened_copy(mutant, tree)
-        return Verdict(mutant, _failing_test(tree, mutant.path) or failing_seed(tree, seeds))
+        return Verdict(mutant, failing_test(tree, stages_for(mutant.path)) or failing_seed(tree, seeds))
 
 
 def weakened_copy(mutant: Mutant, tree: Path) -> None:
     """Copy the code and its tests to `tree`, weakened.  Raises ValueError as `judge` does."""
-    for part in ("bft", "crypto", "tests"):
-        shutil.copytree(_ROOT / part, tree / part)  # with what Python compiled, which stays valid: it saves time
-    shutil.copy(_ROOT / "pyproject.toml", tree)
+    _copy(tree)
     path = tree / mutant.path
     source = path.read_text()
     if source.count(mutant.old) != 1:
@@ -68,24 +74,58 @@ def weakened_copy(mutant: Mutant, tree: Path) -> None:
     path.write_text(source.replace(mutant.old, mutant.new))
 
 
-def _failing_test(tree: Path, weakened: str = "") -> str | None:
-    """The first test that fails, looked for among a few quick ones first: to collect all of them takes longer."""
-    is_below_execution = weakened.startswith(("bft/kv/", "bft/service/", "bft/state/", "bft/execution/replicated"))
-    part = "access_control" if is_below_execution else Path(weakened).stem
-    own = [path for tests in _UNIT_TESTS for path in sorted((tree / tests).glob(f"test_{part}*.py"))] if part else []
-    for tests in ([*own, *_QUICK_TESTS], _UNIT_TESTS):
-        command = (sys.executable, "-m", "pytest", "-x", "-q", "-p", "no:cacheprovider", "--no-header", *tests)
-        done = subprocess.run(command, cwd=tree, capture_output=True, text=True, check=False)
-        if done.returncode != 0:
-            failed = [line for line in done.stdout.splitlines() if line.startswith(("FAILED", "ERROR"))]
-            return failed[0].split("::")[-1].split(" - ")[0] if failed else "the tests do not run"
+def _copy(tree: Path) -> None:
+    for part in ("bft", "crypto", "tests", "docs", "deploy"):
+        shutil.copytree(_ROOT / part, tree / part)  # with what Python compiled, which stays valid: it saves time
+    shutil.copy(_ROOT / "pyproject.toml", tree)
+
+
+def _failure_without_mutant(mutants: list[Mutant]) -> str | None:
+    """The output of pytest if a test for the mutants fails in a plain copy: that test would catch every mutant."""
+    files = {file for path in {mutant.path for mutant in mutants} for stage in stages_for(path) for file in stage}
+    with tempfile.TemporaryDirectory(prefix="bft-mutant-") as directory:
+        _copy(Path(directory))
+        done = _pytest(Path(directory), "-x", *sorted(files))
+    return done.stdout + done.stderr if done.returncode else None
+
+
+def stages_for(weakened: str) -> list[list[str]]:
+    """The test files for a weakened file, each once, in one list for each run of pytest: collecting takes time.
+
+    The unit tests of the file's package come first, beginning with the tests that are named after the file.
+    """
+    path = Path(weakened)
+    package = path.parts[1] if path.parts[0] == "bft" else path.parts[0]
+    own = _test_files(f"tests/unit/{package}")
+    stages = [[file for file in own if path.stem in Path(file).stem]]
+    for directories in ((f"tests/unit/{package}",), *_PROTOCOL_TESTS):
+        earlier = {file for stage in stages for file in stage}
+        stages.append([file for file in _test_files(*directories) if file not in earlier])
+    return [stage for stage in stages if stage]
+
+
+def _test_files(*directories: str) -> list[str]:
+    return [str(file.relative_to(_ROOT)) for each in directories for file in sorted((_ROOT / each).glob("test_*.py"))]
+
+
+def failing_test(tree: Path, stages: list[list[str]]) -> str | None:
+    """The first test that fails other than by broken code."""
+    for files in stages:
+        done = _pytest(tree, "-p", "tests.mutants.first_failure", "--tb=no", *files)
+        if CAUGHT_BY in done.stdout:
+            return done.stdout.rpartition(CAUGHT_BY)[2].splitlines()[0].rstrip("! ")
     return None
 
 
+def _pytest(tree: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--no-header", *arguments)
+    return subprocess.run(command, cwd=tree, capture_output=True, text=True, check=False)
+
+
 def failing_seed(tree: Path, seeds: int) -> str | None:
+    """The first seed that fails other than by broken code."""
     command = (sys.executable, "-c", _SEEDS, str(seeds))
-    done = subprocess.run(command, cwd=tree, capture_output=True, text=True, check=False)
-    return None if done.returncode == 0 else (done.stdout.strip() or done.stderr.strip().splitlines()[-1])
+    return subprocess.run(command, cwd=tree, capture_output=True, text=True, check=False).stdout.strip() or None
 
 
 def main() -> int:
@@ -95,10 +135,12 @@ def main() -> int:
     parser.add_argument("--only", default="", help="only mutants whose name contains this")
     parser.add_argument("--jobs", type=int, default=2)
     options = parser.parse_args()
-    if (failing := _failing_test(_ROOT)) is not None:
-        Console(stderr=True).print(f"error: {failing} fails without any mutant: mend that first")
-        return 1
     chosen = [mutant for mutant in MUTANTS if options.only in mutant.name]
+    if not chosen:
+        parser.error(f"no mutant's name contains {options.only!r}")
+    if (output := _failure_without_mutant(chosen)) is not None:
+        sys.stderr.write(f"{output}error: a test fails without any mutant: mend that first\n")
+        return 1
     table = Table("mutant", "caught by")
     survivors = 0
     with Progress(console=Console(stderr=True), transient=True) as progress, ThreadPoolExecutor(options.jobs) as pool:

@@ -6,7 +6,7 @@ from itertools import combinations
 
 import pytest
 
-from bft.core.new_view import reproposals
+from bft.core.new_view import reproposals, valid_view_change
 from bft.protocol.messages import NULL_DIGEST
 from tests.paper.stage import Stage
 
@@ -31,3 +31,10 @@ def test_a_batch_that_a_quorum_prepared_is_reproposed_by_every_quorum_of_view_ch
 def test_nothing_prepared_reproposes_nothing() -> None:
     stage = Stage(n=4, me=3)
     assert reproposals([stage.view_change(r, view=1).message for r in range(3)]) == []
+
+
+@pytest.mark.parametrize(("seq", "is_valid"), [(0, False), (1, True), (8, True), (9, False)])
+def test_a_view_change_may_claim_only_batches_between_its_watermarks(seq: int, is_valid: bool) -> None:
+    stage = Stage(n=4, me=3, checkpoint_interval=4)
+    vote = stage.view_change(0, view=1, prepared=(stage.prepared(view=0, seq=seq, digest=stage.batch().digest),))
+    assert valid_view_change(vote.message, stage.replica.quorums, stage.parameters) == is_valid

@@ -1,8 +1,10 @@
 """When a replica may answer a read: the answers never go back, not even over a crash (docs/reads.md)."""
 
+import pytest
+
 from bft.core import effects
 from bft.core.events import Start
-from bft.protocol.messages import CheckpointCertificate, StableCheckpoint
+from bft.protocol.messages import CertifiedBatch, CheckpointCertificate, StableCheckpoint
 from tests.paper.stage import Stage
 
 
@@ -64,3 +66,34 @@ def test_a_replica_behind_the_stable_checkpoint_has_to_execute_up_to_there_befor
     stable = CheckpointCertificate(tuple(stage.checkpoint(r, seq=4, root=bytes(32)) for r in (0, 2, 3)))
     stage.receive(0, StableCheckpoint(stable))
     assert (stage.replica.last_executed, stage.replica.last_prepared) == (0, 4)
+
+
+def test_a_batch_that_was_prepared_in_an_earlier_view_still_delays_a_read():
+    """Other replicas may have executed the batch, and a client may have the result."""
+    stage = Stage(n=4, me=3)
+    batch = stage.batch(1)
+    stage.receive(0, stage.proposal(seq=1, batch=batch))
+    stage.receive(2, stage.prepare(2, seq=1, digest=batch.digest))
+    for view in (1, 2):
+        for replica in (0, 1):
+            stage.receive(replica, stage.view_change(replica, view=view))
+        assert (stage.replica.view, stage.replica.last_prepared) == (view, 1)
+    stage.restart()
+    assert stage.replica.last_prepared == 1
+    certificate = stage.prepared(view=0, seq=1, digest=batch.digest)
+    stage.receive(2, stage.new_view(2, [stage.view_change(r, view=2, prepared=(certificate,)) for r in (0, 1, 2)]))
+    assert (stage.replica.last_executed, stage.replica.last_prepared) == (0, 1)
+
+
+@pytest.mark.parametrize("record", ["fetched batch", "own checkpoint"])
+def test_a_restarted_replica_is_not_read_from_before_it_is_as_far_as_any_record_shows(record):
+    stage = Stage(n=4, me=1)
+    batch = stage.batch(4)
+    commits = tuple(stage.commit(replica, seq=4, digest=batch.digest) for replica in (0, 2, 3))
+    records: dict[str, effects.Record] = {
+        "fetched batch": effects.Fetched(CertifiedBatch(batch, commits)),
+        "own checkpoint": effects.CheckpointTaken(stage.checkpoint(1, seq=4, root=bytes(32))),
+    }
+    stage.effects.append(effects.Persist(records[record]))
+    stage.restart()
+    assert not stage.replica.readable

@@ -104,6 +104,24 @@ def test_a_key_that_is_over_has_changed_its_range_also_before_it_is_removed(clie
     assert unchanged(client, b"a", b"b", seen)
 
 
+@pytest.mark.parametrize(("start", "end", "holds"), [(b"e", b"f", False), (b"d", b"e", True), (b"e\0", None, True)])
+def test_a_key_that_expires_just_now_changes_a_range_that_begins_at_the_key_and_none_that_ends_there(start, end, holds):
+    client = Client()
+    seen = client.put(b"e", ttl=1)
+    client.pass_time(2)
+    assert unchanged(client, start, end, seen) == holds
+
+
+def test_a_change_in_the_last_revision_counts_wherever_the_search_stops():
+    for large_values in range(5):
+        client = Client()
+        seen = client.put(b"a")
+        for _ in range(large_values):
+            client.put(b"x", bytes(100_000))
+        client.put(b"a")
+        assert not unchanged(client, b"a", b"b", seen)
+
+
 def test_a_range_whose_history_is_lost_is_never_called_unchanged():
     client = Client(history_revisions=50)
     first = client.put(b"a")

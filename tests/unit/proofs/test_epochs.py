@@ -161,3 +161,19 @@ def test_no_replica_gets_the_key_of_another(world):
     stolen = replace(world.config.replicas[1], id=4)
     with pytest.raises(InvalidMessage, match="same key"):
         ReplicaChange(4, stolen, 0).apply(world.config.replicas)
+
+
+def test_the_digest_that_the_ca_signs_binds_every_part_of_a_change():
+    addresses = [Address.parse(f"127.0.0.1:{port}") for port in (1, 2, 3, 4)]
+    key, other_key = (PrivateKey.generate().public.raw for _ in range(2))
+    entry = ReplicaEntry(3, key, addresses[0], addresses[1], addresses[2])
+    entries = [
+        None,
+        entry,
+        replace(entry, public_key=other_key),
+        replace(entry, peer=addresses[3]),
+        replace(entry, client=addresses[3]),
+        replace(entry, admin=addresses[3]),
+    ]
+    changes = [ReplicaChange(replica, each, view) for replica in (2, 3) for each in entries for view in (0, 1)]
+    assert len({change.digest for change in changes}) == len(changes)

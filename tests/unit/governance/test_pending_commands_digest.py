@@ -1,0 +1,26 @@
+"""An approval signs a proposal's digest, so the digest binds everything that the administrator was shown."""
+
+from dataclasses import replace
+
+import pytest
+
+from bft.governance.pending_commands import COMMAND_BYTES_MAX, PendingCommand
+from bft.protocol.messages import RequestKind
+
+SHOWN = PendingCommand(RequestKind.RIGHTS, bytes(COMMAND_BYTES_MAX), "north", since_ns=1, until_ns=9)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"kind": RequestKind.ADMISSION},
+        {"command": b"x" + SHOWN.command[1:]},
+        {"command": SHOWN.command[:-1] + b"x"},
+        {"proposer": "south"},
+        {"since_ns": 2},
+        {"until_ns": 10},
+    ],
+    ids=["kind", "first byte", "last byte", "proposer", "beginning", "time limit"],
+)
+def test_proposals_that_differ_in_one_part_have_different_digests(change):
+    assert replace(SHOWN, **change).digest != SHOWN.digest

@@ -942,6 +942,17 @@ class Replica:
         return self._repair.under_way
 
     @property
+    def knows_admission(self) -> bool:
+        """Whether the state says who is admitted: not before the epoch's first state, in a repair, or after amnesia.
+
+        A replica that is merely behind does know: that state holds no write that followed a missed revocation.
+        """
+        amnesia = self._amnesia
+        if self._repair.under_way or (amnesia.amnesiac and not amnesia.until):
+            return False
+        return self.last_executed >= max(self._context.parameters.begins.seq, amnesia.until)
+
+    @property
     def readable(self) -> bool:
         """Whether a read may be answered from the state.
 
@@ -952,8 +963,7 @@ class Replica:
         """
         if self._execution.is_over:
             return False
-        begun = max(self._readable_from, self._amnesia.until)
-        return not (self._repair.under_way or self._context.recovering) and self.last_executed >= begun
+        return self.knows_admission and not self._context.recovering and self.last_executed >= self._readable_from
 
     def has_executed(self, request: Request) -> bool:
         """Whether the client asks again for a result."""

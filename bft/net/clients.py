@@ -5,7 +5,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from bft.codec import encode_frame
+from bft.codec import MessageType, encode_frame
 from bft.config import Address
 from bft.core.effects import Rejection
 from bft.governance.administrators import CA_DECIDES, Administrators
@@ -25,8 +25,9 @@ OUTBOUND_ALL_BYTES_MAX: Final = 32 << 20
 _LARGE_BYTES: Final = 4096
 _SENDING_NS: Final = 5  # a byte, to encrypt and to copy, which happens later
 _EVICTED: Final = "evicted: the connection limit is reached, and this client had the most connections"
-_REVOKED: Final = {  # for each reason to refuse a certificate, the frame that tells the client
-    reason: encode_frame(Refusal(0, 0, reason)) for reason in (Rejection.REVOKED, Rejection.NOT_ADMITTED)
+_TELL_REFUSED: Final = {  # for each reason to refuse a certificate, the frame that tells the client
+    reason: encode_frame(Refusal(0, 0, reason))
+    for reason in (Rejection.REVOKED, Rejection.NOT_ADMITTED, Rejection.ADMISSION_UNKNOWN)
 }
 _TELL_CLIENT_FULL: Final = encode_frame(Refusal(0, 0, CLIENT_HAS_TOO_MANY))
 _TELL_ALL_FULL: Final = encode_frame(Refusal(0, 0, ALL_HAVE_TOO_MANY))
@@ -48,7 +49,11 @@ class _Client:
 
 
 class ClientPort:
-    """All connections of clients and administrators."""
+    """All connections of clients and administrators.
+
+    While the replica does not know who is admitted, the port serves only the status, and only to administrators that
+    the replica's last state admits.
+    """
 
     def __init__(
         self,
@@ -71,6 +76,7 @@ class ClientPort:
         self._unflushed: dict[Connection, None] = {}
         self._revoked: frozenset[int] = frozenset()
         self._administrators = CA_DECIDES
+        self._knows_admission = True
         self.listener: Final = Listener(
             "client", listen, server_context, lambda: Connection(self, settings), warning_log
         )
@@ -100,7 +106,7 @@ class ClientPort:
     def route(self, client: bytes, session: int) -> Iterable[Connection]:
         """Where an answer goes: to the connection that the session used last, or to all connections of the client."""
         known = self._clients.get(client)
-        if known is None:
+        if known is None or not self._knows_admission:
             return ()
         connection = known.sessions.get(session)
         return known.connections if connection is None else (connection,)
@@ -135,28 +141,30 @@ class ClientPort:
                 connection.flush()
             self._unflushed.clear()
 
-    def close_revoked(self, revoked: frozenset[int], administrators: Administrators) -> None:
+    def close_revoked(self, revoked: frozenset[int], administrators: Administrators, *, is_known: bool) -> None:
         """From now on, refuse revoked certificates and certificates that the administrators do not admit.
 
-        Open connections with such a certificate are told the reason and closed.
+        Open connections with such a certificate are told the reason and closed.  When the replica ceases to know who is
+        admitted (`is_known`), all connections are closed, so that no watch or backup goes on.
         """
-        if revoked is self._revoked and administrators is self._administrators:
+        if revoked is self._revoked and administrators is self._administrators and is_known == self._knows_admission:
             return
-        self._revoked, self._administrators = revoked, administrators
+        self._revoked, self._administrators, self._knows_admission = revoked, administrators, is_known
         for connection in [connection for client in self._clients.values() for connection in client.connections]:
-            if reason := self._refusal(connection.certificate):
-                connection.send(_REVOKED[reason])
-                connection.flush()
-                connection.close(reason)
+            if reason := self._refusal(connection.certificate) if is_known else Rejection.ADMISSION_UNKNOWN:
+                _refuse(connection, reason)
 
     def _refusal(self, certificate: Certificate) -> Rejection | None:
         """Why a client with this valid certificate is refused, or None."""
-        if certificate.serial in self._revoked:
-            return Rejection.REVOKED
+        is_revoked = certificate.serial in self._revoked
         subject = certificate.subject_identity
         is_administrator = subject.role is Role.ADMIN
         key = certificate.public_key.raw
         is_in = self._administrators.admits(subject.name, key, is_administrator=is_administrator)
+        if not self._knows_admission:  # a client would take the other reasons as final
+            return None if is_administrator and is_in and not is_revoked else Rejection.ADMISSION_UNKNOWN
+        if is_revoked:
+            return Rejection.REVOKED
         return None if is_in else Rejection.NOT_ADMITTED
 
     def close(self) -> None:
@@ -172,7 +180,7 @@ class ClientPort:
         if subject.role not in (Role.CLIENT, Role.ADMIN):
             raise ConnectionRefused(f"{subject.role} {subject.name} is no client: this is the clients' port")
         if reason := self._refusal(connection.certificate):
-            raise ConnectionRefused(f"{subject.role} {subject.name}: {reason}", final_frame=_REVOKED[reason])
+            raise ConnectionRefused(f"{subject.role} {subject.name}: {reason}", final_frame=_TELL_REFUSED[reason])
         known = self._clients.get(connection.certificate.public_key.raw)
         held = 0 if known is None else len(known.connections)
         if held >= CONNECTIONS_PER_CLIENT_MAX:
@@ -201,7 +209,10 @@ class ClientPort:
         pass
 
     def received(self, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
-        self._inbox.put(self._clients[connection.certificate.public_key.raw].source, connection, frames)
+        if self._knows_admission or all(kind == MessageType.INSPECT for kind, _ in frames):
+            self._inbox.put(self._clients[connection.certificate.public_key.raw].source, connection, frames)
+        else:
+            _refuse(connection, Rejection.ADMISSION_UNKNOWN)
 
     def closed(self, connection: Connection, reason: str) -> None:
         key = connection.certificate.public_key.raw
@@ -216,7 +227,7 @@ class ClientPort:
         if not client.connections:
             del self._clients[key]
         if reason:
-            self.closed_for_cause += reason not in (_EVICTED, *_REVOKED)
+            self.closed_for_cause += reason not in (_EVICTED, *_TELL_REFUSED)
             self._warning_log.warn(
                 f"client {client.name}", "client connection closed", client=client.name, reason=reason
             )
@@ -226,3 +237,9 @@ class ClientPort:
         self._connections += connections
         share = OUTBOUND_ALL_BYTES_MAX // max(self._connections, 1)
         self._settings.waiting_bytes_max = min(self._outbound_bytes_max, share)
+
+
+def _refuse(connection: Connection, reason: Rejection) -> None:
+    connection.send(_TELL_REFUSED[reason])
+    connection.flush()
+    connection.close(reason)

@@ -250,6 +250,8 @@ class Node:
             )
         else:
             recover(config, self.data, recovered, core=self.core, state=self._state, snapshots=self._snapshots)
+        if core.last_executed < cluster.parameters.begins.seq:  # an earlier epoch's state says who may see the status
+            self.executor.admin_commands.load()
         self._saved_seq = self._snapshots.saved_seq
         self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
         self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
@@ -280,6 +282,7 @@ class Node:
         now = self._now()
         self._gather(self.core.step(self._start(), now), now.monotonic_ns)
         self._submit()
+        self._close_revoked()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._schedule.serve())
             tasks.create_task(self._snapshots.run())
@@ -357,6 +360,7 @@ class Node:
             self.answers.answer_early(self._round)
         if self._round:
             self._submit()
+        self._close_revoked()
         if self.answers:
             self.answers.serve(self._now())
         if self.core.is_over:
@@ -420,8 +424,8 @@ class Node:
 
     def _close_revoked(self) -> None:
         """Disconnect revoked clients, also before each read: one round may execute a revocation and later writes."""
-        governance = self.executor.admin_commands
-        self.clients.close_revoked(governance.revocations.serials, governance.administrators)
+        governance, is_known = self.executor.admin_commands, self.core.knows_admission
+        self.clients.close_revoked(governance.revocations.serials, governance.administrators, is_known=is_known)
 
     def _refuse_if_disk_is_low(self, request: Request, size: int) -> list[Effect]:
         """Refuse a large request while disk space is low. Small requests pass, because deletes are small."""
@@ -450,7 +454,6 @@ class Node:
         round_, self._round = self._round, Round()
         has_time = round_.entries and not self._inbox.has_frames()
         self._outgoing.submit(round_, spare_ns=self._spare_time.expected_ns() if has_time else 0)
-        self._close_revoked()
         if round_.truncated is not None:  # after the certificate that allows the truncation went to the WAL
             self.data.truncate(round_.truncated)
             connections = (self.peers.traffic, self.clients.traffic)

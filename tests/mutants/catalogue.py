@@ -462,8 +462,8 @@ MUTANTS = (
     Mutant(
         "a replica answers reads after the end of its epoch",
         _REPLICA,
-        "        if self._execution.is_over:\n            return False\n        begun",
-        "        begun",
+        "        if self._execution.is_over:\n            return False\n        return self.knows_admission",
+        "        return self.knows_admission",
     ),
     Mutant(
         "a new replica inherits its predecessor's conviction",
@@ -1132,6 +1132,24 @@ MUTANTS = (
         _STATE,
         "self.versions, self._pending_versions = versions, None",
         "self._pending_versions = None",
+    ),
+    Mutant(
+        "a replica that missed an epoch serves clients",
+        _REPLICA,
+        "max(self._context.parameters.begins.seq, amnesia.until)",
+        "amnesia.until",
+    ),
+    Mutant(
+        "a replica that lost its disk serves clients before any peer has answered",
+        _REPLICA,
+        " or (amnesia.amnesiac and not amnesia.until):",
+        ":",
+    ),
+    Mutant(
+        "a replica that lost its disk serves clients while it catches up",
+        _REPLICA,
+        "max(self._context.parameters.begins.seq, amnesia.until)",
+        "self._context.parameters.begins.seq",
     ),
     Mutant(
         "a replica votes for rules that it does not know",

@@ -4,7 +4,7 @@ import pytest
 
 from bft.core import effects
 from bft.core.events import Start
-from bft.protocol.messages import CertifiedBatch, CheckpointCertificate, StableCheckpoint
+from bft.protocol.messages import GENESIS, CertifiedBatch, CheckpointCertificate, ReplyStable, StableCheckpoint
 from tests.paper.stage import Stage
 
 
@@ -52,6 +52,7 @@ def test_a_replica_under_repair_is_not_read_from():
     certified = CheckpointCertificate(tuple(stage.checkpoint(r, seq=4, root=bytes(32)) for r in (0, 2, 3)))
     stage.receive(0, StableCheckpoint(certified))
     assert stage.replica.repairing
+    assert not stage.replica.knows_admission
     assert not stage.replica.readable
 
 
@@ -97,3 +98,23 @@ def test_a_restarted_replica_is_not_read_from_before_it_is_as_far_as_any_record_
     stage.effects.append(effects.Persist(records[record]))
     stage.restart()
     assert not stage.replica.readable
+
+
+def test_a_replica_that_restarts_with_its_disk_knows_who_is_admitted_without_any_peer():
+    """Otherwise the last replica of a cluster would give no backup."""
+    stage = Stage(n=4, me=1)
+    stage.replica = stage._new_replica()
+    stage.step(Start(nonce=7, amnesiac=False))
+    assert stage.replica.recovery_state
+    assert stage.replica.knows_admission
+
+
+def test_a_replica_that_lost_its_disk_does_not_know_who_is_admitted_while_it_is_behind_its_earlier_position():
+    stage = Stage(n=4, me=1)
+    stage.replica = stage._new_replica()
+    stage.step(Start(nonce=7, amnesiac=True))
+    assert not stage.replica.knows_admission
+    for peer in (0, 2, 3):
+        stage.receive(peer, ReplyStable(7, 0, GENESIS, (), ()))
+    assert stage.replica._amnesia.until > 0
+    assert not stage.replica.knows_admission

@@ -170,6 +170,7 @@ def test_a_new_replica_fetches_the_state_with_which_its_first_epoch_begins(stage
     peer, joined = following(stage), following(stage, me=3, state=ReplicatedState(KeyValue()))
     assert joined.replica.last_executed == 0
     assert not joined.replica.readable
+    assert not joined.replica.knows_admission
     for _ in range(50):
         if joined.replica.last_executed == 4:
             break
@@ -178,4 +179,5 @@ def test_a_new_replica_fetches_the_state_with_which_its_first_epoch_begins(stage
             (chunk,) = sent(peer.receive(3, question), StateChunk)
             joined.receive(1, chunk)
     assert joined.replica.last_executed == 4
+    assert joined.replica.knows_admission
     assert joined.replica.state_root == peer.replica.state_root

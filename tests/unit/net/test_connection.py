@@ -364,10 +364,10 @@ async def test_a_revoked_client_is_told_and_heard_no_more(directory, reason):
         other, others = await connect(address, client_context(directory, "other"))
         await until(lambda: len(port) == 2)
         if reason is Rejection.REVOKED:
-            port.close_revoked(frozenset({serial}), CA_DECIDES)
+            port.close_revoked(frozenset({serial}), CA_DECIDES, is_known=True)
         else:
             admitted = {"other": AdmittedClient(key, is_administrator=False)}
-            port.close_revoked(frozenset(), Administrators.of(1, {"north": bytes(32)}, admitted))
+            port.close_revoked(frozenset(), Administrators.of(1, {"north": bytes(32)}, admitted), is_known=True)
         again, agains = await connect(address, client_context(directory))
         agains.write(HELLO + QUERY)
         for refused in (reader, again):

@@ -8,7 +8,7 @@ import click
 
 from bft.cli.calls import admin_options
 from bft.cli.options import PATH
-from bft.cli.output import examples, print_json, print_table
+from bft.cli.output import examples, print_json, print_table, warn_of_retired
 from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
@@ -43,7 +43,8 @@ def audit(*, since: "datetime | None", save: Path | None, check: Path | None, as
     if check is None:
         found, summary = fetch_trail(where["cluster"], save, identity=where["identity"], timeout_s=where["timeout"])
     else:
-        found, summary = verify_trail(check, where["cluster"])
+        found, summary, retired = verify_trail(check, where["cluster"])
+        warn_of_retired(retired)
     rows = [line for line in found if since is None or _is_since(line, since)]
     if as_json:
         print_json([_document(line) for line in rows])

@@ -7,7 +7,7 @@ import click
 
 from bft.cli.calls import as_administrator
 from bft.cli.options import PATH, REPLICAS, cluster_directory, file_argument, keys_option, offline
-from bft.cli.output import Group, examples, print_json, show_transfer
+from bft.cli.output import Group, examples, print_json, show_transfer, warn_of_retired
 
 
 class _TakeByDefault(Group):
@@ -67,13 +67,14 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 
     epochs = public_epochs(cluster)
     config = epochs.current
-    found = verify_backup(file, epochs)
+    found, retired = verify_backup(file, epochs)
+    warn_of_retired(retired)
     certificate = found.certificate
     signers = [vote.message.replica for vote in certificate.checkpoints]
     if as_json:
         print_json(
             {"valid": True, "cluster": config.cluster, "seq": certificate.seq, "root": certificate.root.hex()}
-            | {"signers": signers, "items": sum(1 for _ in found.state.items())}
+            | {"signers": signers, "retired": retired, "items": sum(1 for _ in found.state.items())}
         )
         return
     listed = ", ".join(map(str, signers))
@@ -115,7 +116,8 @@ def restore(
     epochs = public_epochs(cluster)
     count = replicas or len(epochs.current.replicas)
     plan = Plan(replicas=count, name=name, base_port=base_port, hosts=hosts or ("127.0.0.1",), listen=listen)
-    made, seq, root = restore_backup(file, epochs, directory, plan)
+    made, seq, root, retired = restore_backup(file, epochs, directory, plan)
+    warn_of_retired(retired)
     click.echo(
         f"cluster {made.cluster} in {directory}: {count} replicas that begin with the state of "
         f"{epochs.current.cluster} at checkpoint {seq}, genesis root {root.hex()[:16]}"

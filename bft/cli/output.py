@@ -71,6 +71,13 @@ def show_transfer(replica: int, received: int, missing: int, read: int) -> None:
         click.echo(text, nl=False, err=True)
 
 
+def warn_of_retired(signers: Iterable[int]) -> None:
+    """Warn if a proof depends on keys that have left the cluster."""
+    if listed := ", ".join(map(str, sorted(signers))):
+        advice = "trust the file only if you had it before they were retired, or if the keys were destroyed"
+        click.echo(f"warning: retired keys signed this (replicas {listed}): {advice}", err=True)
+
+
 def warn_if_unanimous(threshold: int, administrators: int) -> None:
     """Warn if a single lost key would block all admin commands."""
     if threshold == administrators > 1:

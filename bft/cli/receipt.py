@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from bft.cli.options import offline
-from bft.cli.output import Group, examples
+from bft.cli.output import Group, examples, warn_of_retired
 from bft.errors import VerificationFailed
 from bft.service.loader import KEY_VALUE
 
@@ -35,7 +35,7 @@ def receipt() -> None:
 def verify(file: Path, cluster: Path, as_json: bool) -> None:
     """Check a receipt, or a proof of a stored value, without asking any replica.
 
-    Needs only the public keys in cluster.toml. Exits with 8 when FILE proves nothing.
+    Needs only cluster.toml and any cluster.epochs. Warns of retired signers. Exits with 8 when FILE proves nothing.
     """
     from bft.cli.output import print_json
     from bft.proofs.epochs import public_epochs
@@ -52,6 +52,7 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
         verified = Receipt.load(file).verify(epochs)
     except VerificationFailed as error:
         raise VerificationFailed(f"{file} proves nothing: {error}") from error
+    warn_of_retired(verified.retired)
     if as_json:
         print_json({"valid": True} | document(verified))
         return
@@ -79,11 +80,12 @@ def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
             value = None if value is None else decode_entry(value).value
         except ValueError as error:
             raise VerificationFailed("the value is no entry of the key-value service") from error
+    warn_of_retired(proven.retired)
     if as_json:
         fields = {"cluster": proven.cluster, "epoch": proven.epoch, "seq": proven.seq, "time_ns": proven.time_ns}
         encoded = None if value is None else base64.b64encode(value).decode()
         held = {"key_base64": base64.b64encode(key).decode(), "value_base64": encoded}
-        print_json({"valid": True} | fields | held | {"signers": list(proven.signers)})
+        print_json({"valid": True} | fields | held | {"signers": list(proven.signers), "retired": proven.retired})
         return
     moment = datetime.fromtimestamp(proven.time_ns // 10**9, UTC).isoformat()
     click.echo(f"valid: replicas {', '.join(map(str, proven.signers))} of {proven.cluster} signed this, a quorum")
@@ -109,6 +111,7 @@ def document(verified: "Verified") -> dict[str, Any]:
         "error": None if isinstance(result, Ok) else {"code": result.code, "message": result.message},
         "seq": verified.seq,
         "signers": list(verified.signers),
+        "retired": list(verified.retired),
     }
 
 

@@ -59,15 +59,15 @@ def _differs(first: AuditLine | None, saved: AuditLine) -> bool:
     return first is not None and first.number == saved.number + 1 and not follows(first, saved)
 
 
-def verify_trail(directory: Path, cluster: Path) -> tuple[list[AuditLine | Gap], str]:
-    """The saved lines, proven by public keys alone, and a summary.  Raises VerificationFailed."""
+def verify_trail(directory: Path, cluster: Path) -> tuple[list[AuditLine | Gap], str, set[int]]:
+    """The saved lines, proven by public keys alone, a summary, and the retired signers.  Raises VerificationFailed."""
     files = sorted(directory.glob("*" + _SUFFIX)) if directory.is_dir() else [directory]
     if not files:
         raise EnvironmentFailure(f"{directory}: no file there ends in {_SUFFIX}: `bft audit --save` writes them")
-    found, until_ns = verified([Receipt.load(file) for file in files], public_epochs(cluster))
+    found, until_ns, retired = verified([Receipt.load(file) for file in files], public_epochs(cluster))
     first = found[0].number if isinstance(found[0], AuditLine) else 1
     which = "all changes" if first == 1 else f"all changes from line {first} on,"
-    return found, f"valid: these are {which} until {moment(until_ns)}"
+    return found, f"valid: these are {which} until {moment(until_ns)}", retired
 
 
 def moment(time_ns: int) -> str:

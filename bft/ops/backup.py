@@ -51,18 +51,22 @@ def take_backup(
     return SavedBackup(config.cluster, proven.seq, proven.root, size)
 
 
-def verify_backup(file: Path, epochs: Epochs) -> files.Backup:
-    """The content of a backup that a quorum of any given epoch certified. Raises VerificationFailed."""
-    return epochs.find(lambda config: files.verify(file, config))
+def verify_backup(file: Path, epochs: Epochs) -> tuple[files.Backup, tuple[int, ...]]:
+    """A backup that a quorum of any given epoch certified, and the retired signers. Raises VerificationFailed."""
+    config, found = epochs.find(lambda config: (config, files.verify(file, config)))
+    epochs.validate_seq(config, found.certificate.seq, is_checkpoint=True)
+    return found, epochs.retired(config, [vote.message.replica for vote in found.certificate.checkpoints])
 
 
-def restore_backup(file: Path, epochs: Epochs, directory: Path, plan: Plan) -> tuple[ClusterConfig, int, bytes]:
+def restore_backup(
+    file: Path, epochs: Epochs, directory: Path, plan: Plan
+) -> tuple[ClusterConfig, int, bytes, tuple[int, ...]]:
     """Create a cluster that begins with a backup; the service and its settings are the old cluster's, not the plan's.
 
-    Returns the new configuration, the backup's checkpoint and the genesis root.  Raises BftError.
+    Returns the new configuration, the backup's checkpoint, the genesis root and retired signers.  Raises BftError.
     """
     config = epochs.current
-    found = verify_backup(file, epochs)
+    found, retired = verify_backup(file, epochs)
     try:
         content = restored_content(found.state.items(), now_ns=time.time_ns())
     except ValueError as error:
@@ -70,7 +74,7 @@ def restore_backup(file: Path, epochs: Epochs, directory: Path, plan: Plan) -> t
     root = MerkleTrie().update(content).root
     plan = replace(plan, service=config.service, store_bytes_max=config.store_bytes_max)
     made = create_cluster(directory, plan, Genesis(root, content, config.service_options, config.parameters))
-    return made, found.certificate.seq, root
+    return made, found.certificate.seq, root, retired
 
 
 async def _advance_to_checkpoint(cluster: Path, config: ClusterConfig, identity: str) -> int:

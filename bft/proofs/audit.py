@@ -14,8 +14,8 @@ from bft.config import ClusterConfig
 from bft.errors import InvalidMessage, VerificationFailed
 from bft.proofs.envelope import FILE_BYTES_MAX, flat_items
 from bft.proofs.epochs import Epochs
-from bft.proofs.receipt import Receipt
-from bft.protocol.messages import RequestKind
+from bft.proofs.receipt import Receipt, Verified
+from bft.protocol.messages import ReplicaId, RequestKind
 from bft.service.results import Ok, decode_result
 from bft_crypto.digests import sha256
 
@@ -80,26 +80,31 @@ class Gap(NamedTuple):
     last: int
 
 
-def verified(receipts: Sequence[Receipt], cluster: ClusterConfig | Epochs) -> tuple[list[AuditLine | Gap], int]:
+def verified(
+    receipts: Sequence[Receipt], cluster: ClusterConfig | Epochs
+) -> tuple[list[AuditLine | Gap], int, set[ReplicaId]]:
     """Return all lines of `receipts`, which are in order; each line is proven right, and none is left out.
 
-    Also returns the time in ns since 1970 until when the lines are complete, as the last receipt proves.  The last
-    receipt has to be of the epoch in `cluster`; a receipt of an earlier epoch is accepted if the last receipt vouches
-    for its lines.  Raises VerificationFailed.
+    Also returns the time in ns since 1970 until when the lines are complete, as the last receipt proves, and the
+    retired signers that the proof depends on.  The last receipt has to be of an epoch in `cluster`; another receipt is
+    accepted if the last receipt vouches for its lines.  Raises VerificationFailed.
     """
     found: list[AuditLine | Gap] = []
     later: tuple[Receipt, AuditLine] | None = None  # the next receipt and that receipt's first line
+    retired: set[ReplicaId] = set()
     until_ns = _claimed(receipts[-1]).time_ns
     for receipt in reversed(receipts):
         answer = _claimed(receipt)
         last = last_line(receipt)
         if later is None or not follows(later[1], last):
-            _asked(receipt, cluster)
+            retired.update(receipt.verify(cluster, kind=RequestKind.AUDIT).retired)
             if later is not None:
-                found.append(_gap(last, *later, cluster))
+                query = later[0].verify(cluster, kind=RequestKind.AUDIT)
+                retired.update(query.retired)
+                found.append(_gap(last, query, later[1]))
         found += reversed(answer.lines)
         later = receipt, answer.lines[0]
-    return found[::-1], until_ns
+    return found[::-1], until_ns, retired
 
 
 def last_line(receipt: Receipt) -> AuditLine:
@@ -114,9 +119,9 @@ def follows(later: AuditLine, earlier: AuditLine) -> bool:
     return later.number == earlier.number + 1 and later.before == sha256(earlier.record)
 
 
-def _gap(earlier: AuditLine, receipt: Receipt, first: AuditLine, cluster: ClusterConfig | Epochs) -> Gap:
+def _gap(earlier: AuditLine, query: Verified, first: AuditLine) -> Gap:
     """The lines between two receipts.  Raises VerificationFailed if the cluster still had the lines when asked."""
-    after = _asked(receipt, cluster)
+    after = int.from_bytes(query.operation)
     if earlier.number != after or first.number <= after + 1:
         raise VerificationFailed(
             f"after line {earlier.number} some are left out, or changed: the next is {first.number}"
@@ -133,9 +138,3 @@ def _claimed(receipt: Receipt) -> AuditAnswer:
     except (ValueError, InvalidMessage) as error:
         raise VerificationFailed(f"not about the audit trail: {error}") from error
     raise VerificationFailed(f"not about the audit trail: the replicas answered {result.code}")
-
-
-def _asked(receipt: Receipt, cluster: ClusterConfig | Epochs) -> int:
-    """Verify the receipt; return the number of the line after which the query began."""
-    operation = receipt.verify(cluster, kind=RequestKind.AUDIT).operation
-    return int.from_bytes(operation)

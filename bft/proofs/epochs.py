@@ -10,7 +10,7 @@ the present replicas.
     change    [replica, key, peer, client, admin, view]; without key and addresses the replica leaves
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Self, TypeVar
@@ -32,7 +32,7 @@ from bft.proofs.certified_state import (
     verify_certificate,
 )
 from bft.proofs.envelope import Kind, blobs, flat_items, save_whole, statement_in
-from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, View
+from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, Seq, View
 from bft.protocol.parameters import Beginning
 from bft.state.system_records import SystemRecord
 from bft.state.trie import MerkleTrie
@@ -192,6 +192,21 @@ class Epochs:
                 failure = error if config is self.current else failure
         raise failure
 
+    def validate_seq(self, config: ClusterConfig, seq: Seq, *, is_checkpoint: bool) -> None:
+        """Raises VerificationFailed if no correct replica of the epoch in `config` signs for this sequence number.
+
+        A result may be older than the epoch, because the replicas answer a retransmission from the reply cache.
+        """
+        begins = {known.epoch: known.parameters.begins.seq for known in self.configs}
+        if seq > (end := begins.get(config.epoch + 1, seq)):
+            raise VerificationFailed(f"keys of epoch {config.epoch} signed for {seq}, but that epoch ended at {end}")
+        if is_checkpoint and seq < (first := begins[config.epoch]):
+            raise VerificationFailed(f"keys of epoch {config.epoch} signed for {seq}, but that epoch began at {first}")
+
+    def retired(self, config: ClusterConfig, signers: Iterable[ReplicaId]) -> tuple[ReplicaId, ...]:
+        """The signers of the epoch in `config` whose keys were replaced or removed since, and so may have leaked."""
+        return tuple([signer for signer in signers if config.replica_keys[signer] not in self.current.replica_keys])
+
     # --- on disk
 
     @classmethod
@@ -250,8 +265,10 @@ def public_epochs(path: Path) -> Epochs:
     return _known(ClusterConfig.load(file), store_beside(path))
 
 
-def keys_of(kind: Kind, cluster: ClusterConfig | Epochs | str | Path, *, named: tuple[str, int]) -> ClusterConfig:
-    """Return the configuration whose public keys verify a file; `cluster` may be a cluster.toml or a directory.
+def keys_of(
+    kind: Kind, cluster: ClusterConfig | Epochs | str | Path, *, named: tuple[str, int]
+) -> tuple[ClusterConfig, Epochs]:
+    """Return the epoch whose keys verify a file, and all known epochs; `cluster` may be a cluster.toml or a directory.
 
     Raises VerificationFailed if the file names (`named`) another cluster, or an epoch that is not known there,
     ConfigurationError or EnvironmentFailure about `cluster`.
@@ -261,7 +278,7 @@ def keys_of(kind: Kind, cluster: ClusterConfig | Epochs | str | Path, *, named: 
     epochs = cluster if isinstance(cluster, Epochs) else public_epochs(Path(cluster))
     for config in epochs.configs:
         if named == (config.cluster, config.epoch):
-            return config
+            return config, epochs
     config = epochs.current
     raise VerificationFailed(
         f"a {kind.name} of cluster {named[0]!r} in epoch {named[1]}, not of {config.cluster!r} in epoch {config.epoch}"

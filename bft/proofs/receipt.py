@@ -74,6 +74,7 @@ class Verified:
     result: Ok | Error
     seq: Seq  # of the batch that executed the request
     signers: tuple[ReplicaId, ...]  # ascending, at least f+1
+    retired: tuple[ReplicaId, ...]  # the signers whose keys are known to be replaced or removed since
 
     def __str__(self) -> str:
         said = self.result.value if isinstance(self.result, Ok) else f"error {self.result.code}"
@@ -159,11 +160,12 @@ class Receipt:
         ``kind``: of the request; by default the request has operations of the service.  Raises VerificationFailed with
         the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
         """
-        config = keys_of(_KIND, cluster, named=(self.cluster, self.epoch))
+        config, epochs = keys_of(_KIND, cluster, named=(self.cluster, self.epoch))
         limits = Limits.of(config.parameters)
         request = self._verify_request(config, limits, kind)
         outcome = self._outcome(request)
         signers = self._verify_vouchers(outcome.leaf, config, limits)
+        epochs.validate_seq(config, self.seq, is_checkpoint=False)
         try:
             result = decode_result(self.results[self.position])
         except ValueError as error:
@@ -179,6 +181,7 @@ class Receipt:
             result,
             self.seq,
             signers,
+            epochs.retired(config, signers),
         )
 
     def _verify_request(self, config: ClusterConfig, limits: Limits, kind: RequestKind) -> Request:

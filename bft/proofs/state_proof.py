@@ -45,6 +45,7 @@ class ProvenState:
     seq: Seq  # the stable checkpoint
     time_ns: int  # of the checkpoint's last batch, by the primary's wall clock, ns since 1970
     signers: tuple[ReplicaId, ...]  # ascending, a quorum
+    retired: tuple[ReplicaId, ...]  # the signers whose keys are known to be replaced or removed since
 
     def __str__(self) -> str:
         held = "nothing" if self.value is None else repr(self.value)
@@ -116,13 +117,15 @@ class StateProof:
 
         Raises VerificationFailed with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
         """
-        config = keys_of(_KIND, cluster, named=(self.cluster, self.epoch))
+        config, epochs = keys_of(_KIND, cluster, named=(self.cluster, self.epoch))
         seq, root, signers = verify_certificate(self.checkpoints, config)
+        epochs.validate_seq(config, seq, is_checkpoint=True)
         value = proven_value(root, application_key(self.key), self.nodes)
         time = proven_value(root, _CLOCK, self.clock)
         if time is None or len(time) != _TIME_BYTES:
             raise VerificationFailed("the certified state has no agreed time")
-        return ProvenState(config.cluster, config.epoch, self.key, value, seq, int.from_bytes(time, "big"), signers)
+        retired = epochs.retired(config, signers)
+        return ProvenState(config.cluster, config.epoch, self.key, value, seq, int.from_bytes(time), signers, retired)
 
 
 def is_state_proof(path: Path) -> bool:

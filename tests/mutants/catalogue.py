@@ -1134,6 +1134,24 @@ MUTANTS = (
         "self._pending_versions = None",
     ),
     Mutant(
+        "keys sign beyond the end of their epoch",
+        "bft/proofs/epochs.py",
+        "if seq > (end := begins.get(config.epoch + 1, seq)):",
+        "if seq > (end := seq):",
+    ),
+    Mutant(
+        "keys certify a checkpoint before their epoch",
+        "bft/proofs/epochs.py",
+        "if is_checkpoint and seq < (first",
+        "if False and seq < (first",
+    ),
+    Mutant(
+        "a retired key passes for the key that replaced it",
+        "bft/proofs/epochs.py",
+        "if config.replica_keys[signer] not in self.current.replica_keys",
+        "if signer >= len(self.current.replicas)",
+    ),
+    Mutant(
         "a replica that missed an epoch serves clients",
         _REPLICA,
         "max(self._context.parameters.begins.seq, amnesia.until)",

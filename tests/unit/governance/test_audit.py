@@ -67,14 +67,14 @@ def changes(found: list[AuditLine | Gap]) -> list[bytes | Gap]:
 
 
 def test_all_lines_of_all_receipts_are_proven_together(saved):
-    found, until_ns = verified(saved, CLUSTER)
+    found, until_ns, _ = verified(saved, CLUSTER)
     assert changes(found) == [b"a", b"b", b"c", b"d", b"e"]
     assert until_ns == 5 * 10**9
 
 
 def test_the_latest_receipt_vouches_for_lines_of_earlier_epochs(trail, saved):
     trail.change(b"f")
-    found, _ = verified([*saved, trail.save(5, NEXT_EPOCH)], NEXT_EPOCH)
+    found, *_ = verified([*saved, trail.save(5, NEXT_EPOCH)], NEXT_EPOCH)
     assert changes(found) == [b"a", b"b", b"c", b"d", b"e", b"f"]
     with pytest.raises(VerificationFailed, match="epoch"):
         verified(saved, NEXT_EPOCH)
@@ -124,7 +124,7 @@ def test_no_line_can_be_invented_changed_or_left_out(
 def test_lines_that_the_cluster_gave_up_before_they_were_saved_are_a_gap_and_no_lie(trail, saved, monkeypatch):
     monkeypatch.setattr(audit_trail, "BYTES_MAX", 200)
     trail.change(*[b"%d" % number for number in range(10)])
-    found, _ = verified([*saved, trail.save(5)], CLUSTER)
+    found, *_ = verified([*saved, trail.save(5)], CLUSTER)
     assert changes(found) == [b"a", b"b", b"c", b"d", b"e", Gap(6, 12), b"7", b"8", b"9"]
     with pytest.raises(VerificationFailed, match="left out"):
         verified([*saved[:2], trail.save(5)], CLUSTER)

@@ -1,0 +1,121 @@
+"""The keys of an epoch prove nothing outside that epoch, and a verifier is warned of keys that were retired since."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from bft.cli.main import run
+from bft.codec import encode_body
+from bft.codec.auth import KeySigner
+from bft.errors import ExitCode
+from bft.execution.replicated_state import ReplicatedState
+from bft.governance.audit_trail import AuditTrail
+from bft.kv import KeyValue
+from bft.proofs.epochs import Epochs, ReplicaChange, make_epoch_proof
+from bft.proofs.receipt import make_receipt
+from bft.proofs.state_proof import StateProof
+from bft.protocol.messages import BatchResult, Request, RequestKind, StableCheckpoint
+from bft.service.results import encode_ok
+from bft.state.system_records import SystemRecord
+from bft.state.trie import MerkleTrie
+from bft.storage import backup
+from bft_crypto import merkle
+from tests.unit.client.world import KEY, SESSION, outcome_of
+from tests.unit.proofs.test_epochs import World
+
+STATE = MerkleTrie().update({SystemRecord.WALL_CLOCK.trie_key(): bytes(8)})
+
+
+class Forger:
+    """Has all keys of a cluster: epoch 0 ended at 128 and retired replica 1, epoch 1 at 256 and retired replica 0."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.file, self.world = directory, directory / "forged", World(directory)
+        self.epochs = Epochs((self.world.config,))
+        for replica, end in ((1, 128), (0, 256)):
+            config = self.epochs.current
+            command = self.world.order(config, ReplicaChange(replica, self.world.newcomer(replica), 2))
+            state = MerkleTrie().update({SystemRecord.NEXT_EPOCH.trie_key(): end.to_bytes(8) + command})
+            proof = make_epoch_proof(self.world.certificate(config, state.root, 3, end), state)
+            self.epochs = self.epochs.extended((proof,))
+        self.epochs.save(directory / "cluster.epochs")
+
+    def receipt(self, epoch: int, seq: int, kind=RequestKind.APPLICATION, result: bytes = b"") -> list[str]:
+        config = self.epochs.configs[epoch]
+        request = KeySigner(KEY, config.domain).sign(Request(KEY.public.raw, SESSION, 1, 0, kind, (bytes(8),)))
+        outcome = outcome_of(request, results=(encode_ok(result),), seq=seq)
+        root = merkle.root([outcome.leaf])
+        signers = [KeySigner(self.world.keys[key], config.domain) for key in config.replica_keys[:2]]
+        vouched = [(signer.sign(BatchResult(0, seq, root, i)), 0, 1, b"") for i, signer in enumerate(signers)]
+        receipt = make_receipt(config, request, outcome, position=0, vouched=vouched)
+        assert receipt is not None
+        receipt.save(self.file)
+        return ["receipt", "verify"]
+
+    def audit(self, epoch: int, seq: int) -> list[str]:
+        trail = AuditTrail()
+        trail.add(RequestKind.UPGRADE, b"1.2", by="admin", time_ns=1, records=ReplicatedState(KeyValue()).records)
+        self.receipt(epoch, seq, RequestKind.AUDIT, trail.after(0, time_ns=1))
+        return ["audit", "--check"]
+
+    def proof(self, epoch: int, seq: int) -> list[str]:
+        config = self.epochs.configs[epoch]
+        StateProof.of(config, self.world.certificate(config, STATE.root, 3, seq), STATE, b"k").save(self.file)
+        return ["receipt", "verify"]
+
+    def backup(self, epoch: int, seq: int) -> list[str]:
+        certificate = self.world.certificate(self.epochs.configs[epoch], STATE.root, 3, seq)
+        backup.write(self.file, encode_body(StableCheckpoint(certificate))[1], STATE.items())
+        return ["backup", "verify"]
+
+    def restore(self, epoch: int, seq: int) -> list[str]:
+        self.backup(epoch, seq)
+        return ["restore", "--out", str(self.directory / "restored")]
+
+    def verdict(self, kind: str, epoch: int, seq: int, *options: str) -> int:
+        """The exit code of the command that verifies such a file."""
+        return run([*getattr(self, kind)(epoch, seq), str(self.file), "--cluster", str(self.directory), *options])
+
+
+KINDS = ["receipt", "audit", "proof", "backup", "restore"]
+
+
+@pytest.fixture
+def forger(tmp_path: Path) -> Forger:
+    return Forger(tmp_path)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("epoch", "end"), [(0, 128), (1, 256)])
+def test_keys_prove_nothing_beyond_the_end_of_their_epoch(forger, capsys, kind, epoch, end):
+    assert forger.verdict(kind, epoch, end + 1) == ExitCode(8)
+    assert f"that epoch ended at {end}" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("kind", ["proof", "backup"])
+def test_keys_certify_no_checkpoint_before_their_epoch(forger, capsys, kind):
+    assert forger.verdict(kind, 2, 128) == ExitCode(8)
+    assert "that epoch began at 256" in capsys.readouterr().err
+
+
+def test_a_result_from_the_reply_cache_may_be_older_than_the_epoch_that_signs_it(forger):
+    assert forger.verdict("receipt", 2, 5) == ExitCode.OK
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_last_number_of_an_epoch_is_valid_with_a_warning_of_the_retired_signers(forger, capsys, kind):
+    assert forger.verdict(kind, 1, 256) == ExitCode.OK
+    assert "warning: retired keys signed this (replicas 0):" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_present_keys_bring_no_warning(forger, capsys, kind):
+    assert forger.verdict(kind, 2, 1024) == ExitCode.OK
+    assert not capsys.readouterr().err
+
+
+@pytest.mark.parametrize("kind", ["receipt", "proof", "backup"])
+def test_json_names_the_retired_signers(forger, capsys, kind):
+    forger.verdict(kind, 0, 128, "--json")
+    assert json.loads(capsys.readouterr().out)["retired"] == [0, 1]

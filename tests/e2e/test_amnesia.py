@@ -59,7 +59,7 @@ def test_a_replica_whose_directory_was_deleted_follows_and_then_votes_again(quic
     quick.up("--replica", "3")
     assert "data directory lost" in log_of(quick, 3)
     wait_until(lambda: recovery_state(quick, 3) == "")
-    assert "signs nothing" in log_of(quick, 3)
+    assert "may not sign yet" in log_of(quick, 3)
     its_vote_is_needed(quick, 3, without=1)
     assert quick.bft("kv", "get", "a", "--cluster", quick.directory) == "value"
 
@@ -76,7 +76,7 @@ def test_a_replica_whose_directory_is_an_older_copy_notices_and_votes_again(quic
     shutil.copytree(tmp_path / "copy", data_of(quick, 3))
     quick.up("--replica", "3")
     wait_until(lambda: recovery_state(quick, 3) == "")
-    assert "signs nothing" in log_of(quick, 3)
+    assert "may not sign yet" in log_of(quick, 3)
     its_vote_is_needed(quick, 3, without=2)
 
 
@@ -90,7 +90,7 @@ def test_a_replica_that_is_deployed_a_second_time_notices_and_votes_again(quick:
     (quick.replica(3) / f"{FIRST_START}.done").rename(quick.replica(3) / FIRST_START)
     quick.up("--replica", "3")
     wait_until(lambda: recovery_state(quick, 3) == "")
-    assert "signs nothing" in log_of(quick, 3)
+    assert "may not sign yet" in log_of(quick, 3)
     its_vote_is_needed(quick, 3, without=1)
 
 

@@ -7,10 +7,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, Self
 
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
 from bft.client.identity import CERTIFICATE_FILE, identity_directory, load_identity
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
 from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, ClusterDirectory
@@ -24,6 +20,7 @@ from bft_crypto.certificates import (
     read_authority,
     verify_certificate,
 )
+from bft_crypto.digests import sha256
 from bft_crypto.files import replace
 from bft_crypto.keys import InvalidKey
 from bft_crypto.revocation import RevocationList, verify_revocations
@@ -190,15 +187,14 @@ def listed(directory: Path) -> Iterator[dict[str, Any]]:
     cluster = ClusterDirectory.open(directory)
     with _unusable_is_misconfigured():
         ca_der = authority_of_pem(cluster.config.ca.read_bytes())
-        authority = x509.load_der_x509_certificate(ca_der)
-        until_ns = int(authority.not_valid_after_utc.timestamp()) * 10**9
+        authority = read_authority(ca_der)
         yield {
             "identity": f"CA of {cluster.config.cluster}",
-            "public_key": authority.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw).hex(),
-            "serial": f"{authority.serial_number:x}",
-            "not_after": _date(until_ns),
-            "status": _status(until_ns),
-            "sha256": authority.fingerprint(hashes.SHA256()).hex(),
+            "public_key": authority.public_raw.hex(),
+            "serial": f"{authority.serial:x}",
+            "not_after": _date(authority.not_after),
+            "status": _status(authority.not_after),
+            "sha256": sha256(ca_der).hex(),
             "file": str(directory / CA_FILE),
         }
         revoked = _serials(read_revocations(directory / CA_DIRECTORY, ca_der))

@@ -19,8 +19,17 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from bft_crypto.asn1 import ORGANIZATION
 from bft_crypto.ca_commands import CaCommand, sign_command
-from bft_crypto.certificates import Certificate, InvalidCertificate, Role, Subject, authority_of_pem, is_name
+from bft_crypto.certificates import (
+    Certificate,
+    InvalidCertificate,
+    Role,
+    Subject,
+    authority_of_pem,
+    is_name,
+    read_authority,
+)
 from bft_crypto.digests import sha256
 from bft_crypto.files import locked, replace, write_new
 from bft_crypto.keys import PrivateKey, PublicKey
@@ -35,7 +44,6 @@ LEAF_DAYS = 825
 AUTHORITY_DAYS = 3650
 
 _BACKDATE = timedelta(hours=1)  # hosts whose clock is slow must be able to use a fresh certificate
-_ORGANIZATION = "bft"
 _BOTH_WAYS = (ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH)
 _CLIENT_ONLY = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
@@ -74,15 +82,12 @@ class CertificateAuthority:
         path = directory / CERTIFICATE_FILE
         now = datetime.now(UTC)
         der = authority_of_pem(path.read_bytes(), at_time_ns=0 if may_be_expired else int(now.timestamp()) * 10**9)
-        certificate = x509.load_der_x509_certificate(der)
-        if certificate.public_key() != _library_public(key.public):
+        authority, certificate = read_authority(der), x509.load_der_x509_certificate(der)
+        if authority.public_raw != key.public.raw:
             raise InvalidCertificate(f"{path} does not belong to {KEY_FILE}")
-        names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-        if len(names) != 1 or not isinstance(names[0].value, str) or not is_name(names[0].value):
-            raise InvalidCertificate(f"{path} names no cluster")
         if now < certificate.not_valid_before_utc:
             raise InvalidCertificate(f"the clock is wrong: it says {now.date()}, when {path} was not made yet")
-        return cls(names[0].value, certificate, key, directory)
+        return cls(authority.cluster, certificate, key, directory)
 
     def renew(self) -> Self:
         """The same CA with a certificate that is valid for ten years from now; durable on return.
@@ -281,7 +286,7 @@ def _self_signed(key: PrivateKey, cluster: str, *, not_before: datetime) -> x509
 def _name(common_name: str, *, unit: str) -> x509.Name:
     return x509.Name(
         [
-            x509.NameAttribute(NameOID.ORGANIZATION_NAME, _ORGANIZATION),
+            x509.NameAttribute(NameOID.ORGANIZATION_NAME, ORGANIZATION),
             x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, unit),
             x509.NameAttribute(NameOID.COMMON_NAME, common_name),
         ]

@@ -1,7 +1,9 @@
 """X.509 certificates of the cluster: the holder of a key, and the holder's role.  RFC 5280, RFC 8410
 
 `verify_certificate` is a pure function: no clock, no files, no trust store, so that every replica reaches the same
-verdict when executing a registration.  In TLS, OpenSSL checks the chain; this module then reads the identity.
+verdict when executing a registration.  No library parses a certificate: a certificate has exactly the shape that the CA
+writes (see `asn1`).  In TLS, OpenSSL checks the chain and the time, and then `verify_issued` applies the same rules as
+in a registration.
 
 A subject is the only URI among the subject alternative names:
 
@@ -9,57 +11,39 @@ A subject is the only URI among the subject alternative names:
 """
 
 import re
-from calendar import timegm
-from collections.abc import Container, Iterator
+from base64 import b64decode, b64encode
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from functools import lru_cache
-from typing import Self, TypeVar
+from typing import NamedTuple, Self
 
-from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
-from cryptography.hazmat.primitives.serialization import Encoding
-from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, SignatureAlgorithmOID
-
+from bft_crypto import asn1
 from bft_crypto.digests import sha256
 from bft_crypto.keys import InvalidKey, PublicKey
-from bft_crypto.verifier import verify
 
 CERTIFICATE_BYTES_MAX = 8 * 1024
 
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _REPLICA_ID = re.compile(r"0|[1-9][0-9]{0,5}")  # one spelling a number
 _URI = re.compile(r"bft://([^/]*)/([^/]*)/([^/]*)")
-_SIGNATURE_HEAD = bytes.fromhex("300506032b6570 034100")  # AlgorithmIdentifier of Ed25519; BIT STRING of 64 bytes
+_PEM = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----")
 _CACHE_SIZE = 512  # parsed certificates kept, at most 8 KiB of DER each
 
-_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
-
-# The exceptions of `cryptography` for malformed input, at parse or when a field is first read.  Warning is here because
-# a process that turns warnings into errors must reach the same verdict: refused.
-_PARSE_ERRORS = (
-    ValueError,
-    TypeError,
-    OverflowError,
-    NotImplementedError,
-    UnsupportedAlgorithm,
-    Warning,
-    x509.DuplicateExtension,
-    x509.InvalidVersion,
-    x509.UnsupportedGeneralNameType,
+_VERSION_3 = bytes.fromhex("a003020102")
+# Basic constraints and key usage: a CA without subordinates, which signs certificates and lists; a key that only signs.
+_OF_AUTHORITY = (
+    asn1.extension(19, bytes.fromhex("30060101ff020100"), critical=True),
+    asn1.extension(15, bytes.fromhex("03020106"), critical=True),
 )
-# Extensions whose meaning is checked below.
-_UNDERSTOOD = frozenset(
-    {
-        ExtensionOID.BASIC_CONSTRAINTS,
-        ExtensionOID.KEY_USAGE,
-        ExtensionOID.EXTENDED_KEY_USAGE,
-        ExtensionOID.SUBJECT_ALTERNATIVE_NAME,
-    }
+_OF_MEMBER = (
+    asn1.extension(19, bytes.fromhex("3000"), critical=True),
+    asn1.extension(15, bytes.fromhex("03020780"), critical=True),
 )
+_CLIENT_AUTH, _SERVER_AUTH = bytes.fromhex("06082b06010505070302"), bytes.fromhex("06082b06010505070301")
+_DNS_NAME, _URI_NAME, _IP_ADDRESS = 0x82, 0x86, 0x87  # tags of subject alternative names
 
 
 class InvalidCertificate(ValueError):
@@ -76,13 +60,6 @@ class Role(StrEnum):
     REPLICA = "replica"
     CLIENT = "client"
     ADMIN = "admin"
-
-
-_USAGES = {
-    Role.REPLICA: frozenset({ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH}),
-    Role.CLIENT: frozenset({ExtendedKeyUsageOID.CLIENT_AUTH}),
-    Role.ADMIN: frozenset({ExtendedKeyUsageOID.CLIENT_AUTH}),
-}
 
 
 def is_name(text: str) -> bool:
@@ -128,7 +105,7 @@ class Subject:
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """A well-formed protocol certificate.  Only `verify_certificate` or TLS prove its issuer."""
+    """A well-formed protocol certificate.  Only `verify_issued` and its callers prove the issuer."""
 
     subject_identity: Subject
     public_key: PublicKey
@@ -145,28 +122,36 @@ class Certificate:
     @property
     def pem(self) -> bytes:
         """The certificate as PEM."""
-        return x509.load_der_x509_certificate(self.der).public_bytes(Encoding.PEM)
+        lines = re.findall(rb".{1,64}", b64encode(self.der))
+        return b"\n".join([b"-----BEGIN CERTIFICATE-----", *lines, b"-----END CERTIFICATE-----\n"])
 
     @staticmethod
     def from_der(der: bytes) -> "Certificate":
         """Read a certificate without checking its issuer.  Raises InvalidCertificate."""
-        return _read(der)
+        return _read(der)[0]
 
     @staticmethod
     def from_pem(pem: bytes) -> "Certificate":
         """Read the one certificate in `pem` without checking its issuer.  Raises InvalidCertificate."""
-        return _read(der_of_pem(pem))
+        return _read(der_of_pem(pem))[0]
 
 
 def der_of_pem(pem: bytes) -> bytes:
     """The DER of the one certificate in `pem`.  Raises InvalidCertificate."""
     if len(pem) > 2 * CERTIFICATE_BYTES_MAX:
         raise InvalidCertificate("PEM is too large")
+    first, *others = _all_of_pem(pem)
+    if others:
+        raise InvalidCertificate(f"PEM holds {1 + len(others)} certificates instead of one")
+    return first
+
+
+def _all_of_pem(pem: bytes) -> list[bytes]:
     with malformed_is_invalid("certificate"):
-        certificates = x509.load_pem_x509_certificates(pem)
-        if len(certificates) != 1:
-            raise InvalidCertificate(f"PEM holds {len(certificates)} certificates instead of one")
-        return certificates[0].public_bytes(Encoding.DER)
+        found = [b64decode(text) for text in _PEM.findall(pem)]
+    if not found:
+        raise InvalidCertificate("malformed certificate: no PEM block holds a certificate")
+    return found
 
 
 def authority_of_pem(pem: bytes, *, at_time_ns: int = 0) -> bytes:
@@ -175,10 +160,8 @@ def authority_of_pem(pem: bytes, *, at_time_ns: int = 0) -> bytes:
     After `CertificateAuthority.renew` the old and the new certificate may both be there, in any order: the certificate
     that is valid longest counts.
     """
-    with malformed_is_invalid("certificate"):
-        found = [each.public_bytes(Encoding.DER) for each in x509.load_pem_x509_certificates(pem)]
-    authorities = {read_authority(der): der for der in found}
-    if len({(authority.name, authority.public_raw) for authority in authorities}) != 1:
+    authorities = {read_authority(der): der for der in _all_of_pem(pem)}
+    if len({(authority.cluster, authority.public_raw) for authority in authorities}) != 1:
         raise InvalidCertificate("these are the certificates of several CAs")
     latest = max(authorities, key=lambda authority: authority.not_after)
     if at_time_ns > latest.not_after:
@@ -196,7 +179,7 @@ def verify_certificate(
     validity of `der` counts here, which never exceeds the CA's; TLS checks the CA's validity.  Raises only
     InvalidCertificate, whatever the bytes.
     """
-    certificate = _read_issued(der, ca_der)
+    certificate = verify_issued(der, ca_der)
     if at_time_ns < certificate.not_before:
         raise InvalidCertificate("the certificate is not valid yet")
     if at_time_ns > certificate.not_after:
@@ -213,149 +196,138 @@ def verify_certificate(
 class Authority:
     """The public key and the name of a cluster's CA."""
 
-    name: x509.Name
+    cluster: str
     public_raw: bytes
     not_before: int
     not_after: int
+    serial: int
 
 
 @lru_cache(maxsize=16)
 def read_authority(ca_der: bytes) -> Authority:
-    """Check that `ca_der` can be a cluster's CA: Ed25519, self-signed, allowed to sign certificates, no more CAs.
-
-    Raises InvalidCertificate.
-    """
-    parsed = _parse(ca_der)
-    with malformed_is_invalid("certificate"):
-        public = _public_key(parsed)
-        if not is_signed_by(parsed, parsed.tbs_certificate_bytes, ca_der, public.raw) or (
-            parsed.issuer != parsed.subject
-        ):
-            raise InvalidCertificate("the CA's certificate is not self-signed")
-        extensions = parsed.extensions
-        refuse_unknown_critical(extensions, _UNDERSTOOD)
-        constraints = _extension(extensions, x509.BasicConstraints)
-        if constraints is None or not constraints.ca or constraints.path_length != 0:
-            raise InvalidCertificate("the CA's basic constraints are not those of a CA with path length 0")
-        usage = _extension(extensions, x509.KeyUsage)
-        if usage is None or not usage.key_cert_sign:
-            raise InvalidCertificate("the CA's key usage does not allow to sign certificates")
-        return Authority(parsed.subject, public.raw, *_validity(parsed))
+    """Check that `ca_der` is the self-signed certificate of a cluster's CA.  Raises InvalidCertificate."""
+    with malformed_is_invalid("certificate of a CA"):
+        fields = _Fields.of(ca_der)
+        fields.require_shape(asn1.name(fields.issuer, unit="ca"), *_OF_AUTHORITY, fields.subject_key_identifier)
+    if not asn1.is_signed_by(ca_der, fields.key.raw):
+        raise InvalidCertificate("the CA's certificate is not self-signed")
+    return Authority(fields.issuer, fields.key.raw, *fields.validity_ns, fields.serial)
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
-def _read_issued(der: bytes, ca_der: bytes) -> Certificate:
-    """The part of `verify_certificate` that depends on the two certificates alone."""
+def verify_issued(der: bytes, ca_der: bytes) -> Certificate:
+    """The part of `verify_certificate` that depends on the two certificates alone.  Raises InvalidCertificate."""
     authority = read_authority(ca_der)
-    parsed = _parse(der)
+    _require_size(der)
     # The signature comes first: after the check, only bytes that the cluster's CA wrote are read.
-    with malformed_is_invalid("certificate"):
-        signed = parsed.tbs_certificate_bytes
-        if not is_signed_by(parsed, signed, der, authority.public_raw) or parsed.issuer != authority.name:
-            raise InvalidCertificate("the certificate is not issued by this CA")
-    return _read(der)
+    if asn1.is_signed_by(der, authority.public_raw):
+        certificate, issuer = _read(der)
+        if issuer == (authority.cluster, asn1.key_identifier(authority.public_raw)):
+            return certificate
+    raise InvalidCertificate("the certificate is not issued by this CA")
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
-def _read(der: bytes) -> Certificate:
-    parsed = _parse(der)
+def _read(der: bytes) -> tuple[Certificate, tuple[str, bytes]]:
+    """The certificate, and the name and key identifier of the issuer that the certificate claims."""
     with malformed_is_invalid("certificate"):
-        if parsed.serial_number <= 0:
-            raise InvalidCertificate("the serial number is not positive")
-        extensions = parsed.extensions
-        refuse_unknown_critical(extensions, _UNDERSTOOD)
-        constraints = _extension(extensions, x509.BasicConstraints)
-        if constraints is not None and constraints.ca:
-            raise InvalidCertificate("a CA's certificate is no identity")
-        usage = _extension(extensions, x509.KeyUsage)
-        if usage is None or not usage.digital_signature or usage.key_cert_sign:
-            raise InvalidCertificate("the key usage is not that of a signing key")
-        subject = _subject(extensions)
-        purposes = _extension(extensions, x509.ExtendedKeyUsage)
-        if purposes is None or not _USAGES[subject.role].issubset(purposes):
-            raise InvalidCertificate(f"the extended key usages are not those of a {subject.role}")
-        not_before, not_after = _validity(parsed)
-        return Certificate(subject, _public_key(parsed), not_before, not_after, parsed.serial_number, der)
+        fields = _Fields.of(der)
+        *_, authority_key, names = fields.extensions
+        _, value = asn1.split(names)
+        uri, *hosts = asn1.split(asn1.content_of(value))
+        subject = Subject.parse(asn1.content_of(uri).decode("ascii"))
+        is_replica = subject.role is Role.REPLICA
+        issuer_key = authority_key[-20:]
+        fields.require_shape(
+            asn1.name(subject.name, unit=subject.role),
+            *_OF_MEMBER,
+            asn1.extension(37, asn1.sequence(_CLIENT_AUTH, _SERVER_AUTH * is_replica)),
+            fields.subject_key_identifier,
+            asn1.authority_key_identifier(issuer_key),
+            asn1.extension(
+                17, asn1.sequence(asn1.element(_URI_NAME, subject.uri.encode()), *map(_host, hosts * is_replica))
+            ),
+        )
+    return Certificate(subject, fields.key, *fields.validity_ns, fields.serial, der), (fields.issuer, issuer_key)
+
+
+def _host(name: bytes) -> bytes:
+    """A replica's host as the CA writes the host.  Raises ValueError."""
+    tag, host = name[0], asn1.content_of(name)
+    if (tag == _DNS_NAME and host and host.isascii()) or (tag == _IP_ADDRESS and len(host) in (4, 16)):
+        return asn1.element(tag, host)
+    raise ValueError("no host")
+
+
+class _Fields(NamedTuple):
+    """The fields that vary in every certificate.  The fields mean nothing until `require_shape` has returned."""
+
+    body: bytes
+    serial: int
+    issuer: str  # the common name, which is the cluster's name
+    validity: tuple[datetime, datetime]
+    key: PublicKey
+    extensions: list[bytes]
+
+    @classmethod
+    def of(cls, der: bytes) -> Self:
+        """Raises ValueError."""
+        _require_size(der)
+        body, _ = asn1.body_and_signature(der)
+        _, serial, _, issuer, validity, _, key_info, extensions = asn1.split(body)
+        _, _, common_name = asn1.split(issuer)
+        _, text = asn1.split(asn1.content_of(common_name))
+        cluster = asn1.content_of(text).decode("ascii")
+        if not is_name(cluster):
+            raise ValueError("no cluster name")
+        not_before, not_after = map(asn1.read_time, asn1.split(validity))
+        algorithm, _ = asn1.split(key_info)
+        if algorithm != asn1.ED25519:
+            raise InvalidCertificate("the certificate's key is not Ed25519")
+        try:
+            key = PublicKey(key_info[-32:])
+        except InvalidKey as error:
+            raise InvalidCertificate(str(error)) from error
+        listed = asn1.split(asn1.content_of(extensions))
+        return cls(body, asn1.read_number(serial), cluster, (not_before, not_after), key, listed)
+
+    @property
+    def validity_ns(self) -> tuple[int, int]:
+        """(not before, not after); the last second counts whole."""
+        not_before, not_after = (int(moment.timestamp()) * 10**9 for moment in self.validity)
+        return not_before, not_after + 10**9 - 1
+
+    @property
+    def subject_key_identifier(self) -> bytes:
+        return asn1.extension(14, asn1.element(0x04, asn1.key_identifier(self.key.raw)))
+
+    def require_shape(self, subject: bytes, *extensions: bytes) -> None:
+        """Raise ValueError unless the certificate is, byte for byte, what the CA writes for these values."""
+        expected = asn1.sequence(
+            _VERSION_3,
+            asn1.integer(self.serial),
+            asn1.ED25519,
+            asn1.name(self.issuer, unit="ca"),
+            asn1.sequence(*map(asn1.time, self.validity)),
+            subject,
+            asn1.sequence(asn1.ED25519, asn1.element(0x03, b"\0", self.key.raw)),
+            asn1.element(0xA3, asn1.sequence(*extensions)),
+        )
+        if self.body != expected:
+            raise ValueError("another shape")
+
+
+def _require_size(der: bytes) -> None:
+    if len(der) > CERTIFICATE_BYTES_MAX:
+        raise InvalidCertificate(f"the certificate is larger than {CERTIFICATE_BYTES_MAX} bytes")
 
 
 @contextmanager
 def malformed_is_invalid(what: str) -> Iterator[None]:
-    """Turn every exception of `cryptography` about malformed input into InvalidCertificate."""
+    """Turn a reader's ValueError into InvalidCertificate."""
     try:
         yield
     except InvalidCertificate:
         raise
-    except _PARSE_ERRORS as error:
-        raise InvalidCertificate(f"malformed {what} ({type(error).__name__})") from error
-
-
-def _parse(der: bytes) -> x509.Certificate:
-    if len(der) > CERTIFICATE_BYTES_MAX:
-        raise InvalidCertificate(f"the certificate is larger than {CERTIFICATE_BYTES_MAX} bytes")
-    with malformed_is_invalid("certificate"):
-        parsed = x509.load_der_x509_certificate(der)
-        if parsed.version is not x509.Version.v3:
-            raise InvalidCertificate("the certificate is not of X.509 version 3")
-        return parsed
-
-
-def is_signed_by(
-    parsed: x509.Certificate | x509.CertificateRevocationList, signed: bytes, der: bytes, public_raw: bytes
-) -> bool:
-    """Whether `der`, read as `parsed`, is signed by the key and is the one encoding of what was `signed`.
-
-    The signature does not cover the outer encoding.  The library accepts, for one, a signature whose last bits are
-    declared unused; anybody could so give a certificate a second fingerprint.
-    """
-    return (
-        parsed.signature_algorithm_oid == SignatureAlgorithmOID.ED25519
-        and der == _sequence(signed + _SIGNATURE_HEAD + parsed.signature)
-        and verify(public_raw, signed, parsed.signature)
-    )
-
-
-def _sequence(content: bytes) -> bytes:
-    """The DER SEQUENCE of encoded elements, of 128 bytes or more as those of everything signed here."""
-    length = len(content).to_bytes((len(content).bit_length() + 7) // 8, "big")
-    return b"\x30" + bytes((0x80 | len(length),)) + length + content
-
-
-def _public_key(parsed: x509.Certificate) -> PublicKey:
-    key = parsed.public_key()
-    if not isinstance(key, Ed25519PublicKey):
-        raise InvalidCertificate("the certificate's key is not Ed25519")
-    try:
-        return PublicKey(key.public_bytes_raw())
-    except InvalidKey as error:
-        raise InvalidCertificate(str(error)) from error
-
-
-def _subject(extensions: x509.Extensions) -> Subject:
-    names = _extension(extensions, x509.SubjectAlternativeName)
-    uris = [] if names is None else names.get_values_for_type(x509.UniformResourceIdentifier)
-    if len(uris) != 1:
-        raise InvalidCertificate(f"the certificate names {len(uris)} URIs instead of one")
-    return Subject.parse(uris[0])
-
-
-def _extension(extensions: x509.Extensions, kind: type[_Extension]) -> _Extension | None:
-    try:
-        return extensions.get_extension_for_class(kind).value
-    except x509.ExtensionNotFound:
-        return None
-
-
-def refuse_unknown_critical(extensions: x509.Extensions, understood: Container[x509.ObjectIdentifier]) -> None:
-    """RFC 5280 §4.2, §5.2: an unknown critical extension makes the whole unusable.  Raises InvalidCertificate."""
-    for extension in extensions:
-        if extension.critical and extension.oid not in understood:
-            raise InvalidCertificate(f"unknown critical extension {extension.oid.dotted_string}")
-
-
-def _validity(parsed: x509.Certificate) -> tuple[int, int]:
-    """(not before, not after); the last second counts whole."""
-    return _ns(parsed.not_valid_before_utc), _ns(parsed.not_valid_after_utc) + 10**9 - 1
-
-
-def _ns(moment: datetime) -> int:
-    return timegm(moment.utctimetuple()) * 10**9
+    except ValueError as error:
+        raise InvalidCertificate(f"malformed {what}: only the exact shape that `bft ca` writes is accepted") from error

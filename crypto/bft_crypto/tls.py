@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from bft_crypto.certificates import Certificate, InvalidCertificate, authority_of_pem
+from bft_crypto.certificates import Certificate, InvalidCertificate, authority_of_pem, verify_issued
 from bft_crypto.files import UnsafeFile, read_secret
 from bft_crypto.keys import InvalidKey
 
@@ -39,7 +39,7 @@ def client_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
 
 
 def peer_certificate(ssl_object: ssl.SSLObject | ssl.SSLSocket) -> Certificate:
-    """The peer's certificate after a handshake in which TLS verified its chain.
+    """The peer's certificate after a handshake in which TLS verified chain and time, judged as in a registration.
 
     Raises InvalidCertificate: without certificate, before the handshake, or for one that is no protocol certificate.
     """
@@ -49,7 +49,8 @@ def peer_certificate(ssl_object: ssl.SSLObject | ssl.SSLSocket) -> Certificate:
         raise InvalidCertificate("the TLS handshake is not complete") from error
     if der is None:
         raise InvalidCertificate("the peer has no certificate")
-    return Certificate.from_der(der)
+    (ca_der,) = ssl_object.context.get_ca_certs(binary_form=True)  # `_mutual` loaded exactly one
+    return verify_issued(der, ca_der)
 
 
 def _mutual(protocol: ssl._SSLMethod, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:

@@ -13,6 +13,9 @@ class Mutant:
     new: str
 
 
+_ASN1 = "crypto/bft_crypto/asn1.py"
+_CERTIFICATES = "crypto/bft_crypto/certificates.py"
+_REVOCATION_LIST = "crypto/bft_crypto/revocation.py"
 _CLOCK = "bft/core/clock.py"
 _ORDERING = "bft/core/ordering.py"
 _EVIDENCE = "bft/core/evidence.py"
@@ -1125,6 +1128,34 @@ MUTANTS = (
         "a replica goes on by rules that it does not know",
         _STATE,
         "if not self.known_versions.includes(self.versions):",
+        "if False:",
+    ),
+    Mutant("a certificate may have any shape", _CERTIFICATES, "if self.body != expected:", "if False:"),
+    Mutant(
+        "a certificate needs no signature",
+        _CERTIFICATES,
+        "if asn1.is_signed_by(der, authority.public_raw):",
+        "if True:",
+    ),
+    Mutant(
+        "a certificate may name another issuer",
+        _CERTIFICATES,
+        "if issuer == (authority.cluster, asn1.key_identifier(authority.public_raw)):",
+        "if True:",
+    ),
+    Mutant("a certificate has a second outer encoding", _ASN1, "if signed(*parts) != data:", "if False:"),
+    Mutant(
+        "a revocation list needs no signature",
+        _REVOCATION_LIST,
+        "if not asn1.is_signed_by(der, authority.public_raw):",
+        "if False:",
+    ),
+    Mutant("a revocation list may have any shape", _REVOCATION_LIST, "body != expected or ", ""),
+    Mutant("a revocation list may repeat an entry", _REVOCATION_LIST, " or len(serials) != len(entries)", ""),
+    Mutant(
+        "an entry of a revocation list may have any shape",
+        _REVOCATION_LIST,
+        "if entry != asn1.sequence(asn1.integer(serial), asn1.time(asn1.read_time(date))):",
         "if False:",
     ),
     Mutant(

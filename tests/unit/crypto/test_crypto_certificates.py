@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from cryptography.x509.oid import ExtendedKeyUsageOID
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -82,19 +82,22 @@ class Forge:
         self.authority = authority
         self.key = Ed25519PrivateKey.from_private_bytes(authority._key._seed)
 
-    def __call__(self, *, issuer=None, public=None, signer=None, hash_=None, serial=77, **parts):
+    def __call__(self, *, issuer=None, public=None, signer=None, hash_=None, serial=77, subject=None, **parts):
+        public = public or Ed25519PublicKey.from_public_bytes(KEY.public.raw)
         parts = {
             "constraints": (x509.BasicConstraints(ca=False, path_length=None), True),
             "usage": (self.usage(digital_signature=True), True),
             "purposes": (x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]), False),
+            "own_key": (x509.SubjectKeyIdentifier.from_public_key(public), False),
+            "issuer_key": (x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key()), False),
             "names": (self.uris(f"bft://{CLUSTER}/client/alice"), False),
         } | parts
         now = datetime.now(UTC)
         builder = (
             x509.CertificateBuilder()
-            .subject_name(x509.Name([]))
+            .subject_name(subject or ca._name("alice", unit="client"))
             .issuer_name(issuer or self.authority.certificate.subject)
-            .public_key(public or Ed25519PublicKey.from_public_bytes(KEY.public.raw))
+            .public_key(public)
             .serial_number(serial)
             .not_valid_before(now - timedelta(hours=1))
             .not_valid_after(now + timedelta(days=1))
@@ -328,57 +331,66 @@ class TestProfile:
 
     def test_two_uris_are_refused(self, forge):
         names = forge.uris(f"bft://{CLUSTER}/client/alice", f"bft://{CLUSTER}/replica/0")
-        with pytest.raises(InvalidCertificate, match="2 URIs"):
+        with pytest.raises(InvalidCertificate, match="exact shape"):
             forge.verify(names=(names, False))
 
     def test_no_uri_is_refused(self, forge):
         names = x509.SubjectAlternativeName([x509.DNSName("alice")])
-        with pytest.raises(InvalidCertificate, match="0 URIs"):
+        with pytest.raises(InvalidCertificate, match="not of the form"):
             forge.verify(names=(names, False))
 
     def test_no_alternative_name_is_refused(self, forge):
-        with pytest.raises(InvalidCertificate, match="0 URIs"):
+        with pytest.raises(InvalidCertificate, match="exact shape"):
             forge.verify(names=None)
 
     def test_a_replica_that_may_not_serve_is_refused(self, forge):
-        with pytest.raises(InvalidCertificate, match="extended key usages"):
-            forge.verify(names=(forge.uris(f"bft://{CLUSTER}/replica/0"), False))
+        with pytest.raises(InvalidCertificate, match="exact shape"):
+            forge.verify(subject=ca._name("0", unit="replica"), names=(forge.uris(f"bft://{CLUSTER}/replica/0"), False))
 
     def test_missing_extended_key_usages_are_refused(self, forge):
-        with pytest.raises(InvalidCertificate, match="extended key usages"):
+        with pytest.raises(InvalidCertificate, match="exact shape"):
             forge.verify(purposes=None)
 
     def test_any_extended_key_usage_is_not_enough(self, forge):
         purposes = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE])
-        with pytest.raises(InvalidCertificate, match="extended key usages"):
+        with pytest.raises(InvalidCertificate, match="exact shape"):
             forge.verify(purposes=(purposes, False))
 
     def test_a_subordinate_ca_is_no_identity(self, forge):
-        with pytest.raises(InvalidCertificate, match="CA's certificate"):
+        with pytest.raises(InvalidCertificate, match="exact shape"):
             forge.verify(constraints=(x509.BasicConstraints(ca=True, path_length=None), True))
 
     @pytest.mark.parametrize("usage", [{}, {"digital_signature": True, "key_cert_sign": True}])
     def test_another_key_usage_is_refused(self, forge, usage):
-        with pytest.raises(InvalidCertificate, match="key usage"):
+        with pytest.raises(InvalidCertificate, match="exact shape"):
             forge.verify(usage=(forge.usage(**usage), True))
 
     def test_a_missing_key_usage_is_refused(self, forge):
-        with pytest.raises(InvalidCertificate, match="key usage"):
+        with pytest.raises(InvalidCertificate, match="exact shape"):
             forge.verify(usage=None)
 
-    def test_an_unknown_critical_extension_is_refused(self, forge):
+    @pytest.mark.parametrize("critical", [True, False])
+    def test_a_further_extension_is_refused(self, forge, critical):
         unknown = x509.UnrecognizedExtension(x509.ObjectIdentifier("1.2.3.4"), b"\x05\x00")
-        with pytest.raises(InvalidCertificate, match=r"1\.2\.3\.4"):
-            forge.verify(extra=(unknown, True))
+        with pytest.raises(InvalidCertificate, match="exact shape"):
+            forge.verify(extra=(unknown, critical))
 
-    def test_an_unknown_extension_that_is_not_critical_is_ignored(self, forge):
-        unknown = x509.UnrecognizedExtension(x509.ObjectIdentifier("1.2.3.4"), b"\x05\x00")
-        assert forge.verify(extra=(unknown, False))
+    def test_a_subject_name_that_differs_from_the_uri_is_refused(self, forge):
+        with pytest.raises(InvalidCertificate, match="exact shape"):
+            forge.verify(subject=ca._name("bob", unit="client"))
+
+    def test_a_client_with_a_host_is_refused(self, forge):
+        names = x509.SubjectAlternativeName([*forge.uris(f"bft://{CLUSTER}/client/alice"), x509.DNSName("h")])
+        with pytest.raises(InvalidCertificate, match="exact shape"):
+            forge.verify(names=(names, False))
 
     def test_another_issuer_name_is_refused(self, forge):
-        issuer = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "x")])
         with pytest.raises(InvalidCertificate, match="not issued by this CA"):
-            forge.verify(issuer=issuer)
+            forge.verify(issuer=ca._name("x", unit="ca"))
+
+    def test_another_issuer_key_identifier_is_refused(self, forge):
+        with pytest.raises(InvalidCertificate, match="not issued by this CA"):
+            forge.verify(issuer_key=(x509.AuthorityKeyIdentifier(bytes(20), None, None), False))
 
     def test_a_key_that_is_not_ed25519_is_refused(self, forge):
         with pytest.raises(InvalidCertificate, match="not Ed25519"):
@@ -460,10 +472,10 @@ class TestAuthority:
         with pytest.raises(InvalidCertificate, match="several CAs"):
             authority_of_pem(authority.pem + other_authority.pem)
 
-    @pytest.mark.parametrize("path_length", [None, 1])
+    @pytest.mark.parametrize("path_length", [0, None, 1])
     def test_a_ca_that_may_have_subordinates_is_refused(self, path_length):
         key = Ed25519PrivateKey.generate()
-        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, CLUSTER)])
+        name = ca._name(CLUSTER, unit="ca")
         now = datetime.now(UTC)
         forged = (
             x509.CertificateBuilder()
@@ -474,11 +486,19 @@ class TestAuthority:
             .not_valid_before(now)
             .not_valid_after(now + timedelta(days=1))
             .add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
-            .add_extension(Forge.usage(key_cert_sign=True), critical=True)
+            .add_extension(ca._key_usage(key_cert_sign=True, crl_sign=True), critical=True)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
             .sign(key, None)
         )
-        with pytest.raises(InvalidCertificate, match="path length"):
-            read_authority(forged.public_bytes(Encoding.DER))
+        assert bool(refusal_of(read_authority, forged.public_bytes(Encoding.DER))) == (path_length != 0)
+
+    def test_a_ca_whose_dates_reach_beyond_2049_issues_certificates_that_are_accepted(self, tmp_path):
+        """X.509 writes later years in another form."""
+        days = (datetime(2049, 6, 1, tzinfo=UTC) - datetime.now(UTC)).days
+        with travel(days):
+            late = CertificateAuthority.create(tmp_path, CLUSTER)
+            pem = late.issue_client("alice", KEY.public)
+        assert check(late, pem, at=NOW_NS + (days + 800) * DAY_NS).pem == pem
 
     def test_a_ca_that_did_not_sign_itself_is_refused(self, authority):
         with pytest.raises(InvalidCertificate, match="not self-signed"):
@@ -526,7 +546,6 @@ class TestHostileBytes:
     @given(tail=st.binary(max_size=60), kind=st.sampled_from(["2.5.29.17", "2.5.29.15", "2.5.29.37", "2.5.29.19"]))
     @settings(max_examples=300, deadline=None)
     def test_an_understood_extension_with_arbitrary_content_that_our_ca_signed(self, forge, tail, kind):
-        """Beyond the signature check too: extensions parse lazily."""
         part = {"2.5.29.17": "names", "2.5.29.15": "usage", "2.5.29.37": "purposes", "2.5.29.19": "constraints"}[kind]
         hostile = (x509.UnrecognizedExtension(x509.ObjectIdentifier(kind), tail), False)
         assert "\n" not in refusal_of(forge.verify, **{part: hostile})

@@ -44,6 +44,7 @@ def forge(authority: CertificateAuthority, *extensions: tuple[x509.ExtensionType
     for extension, critical in extensions:
         builder = builder.add_extension(extension, critical=critical)
     key = Ed25519PrivateKey.from_private_bytes(authority._key._seed)
+    builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), False)
     return builder.sign(key, None).public_bytes(Encoding.DER)
 
 
@@ -105,21 +106,17 @@ def test_the_list_of_another_ca_of_the_same_name_is_refused(authority, empty):
 
 def test_a_list_under_another_name_is_refused(authority):
     other = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "other")])
-    with pytest.raises(InvalidCertificate, match="not issued by this CA"):
+    with pytest.raises(InvalidCertificate, match="exact shape"):
         verify_revocations(forge(authority, (x509.CRLNumber(1), False), issuer=other), authority.der)
 
 
 @pytest.mark.parametrize(
-    ("extensions", "reason"),
-    [
-        ((), "no number"),
-        (((x509.CRLNumber(0), False),), "no positive number"),
-        (((x509.CRLNumber(2), False), (x509.DeltaCRLIndicator(1), True)), "unknown critical"),
-    ],
+    "extensions",
+    [(), ((x509.CRLNumber(0), False),), ((x509.CRLNumber(2), False), (x509.DeltaCRLIndicator(1), True))],
     ids=["no number", "number 0", "a delta"],
 )
-def test_a_list_that_is_none_of_ours_is_refused_though_the_ca_signed_it(authority, extensions, reason):
-    with pytest.raises(InvalidCertificate, match=reason):
+def test_a_list_that_is_none_of_ours_is_refused_though_the_ca_signed_it(authority, extensions):
+    with pytest.raises(InvalidCertificate, match="exact shape"):
         verify_revocations(forge(authority, *extensions), authority.der)
 
 

@@ -3,6 +3,8 @@
 There are four kinds, which are never mixed.  A peer's fault (`InvalidMessage` here, `Rejection` in the core) is counted
 and never reaches a user.  A user's mistake is a `BftError`.  A failure of the machine is a `BftError` too, with a
 separate exit code.  A bug in the product raises through `bft.invariants` and stops the replica.
+
+An unexpected exception while a connection is opened or a frame is read counts as the peer's fault (`rejection_reason`).
 """
 
 import errno
@@ -35,6 +37,15 @@ class InvalidMessage(Exception):
 
     Close the sender's connection: a correct peer of this version never sends such bytes.
     """
+
+
+def rejection_reason(error: Exception) -> str:
+    """One line for any exception that a peer's input caused.
+
+    Opening a connection and reading a frame change no replicated state, so the replica can safely go on without the
+    connection.  Otherwise one input that a library does not expect would stop every replica.
+    """
+    return str(error) if isinstance(error, InvalidMessage) else f"unexpected {error!r:.200}"
 
 
 class BftError(Exception):

@@ -147,7 +147,7 @@ class ReplicaConnection:
         connection = Connection(self, self._settings, follow=self._owner.follow)
         try:
             transport = await dial(connection, self._entry.client, self._context)
-        except OSError as error:
+        except Exception as error:  # noqa: BLE001 (the resolver raises UnicodeError for some hosts, for example)
             return explain(error)
         try:
             keep_alive(transport.get_extra_info("socket"))

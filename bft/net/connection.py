@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol, cast
 
 from bft.codec import EpochProofs, FrameSplitter, Hello, Limits, MessageType, decode_body, encode_frame
-from bft.errors import InvalidMessage
+from bft.errors import rejection_reason
 from bft.net.in_transit import InTransit, bytes_acknowledged
 from bft_crypto.certificates import Certificate, InvalidCertificate, Subject
 from bft_crypto.signatures import Domain
@@ -237,6 +237,9 @@ class Connection(asyncio.Protocol):
                 self.close(str(error))
                 return
             self._refusal = str(error)
+        except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
+            self.close(rejection_reason(error))
+            return
         self._admitted = not self._refusal
         self._transport.write(self._settings.hello)
         self._hello_timer = asyncio.get_running_loop().call_later(HELLO_TIMEOUT_S, self.close, "no HELLO in time")
@@ -265,11 +268,12 @@ class Connection(asyncio.Protocol):
                 if frames:
                     self._follow_epoch_proofs(*frames[0])
                 return
-        except (InvalidMessage, ConnectionRefused) as error:
+            if frames:
+                self._handler.received(self, frames)
+        except ConnectionRefused as error:
             self.close(str(error))
-            return
-        if frames:
-            self._handler.received(self, frames)
+        except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
+            self.close(rejection_reason(error))
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._hello_timer is not None:

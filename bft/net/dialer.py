@@ -90,7 +90,7 @@ class Dialer:
         connection = self._make_connection()
         try:
             transport = await dial(connection, self._address, self._context)
-        except OSError as error:
+        except Exception as error:  # noqa: BLE001 (the resolver raises UnicodeError for some hosts, for example)
             return explain(error)
         try:
             keep_alive(transport.get_extra_info("socket"))

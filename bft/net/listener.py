@@ -124,7 +124,7 @@ class Listener:
         except asyncio.CancelledError:
             connection.on_handshake_cancelled()
             raise
-        except OSError as error:  # TLS errors and timeouts are OSErrors
+        except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
             sock.close()
             self.refused["TLS handshake"] += 1
             self._warning_log.warn(

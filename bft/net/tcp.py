@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from bft.config import Address
-from bft.errors import EnvironmentFailure
+from bft.errors import EnvironmentFailure, rejection_reason
 from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Connection
 
 _CONNECT_TIMEOUT_S: Final = 10.0
@@ -19,7 +19,7 @@ _LISTENS: Final = "0A"  # of a socket's states in /proc/net/tcp
 
 
 async def dial(connection: Connection, address: Address, context: ssl.SSLContext) -> asyncio.Transport:
-    """Connect `connection` to `address`.  Raises OSError, also for TLS errors and timeouts."""
+    """Connect `connection` to `address`.  The caller passes any exception to `explain`."""
     async with asyncio.timeout(_CONNECT_TIMEOUT_S):
         try:
             transport, _ = await asyncio.get_running_loop().create_connection(
@@ -98,8 +98,10 @@ def _listener(port: int) -> str:
     return ""
 
 
-def explain(error: OSError) -> str:
+def explain(error: Exception) -> str:
     """One line on why a connection failed."""
+    if not isinstance(error, OSError):  # TLS errors and timeouts are OSErrors
+        return rejection_reason(error)
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"certificate not accepted ({error.verify_message}): is it of this cluster's CA?"
     if isinstance(error, ssl.SSLError):

@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 from bft.codec import Inspect, MessageType, Prove, Query, Watch, decode_body
 from bft.codec.auth import Authenticator
 from bft.core.events import ClientRequest, Event, Received
-from bft.errors import InvalidMessage
+from bft.errors import InvalidMessage, rejection_reason
 from bft.net.clients import ClientPort
 from bft.net.connection import Connection
 from bft.net.inbox import Frame
@@ -91,9 +91,9 @@ class Gate:
         sender = frame.source.replica
         try:
             return self._open_client(frame) if sender is None else self._open_peer(frame, sender)
-        except InvalidMessage as error:
+        except Exception as error:  # noqa: BLE001 (see `rejection_reason`)
             self.invalid[name] += 1
-            frame.connection.close(f"{name}: {error}")
+            frame.connection.close(f"{name}: {rejection_reason(error)}")
             return None
 
     def _open_peer(self, frame: Frame, sender: int) -> Event | None:

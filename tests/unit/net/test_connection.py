@@ -4,7 +4,7 @@ import asyncio
 import ssl
 import weakref
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import cast
@@ -27,7 +27,7 @@ from bft.net.tcp import dial
 from bft.net.warning_log import WarningLog
 from bft.ops.ports import free_base_port
 from bft.protocol.messages import Batch, Bodies, FetchBatches, Status
-from bft_crypto import tls
+from bft_crypto import asn1, tls
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role, Subject
 from bft_crypto.keys import PrivateKey
@@ -722,3 +722,36 @@ async def test_a_long_frame_counts_as_coming_in_until_it_gets_stuck(directory, m
         writer.write(frame[-1:])
         await until(lambda: not network.is_sending(1))
         writer.close()
+
+
+@pytest.mark.parametrize("step", ["listener.keep_alive", "connection.peer_certificate", "connection.decode_body"])
+async def test_an_unexpected_exception_while_a_connection_opens_ends_only_that_connection(directory, step, caplog):
+    async with client_port(directory) as (_, inbox, address):
+        with pytest.MonkeyPatch.context() as patch, suppress(ConnectionError):
+            patch.setattr(f"bft.net.{step}", Mock(side_effect=KeyError(1)))
+            reader, writer = await connect(address, client_context(directory))
+            writer.write(HELLO)
+            await read_to_end(reader)
+            writer.transport.abort()
+        _, writer = await connect(address, client_context(directory))
+        writer.write(HELLO + QUERY)
+        await until(inbox.has_frames)
+        writer.transport.abort()
+    assert [record.message for record in caplog.records if record.name == "asyncio"] == []
+
+
+async def test_a_certificate_of_the_ca_with_a_further_extension_gets_no_connection(directory):
+    """TLS accepts the certificate; a registration would not."""
+    authority = CertificateAuthority.load(directory / "ca")
+    path = directory / "clients" / "test" / "client.crt"
+    body, _ = asn1.body_and_signature(Certificate.from_pem(path.read_bytes()).der)
+    *fields, extensions = asn1.split(body)
+    first, *others = asn1.split(asn1.content_of(extensions))
+    unknown = asn1.extension(99, asn1.sequence())
+    body = asn1.sequence(*fields, asn1.element(0xA3, asn1.sequence(first, unknown, *others)))
+    path.write_text(ssl.DER_cert_to_PEM_cert(asn1.signed(body, authority._key.sign(body))))
+    async with client_port(directory) as (port, _, address):
+        reader, writer = await connect(address, client_context(directory))
+        assert await read_to_end(reader) == b""
+        writer.transport.abort()
+        assert port.listener.refused == {"identity": 1}

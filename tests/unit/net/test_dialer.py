@@ -3,7 +3,7 @@
 import asyncio
 
 from bft.codec import Hello, encode_frame
-from bft.config import load_replica
+from bft.config import Address, load_replica
 from bft.net.dialer import BACKOFF_MIN_S
 from bft.net.inbox import Inbox
 from bft_crypto import tls
@@ -68,3 +68,11 @@ async def test_a_peer_that_hangs_up_after_its_hello_is_dialled_ever_more_slowly(
         assert dialer._backoff_s >= 8 * BACKOFF_MIN_S
         dialling.cancel()
         await asyncio.gather(dialling, return_exceptions=True)
+
+
+async def test_a_host_that_the_resolver_cannot_encode_does_not_end_the_dialling(tmp_path):
+    """A reconfiguration can name such a host, and every replica would dial the host."""
+    make_cluster(tmp_path)
+    dialer = peer_network(tmp_path, 0, Inbox(lambda: None)).dialers[1]
+    dialer._address = Address.parse("a..b:1")
+    assert "unexpected Unicode" in await dialer._dial_once()

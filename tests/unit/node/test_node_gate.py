@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -52,3 +53,13 @@ def test_a_forged_frame_is_counted_and_its_connection_closed():
     assert opening.open(frame) is None
     assert closed == ["NEW_VIEW: a NewView that replica 2 did not sign"]
     assert opening.invalid == {"NEW_VIEW": 1}
+
+
+def test_an_unexpected_exception_while_a_frame_is_read_closes_only_the_connection():
+    closed = list[str]()
+    frame = cast("Any", SimpleNamespace(source=SimpleNamespace(replica=2), waits_since_ns=ARRIVED_NS))
+    frame.connection = SimpleNamespace(close=closed.append)
+    frame.type, frame.body = encode_body(NEW_VIEW)
+    failing = Mock(open_peer=Mock(side_effect=KeyError(1)))
+    assert Gate(failing, cast("Any", None), lambda _: False, lambda *_: True).open(frame) is None
+    assert closed == ["NEW_VIEW: unexpected KeyError(1)"]

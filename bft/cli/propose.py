@@ -46,7 +46,7 @@ def propose(context: click.Context, days: int) -> None:
 def _below_propose(command: click.Command) -> click.Command:
     """The same command, with examples that propose."""
     made = copy(command)
-    made.epilog = (command.epilog or "").replace("  bft ", "  bft propose ")
+    made.epilog = (command.epilog or "").replace("\n  bft rights show", "").replace("  bft ", "  bft propose ")
     if isinstance(command, click.Group) and isinstance(made, click.Group):
         made.commands = {name: _below_propose(each) for name, each in command.commands.items() if name != "show"}
     return made

@@ -103,8 +103,8 @@ class StaleReader:
             del self._waiting[asked]
         if not encoded:
             raise VerificationFailed(
-                "has no stable checkpoint yet (`bft backup take --fresh` has one taken), or the service does not let "
-                "this key be proven, or access control is enabled and this client may not read all keys"
+                "has no stable checkpoint yet (`bft backup take --fresh --out FILE` takes one), or the service does "
+                "not let this key be proven, or access control is enabled and this client may not read all keys"
             )
         proof = StateProof.decode(encoded)
         proven = proof.verify(self._cluster)

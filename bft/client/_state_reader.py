@@ -62,7 +62,7 @@ class StateReader:
                     left[replica] -= 1
                     if not left[replica]:
                         del left[replica]
-        hint = "; `bft backup take --fresh` has one taken" if _NONE_YET in reasons.values() else ""
+        hint = "; with --fresh the backup waits for a checkpoint" if _NONE_YET in reasons.values() else ""
         raise NoQuorum(f"no replica gave the state: {by_reason(reasons)}{hint}")
 
     @property

@@ -116,7 +116,7 @@ class _Members:
         replica_dir = replica_directory(self._directory, replica)
         if replica_dir.is_dir() and self._was_member(replica_dir):
             if launcher.find(replica_dir) is not None:
-                self._report(f"replica {replica} stops: a new one takes its place")
+                self._report(f"replica {replica} stops, and a new replica takes its place")
             await self._set_aside(replica_dir)
         if not replica_dir.is_dir():
             await self._make(replica_dir, self._place(replica, site), site)

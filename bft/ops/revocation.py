@@ -27,7 +27,7 @@ def revoke_certificates(
     with CertificateRegistry.open(directory) as registry:
         if registry.several_decide:
             raise ConfigurationError(
-                "the CA alone revokes no certificate here, because several administrators decide: `bft propose expel`"
+                "the CA alone revokes no certificate where several administrators decide: `bft propose expel NAME`"
             )
         if not names and not serials and registry.authority.revocations is None:
             raise InvalidArgument("no list of revoked certificates is here: name a client, or a serial number")

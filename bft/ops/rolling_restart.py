@@ -43,7 +43,7 @@ def restart_rolling(
         backups = [replica for replica in left if replica != condition["primary"]]
         replica = (backups or left)[0]
         left.remove(replica)
-        report(f"replica {replica} {'stops' if backups else 'is the primary: it hands over and stops'}")
+        report(f"replica {replica} {'stops' if backups else 'is the primary, transfers leadership and stops'}")
         _restart_one(cluster, replica, condition, grace_s=grace_s, timeout_s=timeout_s, report=report)
 
 

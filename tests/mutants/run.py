@@ -30,13 +30,13 @@ _PROTOCOL_TESTS = (
 )
 _SEEDS = """
 import sys
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.simulation import simulate
 from tests.mutants.first_failure import is_broken_code
 for seed in range(int(sys.argv[1])):
     for n in (4, 7):
         try:
-            simulate(Options.draw(seed, n))
+            simulate(SimOptions.draw(seed, n))
         except Exception as violation:
             if is_broken_code(violation):
                 continue

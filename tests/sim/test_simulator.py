@@ -17,9 +17,9 @@ pytestmark = pytest.mark.sim
 
 _PRINT_HASH = """
 import sys
-from bft.sim.options import Options
+from bft.sim.options import SimOptions
 from bft.sim.simulation import simulate
-print(simulate(Options.draw(int(sys.argv[1]), int(sys.argv[2]))).trace_hash)
+print(simulate(SimOptions.draw(int(sys.argv[1]), int(sys.argv[2]))).trace_hash)
 """
 
 

@@ -510,7 +510,14 @@ def test_more_arrays_than_any_message_of_the_type_has_are_refused_while_they_are
         decode_body(kind, body, Limits.of(PARAMETERS))
 
 
-@pytest.mark.parametrize("value", [((b"before", -1, 2**70),), ((b"before", object()),), (b"before", nested(5000))])
+def endless() -> list[object]:
+    """Too deep for every Python: how deep a finite value may be depends on the version."""
+    value: list[object] = []
+    value.append(value)
+    return value
+
+
+@pytest.mark.parametrize("value", [((b"before", -1, 2**70),), ((b"before", object()),), (b"before", endless())])
 def test_what_cannot_be_encoded_leaves_nothing_behind_in_the_next_message(value):
     with pytest.raises((OverflowError, TypeError, RecursionError)):
         pack(value)

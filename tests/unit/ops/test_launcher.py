@@ -16,7 +16,7 @@ import pytest
 from bft.ops import launcher
 
 SLEEPER = """
-import os, resource, signal, sys, time
+import os, resource, signal, socket, sys, time
 if "--stubborn" in sys.argv:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
 print("ready", flush=True)
@@ -24,7 +24,7 @@ if "--burdened" in sys.argv:
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(most, 20_000), most))
     for _ in range(min(most, 20_000) - 100):
-        os.memfd_create("file")
+        socket.socket(socket.AF_UNIX).detach()
     os._exit(4)
 if "--fail" in sys.argv:
     sys.exit(4)

@@ -17,7 +17,7 @@ from bft.sim.options import QUICK_NS, SimOptions
 from bft.sim.simulation import simulate
 from bft.sim.violation import Violation
 
-_COUNTED = {  # field of Options: name of the faults
+_COUNTED = {  # field of SimOptions: name of the faults
     "partitions": "partition",
     "asymmetric_cuts": "asymmetric",
     "crashes": "crash",

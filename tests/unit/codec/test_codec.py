@@ -2,7 +2,6 @@
 
 import dataclasses
 import tracemalloc
-from typing import Any
 
 import msgpack
 import pytest
@@ -480,14 +479,6 @@ def test_a_status_is_as_long_as_its_bound_allows():
     top = 2**64 - 1
     frame = encode_frame(Status(top, True, top, top, top, tuple(range(N)), top))
     assert len(frame) - 4 == LIMITS.peer[MessageType.STATUS]
-
-
-def nested(depth: int) -> tuple[Any, ...]:
-    """So many arrays in one another."""
-    value: tuple[Any, ...] = ()
-    for _ in range(depth):
-        value = (value,)
-    return value
 
 
 def nested_arrays(size: int) -> bytes:

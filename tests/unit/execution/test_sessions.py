@@ -313,6 +313,18 @@ def test_the_record_of_a_session_fits_into_an_answer_of_state_transfer() -> None
     assert len(record) < Limits.of(parameters).peer[MessageType.STATE_CHUNK]
 
 
+def test_a_loaded_table_evicts_the_least_recently_used_session_and_not_the_oldest() -> None:
+    sessions, state = table(sessions_max=2), ReplicatedState(KeyValue())
+    oldest = opened(sessions, client=b"a" * 32, position=1 << 16)
+    idle = opened(sessions, client=b"b" * 32, position=2 << 16)
+    execute(sessions, oldest, request(oldest, 1), position=3 << 16)
+    sessions.flush(state.records)
+    loaded = table(sessions_max=2)
+    loaded.load(state.records)
+    opened(loaded, client=b"c" * 32, position=4 << 16)
+    assert (loaded.find(request(oldest, 2)), loaded.find(request(idle, 1))) == (oldest, None)
+
+
 def test_closed_sessions_are_part_of_the_state() -> None:
     sessions, state = table(sessions_per_client_max=2), ReplicatedState(KeyValue())
     for nonce in (1, 2, 3):

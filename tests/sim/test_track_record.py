@@ -26,6 +26,7 @@ def test_a_view_change_that_was_sent_once_and_lost_is_completed_all_the_same():
 def test_a_new_view_begins_at_the_highest_checkpoint_of_all_its_view_changes():
     """Replica 3, cut off, left the view alone; its VIEW-CHANGE is one of the quorum: the others' checkpoint counts."""
     run = scenario(
+        seed=8,
         byzantine=((0, SILENT_AFTER_1500_MS),),
         byzantine_clients=("few_backups:reach=1",),  # so that 3 waits for something
         rounds=((1500 * MS, ((0, 1, 2), (3,))),),
@@ -107,6 +108,7 @@ def test_a_proposal_under_the_next_number_to_one_replica_breaks_no_agreement():
 def test_the_new_view_keeps_a_batch_that_one_replica_committed_alone():
     """The primary reaches two of three, then nobody any more."""
     run = scenario(
+        seed=1,
         byzantine=((0, "drop_to + after(1500ms, silent)"),),
         rounds=((1500 * MS, ((0, 1, 2), (1, 2, 3))),),
         fault_phase_ns=2 * SECOND,

@@ -133,7 +133,13 @@ class ClusterConfig:
     @classmethod
     def load(cls, path: Path) -> Self:
         """Read the file `path`.  Raises ConfigurationError or EnvironmentFailure."""
-        table = Table(read_toml(path), str(path), _KEYS)
+        values = read_toml(path)
+        if "epoch" in values:  # every file of the older format has this key
+            raise ConfigurationError(
+                f"{path}: the cluster has an older format and stays as it is: run the bft that made the cluster, or "
+                "make a new cluster with `bft cluster init`"
+            )
+        table = Table(values, str(path), _KEYS)
         cluster = table.text("cluster")
         if not is_name(cluster):
             raise table.fail("cluster", "must be 1 to 64 of A-Z a-z 0-9 . _ -")

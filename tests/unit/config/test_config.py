@@ -53,6 +53,12 @@ def test_a_dumped_cluster_reads_back_equal(home):
     assert (found.domain.cluster, found.domain.epoch, found.ca) == ("c-1", 0, home / "ca.crt")
 
 
+def test_a_cluster_of_the_older_format_is_called_so_and_not_a_matter_of_one_key(home):
+    replace_in(home / "cluster.toml", "service =", "epoch = 0\nservice =")
+    with pytest.raises(ConfigurationError, match="older format"):
+        load_replica(home)
+
+
 def test_times_are_in_milliseconds_in_the_file(home):
     assert "request_timeout_ms = 1500" in (home / "cluster.toml").read_text()
 

@@ -239,7 +239,8 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 def status(directory: Path, as_json: bool) -> int:
     """Show each replica, whether the cluster makes progress, and how many more faults the cluster tolerates.
 
-    Each row of the table is a replica's own, unverified report. Exits with 7 when the cluster makes no progress.
+    Each row of the table is a replica's own, unverified report. Names the tenants whose requests have waited longer
+    than the request timeout. Exits with 7 when the cluster makes no progress.
     """
     from bft.cli.output import print_json, print_table
     from bft.ops.directory import ClusterDirectory
@@ -329,7 +330,8 @@ def dashboard(directory: Path, listen: str, port: int | None) -> None:
     """Show the cluster in DIR in the browser, live, until Ctrl-C.
 
     While a page is open, the dashboard polls the replicas as `bft cluster status` does, and changes nothing. There is
-    no login: every visitor sees the health of the cluster, but none of the stored data.
+    no login: every visitor sees the health of the cluster and the names of waiting tenants, but none of the
+    stored data.
     """
     import asyncio
 

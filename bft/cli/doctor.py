@@ -1,5 +1,6 @@
 """`bft doctor`: a cluster's problems, each with a remedy."""
 
+from dataclasses import asdict
 from pathlib import Path
 
 import click
@@ -30,6 +31,7 @@ def doctor(directory: Path, as_json: bool) -> int:
                 "cluster": cluster.config.cluster,
                 "progress": verdict.progress,
                 "tolerates": verdict.tolerates,
+                "overdue": verdict.overdue and asdict(verdict.overdue),
                 "summary": verdict.summary,
                 "findings": findings,
                 "notes": notes,

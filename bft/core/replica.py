@@ -1042,6 +1042,10 @@ class Replica:
             "sessions": self._executor.session_count,
         }
 
+    def waits_ns(self, now_ns: int) -> dict[str, int]:
+        """For each tenant with a pending request: how long the oldest has waited, across view changes."""
+        return self._pending.waits_ns(now_ns)
+
     @property
     def next_deadline_ns(self) -> int | None:
         """When the shell must send a ``Tick``, on the monotonic clock."""

@@ -77,6 +77,7 @@ class StatusCollector(Collector):
         for name, size in status["queues"].items():
             queues.add_metric([name], size)
         yield queues
+        yield from self._waits()
         phases = GaugeMetricFamily(
             "bft_phase_seconds", "Median time of sampled batches from one phase to the next", labels=["phase"]
         )
@@ -105,3 +106,16 @@ class StatusCollector(Collector):
         yield CounterMetricFamily("bft_wal_syncs", "Group commits of the WAL", value=status["wal"]["syncs"])
         yield CounterMetricFamily("bft_wal_sync_seconds", "Time spent in WAL syncs", value=status["wal"]["sync_s"])
         yield CounterMetricFamily("bft_wal_bytes", "Bytes written to the WAL", value=status["wal"]["bytes"])
+
+    def _waits(self) -> Iterator[Metric]:
+        """A tenant has a series only while overdue, so that a healthy cluster has no series for any tenant."""
+        waits_ms = self._status["waits_ms"]
+        longest_s = max(waits_ms.values(), default=0) / 1e3
+        yield GaugeMetricFamily("bft_longest_wait_seconds", "Age of the oldest pending request", value=longest_s)
+        overdue = GaugeMetricFamily(
+            "bft_overdue_wait_seconds", "Age of a tenant's oldest request, if above the timeout", labels=["tenant"]
+        )
+        for tenant, wait_ms in waits_ms.items():
+            if wait_ms > self._status["request_timeout_ms"]:
+                overdue.add_metric([tenant], wait_ms / 1e3)
+        yield overdue

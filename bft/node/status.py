@@ -2,8 +2,9 @@
 
 import os
 import time
+from collections import Counter
 from dataclasses import asdict, dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from bft import __version__
 from bft.codec import encode_body
@@ -19,8 +20,19 @@ from bft.node.observations import Observations
 from bft.node.outgoing import Outgoing
 from bft.node.scrub import Scrubber
 from bft.node.snapshots import SnapshotWriter
+from bft.protocol.parameters import MS
+from bft.scheduling.fair_share import ANONYMOUS
 from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
+
+_WAITS_MAX: Final = 16  # tenants; so many that ten tenants with long queues do not hide another tenant
+_NO_SESSION: Final = "(no session)"  # no certificate has this name
+
+
+def longest_waits_ms(waits_ns: dict[str, int]) -> dict[str, int]:
+    """The few tenants that have waited longest, the longest wait first."""
+    longest = Counter(waits_ns).most_common(_WAITS_MAX)
+    return {_NO_SESSION if tenant == ANONYMOUS else tenant: wait_ns // MS for tenant, wait_ns in longest}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,6 +120,8 @@ class StatusReport:
             ],
             "clients": len(self.clients),
             "queues": {"inbox": len(self.inbox), "rounds_waiting_for_disk": len(self.outgoing), **core.sizes},
+            "waits_ms": longest_waits_ms(core.waits_ns(time.monotonic_ns())),
+            "request_timeout_ms": config.cluster.parameters.request_timeout_ns // MS,
             "traffic": {"peer": asdict(self.peers.traffic), "client": asdict(self.clients.traffic)},
             "signatures": {"made": self.signer.made, "verified": self.authenticator.verifications},
             "rounds": counters.rounds,

@@ -6,14 +6,15 @@ counts when the signatures verify, and everything else is shown as a quotation o
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
 
 from bft.core.quorum import Quorums
 from bft.ops.directory import ClusterDirectory
 from bft.ops.observation import Observation, check_certificate, observe
-from bft.protocol.parameters import Parameters
+from bft.ops.waits import Overdue, find_overdue
+from bft.protocol.parameters import SECOND, Parameters
 
 _CLOCKS_APART_S: Final = 10  # replicas refuse proposals from 30 s away; all are asked within a few seconds
 _MANY_REJECTIONS: Final = 100  # a second; every view change causes a few
@@ -27,6 +28,7 @@ class Verdict:
     tolerates: int  # how many more replicas may fail before progress stops
     summary: str  # one line
     findings: tuple[str, ...]  # every problem that was found
+    overdue: Overdue | None
 
 
 def cluster_status(cluster: ClusterDirectory) -> dict[str, Any]:
@@ -52,6 +54,7 @@ def describe(cluster: ClusterDirectory, observations: Sequence[Observation]) -> 
         "primary": None if view is None else quorums.primary(view),
         "progress": verdict.progress,
         "tolerates": verdict.tolerates,
+        "overdue": verdict.overdue and asdict(verdict.overdue),
         "summary": verdict.summary,
         "findings": verdict.findings,
         "replicas": rows,
@@ -65,6 +68,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
     working = _working_view(reachable)
     in_view = [o for o in reachable if o.get("active") and o.get("view") == working and not o.get("recovery_state")]
     obstacle = _obstacle(reachable, in_view, parameters)
+    overdue = find_overdue(observations, parameters)
     findings = (
         *_unreachable(observations),
         *_views(reachable),
@@ -74,20 +78,42 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
         *_behind(reachable, quorums),
         *_states(reachable, quorums),
         *_convicted(reachable),
+        *_waiting(overdue, parameters),
     )
     if obstacle:
-        return Verdict(False, 0, obstacle, findings)
+        return Verdict(False, 0, obstacle, findings, overdue)
     convicted = {proof.accused for o in reachable for proof in o.proofs}
     sound = [o for o in in_view if o.id not in convicted and not o.get("transferring")]
     tolerates = max(0, min(quorums.f - len(convicted), len(sound) - quorums.quorum))
-    at_work = f"{len(in_view)} of {quorums.n} replicas work in view {working}, primary {quorums.primary(working or 0)}"
-    return Verdict(True, tolerates, f"makes progress{_tolerance_note(tolerates, quorums.f)}: {at_work}", findings)
+    primary = quorums.primary(working or 0)
+    at_work = f"{len(in_view)} of {quorums.n} replicas work in view {working}, primary {primary}"
+    flaws = []
+    if overdue:
+        flaws.append("lets requests wait too long")
+        findings += (_causes_of_waits(primary),)
+    if tolerates < quorums.f:
+        flaws.append(f"tolerates {f'only {tolerates}' if tolerates else 'no'} further fault{'s' * (tolerates > 1)}")
+    but = f", but {' and '.join(flaws)}" if flaws else ""
+    return Verdict(True, tolerates, f"makes progress{but}: {at_work}", findings, overdue)
 
 
-def _tolerance_note(tolerates: int, most: int) -> str:
-    if tolerates == most:
-        return ""
-    return f", but tolerates {f'only {tolerates}' if tolerates else 'no'} further fault{'s' * (tolerates > 1)}"
+def _waiting(overdue: Overdue | None, parameters: Parameters) -> list[str]:
+    if overdue is None:
+        return []
+    tenants = ", ".join(f"{tenant} for {wait_ms / 1e3:.1f} s" for tenant, wait_ms in overdue.tenants_ms.items())
+    return [
+        f"tenants wait longer than the request timeout of {parameters.request_timeout_ns / SECOND:g} s: "
+        + (tenants or f"up to {overdue.longest_ms / 1e3:.1f} s, but the replicas name different tenants")
+    ]
+
+
+def _causes_of_waits(primary: int) -> str:
+    """Both causes of a long wait in a cluster that works, because no status tells the two apart."""
+    return (
+        f"either a waiting tenant queues much expensive work and has to take turns, or primary {primary} is slow or "
+        "faulty: if the waits last, let the tenant send less at once; if its requests are already few and small, "
+        f"restart replica {primary} so that another replica leads"
+    )
 
 
 def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], parameters: Parameters) -> str:

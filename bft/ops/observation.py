@@ -74,6 +74,7 @@ class Observation:
             "recovery_state": self.get("recovery_state"),
             "executed_operations": self.get("executed_operations"),
             "pending": (self.get("queues") or {}).get("pending"),
+            "waits_ms": self.get("waits_ms"),
             "phase_us": self.get("phase_us"),
             "view_changes": self.get("view_changes"),
             "rejections": self.get("rejections"),

@@ -161,6 +161,7 @@ _STATUS: Final[dict[str, Reader]] = {
         "convictions": _by_replica,
         "revocations": _text,
         "queues": _counters,
+        "waits_ms": _counters,
         "disk": _counters,
         "phase_us": _counters,
     }.items()

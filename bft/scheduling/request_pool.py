@@ -112,6 +112,7 @@ class PendingRequest(Struct, gc=False):
     request: Authenticated[Request]
     id: RequestId
     size: int  # the cost of execution, in bytes that cost as much to store
+    arrived_ns: int  # unlike ``heard_ns``, the same in every view
     heard_ns: int
     origin: Origin  # the request counts against the limits of this origin
     account: Account  # of the client that asks
@@ -468,6 +469,10 @@ class RequestPool:
         """All pending requests, oldest first."""
         return [entry.request for entry in self._by_id.values()]
 
+    def waits_ns(self, now_ns: int) -> dict[str, int]:
+        """For each tenant with a pending request: how long the oldest has waited, across view changes."""
+        return {str(entry.account.tenant): now_ns - entry.arrived_ns for entry in reversed(self._by_id.values())}
+
     # --- accounting
 
     def _account_of(self, tenant: Tenant) -> Account:
@@ -523,7 +528,8 @@ class RequestPool:
             self.oldest_since_ns = self._clock.now_ns
         tenant = self._tenant_of(request.message.client)
         account = self._accounts.get(tenant) or self._accounts.setdefault(tenant, Account(tenant))
-        entry = PendingRequest(request, request_id, _size(request), self._clock.now_ns, origin, account, proposed)
+        now_ns = self._clock.now_ns
+        entry = PendingRequest(request, request_id, _size(request), now_ns, now_ns, origin, account, proposed)
         self._by_id[request_id] = entry
         if not proposed:
             self._set_unproposed(entry)

@@ -26,6 +26,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: A replica signed two statements that contradict each other; `bft evidence list` names it.
+      # The inner `max` counts a replica once, however many series the replica sends.  The second half holds when the
+      # replicas name different tenants.  `for` exceeds the range, so that a single view change raises no alert.
+      - alert: BftRequestsWaitTooLong
+        expr: >
+          count by (tenant) (max by (tenant, instance) (max_over_time(bft_overdue_wait_seconds[2m])))
+          > scalar(floor((count(up{job="bft"}) - 1) / 3))
+          or on () count(max by (instance) (max_over_time(bft_overdue_wait_seconds[2m])))
+          > floor((count(up{job="bft"}) - 1) / 3)
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Requests of {{ or $labels.tenant "several tenants" }} wait longer than the request timeout. If the cluster makes progress,
+            either the tenant queues much expensive work, or the primary is slow or faulty.
       - alert: BftStoreNearlyFull
         expr: sum(bft_store_bytes / bft_store_bytes_max > bool 0.9) > floor((count(up{job="bft"}) - 1) / 3)
         labels: {severity: warning}

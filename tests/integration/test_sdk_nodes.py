@@ -161,6 +161,22 @@ async def test_a_silent_primary_is_replaced_and_the_client_finds_the_new_one(tmp
         assert client.status().primary != 0
 
 
+async def test_the_status_of_a_replica_names_the_tenant_whose_request_waits(tmp_path):
+    make_cluster(tmp_path, durability="memory", **QUICK)
+    async with AsyncExitStack() as stack, AsyncExitStack() as doomed:
+        nodes = [
+            await (stack if replica < 2 else doomed).enter_async_context(running(replica_config(tmp_path, replica)))
+            for replica in range(4)
+        ]
+        client = await stack.enter_async_context(client_of(tmp_path))
+        await client.put(b"a", b"1")
+        await doomed.aclose()
+        put = asyncio.ensure_future(client.put(b"a", b"2"))
+        stack.callback(put.cancel)
+        timeout_ms = nodes[0].status()["request_timeout_ms"]
+        await until(lambda: all(node.status()["waits_ms"].get("test", 0) > timeout_ms for node in nodes[:2]))
+
+
 async def test_a_session_survives_the_restart_of_every_replica(tmp_path):
     make_cluster(tmp_path)
     async with AsyncExitStack() as outer:

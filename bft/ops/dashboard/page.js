@@ -78,8 +78,8 @@ function showChart() {
 /** The replicas that are proven faulty; the server has verified the proofs. */
 const convicted = (now) => new Set(now.replicas.flatMap((replica) => replica.evidence));
 
-/** The cluster's health: working, working with reduced fault tolerance, or stalled. */
-const colourOf = (now) => (!now.progress ? "bad" : now.tolerates < weak(now) - 1 ? "warn" : "good");
+/** The cluster's health: working, working with long waits or reduced fault tolerance, or stalled. */
+const colourOf = (now) => (!now.progress ? "bad" : now.overdue || now.tolerates < weak(now) - 1 ? "warn" : "good");
 
 /** A replica's role or problem, and the severity. */
 function roleOf(replica, now) {
@@ -102,6 +102,7 @@ function cardOf(replica, now) {
     ["Batches executed", number(replica.last_executed)],
     ["Stable checkpoint", number(replica.stable_checkpoint)],
     ["Requests waiting", number(replica.pending)],
+    ["Longest wait", `${(Math.max(0, ...Object.values(replica.waits_ms ?? {})) / 1000).toFixed(1)} s`],
   ];
   card.append(made("dl", {}, ...facts.flatMap(([name, value]) => [made("dt", {}, name), made("dd", {}, value)])));
   const times = PHASES.map((phase) => replica.phase_us?.[phase] ?? 0);

@@ -33,6 +33,7 @@ LIES: dict[str, Any] = {
     "evidence": [{}],
     "convictions": {"x": 1},
     "queues": [1],
+    "waits_ms": {STEERS: 1 << 63},
     "peers": PEERS * 50_000,
 }
 
@@ -112,6 +113,24 @@ def test_the_doctor_names_a_quota_that_is_nearly_used_up_when_a_correct_replica_
     told = bft("doctor", cluster).out
     assert ("the quota of keys under 'north/' is nearly used up" in told) == (full == 2)
     assert ("south has nearly all the leases" in told) == (full == 2)
+
+
+@pytest.mark.parametrize("command", [("cluster", "status"), ("doctor",)], ids=" ".join)
+def test_a_tenant_that_waits_too_long_is_named_and_a_liars_tenant_is_not(bft, cluster, monkeypatch, command):
+    config = load_cluster(cluster)
+    admins = {entry.admin: entry.id for entry in config.replicas}
+
+    def answer(address: Address, _: str) -> dict[str, Any]:
+        waits_ms = {STEERS: 1 << 63} if admins[address] == 0 else {"alice": 92_000}
+        return status(admins[address], config.cluster) | {"waits_ms": waits_ms}
+
+    monkeypatch.setattr(observation, "fetch_json", answer)
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    result = bft(*command, cluster)
+    assert result.code == 0
+    assert "request timeout of 2 s: alice for 92.0 s\n" in result.out
+    document = json.loads(bft(*command, cluster, "--json").out)
+    assert document["overdue"] == {"longest_ms": 92_000, "tenants_ms": {"alice": 92_000}}
 
 
 def test_a_replica_that_claims_a_view_of_its_own_is_not_shown_as_the_primary(bft, cluster, monkeypatch):

@@ -20,6 +20,7 @@ def exported(**changes: Any) -> CollectorRegistry:
     status |= {"disk": {"free_bytes": 1, "space_low": 0}}
     status |= {"stable_checkpoint": {"seq": 0}, "active": True, "recovery_state": ""}
     status |= {"store": {"bytes": 0, "bytes_max": 1}, "quotas": [{"scope": "a", "unit": "keys", "used": 0, "limit": 1}]}
+    status |= {"waits_ms": {}, "request_timeout_ms": 2000}
     registry = CollectorRegistry()
     registry.register(metrics.StatusCollector(status | changes))
     return registry
@@ -31,10 +32,17 @@ def test_only_a_replica_that_votes_is_active():
     assert exported(recovery_state="lost its disk").get_sample_value("bft_active") == 0
 
 
+def test_only_a_tenant_that_waits_longer_than_the_request_timeout_has_a_series():
+    registry = exported(waits_ms={"alice": 2500, "bob": 2000})
+    assert registry.get_sample_value("bft_longest_wait_seconds") == 2.5
+    assert registry.get_sample_value("bft_overdue_wait_seconds", {"tenant": "alice"}) == 2.5
+    assert registry.get_sample_value("bft_overdue_wait_seconds", {"tenant": "bob"}) is None
+
+
 @pytest.mark.parametrize("file", ["alerts.yml", "grafana.json"])
 def test_alerts_and_dashboard_ask_for_metrics_that_exist(file):
     some = {name: {"any": 1} for name in (*metrics._BY_LABEL, "queues", "phase_us")}
-    registry = exported(**some, peers=[{"id": 1, "connected": True, "dropped_frames": 0}])
+    registry = exported(**some, waits_ms={"alice": 3000}, peers=[{"id": 1, "connected": True, "dropped_frames": 0}])
     told = {sample.name for family in registry.collect() for sample in family.samples}
     asked = set(re.findall(r"\bbft_\w+", (MONITORING / file).read_text()))
     assert asked

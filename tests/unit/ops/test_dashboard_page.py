@@ -82,8 +82,13 @@ def test_a_replica_that_says_it_is_the_primary_is_not_shown_as_one():
 
 @pytest.mark.parametrize(
     ("condition", "colour"),
-    [({}, "good"), ({"tolerates": 0}, "warn"), ({"progress": False, "tolerates": 0}, "bad")],
-    ids=["works", "works, and tolerates no further fault", "stands still"],
+    [
+        ({}, "good"),
+        ({"overdue": {"longest_ms": 3000}}, "warn"),
+        ({"tolerates": 0}, "warn"),
+        ({"progress": False, "tolerates": 0}, "bad"),
+    ],
+    ids=["works", "works, and requests wait too long", "works, and tolerates no further fault", "stands still"],
 )
 def test_the_verdict_has_the_colour_of_the_clusters_condition(condition, colour):
     assert shown([answer(0) | condition])["colour"] == colour
@@ -93,3 +98,11 @@ def test_a_replica_against_which_one_other_has_a_proof_is_shown_as_faulty():
     now = answer(0)
     now["replicas"][1]["evidence"] = [3]
     assert "proven faulty" in shown([now])["replicas"]
+
+
+def test_a_replicas_card_shows_the_longest_wait_and_no_name_that_the_replica_chose():
+    now = answer(0)
+    now["replicas"][1]["waits_ms"] = {"<b>alice</b>": 92_000, "bob": 5}
+    cards = shown([now])["replicas"]
+    assert "92.0 s" in cards
+    assert "alice" not in str(cards)

@@ -12,6 +12,7 @@ from bft.core.quorum import Quorums
 from bft.ops.health import is_stalled, judge, stuck
 from bft.ops.lifecycle import last_message
 from bft.ops.observation import Observation
+from bft.ops.waits import Overdue
 from bft.protocol.parameters import Parameters
 
 PARAMETERS = Parameters(n=4)
@@ -222,3 +223,48 @@ def test_the_words_of_one_replica_are_never_the_tools_own():
     assert sum(f'"{lie.replace(chr(34), chr(39))}"' in finding for finding in findings) == 3
     # A single replica's state says nothing about the service.
     assert not any("the service's code" in finding for finding in findings)
+
+
+def with_waits(*reports: dict[str, int]) -> list[Observation]:
+    return [up(replica, waits_ms=waits_ms) for replica, waits_ms in enumerate(reports)]
+
+
+def test_waits_beyond_the_request_timeout_are_told_with_the_tenants_and_both_causes():
+    waits_ms = {"alice": 3000, "bob": 92_000, "carol": 2000}
+    verdict = judge([up(i, view=1, waits_ms=waits_ms) for i in range(4)], PARAMETERS)
+    assert (verdict.progress, verdict.tolerates) == (True, 1)
+    assert verdict.summary.startswith("makes progress, but lets requests wait too long: ")
+    tenants, causes = verdict.findings
+    assert tenants == "tenants wait longer than the request timeout of 2 s: bob for 92.0 s, alice for 3.0 s"
+    assert "either a waiting tenant queues much expensive work" in causes
+    assert "or primary 1 is slow or faulty" in causes
+
+
+def test_a_wait_as_long_as_the_request_timeout_is_not_too_long():
+    assert judge(with_waits(*[{"alice": 2000}] * 4), PARAMETERS).overdue is None
+
+
+def test_one_replica_cannot_invent_a_wait():
+    verdict = judge(with_waits({"alice": 99_000, "bob": 99_000}, {"alice": 5}, {}, {}), PARAMETERS)
+    assert (verdict.overdue, verdict.findings) == (None, ())
+
+
+@pytest.mark.parametrize("lie", [{}, {"alice": 1}, {"mallory": 4000}], ids=["silence", "a short wait", "another name"])
+def test_one_replica_cannot_hide_a_wait_or_add_a_name(lie):
+    verdict = judge(with_waits(lie, {"alice": 5000}, {"alice": 4000}, {}), PARAMETERS)
+    assert verdict.overdue == Overdue(4000, {"alice": 4000})
+
+
+def test_long_waits_are_told_although_the_replicas_name_different_tenants():
+    verdict = judge(with_waits({}, {"alice": 5000}, {"bob": 4000}, {"carol": 3000}), PARAMETERS)
+    assert verdict.findings[0].endswith(": up to 4.0 s, but the replicas name different tenants")
+
+
+def test_without_a_quorum_neither_the_tenant_nor_the_primary_is_blamed_for_a_wait():
+    verdict = judge([*with_waits({"alice": 5000}, {"alice": 5000}), down(2), down(3)], PARAMETERS)
+    assert verdict.findings[2:] == ("tenants wait longer than the request timeout of 2 s: alice for 5.0 s",)
+
+
+def test_the_summary_tells_long_waits_and_lost_fault_tolerance_together():
+    verdict = judge([*with_waits(*[{"alice": 5000}] * 3), down(3)], PARAMETERS)
+    assert verdict.summary.startswith("makes progress, but lets requests wait too long and tolerates no further fault")

@@ -375,3 +375,15 @@ def test_a_proposal_that_outlasted_views_is_taken_in_again():
     for _ in range(5):
         assert table.add(command, origin=client) in TAKEN
         table.enter_view()
+
+
+def test_a_tenant_waits_since_its_oldest_pending_request_arrived_in_whatever_view():
+    clock = SimpleNamespace(now_ns=0)
+    table = RequestPool(Parameters(n=4), clock, {ALICE: "alice", BOB: "bob"}.__getitem__)
+    for client, number in ((ALICE, 1), (BOB, 1), (ALICE, 2)):
+        offer(table, client, [number])
+        clock.now_ns += SECOND
+    table.enter_view()
+    assert table.waits_ns(10 * SECOND) == {"alice": 10 * SECOND, "bob": 9 * SECOND}
+    table.remove(request(ALICE, 1).message.id, request(BOB, 1).message.id)
+    assert table.waits_ns(10 * SECOND) == {"alice": 8 * SECOND}

@@ -59,7 +59,7 @@ crash: $(READY) ## Kill replica processes at random under load, ROUNDS=50 times:
 soak: $(READY) ## Let one cluster work for MINUTES=30, through kills and pauses: no write and no event may be lost
 	@SOAK_MINUTES=$(MINUTES) $(PY) -m pytest -q -s tests/e2e/test_soak.py -m slow
 
-attacks: $(READY) ## Measure a client's throughput beside a hostile client or replica: ARGS='bundles state', or all
+attacks: $(READY) ## Measure a client beside hostile tenants and a faulty replica: all, or ARGS='--short delay ten-large'
 	@$(PY) -m tests.attacks.run $(ARGS)
 
 mutants: $(READY) ## Weaken the protocol in known ways; the tests must catch each

@@ -1,0 +1,69 @@
+"""`python -m tests.attacks.neighbours CLUSTER ATTACK ordinary|hostile`: the victim's neighbours, all in one process.
+
+The process prints a line when the neighbours are ready, and begins after reading a line.  At the end of its input the
+process prints the seconds of CPU time that the neighbours' work took, and exits.
+"""
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import Callable, Coroutine
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import bft
+from tests.attacks.hostile import Relayer, Tenant
+from tests.attacks.table import ATTACKS, Attack
+
+CONCURRENCY: Final = 32  # of an ordinary client
+VALUE: Final = bytes(64)
+PATIENCE_S: Final = 120.0
+
+Work = Callable[[], Coroutine[Any, Any, None]]
+
+
+def keys_of(name: str) -> list[bytes]:
+    """An ordinary client writes each of these keys again as soon as the last write is answered."""
+    return [f"{name}/{number}".encode() for number in range(CONCURRENCY)]
+
+
+async def ordinary(directory: Path, attack: Attack, clients: AsyncExitStack) -> list[Work]:
+    async def work(client: bft.Client, key: bytes) -> None:
+        while True:
+            await client.put(key, VALUE)
+
+    works: list[Work] = []
+    for name in attack.ordinary_names:
+        client = await clients.enter_async_context(bft.connect(directory, identity=name, timeout=PATIENCE_S))
+        works += [partial(work, client, key) for key in keys_of(name)]
+    return works
+
+
+async def hostile(directory: Path, attack: Attack, tasks: asyncio.TaskGroup) -> list[Work]:
+    relayer = Relayer(directory, attack.relays, tasks) if attack.relays else None
+    tenants = [Tenant(directory, name, tasks, relayer) for name in attack.hostile_names]
+    roles = list(zip(tenants, attack.tenants, strict=True))
+    await asyncio.gather(
+        *(tenant.prepare(role, writes=attack.tenants.index(role) == at) for at, (tenant, role) in enumerate(roles))
+    )
+    return [*(partial(tenant.attack, role) for tenant, role in roles), *([relayer.attack] if relayer else [])]
+
+
+async def main(directory: Path, attack: Attack, kind: str) -> None:
+    async with AsyncExitStack() as clients, asyncio.TaskGroup() as tasks:
+        works = await (hostile(directory, attack, tasks) if kind == "hostile" else ordinary(directory, attack, clients))
+        os.write(sys.stdout.fileno(), b"ready\n")
+        await asyncio.to_thread(sys.stdin.readline)
+        began_s = time.process_time()
+        for work in works:
+            tasks.create_task(work())
+        await asyncio.to_thread(sys.stdin.read)
+        os.write(sys.stdout.fileno(), b"%f\n" % (time.process_time() - began_s))
+        os._exit(0)  # closing the connections in order would wait until the replicas have read everything
+
+
+if __name__ == "__main__":
+    asyncio.run(main(Path(sys.argv[1]), ATTACKS[sys.argv[2]], sys.argv[3]))

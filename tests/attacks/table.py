@@ -1,0 +1,65 @@
+"""The attacks: each names the roles of its hostile tenants (`hostile.py`) and its faulty replica."""
+
+from dataclasses import dataclass
+from typing import Final
+
+VICTIM: Final = "victim"  # the certified name of the correct client that is measured
+
+
+@dataclass(frozen=True, slots=True)
+class Attack:
+    """At most one of `primary`, `backup` and `relays` is set, because four replicas tolerate one faulty replica."""
+
+    tenants: tuple[str, ...] = ()  # for each hostile tenant, a method of `hostile.Tenant`
+    primary: str = ""  # the behaviour of replica 0, from `replicas.BEHAVIOURS`
+    backup: str = ""  # the behaviour of replica 3
+    relays: str = ""  # replica 3 does not run, and its key sends the requests that `hostile.RELAYS` makes
+    administrators: bool = False  # the victim and its two neighbours are administrators, and two of them decide
+
+    @property
+    def faulty(self) -> int | None:
+        """The faulty replica."""
+        return 0 if self.primary else 3 if self.backup or self.relays else None
+
+    @property
+    def hostile_names(self) -> list[str]:
+        return [f"hostile-{number}" for number in range(len(self.tenants))]
+
+    @property
+    def ordinary_names(self) -> list[str]:
+        """The tenants that the attackers are compared with; a faulty replica counts as one attacker."""
+        return [f"ordinary-{number}" for number in range(len(self.tenants) + (self.faulty is not None))]
+
+
+_MIXED: Final = (*["flood"] * 3, *["registers"] * 2, *["queries"] * 2, "scans", *["watches"] * 2)
+
+ATTACKS: Final = {
+    # one hostile tenant
+    "bundles": Attack(("bundles",)),
+    "flood": Attack(("flood",)),
+    "large": Attack(("large",)),
+    "transactions": Attack(("transactions",)),
+    "deletions": Attack(("deletions",)),
+    "queries": Attack(("queries",)),
+    "scans": Attack(("scans",)),
+    "proofs": Attack(("proofs",)),
+    "registers": Attack(("registers",)),
+    "watches": Attack(("watches",)),
+    "results": Attack(("results",)),
+    "refused": Attack(("refused",)),
+    "administrator": Attack(("administrator",), administrators=True),
+    # one faulty replica
+    "state": Attack(backup="state"),
+    "batches": Attack(backup="batches"),
+    "relays": Attack(relays="large"),
+    "relays-small": Attack(relays="small"),
+    "delay": Attack(primary="delaying"),
+    "late": Attack(primary="late"),
+    # ten hostile tenants
+    "ten-large": Attack(("large",) * 10),
+    "ten-expensive": Attack(("bursts",) * 10),
+    "ten-mixed": Attack(_MIXED),
+    # both
+    "primary-and-ten": Attack(("piles",) * 10, primary="colluding"),
+    "backup-and-ten": Attack(("large", "bundles", "flood", "bursts", "refused") * 2, relays="small"),
+}

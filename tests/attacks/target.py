@@ -1,0 +1,151 @@
+"""The cluster of one attack: four replica processes, the victim, and a process of neighbours."""
+
+import asyncio
+import json
+import os
+import signal
+import sys
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from subprocess import PIPE
+from typing import Any, Final, cast
+
+import bft
+from bft.ops import launcher
+from bft.ops.observation import fetch_json
+from bft.ops.ports import free_base_port
+from bft.ops.provisioning import Plan, create_cluster
+from bft.protocol.parameters import SECOND
+from tests.attacks.neighbours import PATIENCE_S, VALUE, keys_of
+from tests.attacks.table import ATTACKS, VICTIM
+from tests.e2e.harness import ENVIRONMENT, ROOT
+from tests.integration.harness import add_client
+
+BOUND_TIMEOUTS: Final = 3  # a small request is executed within so many request timeouts
+
+
+@dataclass(slots=True)
+class Phase:
+    """The victim's calls beside one kind of neighbours."""
+
+    calls: list[int] = field(default_factory=list)  # that ended in each second
+    slowest_s: float = 0.0
+    unanswered: int = 0  # calls that were given up after the phase
+    neighbours_cpu: float = 0.0  # in cores
+
+
+class Target:
+    """A cluster for the attack with this name."""
+
+    def __init__(self, directory: Path, name: str) -> None:
+        self.directory, self._name = directory, name
+        self.attack = attack = ATTACKS[name]
+        names = [VICTIM, *attack.ordinary_names, *attack.hostile_names]
+        deciding = names if attack.administrators else []
+        plan = Plan(base_port=free_base_port(4), administrators=deciding, threshold=2 if deciding else 0)
+        self._cluster = create_cluster(directory, plan)
+        self.bound_s = BOUND_TIMEOUTS * self._cluster.parameters.request_timeout_ns / SECOND
+        for client in [] if deciding else names:
+            add_client(directory, client)
+        self.replicas = [directory / f"replica-{number}" for number in range(4)]
+        self.correct = [replica for number, replica in enumerate(self.replicas) if number != attack.faulty]
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        try:
+            if behaviour := self.attack.primary or self.attack.backup:
+                faulty = self.replicas[self.attack.faulty or 0]
+                launcher.start(faulty, "tests.attacks.replicas", [behaviour], {"PYTHONPATH": str(ROOT)})
+            for replica in self.correct:
+                launcher.start(replica)
+            for number, replica in enumerate(self.replicas):  # a primary that starts late would be deposed
+                while launcher.find(replica) is not None and not self._is_ready(number):
+                    time.sleep(0.1)
+            yield
+        finally:
+            launcher.stop(self.replicas, grace_s=0.0)
+
+    def _is_ready(self, replica: int) -> bool:
+        try:
+            return not self.status(replica)["recovery_state"]
+        except (OSError, ValueError):
+            return False
+
+    def status(self, replica: int) -> Any:
+        return fetch_json(self._cluster.replicas[replica].admin, "/status", timeout_s=PATIENCE_S)
+
+    def victim(self) -> bft.Client:
+        return bft.connect(self.directory, identity=VICTIM, timeout=PATIENCE_S)
+
+    @asynccontextmanager
+    async def neighbours(self, phase: Phase, *, hostile: bool) -> AsyncIterator[None]:
+        """The attackers, or as many ordinary tenants, work during the block."""
+        arguments = ["-m", "tests.attacks.neighbours", self.directory, self._name, "hostile" if hostile else "ordinary"]
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, *map(str, arguments), stdin=PIPE, stdout=PIPE, env=ENVIRONMENT
+        )
+        commands, answers = cast("asyncio.StreamWriter", process.stdin), cast("asyncio.StreamReader", process.stdout)
+        try:
+            assert await asyncio.wait_for(answers.readline(), PATIENCE_S), "the neighbours failed to prepare"
+            if hostile:
+                self._switch_faulty_replica()
+            commands.write(b"begin\n")
+            began_s = time.monotonic()
+            yield
+            commands.close()
+            cpu_s = await answers.readline()
+            assert cpu_s, "the neighbours failed"
+            phase.neighbours_cpu = float(cpu_s) / (time.monotonic() - began_s)
+            if hostile:
+                self._switch_faulty_replica()
+        except BaseException:
+            if process.returncode is None:
+                process.kill()
+            raise
+        finally:
+            await process.wait()
+
+    def _switch_faulty_replica(self) -> None:
+        if self.attack.primary or self.attack.backup:
+            process = launcher.find(self.replicas[self.attack.faulty or 0])
+            assert process is not None, "the faulty replica has ended"
+            os.kill(process.pid, signal.SIGUSR1)
+
+    async def measure(self, victim: bft.Client, seconds: int, *, hostile: bool) -> Phase:
+        """The victim writes for so long beside the neighbours, who go on until the last call ends or is overdue."""
+        phase = Phase([0] * seconds)
+
+        async def work(key: bytes) -> None:
+            while (called_s := time.monotonic()) < began_s + seconds:
+                try:
+                    await victim.put(key, VALUE, timeout=began_s + seconds + self.bound_s - called_s)
+                except bft.Timeout:
+                    phase.unanswered += 1
+                ended_s = time.monotonic()
+                phase.slowest_s = max(phase.slowest_s, ended_s - called_s)
+                if ended_s < began_s + seconds:
+                    phase.calls[int(ended_s - began_s)] += 1
+
+        async with self.neighbours(phase, hostile=hostile):
+            began_s = time.monotonic()
+            await asyncio.gather(*map(work, keys_of(VICTIM)))
+        return phase
+
+    def view_changes(self) -> dict[int, set[str]]:
+        """Each view that a correct replica asked for, with the causes."""
+        causes: dict[int, set[str]] = {}
+        for replica in self.correct:
+            for line in (replica / launcher.LOG_FILE).read_text().splitlines():
+                if "view change started" in line:
+                    started = json.loads(line)
+                    causes.setdefault(started["view"], set()).add(started["cause"])
+        return causes
+
+    def memory(self) -> list[int]:
+        """Anonymous pages of each correct replica; the system drops file-backed pages when memory is short."""
+        processes = [launcher.find(replica) for replica in self.correct]
+        numbers = [Path(f"/proc/{process.pid}/statm").read_text().split() for process in processes if process]
+        return [int(resident) - int(shared) for _, resident, shared, *_ in numbers]

@@ -46,7 +46,7 @@ class Durations(NamedTuple):
     faulty_primary_s: int
 
 
-FULL: Final = Durations(4, 15, 30)
+FULL: Final = Durations(3, 12, 24)
 SHORT: Final = Durations(3, 10, 15)
 
 

@@ -57,8 +57,7 @@ class BatchExecutor:
         self.time_ns = max(self.time_ns + 1, batch.clock_ns)
         self.wall_ns = batch.time_ns or self.wall_ns
         self.last_executed = seq
-        if not batch.requests:
-            self.state.pass_time(seq=seq, time_ns=self.time_ns)
+        self.state.pass_time(seq=seq, time_ns=self.time_ns)
         outcomes: list[Outcome] = []
         costs: list[int] = []
         operations = 0

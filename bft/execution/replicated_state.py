@@ -122,7 +122,8 @@ class ReplicatedState:
     # --- execution ------------------------------------------------------------------------------------------------
 
     def apply(self, operation: bytes, *, client: bytes, client_name: str, seq: int, time_ns: int) -> bytes:
-        """Execute one ordered operation; see `apply_all`."""
+        """Execute a batch of one operation; see `pass_time` and `apply_all`."""
+        self.pass_time(seq=seq, time_ns=time_ns)
         results, _ = self.apply_all(
             (operation,), client=client, client_name=client_name, seq=seq, time_ns=time_ns, budget=1
         )
@@ -182,7 +183,7 @@ class ReplicatedState:
         return self._due_ns
 
     def pass_time(self, *, seq: int, time_ns: int) -> None:
-        """Execute a batch without operations: readers see the new time, and the service does the work that is due."""
+        """Begin a batch: readers see the new time, and the service does the work that is due, at no tenant's cost."""
         self._last_seq, self._last_time_ns = seq, time_ns
         if self.due_ns is None or self.due_ns > time_ns:
             return

@@ -11,7 +11,7 @@ byte 3, of an expired key the byte 4.  All numbers are big-endian.  The events o
 and are in the same segment.
 
 The key's previous entry precedes the event, as an event with an empty key.  So a reader can undo every event of the
-history, however short the history is, except for operations that replaced very large values.
+history, however short the history is, except for large values that an event omits (`Edit.close`).
 """
 
 import struct

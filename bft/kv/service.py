@@ -10,6 +10,7 @@ from bft.kv import history
 from bft.kv.permissions import permit
 from bft.kv.table import (
     CLOCK,
+    EXPIRE_MAX,
     TABLE,
     Edit,
     Fields,
@@ -88,11 +89,12 @@ class KeyValue(StateMachine):
         return pack_strict(result)
 
     def _finish(self, ctx: Context, edit: Edit) -> None:
-        work = ctx.store.work
+        """Close the edit and keep the events.  The work that counts does not depend on what other tenants wrote."""
+        work, own = ctx.store.work, len(edit.events)
         edit.close()
         if edit.events:
             self._history.append(ctx.store, edit.events)
-            work += sum([len(previous) >> 1 for *_, previous in edit.events if previous is not None])
+            work += sum([len(previous) >> 1 for *_, previous in edit.events[:own] if previous is not None])
         ctx.store.work = work  # the write that made an event paid for the rest of the record, and for the removal
 
     def due_ns(self, store: ReadStore) -> int | None:
@@ -101,17 +103,16 @@ class KeyValue(StateMachine):
 
     def on_due(self, ctx: Context) -> None:
         """Remove entries that have expired, so that watches get the events."""
-        self._finish(ctx, Edit(ctx, leases_max=self._leases_max))
+        edit = Edit(ctx, leases_max=self._leases_max)
+        edit.expire(EXPIRE_MAX)
+        self._finish(ctx, edit)
 
     def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
         """Execute plain puts, the most frequent operation, with one write to the history.
 
-        Not when something has expired, nor where a key has a ttl or a lease.
+        Not where a key has a ttl or a lease.
         """
         if not self._applies_many or operations[start][:2] != _PLAIN_PUT_HEAD:
-            return []
-        due_ns = next_expiry_ns(ctx.store)
-        if due_ns is not None and due_ns <= ctx.time_ns:
             return []
         events: list[history.Change] = []
         store, revision, grants = ctx.store, ctx.revision, ctx.grants
@@ -438,7 +439,6 @@ def _transaction(
     conditions = [_condition(edit, compare) for compare in compares]
     branches = [[_part(edit, operation) for operation in branch] for branch in (then, otherwise)]
     succeeded = all(_holds(edit, *condition) for condition in conditions)
-    changes = len(edit.events)
     results = []
     budget = TXN_RESULT_BYTES_MAX
     for opcode, arguments in branches[0 if succeeded else 1]:
@@ -448,7 +448,7 @@ def _transaction(
         if budget < 0:
             raise OperationRefused("result_too_large", f"a transaction reads at most {TXN_RESULT_BYTES_MAX} bytes")
         results.append(result)
-    return succeeded, results, edit.revision if len(edit.events) > changes else 0
+    return succeeded, results, edit.revision if edit.events else 0
 
 
 def _condition(view: LiveView, compare: Any) -> tuple[Any, ...]:
@@ -476,11 +476,9 @@ def _part(view: LiveView, operation: object) -> tuple[int, list[Any]]:
 def _is_unchanged(edit: Edit, start: bytes, end: bytes | None, revision: int) -> bool:
     """Whether no key of the range changed after `revision`; False if that is not known.
 
-    A key that expired just now has changed.  So has an expired key that was not removed yet, which may be in any range.
+    An expired key that was not removed yet has changed, and may be in any range.
     """
     if not edit.is_settled or revision < edit.extent.compacted:
-        return False
-    if any(start <= key and (end is None or key < end) for _, key, _, _ in edit.events):
         return False
     return history.is_unchanged(edit.store, start, end, revision)
 

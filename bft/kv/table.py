@@ -13,7 +13,8 @@ The store holds these records; numbers have 8 bytes, big-endian:
 Time is the agreed clock (`ctx.time_ns`), which advances only as time passes at correct replicas.  The clock's error is
 added to every ttl, so a key or a lease lives as long as was asked for, or a little longer.
 
-No reader sees an expired entry.  Each operation removes a few expired entries, so that watches get the events.
+No reader sees an expired entry.  Each batch begins by removing some expired entries, so that watches get the events.
+While more are left, an operation removes one for each that the operation adds, so that removal keeps up with any load.
 """
 
 import struct
@@ -43,7 +44,7 @@ from bft.service import (
 )
 
 TABLE: Final = b"k"
-EXPIRE_MAX: Final = 64  # expired entries and leases that one operation removes; readers do not see the rest either
+EXPIRE_MAX: Final = 256  # expired entries and leases that are removed at the beginning of a batch
 _TABLE_END: Final = b"l"
 _QUEUE: Final = b"x"
 _FOREIGN: Final = b"f"  # not the lease's holder attached the key, which happens only while access control is disabled
@@ -62,7 +63,7 @@ _END: Final = struct.Struct(">Q")
 _HEADER_BYTES: Final = _HEADER.size
 _EXPIRING_HEADER_BYTES: Final = _HEADER_BYTES + _END.size
 _QUEUED_BYTES: Final = 1 + _END.size  # before the queued key or lease
-_REPLACED_TOGETHER_MAX: Final = 4096  # larger entries are work, and are charged to a single operation
+_CHEAP_ENTRY_BYTES_MAX: Final = 4096  # to copy a larger entry into the history is work, which an operation is charged
 _FIRST_LEASE: Final = _END.pack(OF_LEASE)
 
 Fields = tuple[int, int, int, bytes] | tuple[int, int, int, bytes, int]
@@ -117,7 +118,7 @@ def _read_clock(record: bytes | None) -> tuple[int, int]:
 
 
 def put_permanent(store: ReadWriteStore, revision: int, key: bytes, value: bytes) -> Change | None:
-    """As `Edit.put`, if nothing has expired and key and value are within bounds; return the event.
+    """As `Edit.put`, if key and value are within bounds; return the event.
 
     Does nothing, and returns None, if the key has a ttl or a lease, or a large value.
     """
@@ -127,7 +128,7 @@ def put_permanent(store: ReadWriteStore, revision: int, key: bytes, value: bytes
         stored = _HEADER.pack(_PERMANENT, revision, revision, 1) + value
     else:
         kind, _, create_revision, version = _HEADER.unpack_from(held)
-        if kind != _PERMANENT or len(held) > _REPLACED_TOGETHER_MAX:
+        if kind != _PERMANENT or len(held) > _CHEAP_ENTRY_BYTES_MAX:
             return None
         stored = _HEADER.pack(_PERMANENT, revision, create_revision, version + 1) + value
     store.put(place, stored)
@@ -230,7 +231,7 @@ class LiveView:
 class Edit(LiveView):
     """One operation's reads and writes; `events` lists the changes."""
 
-    __slots__ = ("_ctx", "_event_bytes", "_leases_max", "_replaced_bytes", "_writable", "events")
+    __slots__ = ("_added", "_ctx", "_event_bytes", "_leases_max", "_replaced_bytes", "_writable", "events")
 
     def __init__(self, ctx: Context, *, leases_max: int) -> None:
         """`leases_max`: of one certified name."""
@@ -240,8 +241,7 @@ class Edit(LiveView):
         self._writable = ctx.store
         self.events: list[Change] = []
         self._event_bytes = self._replaced_bytes = 0
-        if self.expiring and self.now_ns >= self._next_ns:
-            self._expire()
+        self._added = 0  # leases, and entries with a ttl or a lease: how many more there are than before
 
     @property
     def revision(self) -> int:
@@ -266,7 +266,12 @@ class Edit(LiveView):
         compact(self._writable, revision)
 
     def close(self) -> None:
-        """Write the clock if something expires.  To be called at the end of the operation."""
+        """End the operation: remove as many expired entries as were added, and write the clock if something expires.
+
+        The expired entries may be another tenant's, so each costs little: the event of a large entry omits the entry.
+        """
+        if self._added > 0 and not self.is_settled:
+            self.expire(self._added, previous_bytes_max=_CHEAP_ENTRY_BYTES_MAX)
         if self._event_bytes + self._replaced_bytes > REVISION_BYTES_MAX:
             self.events = [(revision, key, entry, None) for revision, key, entry, _ in self.events]
         if not self.expiring:
@@ -298,6 +303,7 @@ class Edit(LiveView):
             stored = b"".join((_HEADER.pack(_EXPIRING, revision, create_revision, version), packed, value))
             is_foreign = end >= OF_LEASE and self.holder(end) != self._ctx.client_name.encode()
             self._writable.put(_QUEUE + packed + key, _FOREIGN if is_foreign else b"")
+            self._added += 1
             if end < OF_LEASE:
                 self._schedule_expiry(end)
         self._writable.put(TABLE + key, stored)
@@ -321,6 +327,7 @@ class Edit(LiveView):
         if end < OF_LEASE:
             self.expiring -= 1
         self._writable.delete(_QUEUE + _END.pack(end) + key)
+        self._added -= 1
         if not self._is_expired(held):
             return held
         self._writable.delete(TABLE + key)
@@ -343,6 +350,7 @@ class Edit(LiveView):
             text = f"{name} has {held} leases, and may have {self._leases_max}: revoke some"
             raise OperationRefused("too_many_leases", text)
         self._count_leases(holder, held + 1)
+        self._added += 1
         self._begin_lease(end, self.after(ttl_ns), ttl_ns, holder)
 
     def keep_alive(self, end: int) -> int:
@@ -356,11 +364,11 @@ class Edit(LiveView):
     def revoke(self, end: int) -> int:
         """End a lease and remove the lease's keys; return how many.  Raises OperationRefused as `keep_alive` does.
 
-        If the keys are very many, the next operations remove the remaining keys, as after an expiry.
+        If the keys are very many, the next batches remove the remaining keys, as after an expiry.
         """
         expires_ns, ttl_ns = self.lease(end)
         self._release_lease(end, expires_ns)
-        removed = self._remove_keys_of(end)
+        removed = self._remove_keys_of(end, None, REVISION_BYTES_MAX)
         if self._has_keys(end):
             self._begin_lease(end, self.now_ns, ttl_ns, b"")
         return removed
@@ -404,15 +412,15 @@ class Edit(LiveView):
         self._next_ns = min(self._next_ns, expires_ns) if self.expiring else expires_ns
         self.expiring += 1
 
-    def _expire(self) -> None:
-        """Remove expired entries and expired leases, at most `EXPIRE_MAX`."""
+    def expire(self, most: int, *, previous_bytes_max: int = REVISION_BYTES_MAX) -> None:
+        """Remove at most `most` expired entries and leases; an event omits an entry above `previous_bytes_max`."""
         until = _END.pack(self.now_ns + 1)
-        removed = self._remove(_QUEUE, _QUEUE + until, EXPIRE_MAX)
+        removed = self._remove(_QUEUE, _QUEUE + until, most, previous_bytes_max)
         self.expiring -= removed
         for due, _ in self.store.range(_LEASE_QUEUE, _LEASE_QUEUE + until):
             expires_ns, end = _LEASE_RECORD.unpack_from(due, len(_LEASE_QUEUE))
-            removed += self._remove_keys_of(end, EXPIRE_MAX - removed)
-            if removed == EXPIRE_MAX:  # this lease may have more keys
+            removed += self._remove_keys_of(end, most - removed, previous_bytes_max)
+            if removed == most or self.is_half_spent:  # this lease may have more keys
                 break
             self._release_lease(end, expires_ns)
             removed += 1
@@ -423,11 +431,11 @@ class Edit(LiveView):
         ]
         self._next_ns = min(soonest, default=0)
 
-    def _remove_keys_of(self, end: int, most: int | None = None) -> int:
+    def _remove_keys_of(self, end: int, most: int | None, previous_bytes_max: int) -> int:
         queue = _QUEUE + _END.pack(end)
-        return self._remove(queue, prefix_end(queue), most)
+        return self._remove(queue, prefix_end(queue), most, previous_bytes_max)
 
-    def _remove(self, start: bytes, end: bytes | None, most: int | None) -> int:
+    def _remove(self, start: bytes, end: bytes | None, most: int | None, previous_bytes_max: int) -> int:
         """Remove queued entries, at most `most`, until that has cost much; return how many."""
         removed = 0
         for queued, _ in self.store.range(start, end, limit=most):
@@ -437,7 +445,7 @@ class Edit(LiveView):
             held = self._writable.peek(TABLE + key)
             self._writable.delete(queued)
             self._writable.delete(TABLE + key)
-            self._note(key, EXPIRED, held)
+            self._note(key, EXPIRED, held if len(held or b"") <= previous_bytes_max else None)
             removed += 1
         return removed
 

@@ -143,7 +143,11 @@ class StateMachine(ABC):
         return None
 
     def on_due(self, ctx: Context) -> None:  # noqa: B027 - most services have nothing to do
-        """Write the changes that time alone causes; `ctx.client` is empty.  May leave a part for the next call."""
+        """Write the changes that time alone causes; `ctx.client` is empty.
+
+        Called at the beginning of each batch while something is due.  No tenant pays for the work, and every request
+        waits for the work: do a few milliseconds of work at most, and leave the rest for the next call.
+        """
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         """Answer a read that is not ordered; nothing can be written."""

@@ -7,7 +7,7 @@ from typing import Final
 from bft import errors
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.access_control import encode_access_command
-from bft.service import Context, OperationRefused, ReadContext, StateMachine
+from bft.service import OperationRefused, StateMachine
 from bft.service.grants import ROOT
 from bft.service.results import Ok, decode_result
 
@@ -26,8 +26,9 @@ class ServiceHarness:
     """
 
     def __init__(self, service: StateMachine) -> None:
-        self._service: Final = _ExceptionRecorder(service)
-        self._state: Final = ReplicatedState(self._service)
+        self._state: Final = ReplicatedState(service)
+        self._bugs: Final[list[BaseException]] = []  # the service's exceptions, which no client sees
+        self._state.on_bug = self._bugs.append
         self._seq = 0
         self.time_ns = 1_800_000_000 * SECOND  # the agreed time; increase the value to let time pass
 
@@ -61,46 +62,23 @@ class ServiceHarness:
         grant(self._state, client, role)
 
     def _result(self, encoded: bytes) -> bytes:
-        bug, self._service.bug = self._service.bug, None
+        if self._bugs:  # also in `on_due`, before an operation that succeeded
+            bug = self._bugs[0]
+            self._bugs.clear()
+            text = type(bug).__name__
+            if isinstance(bug, errors.ApplicationError):
+                text = "bft.ApplicationError is what clients get: to refuse, raise bft.service.OperationRefused"
+            raise OperationRefused("internal", text) from bug
         result = decode_result(encoded)
         if isinstance(result, Ok):
             return result.value
-        if bug is None or isinstance(bug, OperationRefused):
-            text = result.message
-        elif isinstance(bug, errors.ApplicationError):
-            text = "bft.ApplicationError is what clients get: to refuse, raise bft.service.OperationRefused"
-        else:
-            text = type(bug).__name__
-        raise OperationRefused(result.code, text) from bug
+        raise OperationRefused(result.code, result.message)
 
 
 def grant(state: ReplicatedState, client: str, role: str) -> None:
     """Give a client a role, and enable access control."""
     for command in (("add-role", role), ("grant-role", client, role), ("grant-role", "harness", ROOT), ("enable",)):
         state.change_rights(encode_access_command(*command), client_name="harness", is_administrator=True)
-
-
-class _ExceptionRecorder(StateMachine):
-    """Wraps the service and records the service's exceptions, which no client sees."""
-
-    def __init__(self, service: StateMachine) -> None:
-        self._service = service
-        self.version = service.version
-        self.bug: Exception | None = None
-
-    def apply(self, ctx: Context, operation: bytes) -> bytes:
-        try:
-            return self._service.apply(ctx, operation)
-        except Exception as error:
-            self.bug = error
-            raise
-
-    def query(self, ctx: ReadContext, operation: bytes) -> bytes:
-        try:
-            return self._service.query(ctx, operation)
-        except Exception as error:
-            self.bug = error
-            raise
 
 
 def _key(client: str) -> bytes:

@@ -998,10 +998,16 @@ MUTANTS = (
     ),
     Mutant("range: a permission includes the key at its end", _GRANTS, "or key < last else", "or key <= last else"),
     Mutant(
-        "range: the first key of an unchanged range may expire",
+        "range: a range is unchanged although an expired key of the range is not removed yet",
         _KEY_VALUE,
-        "if any(start <= key and",
-        "if any(start < key and",
+        "if not edit.is_settled or revision",
+        "if revision",
+    ),
+    Mutant(
+        "expiry: a lease is released although an operation was too large to remove the lease's keys",
+        "bft/kv/table.py",
+        "if removed == most or self.is_half_spent:",
+        "if removed == most:",
     ),
     Mutant(
         "range: a range is unchanged although the search stopped before the last revision",

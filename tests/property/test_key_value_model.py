@@ -1,6 +1,6 @@
 """The key-value service against a model of a few dictionaries: whatever clients ask, whenever, refused or not."""
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 import pytest
 from hypothesis import settings
@@ -46,15 +46,11 @@ class Model:
     now_ns: int = 0
     oldest: int = 1  # as of the latest compaction
 
-    def copy(self) -> "Model":
-        return replace(self, entries=dict(self.entries), leases=dict(self.leases), events=list(self.events))
-
     @property
     def expiring(self) -> list[tuple[int, bytes]]:
         return sorted((e.expires_ns, key) for key, e in self.entries.items() if e.expires_ns is not None)
 
-    def begin(self, revision: int, time_ns: int) -> None:
-        self.revision = revision
+    def expire(self, time_ns: int) -> None:
         self.now_ns = time_ns
         for expires_ns, key in self.expiring:
             if expires_ns <= self.now_ns:
@@ -139,11 +135,14 @@ class KeyValueMachine(RuleBasedStateMachine):
         self.client = Client(**options)
         self.twin = Client(**options)  # executes the same, checkpoints after each operation, is restarted
         self.model = Model()
-        self.operations = 0
 
     def ask(self, operation: bytes) -> Ok | Error:
-        self.operations += 1
+        due_ns = self.client.state.due_ns  # may be earlier than the first expiry, if that key was written again
         answer = self.client.call(operation)
+        self.model.revision += 1
+        self.model.expire(self.client.time_ns)
+        if due_ns is not None and due_ns <= self.client.time_ns:  # the removal had a revision of its own
+            self.model.revision += 1
         assert self.twin.call(operation) == answer
         self.twin.state.checkpoint(self.twin.seq)
         self.twin.state.release_below(self.twin.seq)
@@ -151,7 +150,6 @@ class KeyValueMachine(RuleBasedStateMachine):
 
     def value(self, operation: bytes) -> bytes:
         answer = self.ask(operation)
-        self.model.begin(self.operations, self.client.time_ns)
         assert isinstance(answer, Ok), answer
         return answer.value
 
@@ -187,26 +185,24 @@ class KeyValueMachine(RuleBasedStateMachine):
     @rule(lease=LEASES, ttl=st.sampled_from([1, 3, 8]))
     def grant(self, lease: int, ttl: float) -> None:
         answer = self.ask(kv.encode_lease_grant(lease, ttl))
-        model = self.begun()
+        model = self.model
         if lease in model.leases:
             assert isinstance(answer, Error)
             assert answer.code == "lease_exists"
         else:
             assert isinstance(answer, Ok)
-            self.model = model
             model.leases[lease] = model.after(ttl), ttl
 
     @rule(lease=LEASES, revoked=st.booleans(), key=KEYS, value=VALUES)
     def use_a_lease(self, lease: int, revoked: bool, key: bytes, value: bytes) -> None:
         """Keep the lease alive or revoke the lease, and write a key with the lease."""
         answer = self.ask((kv.encode_lease_revoke if revoked else kv.encode_lease_keep_alive)(lease))
-        model = self.begun()
+        model = self.model
         if lease not in model.leases:
             assert isinstance(answer, Error)
             assert answer.code == "no_lease"
             return
         assert isinstance(answer, Ok)
-        self.model = model
         if revoked:
             assert kv.decode_lease_revoke(answer.value).deleted == model.revoke(lease)
             return
@@ -216,12 +212,6 @@ class KeyValueMachine(RuleBasedStateMachine):
         assert kv.decode_put(self.value(kv.encode_put(key, value, lease=lease))) == model.put(key, value, None, lease)
         keys = kv.decode_lease_status(self.value(kv.encode_lease_status(lease))).keys
         assert keys == tuple(sorted(key for key, entry in model.entries.items() if entry.lease == lease))
-
-    def begun(self) -> Model:
-        """The model as the latest operation found it; valid only if that operation is not refused."""
-        model = self.model.copy()
-        model.begin(self.operations, self.client.time_ns)
-        return model
 
     @rule(start=KEYS, end=st.none() | KEYS)
     def delete_range(self, start: bytes, end: bytes | None) -> None:
@@ -243,7 +233,7 @@ class KeyValueMachine(RuleBasedStateMachine):
         refused=st.booleans(),
     )
     def transact(self, compares, unchanged, then, otherwise, refused) -> None:
-        if refused:  # all earlier effects are undone, including the removal of expired keys
+        if refused:  # all earlier effects of the transaction are undone
             bad = Put(b"", b"")
             answer = self.ask(kv.encode_txn(compares, [*then, bad], [*otherwise, bad]))
             assert isinstance(answer, Error)
@@ -252,7 +242,7 @@ class KeyValueMachine(RuleBasedStateMachine):
         seen = [max(self.model.last - back, 0) for _, _, back in unchanged]
         ranges = [Compare.unchanged(start, end, at) for (start, end, _), at in zip(unchanged, seen, strict=True)]
         answer = self.ask(kv.encode_txn([*compares, *ranges], then, otherwise))
-        model = self.begun()
+        model = self.model
         is_known = all(at >= model.oldest - 1 for at in seen)  # compacted history is never called unchanged
         succeeded = is_known and all(model.holds(compare) for compare in [*compares, *ranges])
         branch = then if succeeded else otherwise
@@ -261,7 +251,6 @@ class KeyValueMachine(RuleBasedStateMachine):
             assert answer.code == "no_lease"
             return
         assert isinstance(answer, Ok)
-        self.model = model
         result = kv.decode_txn(answer.value, then, otherwise)
         assert result.succeeded == succeeded
         told = len(model.events)
@@ -306,7 +295,7 @@ class KeyValueMachine(RuleBasedStateMachine):
 
     @invariant()
     def the_history_is_that_of_the_model_as_far_as_it_reaches(self) -> None:
-        if not self.operations:
+        if not self.model.revision:
             return
         answer = self.client.query(kv.encode_status())
         assert isinstance(answer, Ok)

@@ -15,6 +15,7 @@ from bft.protocol.parameters import Parameters
 from bft.service import OPERATION_WORK_MAX, Context, StateMachine
 from bft.service.results import Error, Ok, decode_result
 from bft.state.system_records import SystemRecord
+from tests.unit.execution.test_recorded_execution import Script
 
 REQUEST_BYTES_MAX = Parameters(n=4).request_bytes_max
 RESULT_BYTES_MAX = Parameters(n=4).result_bytes_max
@@ -230,6 +231,15 @@ def test_keys_expire_after_an_operation_that_did_too_much():
     assert due_ns is not None
     replica.execute([b""])
     assert replica.state.due_ns == due_ns
+
+
+def test_a_batch_with_requests_begins_with_the_work_that_is_due_even_if_the_requests_are_refused():
+    script = Script()
+    script.batch("session", script.register("ada"))
+    script.batch("put", script.call("ada", kv.encode_put(b"k", b"v", 1)))
+    assert script.state.due_ns is not None
+    script.batch("refused", script.call("ada", REFUSED), wait_s=5)
+    assert script.state.due_ns is None
 
 
 def test_the_framework_may_always_read_its_own_records():

@@ -1,4 +1,4 @@
-"""Keys expire by the agreed clock, a bounded number with each operation, and also when nobody asks for anything."""
+"""Keys expire by the agreed clock, a bounded number with each batch, and also when nobody asks for anything."""
 
 import pytest
 
@@ -32,7 +32,7 @@ def test_a_key_is_there_until_its_time_has_come(client):
 def test_a_query_sees_no_key_that_has_expired_by_the_last_agreed_time(client):
     client.put(b"k", b"v", 1)
     client.pass_time(1 - 1e-9)  # the next call comes at the very instant
-    client.call(b"not an operation")  # rolled back, with the removal of what expired
+    client.call(b"not an operation")
     assert client.query(kv.encode_get(b"k")) == client.query(kv.encode_get(b"none"))
 
 
@@ -88,7 +88,7 @@ def test_reads_alone_let_the_clock_go_on(client):
     assert client.get(b"k") is None
 
 
-def test_an_operation_removes_a_bounded_number_and_the_others_are_gone_for_every_reader(client):
+def test_a_batch_removes_a_bounded_number_and_the_others_are_gone_for_every_reader(client):
     count = 3 * EXPIRE_MAX
     for number in range(count):
         client.put(b"%04d" % number, b"v", 1)
@@ -123,7 +123,7 @@ def test_the_removal_of_an_expired_key_is_an_event(client):
 
 
 def test_a_removal_that_a_write_comes_before_is_an_event_all_the_same(client):
-    """The delete removes as many as an operation may; the last it finds by itself, and says that there was nothing."""
+    """The batch removes as many as a batch may; the delete finds the last key, and says that there was nothing."""
     for number in range(EXPIRE_MAX + 1):
         client.put(b"%04d" % number, b"v", 1)
     last = b"%04d" % EXPIRE_MAX
@@ -132,7 +132,7 @@ def test_a_removal_that_a_write_comes_before_is_an_event_all_the_same(client):
     assert [event.kind for event in client.events(start=last)] == [kv.EventKind.PUT, kv.EventKind.EXPIRE]
 
 
-def test_a_transaction_that_only_reads_has_no_revision_though_keys_expired_by_it(client):
+def test_a_transaction_that_only_reads_has_no_revision_though_keys_expired_in_its_batch(client):
     client.put(b"k", b"v", 1)
     client.pass_time(2)
     assert client.txn([], [kv.Get(b"k")]).revision == 0

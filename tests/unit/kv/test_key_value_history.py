@@ -6,6 +6,7 @@ import pytest
 from bft import kv
 from bft.kv import EventKind, Put
 from bft.kv.history import REVISION_EVENTS_MAX
+from bft.kv.table import EXPIRE_MAX
 from bft.service.results import Ok, decode_result
 from tests.unit.kv.kv_client import Client
 
@@ -88,17 +89,13 @@ def test_the_events_of_one_operation_are_never_parted(client):
 
 
 def test_the_largest_value_is_taken_while_long_keys_expire(client):
-    """Its event and those of the keys are more than the store takes as one value."""
-    keys = [b"%04d" % number + bytes(2044) for number in range(100)]
+    keys = [b"%04d" % number + bytes(2044) for number in range(EXPIRE_MAX + 50)]
     for key in keys:
         client.put(key, ttl=1)
     client.pass_time(2)
-    written = client.put(b"large", bytes(kv.VALUE_BYTES_MAX))
-    events = client.events(written)
-    assert [event.key for event in events] == [*keys[:64], b"large"]
-    assert {event.revision for event in events} == {written}
+    since = client.put(b"large", bytes(kv.VALUE_BYTES_MAX), ttl=9) - 1
     client.put(b"x")
-    assert [event.key for event in client.events(written + 1)] == [*keys[64:], b"x"]
+    assert [event.key for event in client.events(since)] == [*keys[:EXPIRE_MAX], b"large", *keys[EXPIRE_MAX:], b"x"]
 
 
 def test_the_largest_transaction_is_taken_and_its_events_are_never_parted(client):

@@ -5,7 +5,7 @@ import doctest
 import pytest
 
 import bft
-from bft.service import Context, OperationRefused, ReadContext, StateMachine
+from bft.service import Context, OperationRefused, ReadContext, ReadStore, StateMachine
 from bft.testing import ServiceHarness
 from bft.testing import harness as harness_module
 
@@ -49,7 +49,19 @@ def test_an_earlier_bug_is_not_the_cause_of_a_later_error():
         table.call(b"seven")
     with pytest.raises(OperationRefused) as caught:
         table.call(b"7")
-    assert isinstance(caught.value.__cause__, OperationRefused)
+    assert (caught.value.code, caught.value.__cause__) == ("odd", None)
+
+
+def test_the_work_that_is_due_is_done_before_an_operation_and_a_bug_in_that_work_is_shown():
+    class Overdue(Halves):
+        def due_ns(self, store: ReadStore) -> int | None:
+            return 0
+
+        def on_due(self, ctx: Context) -> None:
+            raise KeyError
+
+    with pytest.raises(OperationRefused, match="internal: KeyError"):
+        ServiceHarness(Overdue()).call(b"8")
 
 
 class Mistaken(StateMachine):

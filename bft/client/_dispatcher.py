@@ -38,6 +38,8 @@ from bft.protocol.messages import (
     Request,
     RequestKind,
 )
+from bft.protocol.parameters import SECOND
+from bft.scheduling.cost import SMALL, declared
 from bft.service.results import Ok, decode_result
 
 _SESSION_ID_BYTES: Final = 8
@@ -70,6 +72,8 @@ class Dispatcher:
         self._quorums = Quorums.of(parameters.n)
         self._fast_reads = parameters.fast_reads
         self._session_window = parameters.session_window
+        # The bound on delay: with the most jitter, backups hear of a small request within a quarter of the timeout.
+        self._small_first_s = parameters.request_timeout_ns / SECOND / 4 / (1 + settings.retry.jitter)
         self._bundles_max = settings.bundles_max
         self._client = client
         self._certificate = certificate
@@ -252,7 +256,7 @@ class Dispatcher:
         return True
 
     def on_refusal(self, sender: ReplicaId, refusal: Refusal, now: float) -> None:
-        """Act on refusals by f+1 replicas: no capacity for a request, a request that is too new, or a revoked client.
+        """Act on refusals by f+1 replicas: no capacity, a request that cannot be ordered, or a revoked client.
 
         If there is no capacity, the client backs off.  A replica counts once for each transmission, so a faulty replica
         that keeps refusing does not postpone the retransmission for ever.
@@ -267,14 +271,14 @@ class Dispatcher:
         exchange = self._find(refusal.session, refusal.number)
         if exchange is None or sender in exchange.refused_by:
             return
-        is_too_new = refusal.reason == Rejection.UPGRADE_REFUSED and exchange.in_place_of is None
-        if not is_too_new and refusal.reason not in _NO_CAPACITY:
+        is_unfit = refusal.reason in _NOT_ORDERED and exchange.in_place_of is None
+        if not is_unfit and refusal.reason not in _NO_CAPACITY:
             return
         exchange.refused_by[sender] = refusal.reason
         if len(exchange.refused_by) == self._quorums.weak:
             reasons = {*exchange.refused_by.values()}
-            if reasons == {Rejection.UPGRADE_REFUSED}:
-                self._withdraw(exchange, now)
+            if len(reasons) == 1 and is_unfit:
+                self._withdraw(exchange, refusal.reason, now)
                 return
             exchange.refusal = refusal.reason if len(reasons) == 1 else Rejection.OVERLOADED
             exchange.resend_at = max(exchange.resend_at, now + exchange.backoff.next())
@@ -315,7 +319,8 @@ class Dispatcher:
 
     def _exchange(self, request: Request, calls: list[PendingCall]) -> Exchange:
         signed = self._signer.sign(request)
-        first = self._round_trip.timeout if self._retry.first_s is None else self._retry.first_s
+        measured = self._round_trip.timeout
+        first = self._retry.first_s or (min(measured, self._small_first_s) if declared(signed) <= SMALL else measured)
         backoff = Backoff(first, self._retry.ceiling_s, self._jitter)
         collector = ReplyCollector(signed, self._quorums, fast_reads=self._fast_reads)
         return Exchange(signed, encode_frame(signed), calls, collector, backoff)
@@ -368,8 +373,11 @@ class Dispatcher:
             self._bundler.put_back(exchange.calls[executed:], executed=executed)
         elif outcome.status is ReplyStatus.EXECUTED:
             self._finish(exchange, now)
-            for call in exchange.calls:
-                _fail(call.waiter, UpgradeRefused())
+            if exchange.withdrawn_for == Rejection.NO_SESSION:  # the replicas that refused were only behind
+                self._bundler.put_back(exchange.calls, executed=len(exchange.calls))
+            else:
+                for call in exchange.calls:
+                    _fail(call.waiter, UpgradeRefused())
         elif outcome.status is ReplyStatus.UNKNOWN_SESSION:
             self._lose_session(now)
         elif outcome.status is ReplyStatus.RESULT_DISCARDED:
@@ -393,7 +401,7 @@ class Dispatcher:
         if self._window is not None:
             self._window.accept(exchange.number)
 
-    def _withdraw(self, exchange: Exchange, now: float) -> None:
+    def _withdraw(self, exchange: Exchange, reason: str, now: float) -> None:
         """Send a no-op in place of a request that the replicas cannot order yet.
 
         The replicas that refused may only be behind, and the other replicas may order the request.  Either the request
@@ -401,7 +409,7 @@ class Dispatcher:
         """
         nothing = replace(exchange.request.message, kind=RequestKind.REVOKE, operations=(b"",))
         instead = self._exchanges[exchange.number] = self._exchange(nothing, exchange.calls)
-        instead.in_place_of = exchange
+        instead.in_place_of, instead.withdrawn_for = exchange, reason
         self._send_first(instead, now)
 
     def _lose_session(self, now: float) -> None:
@@ -465,6 +473,8 @@ _NO_CAPACITY: Final[dict[str, str]] = {
     Rejection.OVERLOADED: "the replicas are overloaded",
     Rejection.DISK_FULL: "the replicas have no disk space for large requests",
 }
+# Reasons of a refusal after which a small no-op takes the request's place.
+_NOT_ORDERED: Final[set[str]] = {Rejection.UPGRADE_REFUSED, Rejection.NO_SESSION}
 # Reasons of a refusal that close the client when f+1 replicas agree.
 _REVOKED: Final[dict[str, Callable[[bool], BftError]]] = {
     Rejection.REVOKED: _not_authorised("this client's certificate is revoked"),

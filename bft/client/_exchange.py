@@ -23,6 +23,7 @@ class Exchange:
     collector: ReplyCollector
     backoff: Backoff
     in_place_of: "Exchange | None" = None  # an earlier request with the same number, which may execute instead
+    withdrawn_for: str = ""  # why f+1 replicas refused that request
     attempts: int = 0
     sent_at: float = 0.0  # the first time
     to_all: bool = False  # whether the first transmission went to all replicas

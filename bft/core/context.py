@@ -105,12 +105,11 @@ class ReplicaContext:
         inner = message.message if isinstance(message, Authenticated) else message
         self.effects.append(Rejected(sender, type(inner).__name__, reason))
 
-    def refuse(self, origin: ReplicaId | ClientKey, request: Authenticated[Request], reason: Rejection) -> None:
-        """Reject a request, and tell the client if the request came directly from the client."""
-        self.reject(origin, request, reason)
-        if isinstance(origin, bytes):
-            message = request.message
-            self.effects.append(SendReply(message.client, Refusal(message.session, message.number, reason)))
+    def refuse(self, request: Authenticated[Request], reason: Rejection) -> None:
+        """Reject a request that came from the client, and tell the client."""
+        message = request.message
+        self.reject(message.client, request, reason)
+        self.effects.append(SendReply(message.client, Refusal(message.session, message.number, reason)))
 
     def accuse(self, sender: ReplicaId, message: object, evidence: Evidence) -> None:
         """Reject a message that holds, or completes, a proof that a replica is faulty."""

@@ -191,6 +191,7 @@ class Rejection(StrEnum):
     OVERLOADED = "overloaded"
     DISK_FULL = "no disk space"
     OUTSIDE_WINDOW = "number outside the session's window"
+    NO_SESSION = "a request without a session has to be small"
     ALREADY_EXECUTED = "already executed"
     NOT_EVIDENCE = "statements do not conflict"
     OWN_STATEMENT = "the replica's own statement came back"

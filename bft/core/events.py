@@ -7,6 +7,7 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from bft.protocol.messages import Authenticated, PeerMessage, ReplicaId, Request, Seq
+from bft.scheduling.cost import Tenant
 
 
 class Instant(Struct, frozen=True, gc=False):
@@ -32,18 +33,20 @@ class Received(Struct, frozen=True, gc=False):
     sender: ReplicaId
     message: PeerMessage
     arrived_ns: int | None = None  # monotonic, when the message was read from the connection; None: now
+    receiving_ns: int = 0  # from the message's first byte to the last
 
 
 class ClientRequest(Struct, frozen=True, gc=False):
     """A request came on the client's own authenticated connection."""
 
     request: Authenticated[Request]
+    tenant: Tenant  # the name in the connection's certificate
 
 
 class Tick(Struct, frozen=True, gc=False):
     """``Replica.next_deadline_ns`` was reached (early or spurious ticks are harmless)."""
 
-    primary_is_sending: bool = False  # a message of the primary has begun to come in, and comes in steadily
+    backlog_ns: int = 0  # for so long, messages of f + 1 peers, and so of a correct peer, have waited here unread
 
 
 class SnapshotSaved(Struct, frozen=True, gc=False):

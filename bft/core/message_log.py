@@ -31,6 +31,7 @@ class Slot(Struct):
     seq: Seq
     header: Authenticated[PrePrepare] | None = None  # binds (view, seq): the first accepted, never replaced
     batch: Batch | None = None  # digest equals the header's; None while a re-proposed body is fetched
+    accepted_ns: int = 0  # when ``batch`` was accepted or proposed, monotonic; 0: before the last start
     prepares: dict[ReplicaId, Authenticated[Prepare]] = field(default_factory=dict)  # by backup
     commits: dict[ReplicaId, Authenticated[Commit]] = field(default_factory=dict)  # by replica
     certified: CertifiedBatch | None = None  # committed-local
@@ -128,9 +129,8 @@ class MessageLog:
         """Ascending by sequence number."""
         return iter([self._slots[seq] for seq in sorted(self._slots)])
 
-    def advance(self, low: Seq) -> list[Slot]:
-        """Raise the low watermark, never backwards; drops and returns the slots at or below the watermark."""
-        if low <= self.low:
-            return []
-        self.low, self.high = low, low + self._window
-        return [self._slots.pop(seq) for seq in sorted(self._slots) if seq <= low]
+    def advance(self, low: Seq) -> None:
+        """Raise the low watermark, never backwards, and drop the slots at or below the watermark."""
+        if low > self.low:
+            self.low, self.high = low, low + self._window
+            self._slots = {seq: slot for seq, slot in self._slots.items() if seq > low}

@@ -29,9 +29,11 @@ from bft.protocol.messages import (
     PrePrepare,
     Proposal,
     ReplicaId,
-    Request,
+    RequestId,
     Seq,
 )
+
+_IN_FLIGHT_BYTES_MIN = 1 << 18
 
 
 class Ordering:
@@ -44,6 +46,8 @@ class Ordering:
         self.log = MessageLog(context.parameters.window, low=context.parameters.begins.seq)
         self.next_seq = self.log.low + 1  # the sequence number of the next proposal, as primary
         self._requests_lately = 0  # of the largest recent batch, less a quarter for each batch since
+        self._executed_bytes = self._executed_ns = 0  # about the bytes of the last quarter timeout, and as of when
+        self._withheld: set[Seq] = set()  # accepted proposals that lie beyond the pipeline, and have no PREPARE yet
 
     @property
     def is_primary(self) -> bool:
@@ -54,7 +58,24 @@ class Ordering:
     def has_capacity(self, *, last_executed: Seq) -> bool:
         """The primary may propose: inside the watermarks and the pipeline (batching without delay, §5.1.4)."""
         in_flight = self.next_seq - 1 - last_executed
-        return self.next_seq <= self.log.high and in_flight < self._context.parameters.pipeline_depth
+        has_slot = self.next_seq <= self.log.high and in_flight < self._context.parameters.pipeline_depth
+        return has_slot and self.bytes_allowed(last_executed=last_executed) > 0
+
+    def bytes_allowed(self, *, last_executed: Seq) -> int:
+        """How long the next batch may be: no more is in flight than the links carried lately in an eighth timeout.
+
+        On a slow link a small request then waits for a single large request, and not for a pipeline of them.
+        """
+        in_flight = sum([slot.batch.size for slot in self.log.beyond(last_executed) if slot.batch is not None])
+        window = max(_IN_FLIGHT_BYTES_MIN, self._bytes_lately() // 2)
+        return min(window - in_flight, self._context.parameters.batch_bytes_max)
+
+    def on_executed(self, batch: Batch) -> None:
+        self._executed_bytes, self._executed_ns = self._bytes_lately() + batch.size, self._context.now_ns
+
+    def _bytes_lately(self) -> int:
+        quarter_ns = self._context.parameters.request_timeout_ns // 4
+        return self._executed_bytes * max(0, self._executed_ns + quarter_ns - self._context.now_ns) // quarter_ns
 
     def is_worth_a_batch(self, requests: int, *, last_executed: Seq) -> bool:
         """Whether to propose so many requests now, or to wait for more until a batch in flight is executed.
@@ -78,7 +99,7 @@ class Ordering:
         header = self._context.sign(PrePrepare(self._current.view, seq, batch.digest, self._context.id))
         slot = self.log.slot(seq)
         proposal = Proposal(header, batch)
-        slot.header, slot.batch = header, batch
+        slot.header, slot.batch, slot.accepted_ns = header, batch, self._context.now_ns
         self._context.persist(effects.Accepted(proposal, None))
         self._context.broadcast(proposal)
         self._advance(slot)
@@ -86,9 +107,19 @@ class Ordering:
     # --- handlers; the caller has checked that the message is for the current view and between the watermarks
 
     def on_proposal(
-        self, sender: ReplicaId, proposal: Proposal, *, convictions: Mapping[ReplicaId, Seq], may_be_empty: bool
+        self,
+        sender: ReplicaId,
+        proposal: Proposal,
+        *,
+        convictions: Mapping[ReplicaId, Seq],
+        may_be_empty: bool,
+        pipeline_end: Seq,
     ) -> bool:
-        """Handle a proposal of the current primary; True if the proposal is accepted."""
+        """Handle a proposal of the current primary; True if the proposal is accepted.
+
+        Deviation (§4.2): beyond ``pipeline_end`` the PREPARE waits for `vote_up_to`.  Otherwise a faulty primary could
+        leave a whole window of prepared, expensive batches behind, which the next view would have to execute first.
+        """
         header = proposal.header
         slot = self.log.slot(header.message.seq)
         if slot.seen_header is not None and (proof := evidence_of(slot.seen_header, header)):
@@ -100,11 +131,23 @@ class Ordering:
         ):
             self._context.reject(sender, proposal, reason)
         else:
+            if slot.header is None and slot.seq > pipeline_end:
+                self._withheld.add(slot.seq)
             slot.header = slot.header or header
             self._context.is_counted = True
             self._accept_body(slot, proposal.batch)
             return True
         return False
+
+    def vote_up_to(self, pipeline_end: Seq) -> bool:
+        """Send the PREPAREs that were withheld, unless the batch has committed without; False: none was due."""
+        due = sorted([seq for seq in self._withheld if seq <= pipeline_end])
+        for seq in due:
+            self._withheld.remove(seq)
+            slot = self.log.get(seq)
+            if slot is not None and slot.batch is not None and slot.certified is None:
+                self._accept_body(slot, slot.batch)
+        return bool(due)
 
     def on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
         """A backup's PREPARE."""
@@ -140,18 +183,13 @@ class Ordering:
 
     # --- view changes and checkpoints
 
-    def advance(self, stable: Seq, *, last_executed: Seq) -> list[Authenticated[Request]]:
-        """Raise the low watermark to the stable checkpoint; returns the unexecuted requests of the dropped slots."""
-        passed = [
-            request
-            for slot in self.log.advance(stable)
-            if slot.batch is not None and (slot.seq > last_executed or slot.certified is None)
-            for request in slot.batch.requests
-        ]
+    def advance(self, stable: Seq) -> None:
+        """Raise the low watermark to the stable checkpoint."""
+        self.log.advance(stable)
         self.next_seq = max(self.next_seq, self.log.low + 1)
-        return passed
 
     def leave_view(self) -> None:
+        self._withheld.clear()
         for slot in self.log:
             slot.leave_view()
 
@@ -217,9 +255,19 @@ class Ordering:
         slot = self.log.get(seq)
         return None if slot is None else slot.certified
 
+    def age_ns(self, seq: Seq) -> int:
+        """How long ago the batch at ``seq`` was accepted here; 0 if that is unknown."""
+        slot = self.log.get(seq)
+        return self._context.now_ns - slot.accepted_ns if slot is not None and slot.accepted_ns else 0
+
     def unfinished(self, *, last_executed: Seq) -> list[Slot]:
         """Slots above ``last_executed`` with an accepted header in the current view, ascending."""
         return [slot for slot in self.log.beyond(last_executed) if slot.header is not None]
+
+    def proposed_requests(self, *, last_executed: Seq) -> set[RequestId]:
+        """The requests in the accepted batches of the current view that are not executed."""
+        batches = [slot.batch for slot in self.log.beyond(last_executed) if slot.batch is not None]
+        return {request.message.id for batch in batches for request in batch.requests}
 
     def own_votes(self, slot: Slot) -> list[Authenticated[Prepare] | Authenticated[Commit]]:
         """The replica's own votes on a slot in the current view, for retransmission."""
@@ -327,9 +375,9 @@ class Ordering:
         invariant(header is not None and header.message.digest == batch.digest, "a body without its header")
         if header is None:
             return
-        slot.batch = batch
+        slot.batch, slot.accepted_ns = batch, self._context.now_ns
         prepare = None
-        if not self.is_primary and not self._context.recovering:
+        if not (self.is_primary or self._context.recovering or slot.seq in self._withheld):
             prepare = self._context.sign(Prepare(header, self._context.id))
             slot.prepares[self._context.id] = prepare
         self._context.persist(effects.Accepted(Proposal(header, batch), prepare))

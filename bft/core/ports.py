@@ -14,7 +14,6 @@ from msgspec import Struct
 from bft.protocol.messages import (
     Authenticated,
     Batch,
-    ClientKey,
     Digest,
     Outcome,
     ReplicaId,
@@ -22,7 +21,7 @@ from bft.protocol.messages import (
     Seq,
     SignedMessage,
 )
-from bft.scheduling.fair_share import Tenant
+from bft.scheduling.cost import Tenant
 
 S = TypeVar("S", bound=SignedMessage)
 
@@ -44,11 +43,20 @@ class Disposition(Enum):
     UNKNOWN_SESSION = auto()
 
 
+class Upgrade(Enum):
+    """A replica's verdict on a request that raises the version of execution, or proposes or approves that."""
+
+    PERMITTED = auto()
+    NOT_PERMITTED = auto()  # the version is known, but the client has no session or no right
+    UNKNOWN_VERSION = auto()
+
+
 class ExecutedBatch(Struct, frozen=True):
     """The results of executing one batch."""
 
-    outcomes: tuple[Outcome, ...]  # for each request, in order; if results grew too large, later requests wait
-    costs: tuple[int, ...]  # of each request: bytes of results, or the equivalent of the work in bytes
+    requests: tuple[Authenticated[Request], ...]  # in order, without those that a too expensive batch left out
+    outcomes: tuple[Outcome, ...]  # of these requests
+    surpluses: tuple[tuple[Tenant, int], ...]  # of each request that ran for the first time (`bft.scheduling.cost`)
     operations: int  # executed for the first time
     convicted: tuple[ReplicaId, ...] = ()  # for the first time
 
@@ -86,12 +94,12 @@ class Executor(Protocol):
         """The outcome for a client that repeats an executed request."""
         ...
 
-    def can_be_proposed(self, request: Request) -> bool:
-        """Whether the replica helps to order the request."""
+    def upgrade_in(self, request: Request) -> Upgrade | None:
+        """The verdict on the request's upgrade; None for any other request."""
         ...
 
-    def tenant_of(self, client: ClientKey) -> Tenant:
-        """The tenant that is charged for the client's requests."""
+    def tenant_of(self, request: Request) -> Tenant | None:
+        """The tenant whose session the request names; None if the request's client has no such session."""
         ...
 
     def is_due(self, clock_ns: int) -> bool:

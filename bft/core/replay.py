@@ -73,7 +73,7 @@ def replay(  # noqa: C901, PLR0912 - one case a record type
             case effects.Stable(certificate):
                 if certificate.seq > stable.seq:
                     stable = certificate
-                    ordering.advance(certificate.seq, last_executed=certificate.seq)
+                    ordering.advance(certificate.seq)
             case effects.LeftView():
                 view_changes.restore(record)
                 ordering.leave_view()

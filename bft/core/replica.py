@@ -34,7 +34,8 @@ from bft.core.execution import Execution
 from bft.core.leadership_transfer import LeadershipTransfer
 from bft.core.new_view import starting_checkpoint
 from bft.core.ordering import Ordering
-from bft.core.ports import Disposition, Executor, Signer, TransferableState
+from bft.core.pending_requests import PendingRequests
+from bft.core.ports import Disposition, Executor, Signer, TransferableState, Upgrade
 from bft.core.quorum import Quorums
 from bft.core.rejoin_help import AmnesiacHelper, RequestedViewChange, StragglerHelper
 from bft.core.replies import send_replies
@@ -54,7 +55,6 @@ from bft.protocol.messages import (
     CertifiedBatch,
     Checkpoint,
     CheckpointCertificate,
-    ClientKey,
     Commit,
     Digest,
     Evidence,
@@ -78,7 +78,6 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Parameters
 from bft.scheduling.fair_share import FairShare
-from bft.scheduling.request_pool import PoolVerdict, RequestPool
 
 _DIFFERENCES_REPORTED = 4  # how many keys of a repaired state are named
 
@@ -105,7 +104,8 @@ class Replica:
         self._early = EarlyMessages(parameters)
         self._ahead = EarlyMessages(parameters)  # proposals with a clock reading that is not acceptable yet
         self._execution = Execution(parameters, executor)
-        self._pending = RequestPool(parameters, context, executor.tenant_of)
+        self._repair = Repair(parameters)
+        self._pending = PendingRequests(context, current, executor, self._repair)
         self._clock = AgreedClock(context, self._execution)
         self._ordering = Ordering(context, current, self._clock)
         self._checkpoints = Checkpoints(context)
@@ -115,7 +115,6 @@ class Replica:
         self._equivocation = EquivocationDetector(context)
         self._catch_up = CatchUp(context, state)
         self._state_server = StateServer(context, state)
-        self._repair = Repair(parameters)
         self._retransmission = Retransmission(
             context,
             current,
@@ -123,8 +122,6 @@ class Replica:
             execution=self._execution,
             checkpoints=self._checkpoints,
             view_changes=self._view_changes,
-            pending=self._pending,
-            suspicion=self._suspicion,
         )
         self._amnesia = AmnesiaGuard(
             context,
@@ -140,7 +137,7 @@ class Replica:
         self._leadership_transfer = LeadershipTransfer(
             context,
             current,
-            pending=self._pending,
+            pending=self._pending.pool,
             ordering=self._ordering,
             execution=self._execution,
             checkpoints=self._checkpoints,
@@ -154,7 +151,7 @@ class Replica:
         self._passed_in_replay: list[tuple[Seq, Digest]] = []  # checkpoints, with the root of the local state there
         self._readable_from = parameters.begins.seq  # before, reads were answered from states up to here
         self._handlers: dict[type, Callable[..., None]] = {
-            Request: self._on_request,
+            Request: self._pending.on_relay,
             Proposal: self._on_proposal,
             Prepare: self._on_prepare,
             Commit: self._on_commit,
@@ -211,13 +208,14 @@ class Replica:
     def _consume(self, event: Event) -> None:
         self._discount_pause()
         match event:
-            case Received(sender, message, arrived_ns):
-                self._suspicion.on_message(arrived_ns, from_primary=sender == self.primary)
+            case Received(sender, message):
+                if sender == self.primary:
+                    self._slow_primary.on_message(event)
                 self._on_message(sender, message)
-            case ClientRequest(request):
-                self._on_request(request.message.client, request)
-            case Tick(primary_is_sending):
-                self._on_tick(primary_is_sending=primary_is_sending)
+            case ClientRequest(request, tenant):
+                self._pending.on_request(request, tenant)
+            case Tick(backlog_ns):
+                self._on_tick(backlog_ns)
             case SnapshotSaved(seq):
                 self._checkpoints.saved(seq)
                 self._leadership_transfer.on_saved(seq)
@@ -237,7 +235,7 @@ class Replica:
     def _settle(self) -> None:
         """Do everything that has become possible, then arm the timers."""
         self._change_view()
-        while self._execute_next() or self._propose_next():
+        while self._execute_next() or self._propose_next() or self._ordering.vote_up_to(self._pipeline_end):
             pass
         if self._leadership_transfer.is_due:  # the last batch was executed just now
             self._change_view()
@@ -258,40 +256,6 @@ class Replica:
 
     # --- the normal case: request, pre-prepare, prepare, commit (OSDI'99 §4.2)
 
-    def _on_request(self, origin: ClientKey | ReplicaId, request: Authenticated[Request]) -> None:
-        """Handle a request, from the client or relayed by a backup."""
-        # While the state is wrong, so are the sessions in the state.
-        verdict = Disposition.FRESH if self._repair.under_way else self._executor.judge(request.message)
-        if verdict is Disposition.EXECUTED:
-            self._reply_again(origin, request)
-        elif verdict is Disposition.OUTSIDE_WINDOW:
-            self._context.refuse(origin, request, Rejection.OUTSIDE_WINDOW)
-        elif not self._executor.can_be_proposed(request.message):
-            self._context.refuse(origin, request, Rejection.UPGRADE_REFUSED)
-        else:
-            self._wait_for(origin, request)
-
-    def _wait_for(self, origin: ClientKey | ReplicaId, request: Authenticated[Request]) -> None:
-        """Put a request into the pool; a backup also relays a client's request to the primary."""
-        verdict = self._pending.add(request, origin=origin)
-        self._context.is_counted = verdict is PoolVerdict.ACCEPTED
-        if verdict is PoolVerdict.CONFLICTING:
-            self._context.refuse(origin, request, Rejection.CONFLICTING)
-        elif verdict is PoolVerdict.OVERLOADED:
-            self._context.refuse(origin, request, Rejection.OVERLOADED)
-        elif isinstance(origin, bytes):
-            self._retransmission.relay(request)
-
-    def _reply_again(self, origin: ClientKey | ReplicaId, request: Authenticated[Request]) -> None:
-        """Answer the client's retransmission from the cache.
-
-        A copy that a peer relays gets no answer: the client asks every replica directly, and a result may be large.
-        """
-        self._context.reject(origin, request, Rejection.ALREADY_EXECUTED)
-        if isinstance(origin, bytes):
-            outcome = self._executor.last_reply(request)
-            send_replies(self._context, (outcome,), view=self.view, seq=outcome.seq)
-
     def _propose_next(self) -> bool:
         """As primary, propose the pending requests once they are worth a batch; False: there is nothing to propose.
 
@@ -303,7 +267,12 @@ class Replica:
             and not self._context.recovering
             and not self._leadership_transfer.has_closed
             and not self._execution.is_over
-            and (self._pending.has_unproposed or self._context.guilty.replicas or self._needs_empty_batch())
+            and (
+                self._pending.pool.queues
+                or self._pending.batcher
+                or self._context.guilty.replicas
+                or self._needs_empty_batch()
+            )
             and self._ordering.has_capacity(last_executed=self.last_executed)
             and not self._clock.is_learning
         )
@@ -319,12 +288,14 @@ class Replica:
         return True
 
     def _is_worth_a_batch(self) -> bool:
-        count = self._pending.ready_count
+        count = self._pending.batcher.ready_count(self._context.now_ns)
         return count > 0 and self._ordering.is_worth_a_batch(count, last_executed=self.last_executed)
 
     def _next_batch(self, proofs: tuple[Evidence, ...]) -> Batch:
         reading_ns = self._clock.propose_ns(self._ordering.log)
-        return Batch(self._context.wall_ns, self._pending.take(), proofs, reading_ns)
+        bytes_max = self._ordering.bytes_allowed(last_executed=self.last_executed)
+        requests = self._pending.batcher.take(bytes_max, self._context.now_ns)
+        return Batch(self._context.wall_ns, requests, proofs, reading_ns)
 
     def _needs_empty_batch(self) -> bool:
         """Whether an empty batch is due: something expires, or a checkpoint is needed.
@@ -356,9 +327,9 @@ class Replica:
             return
         batch = proposal.batch
         lacks_earlier = self._ordering.follows_missing_body(header.seq, last_executed=self.last_executed)
-        # The replica may be refusing an upgrade only because the replica is behind.
-        is_refused = not all(self._executor.can_be_proposed(request.message) for request in batch.requests)
-        if lacks_earlier or self._clock.is_soon(batch) or is_refused:
+        # Sessions and permissions are for execution to judge: the primary judged by an earlier state.
+        is_too_new = Upgrade.UNKNOWN_VERSION in [self._executor.upgrade_in(each.message) for each in batch.requests]
+        if lacks_earlier or self._clock.is_soon(batch) or is_too_new:
             self._ahead.keep(sender, proposal)
             return
         wanted = (
@@ -371,16 +342,27 @@ class Replica:
         is_null = batch.digest == NULL_DIGEST  # only a NEW-VIEW proposes that
         may_be_empty = wanted or (not is_null and self._amnesiac_helper.tolerates_batch(sender))
         if not self._ordering.on_proposal(
-            sender, proposal, convictions=self._executor.convictions, may_be_empty=may_be_empty
+            sender,
+            proposal,
+            convictions=self._executor.convictions,
+            may_be_empty=may_be_empty,
+            pipeline_end=self._pipeline_end,
         ):
             return
         if not (wanted or batch.evidence):
             self._amnesiac_helper.note_unasked(sender)
-        unexecuted = self._unexecuted(batch, header.seq)
-        self._slow_primary.on_proposal(
-            header.seq, unexecuted, arrived_ns=self._suspicion.arrived_ns, wait_from_ns=self._suspicion.wait_from_ns
-        )
-        self._pending.add_proposed(unexecuted)
+        self._slow_primary.on_proposal(header.seq, batch)
+
+    @property
+    def _pipeline_end(self) -> Seq:
+        """The last batch that the backup votes for now.
+
+        A replica that is fetching a state cannot count, and votes for all.  A quorum executed that state, so every
+        quorum of votes still has a correct replica that does count.
+        """
+        if self._repair.under_way or self.last_executed < self.stable.seq:
+            return self._ordering.log.high
+        return self.last_executed + self._context.parameters.pipeline_depth
 
     def _on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
         if self._is_current_vote(sender, vote):
@@ -412,12 +394,6 @@ class Replica:
         for sender, message in (*self._ahead.release(), *self._early.release()):
             self._on_message(sender, message)
 
-    def _unexecuted(self, batch: Batch, seq: Seq) -> list[Authenticated[Request]]:
-        """The requests of an accepted batch that are still to be executed."""
-        if seq <= self.last_executed:
-            return []
-        return [request for request in batch.requests if not self.has_executed(request.message)]
-
     # --- execution and checkpoints (OSDI'99 §4.2, §4.3)
 
     def _execute_next(self) -> bool:
@@ -436,18 +412,14 @@ class Replica:
     def _execute(self, certified: CertifiedBatch) -> None:
         """Execute a batch, answer the clients, and take a checkpoint when due."""
         executed = self._execution.execute(certified)
-        seq, requests = certified.seq, certified.batch.requests
-        waited_ns = self._pending.longest_wait_ns(requests) if self._suspicion.is_doubled else None
-        self._pending.on_executed(requests, executed.costs)
+        seq = certified.seq
+        self._pending.on_executed(certified.batch, executed, commit_ns=self._ordering.age_ns(seq))
+        self._ordering.on_executed(certified.batch)
         send_replies(self._context, executed.outcomes, view=self.view, seq=seq)
         self._slow_primary.on_executed(seq)
         self._context.note(effects.Executed(seq, certified.view, certified.batch, executed.operations))
         for accused in executed.convicted:
             self._context.note(effects.Convicted(accused, seq))
-        # Requests that were waiting before the view began count first.  Otherwise a faulty primary could leave the old
-        # requests out, execute newer requests, and so shrink the timeouts to less than later correct primaries need.
-        if executed.outcomes and self.active and not self._pending.owes_earlier_views:
-            self._suspicion.on_progress(waited_ns)
         if seq % self._context.parameters.checkpoint_interval == 0:
             self._take_checkpoint(seq)
 
@@ -495,8 +467,7 @@ class Replica:
         """Move the watermarks, even before the replica has executed that far; catch-up brings the missing batches."""
         if not self._checkpoints.adopt(certificate):
             return
-        passed = self._ordering.advance(certificate.seq, last_executed=self.last_executed)
-        self._pending.pass_over(passed)
+        self._ordering.advance(certificate.seq)
         self._catch_up.note_stable(certificate)
         self._execution.archive.trim(certificate.seq, settled=self._catch_up.executed_by_all)
         self._state_server.release(certificate.seq)
@@ -598,14 +569,13 @@ class Replica:
         self._ordering.enter_view(message.pre_prepares, bodies)
         self._add_unfinished()
         self._retransmission.fetch_bodies()
-        self._retransmission.relay_requests(heard_before_ns=self._context.now_ns)
         self._release_early()
 
     def _add_unfinished(self) -> None:
-        """Make the pool wait for the requests that are accepted in the current view and not executed."""
-        for slot in self._ordering.unfinished(last_executed=self.last_executed):
+        """As primary, propose no request again that is in an unexecuted batch of the current view."""
+        for slot in self._ordering.unfinished(last_executed=self.last_executed) if self._ordering.is_primary else ():
             if slot.batch is not None:
-                self._pending.add_proposed(self._unexecuted(slot.batch, slot.seq))
+                self._pending.batcher.on_proposed(slot.batch.requests)
 
     def _has_body(self, seq: Seq, digest: Digest) -> bool:
         executed = self._execution.archive.get(seq)
@@ -615,13 +585,10 @@ class Replica:
         """Handle the fetched bodies of re-proposals; while answers bring something, ask for more at once."""
         wanted = False
         for batch in message.batches:
-            seqs = self._ordering.on_body(batch)
-            if seqs or self._view_changes.on_body(batch):
+            if self._ordering.on_body(batch) or self._view_changes.on_body(batch):
                 wanted = True
             else:
                 self._context.reject(sender, message, Rejection.NOT_WANTED)
-            for seq in seqs:
-                self._pending.add_proposed(self._unexecuted(batch, seq))
         if wanted:
             self._retransmission.fetch_bodies()
             self._release_early()
@@ -650,7 +617,7 @@ class Replica:
         self._readable_from = replay.executed_at_most(records, snapshot)
         if not is_earlier:
             self._execution.adopt(snapshot.seq)
-        self._ordering.advance(snapshot.seq, last_executed=snapshot.seq)
+        self._ordering.advance(snapshot.seq)
         self._passed_in_replay = replay.replay(
             records,
             context=self._context,
@@ -665,6 +632,7 @@ class Replica:
 
     def _on_start(self) -> None:
         self._clock.on_state()
+        self._suspicion.enter_view()
         self._add_unfinished()
         for seq, root in self._passed_in_replay:  # the vote may have been lost with the WAL's torn tail
             self._checkpoints.take(seq, root)
@@ -675,7 +643,7 @@ class Replica:
     def _resume_signing(self) -> None:
         """End the recovery: cast the withheld votes, and give a primary that may have waited for them more time."""
         self._amnesia.resume_signing()
-        self._suspicion.restart_wait()
+        self._restart_wait()
         self._returning_until_ns = self._context.now_ns + self._context.parameters.straggler_wait_ns
         self._checkpoints.resume_signing()
         if self.active and self.primary not in self._context.guilty:
@@ -745,23 +713,13 @@ class Replica:
             self._execution.adopt(target.seq)
         self._clock.on_state()
         self._checkpoints.take(target.seq, target.root)
-        self._forget_settled()
+        self._pending.on_state()
+        self._add_unfinished()
         self._context.guilty.note_recorded(self._executor.convictions)
         for certified in again:
             if self._repair.under_way or self._execution.is_over:
                 break
             self._execute(certified)
-
-    def _forget_settled(self) -> None:
-        """Drop the pending requests that no batch will execute here, so that no timer waits for such a request.
-
-        State transfer passed over the request's batch, or the client gave the request up (``acked``) or registered
-        twice with one nonce.  Or the replica accepted the request before knowing the session, and the number lies
-        outside the session's window.
-        """
-        for request in self._pending.requests():
-            if self._executor.judge(request.message) in (Disposition.EXECUTED, Disposition.OUTSIDE_WINDOW):
-                self._pending.remove(request.message.id)
 
     def _repair_if_diverged(self) -> None:
         """Begin a repair if the local state at a certified checkpoint differs from the quorum's state."""
@@ -802,12 +760,32 @@ class Replica:
         """If a timer is long overdue, the process did not run for a while, and no peer is at fault."""
         due_ns = self._deadlines.earliest_ns
         overdue_ns = 0 if due_ns is None else self._context.now_ns - due_ns
-        is_pause = overdue_ns > 2 * self._context.parameters.status_interval_ns
-        if is_pause and self._suspicion.discount_pause(overdue_ns, last_executed=self.last_executed):
-            self._arm_timers()
+        if overdue_ns > 2 * self._context.parameters.status_interval_ns:
+            self._suspicion.on_pause(overdue_ns)
+            self._slow_primary.restart()
+
+    def _restart_wait(self) -> None:
+        """The primary is not to blame for any delay so far."""
+        self._pending.timers.restart()
+        self._slow_primary.restart()
+
+    def _schedule_requests(self) -> int | None:
+        """As backup, relay the requests that are due; returns when to look at the pending requests again."""
+        pending = self._pending
+        if not (self.active and pending.pool):
+            return None
+        if self._ordering.is_primary:
+            return pending.batcher.ready_ns(self._context.now_ns)
+        return pending.timers.advance(
+            self._suspicion.request_timeout_ns,
+            refusal=pending.refusal,
+            proposed=lambda: self._ordering.proposed_requests(last_executed=self.last_executed),
+        )
 
     def _arm_timers(self) -> None:
-        if self._pending or not self.active or self._catch_up.transferring or self._context.recovering:
+        schedule_ns = self._schedule_requests()
+        is_waiting = self._pending.pool or self._ordering.unfinished(last_executed=self.last_executed)
+        if is_waiting or not self.active or self._catch_up.transferring or self._context.recovering:
             soon_ns = self._context.now_ns + self._context.parameters.status_interval_ns
             self._status_due_ns = min(self._status_due_ns, soon_ns)
         self._deadlines.arm(
@@ -815,20 +793,20 @@ class Replica:
             new_view_ns=self._suspicion.new_view_due_ns,
             status_ns=self._status_due_ns,
             transfer_ns=self._catch_up.deadline_ns,
-            propose_ns=self._pending.ready_ns if self.active and self._ordering.is_primary else None,
+            schedule_ns=schedule_ns,
         )
 
-    def _on_tick(self, *, primary_is_sending: bool) -> None:
+    def _on_tick(self, backlog_ns: int) -> None:
         now_ns = self._context.now_ns
         if self._deadlines.due(Timer.REQUEST, now_ns):
-            self._forget_settled()
+            self._schedule_requests()  # drops the requests that no batch will execute
             # A replica that restarted in a busy cluster may need long for a few batches.  Leaving the view would
             # isolate the replica for as long.  Later, a faulty primary may be the reason why the replica is behind.
             is_returning = now_ns < self._returning_until_ns
             margin = 0 if is_returning else self._context.parameters.checkpoint_interval
             if self._catch_up.far_behind(self.last_executed, margin=margin):
-                self._suspicion.restart_wait()
-        self._suspicion.on_tick(primary_is_sending=primary_is_sending)
+                self._restart_wait()
+        self._suspicion.on_tick(backlog_ns)
         self._leave_view_if_due()
         if self._deadlines.due(Timer.TRANSFER, now_ns):
             self._catch_up.on_timeout(self.stable, executed=self.last_executed)
@@ -847,14 +825,13 @@ class Replica:
         self._amnesia.ask()
         self._view_changes.reconsider()
         self._retarget()
-        self._retransmission.relay_requests(heard_before_ns=now_ns - parameters.status_interval_ns)
         if executed == self._executed_at_last_status:
             self._retransmission.retransmit()
             if behind and not self._catch_up.transferring:
                 self._catch_up_now()
         self._executed_at_last_status = executed
         self._requested_view_change = self._straggler_helper.view_wanted()
-        busy = behind or self._pending or self._early or self._ahead or self._retransmission.has_unfinished()
+        busy = behind or self._pending.pool or self._early or self._ahead or self._retransmission.has_unfinished()
         interval_ns = parameters.status_interval_ns if busy else parameters.idle_status_interval_ns
         self._status_due_ns = now_ns + interval_ns
 
@@ -1016,8 +993,8 @@ class Replica:
     def is_counted(self) -> bool:
         """Whether the message absorbed last is among the bounded number that a peer may send uncharged.
 
-        Such a message is a proposal or vote that a slot holds, at most two a replica in each slot and view, or the
-        first copy of a pending request on a connection: a backup relays a large request though the primary may have it.
+        Such a message is a proposal or vote that a slot holds, at most two a replica in each slot and view, or a
+        relay within the backup's budget.
         """
         return self._context.is_counted
 
@@ -1038,13 +1015,14 @@ class Replica:
             "slots": len(self._ordering.log),
             "bodies": self._ordering.log.bodies,
             "held": len(self._early) + len(self._ahead),
-            "pending": len(self._pending),
+            "pending": len(self._pending.pool),
+            "proposable": len(self._pending.batcher),
             "sessions": self._executor.session_count,
         }
 
     def waits_ns(self, now_ns: int) -> dict[str, int]:
         """For each tenant with a pending request: how long the oldest has waited, across view changes."""
-        return self._pending.waits_ns(now_ns)
+        return self._pending.pool.waits_ns(now_ns)
 
     @property
     def next_deadline_ns(self) -> int | None:

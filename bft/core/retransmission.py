@@ -13,10 +13,8 @@ from bft.core.context import CurrentView, ReplicaContext
 from bft.core.execution import Execution
 from bft.core.message_log import Slot
 from bft.core.ordering import Ordering
-from bft.core.suspicion import Suspicion
 from bft.core.view_change import ViewChanges
 from bft.protocol.messages import (
-    Authenticated,
     Batch,
     Batches,
     Bodies,
@@ -24,22 +22,17 @@ from bft.protocol.messages import (
     FetchBatches,
     FetchBodies,
     ReplicaId,
-    Request,
-    Seq,
     StableCheckpoint,
     Status,
     View,
 )
 from bft.protocol.parameters import SECOND
-from bft.scheduling.request_pool import RequestPool
 
 _RESENT_SLOTS = 16  # for how many unfinished slots a stalled replica retransmits
 _RESENT_PROPOSALS = 4
-_RELAYED_REQUESTS = 64  # to the primary, each time
-_FEW_REQUESTS = 8  # so few waiting requests are relayed to the primary with every STATUS: a copy may be lost
 _FETCHED_BODIES = 16  # in one FETCH-BODIES
 _DOUBLINGS = 4  # of the time between two retransmissions, beginning with one status interval
-# A batch or request of more bytes is not repeated while the first copy may still be in transit, at 8 Mbit/s.
+# A batch of more bytes is not repeated while the first copy may still be in transit, at 8 Mbit/s.
 _LARGE_BYTES = 1 << 16
 _NS_FOR_A_BYTE = 1_000
 _COPY_WAIT_MAX_NS = 30 * SECOND
@@ -106,7 +99,7 @@ class ViewChangeBackoff:
 
 
 class LargeMessageBackoff:
-    """When a large batch or request may be repeated to a peer.
+    """When a large batch may be repeated to a peer.
 
     On a full connection a copy comes later than the original and delays all later messages, the votes included.  So a
     copy waits for as long as a slow connection needs for the message, and the next copy twice as long.
@@ -120,7 +113,10 @@ class LargeMessageBackoff:
         """Whether to repeat the message now; if so, the message counts as repeated. Small messages never wait."""
         if size <= _LARGE_BYTES:
             return True
-        self.expect(peer, digest, size)
+        if (peer, digest) not in self._waits:  # the wait for a copy begins with the first call
+            self._waits[peer, digest] = self._context.now_ns + size * _NS_FOR_A_BYTE, size * _NS_FOR_A_BYTE
+            if len(self._waits) > _COPIES_REMEMBERED:
+                self._waits.popitem(last=False)
         due_ns, waited_ns = self._waits[peer, digest]
         if self._context.now_ns < due_ns:
             return False
@@ -133,17 +129,9 @@ class LargeMessageBackoff:
         for waiting in [waiting for waiting in self._waits if waiting[0] == peer]:
             del self._waits[waiting]
 
-    def expect(self, peer: ReplicaId, digest: Digest, size: int) -> None:
-        """The peer should have the message soon; the wait for a copy begins with the first call."""
-        if (peer, digest) not in self._waits:
-            wait_ns = size * _NS_FOR_A_BYTE
-            self._waits[peer, digest] = self._context.now_ns + wait_ns, wait_ns
-            if len(self._waits) > _COPIES_REMEMBERED:
-                self._waits.popitem(last=False)
-
 
 class Retransmission:
-    """Reads the other parts and sends; the only change to another part is to mark requests as relayed."""
+    """Reads the other parts, and sends."""
 
     def __init__(
         self,
@@ -154,8 +142,6 @@ class Retransmission:
         execution: Execution,
         checkpoints: Checkpoints,
         view_changes: ViewChanges,
-        pending: RequestPool,
-        suspicion: Suspicion,
     ) -> None:
         self._context = context
         self._current = current
@@ -163,13 +149,9 @@ class Retransmission:
         self._execution = execution
         self._checkpoints = checkpoints
         self._view_changes = view_changes
-        self._pending = pending
-        self._suspicion = suspicion
         self._backoff = ViewChangeBackoff(context)
         self._large_backoff = LargeMessageBackoff(context)
         self._answered_ns: dict[ReplicaId, int] = {}  # when each peer's STATUS was last answered, monotonic
-        self._relayed_at: tuple[View, Seq] | None = None  # the position at the last relay of waiting requests,
-        self._relayed_ns = 0  # and when, monotonic
 
     # --- STATUS
 
@@ -240,48 +222,6 @@ class Retransmission:
                 if self._backoff.is_due(peer, own):
                     self._context.send(peer, own)
         self.fetch_bodies()
-
-    # --- relaying requests to the primary
-
-    def relay(self, request: Authenticated[Request]) -> None:
-        """As backup, relay to the primary a request that just came from the client.
-
-        Under a flood only the oldest requests go, with the STATUS: the request timer waits for the oldest requests, so
-        they must not queue at the primary behind all other relayed requests.  A large request waits too: the primary
-        has a copy from the client.
-        """
-        may = self._current.active and not self._ordering.is_primary and len(request.payload) <= _LARGE_BYTES
-        if may and self._pending.unproposed_count <= _RELAYED_REQUESTS:
-            self._relay(request)
-
-    def _relay(self, request: Authenticated[Request]) -> None:
-        self._pending.mark_relayed(request)
-        self._context.send(self._context.quorums.primary(self._current.view), request)
-
-    def relay_requests(self, *, heard_before_ns: int) -> None:
-        """As backup, relay the requests that the primary should have proposed by now and may have missed.
-
-        On a slow network a backlog that is repeated each time would use most of the bandwidth.  So the backlog is
-        repeated once something was executed, because only then a full primary has capacity again, and otherwise twice
-        in a timeout, in case of loss.  The requests go in order, so that the request that the timer waits for stays
-        first.
-        """
-        if self._ordering.is_primary or not self._current.active:
-            return
-        now_ns, at = self._context.now_ns, (self._current.view, self._execution.last_executed)
-        repeat_ns = self._suspicion.request_timeout_ns // 2
-        is_backlog = self._pending.unproposed_count > _FEW_REQUESTS
-        if is_backlog and at == self._relayed_at and now_ns < self._relayed_ns + repeat_ns:
-            return
-        primary = self._context.quorums.primary(self._current.view)
-        requests = self._pending.unproposed(_RELAYED_REQUESTS, heard_before_ns=heard_before_ns)
-        for place, request in enumerate(requests):
-            size = len(request.payload)
-            if place and size > _LARGE_BYTES:  # the timer waits for the oldest only; later copies would delay votes
-                self._large_backoff.expect(primary, request.digest, size)
-            elif self._large_backoff.may_resend(primary, request.digest, size):
-                self._relayed_at, self._relayed_ns = at, now_ns
-                self._relay(request)
 
     # --- fetching and serving batches
 

@@ -3,9 +3,8 @@
 A backup measures two things.  The *turn-around* of a request runs from the moment when the backup relayed the request
 to the primary until a proposal arrives.  The *commit time* of a batch runs from the PRE-PREPARE to the execution: two
 exchanges of votes among all, with a sync of the disk each, and nothing that needs the primary.  If the turn-arounds are
-a multiple of recent commit times again and again, the primary delays requests.  A correct primary leaves a request out
-only if the batch is full or the client exceeded its fair share.  So any other request that a batch leaves out counts as
-still waiting.
+a multiple of recent commit times again and again, the primary delays requests.  A correct primary puts relayed small
+requests into its next batch, so a request that a batch leaves out counts as still waiting.
 
 A turn-around can be measured only when a client sends to all replicas at once; each client does so with some requests
 (``bft.client.protocol.primary_probe``).
@@ -14,7 +13,8 @@ The following do not depose a correct primary:
 
 - a slow network or slow disks: commits take longer too;
 - the backup's own slowness: a proposal counts from the read on the connection, however long the proposal waits here;
-- load: full batches are not judged, and the time begins with the relay, which a flood delays;
+- load: a relay waits for no queue at the primary;
+- a full link: the time begins anew after a message that took long to come in;
 - loss, which makes some turn-arounds long: a short turn-around outweighs two long, and each request counts once;
 - a client that sends late, or to some replicas only: no turn-around gets longer;
 - f faulty backups that vote at once: a commit needs a quorum, and so still waits for correct replicas;
@@ -28,8 +28,8 @@ The following do not save a slow primary:
 - a flood of other messages before the proposal: a commit is timed from when the backup looked at the proposal;
 - clients that the primary serves at once: a batch that leaves out an overdue request does not count as prompt.
 
-Not found: a primary that fills every batch with the help of colluding clients, or that delays single requests among
-many prompt requests.  Only the request timeout finds such a primary.
+Not found: a primary that sends its bytes as slowly as a full link would, or that delays single requests among many
+prompt requests.  The detector can only shorten the backups' patience; the bound on delay rests on `RequestTimers`.
 
 Deviation (§4.4): in the paper the timeout alone makes a backup suspect the primary.  Prime (Amir et al. 2011) measures
 the network with pings; here the votes that are sent anyway are the measure.
@@ -38,16 +38,16 @@ the network with pings; here the votes that are sent anyway are the measure.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
 
 from bft.core.context import ReplicaContext
-from bft.protocol.messages import Authenticated, Request, Seq
-from bft.scheduling.request_pool import RequestPool
+from bft.core.events import Received
+from bft.core.pending_requests import PendingRequests
+from bft.protocol.messages import Batch, Seq
 
 _COMMITS_KEPT = 16
 _LATE_TO_SUSPECT = 8  # long turn-arounds, less two for each short turn-around
 _TIMES_A_COMMIT = 4
-_TIMEOUT_FRACTION = 8  # a turn-around below such a fraction of the request timeout is never long
+_TIMEOUT_FRACTION = 4  # a turn-around below such a fraction of the request timeout is never long
 _RELAXED_MAX = 6
 _SHORT_TO_TIGHTEN = 256  # short turn-arounds until less is tolerated again
 
@@ -55,7 +55,7 @@ _SHORT_TO_TIGHTEN = 256  # short turn-arounds until less is tolerated again
 class SlowPrimaryDetector:
     """A backup's measurements; all times monotonic, in nanoseconds."""
 
-    def __init__(self, context: ReplicaContext, pending: RequestPool) -> None:
+    def __init__(self, context: ReplicaContext, pending: PendingRequests) -> None:
         self._context = context
         self._pending = pending
         self._least_ns = context.parameters.request_timeout_ns // _TIMEOUT_FRACTION
@@ -65,6 +65,8 @@ class SlowPrimaryDetector:
         self._long = 0
         self._short = 0
         self._relaxed = 0
+        self._from_ns = 0  # turn-arounds count from here at the earliest
+        self._arrived_ns = 0  # when the current message was read from the connection
 
     @property
     def tolerated_ns(self) -> int | None:
@@ -79,24 +81,48 @@ class SlowPrimaryDetector:
         """Whether the primary was slow again and again, so that the backup leaves the view."""
         return self._long >= _LATE_TO_SUSPECT
 
-    def on_proposal(
-        self, seq: Seq, unexecuted: Sequence[Authenticated[Request]], *, arrived_ns: int, wait_from_ns: int
-    ) -> None:
-        """A proposal was accepted; ``unexecuted`` are the requests not yet executed, and not yet noted as proposed.
+    def restart(self) -> None:
+        """The primary is not to blame for any delay so far."""
+        self._from_ns = self._context.now_ns
 
-        ``arrived_ns``: when the proposal was read from the connection; the primary is judged by that time.
-        ``wait_from_ns``: before that time the backup was paused, and the primary is not to blame.
-        """
+    def on_message(self, received: Received) -> None:
+        """The replica is about to handle a message of the primary."""
+        self._arrived_ns = self._context.now_ns if received.arrived_ns is None else received.arrived_ns
+        if 4 * received.receiving_ns > self._least_ns:
+            self.restart()
+
+    def on_proposal(self, seq: Seq, batch: Batch) -> None:
+        """A proposal was accepted."""
         if seq <= self._executed:
             return  # the proposal came after catch-up had executed the batch, and measures nothing
         in_turn = all(earlier in self._accepted_ns for earlier in range(self._executed + 1, seq))
-        tolerated_ns = self.tolerated_ns if self._pending.has_unproposed else None  # otherwise nothing was relayed
-        if tolerated_ns is not None and arrived_ns - wait_from_ns > tolerated_ns:
-            late = self._pending.judge(unexecuted, in_turn=in_turn, relayed_by_ns=arrived_ns - tolerated_ns)
-            if late is not None:
-                self._count(late=late)
+        if self._pending.timers.running:
+            self._judge(batch, in_turn=in_turn)
         # A batch that waits for an earlier batch is not timed: the primary controls that wait.
         self._accepted_ns[seq] = self._context.now_ns if in_turn else None
+
+    def _judge(self, batch: Batch, *, in_turn: bool) -> None:
+        """The primary is late if a request that was relayed long ago is proposed only now, or is still left out.
+
+        ``in_turn``: no earlier proposal is missing here, so a request that ``batch`` leaves out is in no proposal.
+        """
+        here = {request.message.id for request in batch.requests}
+        running = self._pending.timers.running
+        timers = {key: timer for key, timer in running.items() if timer.estimate.is_small and not timer.was_proposed}
+        proposed = [timer for key, timer in timers.items() if key in here]
+        for timer in proposed:
+            timer.was_proposed = True
+        tolerated_ns = self.tolerated_ns
+        if tolerated_ns is None or self._arrived_ns - self._from_ns <= tolerated_ns:
+            return
+        judged = timers.values() if in_turn else proposed
+        late = [timer for timer in judged if timer.started_ns <= self._arrived_ns - tolerated_ns]
+        if not all(timer.was_blamed for timer in late):
+            for timer in late:
+                timer.was_blamed = True
+            self._count(late=True)
+        elif in_turn and proposed and not late:
+            self._count(late=False)
 
     def on_executed(self, seq: Seq) -> None:
         """A batch was executed, in the current view or by catch-up."""

@@ -8,11 +8,11 @@ from enum import IntEnum
 class Timer(IntEnum):
     """The purposes of a deadline."""
 
-    REQUEST = 0  # the oldest pending request must be executed
+    REQUEST = 0  # a relayed request must be executed
     NEW_VIEW = 1  # the NEW-VIEW must come
     STATUS = 2  # broadcast STATUS, retransmit
     TRANSFER = 3  # a peer must have answered a FetchState
-    PROPOSE = 4  # a throttled client may be served again
+    SCHEDULE = 4  # a request may be relayed, or a throttled tenant be served again
 
 
 class Deadlines:
@@ -29,10 +29,10 @@ class Deadlines:
         new_view_ns: int | None,
         status_ns: int | None,
         transfer_ns: int | None,
-        propose_ns: int | None,
+        schedule_ns: int | None,
     ) -> None:
         """Arm or re-arm each; None disarms."""
-        self._at = (request_ns, new_view_ns, status_ns, transfer_ns, propose_ns)
+        self._at = (request_ns, new_view_ns, status_ns, transfer_ns, schedule_ns)
         self.earliest_ns = min((at_ns for at_ns in self._at if at_ns is not None), default=None)
 
     def due(self, timer: Timer, now_ns: int) -> bool:

@@ -7,7 +7,7 @@ alone, so every correct replica computes the same outcome.
 from __future__ import annotations
 
 from bft.core.effects import Rejection
-from bft.core.ports import Disposition, ExecutedBatch
+from bft.core.ports import Disposition, ExecutedBatch, Upgrade
 from bft.execution.convictions import Convictions
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import Session, Sessions, seq_position
@@ -16,7 +16,6 @@ from bft.governance.ports import Admission
 from bft.protocol.messages import (
     Authenticated,
     Batch,
-    ClientKey,
     Digest,
     Outcome,
     ReplyStatus,
@@ -25,7 +24,8 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.protocol.parameters import SECOND, Parameters
-from bft.scheduling.fair_share import Tenant
+from bft.scheduling import cost
+from bft.scheduling.cost import SMALL, Tenant
 from bft.state.system_records import SystemRecord
 
 _NOT_ADMITTED = Rejection.NOT_ADMITTED.encode()
@@ -49,27 +49,41 @@ class BatchExecutor:
         self.last_executed: Seq = 0
         self.time_ns = 0  # the agreed clock: strictly increasing from batch to batch
         self.wall_ns = 0  # the wall clock of the latest batch's primary: judges certificates and registrations
-        self._work = 0  # of the latest request, in bytes of results
+        self._work = 0  # of the latest request
 
     def execute(self, batch: Batch) -> ExecutedBatch:
-        """Execute the batch that committed at ``last_executed + 1``."""
+        """Execute the batch that committed at ``last_executed + 1``.
+
+        Once the requests have cost ``batch_cost_max``, each tenant gets only as much as one small request may cost, and
+        other requests are left out.  So a batch takes a bounded time, and no tenant's request keeps out a small request
+        of another tenant.
+        """
         seq = self.last_executed + 1
         self.time_ns = max(self.time_ns + 1, batch.clock_ns)
         self.wall_ns = batch.time_ns or self.wall_ns
         self.last_executed = seq
         self.state.pass_time(seq=seq, time_ns=self.time_ns)
+        executed: list[Authenticated[Request]] = []
         outcomes: list[Outcome] = []
-        costs: list[int] = []
-        operations = 0
-        budget = self._parameters.batch_result_bytes_max
+        surpluses: list[tuple[Tenant, int]] = []
+        spent: dict[Tenant | None, int] = {}  # None: all requests without a session
+        budget, operations = self._parameters.batch_cost_max, 0
         for index, request in enumerate(batch.requests):
-            if budget <= 0:
-                break
-            outcome, fresh = self._execute_request(request, position=seq_position(seq, index))
-            outcomes.append(outcome)
-            operations += fresh
-            costs.append(max(outcome.result_bytes, self._work))
-            budget -= costs[-1]
+            tenant, declared = self.tenant_of(request.message), cost.declared(request)
+            spent[tenant] = spent.get(tenant, 0) + declared
+            if budget <= 0 and spent[tenant] > SMALL:
+                continue
+            self._work = 0
+            outcome, fresh = self._execute_request(request, position=seq_position(seq, index), only_small=budget <= 0)
+            surplus = cost.surplus(declared, work=self._work, result_bytes=outcome.result_bytes if outcome else 0)
+            spent[tenant] += surplus
+            budget -= declared + surplus
+            if tenant is not None and (fresh or outcome is None):  # not for a replay, which the primary can choose
+                surpluses.append((tenant, surplus))
+            if outcome is not None:
+                executed.append(request)
+                outcomes.append(outcome)
+                operations += fresh
         convicted = tuple(
             evidence.accused
             for evidence in batch.evidence
@@ -78,25 +92,24 @@ class BatchExecutor:
         self.state.finish_batch()
         if seq % _HASHED_EVERY == 0 and seq % self._parameters.checkpoint_interval:
             self.state.hash_cold(at_least=_HASHED_TOGETHER)
-        return ExecutedBatch(tuple(outcomes), tuple(costs), operations, convicted)
+        return ExecutedBatch(tuple(executed), tuple(outcomes), tuple(surpluses), operations, convicted)
 
-    def can_be_proposed(self, request: Request) -> bool:
-        """Whether this replica helps to order the request: any request but an upgrade that the replica must refuse.
+    def upgrade_in(self, request: Request) -> Upgrade | None:
+        """The verdict on the request's upgrade; None for any other request.
 
         An upgrade takes a quorum of replicas that know the next version, because no other replica votes for the
         upgrade. So two groups of replicas never execute by different rules, and no upgrade leaves a cluster that cannot
-        run.  An upgrade is proposed only for an authorised client, because it costs a view until a quorum knows the
-        version.
+        run.  A replica takes an upgrade only from an authorised client, because the upgrade costs a view while the
+        primary knows the version and a quorum does not.
         """
         upgrade = self.admin_commands.proposals.upgrade_in(request)
         if upgrade is None:
-            return True
+            return None
+        if not self.state.knows(upgrade):
+            return Upgrade.UNKNOWN_VERSION
         session = self.sessions.find(request)
-        return (
-            session is not None
-            and self.admin_commands.may_upgrade(Issuer(session.client, session.name, session.is_administrator))
-            and self.state.knows(upgrade)
-        )
+        by = None if session is None else Issuer(session.client, session.name, session.is_administrator)
+        return Upgrade.PERMITTED if by is not None and self.admin_commands.may_upgrade(by) else Upgrade.NOT_PERMITTED
 
     @property
     def epoch_end(self) -> Seq | None:
@@ -107,9 +120,10 @@ class BatchExecutor:
     def session_count(self) -> int:
         return len(self.sessions)
 
-    def tenant_of(self, client: ClientKey) -> Tenant:
-        """The tenant whose fair share pays for the client's requests."""
-        return self.sessions.tenant_of(client)
+    def tenant_of(self, request: Request) -> Tenant | None:
+        """The tenant whose session the request names; None if the request's client has no such session."""
+        session = None if request.kind is RequestKind.REGISTER else self.sessions.find(request)
+        return None if session is None else session.name
 
     def is_due(self, clock_ns: int) -> bool:
         """Whether time alone changes the state by then, and no batch was executed shortly before."""
@@ -145,10 +159,11 @@ class BatchExecutor:
             self.convictions.forget(begins.changed, self.state.records)
         self.admin_commands.load()
 
-    def _execute_request(self, request: Authenticated[Request], *, position: int) -> tuple[Outcome, int]:
-        """The request's outcome, and how many operations were executed for the first time."""
+    def _execute_request(
+        self, request: Authenticated[Request], *, position: int, only_small: bool
+    ) -> tuple[Outcome | None, int]:
+        """The outcome, None if the request proved not to be small; and the operations executed for the first time."""
         message = request.message
-        self._work = 0
         if message.kind == RequestKind.REGISTER:
             return self._register(request, position=position)
         disposition = self.sessions.judge(message)
@@ -163,8 +178,12 @@ class BatchExecutor:
             client_name=session.name,
             seq=self.last_executed,
             time_ns=self.time_ns,
-            budget=self._parameters.result_bytes_max,
+            budget=min(self._parameters.result_bytes_max, SMALL) if only_small else self._parameters.result_bytes_max,
+            work_max=SMALL if only_small else None,
         )
+        if not results:
+            self._work = SMALL + cost.declared(request)
+            return None, 0
         outcome = self._outcome(request, ReplyStatus.EXECUTED, tuple(results))
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
         return outcome, len(results)

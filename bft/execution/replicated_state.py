@@ -11,7 +11,7 @@ from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
 from bft.service import Context, Grants, OperationRefused, Poll, ReadContext, StateMachine
 from bft.service.grants import ROOT, shown
 from bft.service.results import encode_error, encode_ok
-from bft.service.state_machine import STORE_BYTES_MAX
+from bft.service.state_machine import OPERATION_WORK_MAX, STORE_BYTES_MAX
 from bft.state.keyspace import ReadView
 from bft.state.quotas import Limits, Usage
 from bft.state.scrub import Scrub
@@ -130,12 +130,21 @@ class ReplicatedState:
         return results[0]
 
     def apply_all(
-        self, operations: Sequence[bytes], *, client: bytes, client_name: str, seq: int, time_ns: int, budget: int
+        self,
+        operations: Sequence[bytes],
+        *,
+        client: bytes,
+        client_name: str,
+        seq: int,
+        time_ns: int,
+        budget: int,
+        work_max: int | None = None,
     ) -> tuple[list[bytes], int]:
-        """Execute operations of one request in order, at least one, until the results or the work exhaust `budget`.
+        """Execute operations of one request in order, until the results or the work exhaust `budget`.
 
         Returns the encoded results (error results where the service refused or failed) and the work.  Each operation
-        has a little work free, so that only expensive operations count.
+        has a little work free, so that only expensive operations count.  An operation whose work or result exceeds
+        `work_max` is undone and has no result, and ends the request; without `work_max` there is at least one result.
 
         Raises nothing that an operation can cause.  MemoryError and RecursionError come from the host's condition:
         other replicas may have continued, so this replica has to stop in order not to diverge.
@@ -148,6 +157,7 @@ class ReplicatedState:
         results: list[bytes] = []
         work = 0
         together = True
+        store.work_max = work_max or OPERATION_WORK_MAX
         while budget > 0 and len(results) < len(operations):
             context = self._context(client, client_name, grants)
             if together:
@@ -160,12 +170,21 @@ class ReplicatedState:
                     budget -= sum(map(len, done))
                     continue
             operation = operations[len(results)]
-            result = self._apply_one(context, operation)
+            store.begin()
+            result, is_kept = self._apply_one(context, operation)
+            is_too_much = work_max is not None and max(store.work, len(result)) > work_max
+            if is_kept and not is_too_much:
+                store.commit()
+            else:
+                store.rollback()
+            if is_too_much:
+                break
             counted = max(0, store.work - _free_work(operation))
             self._operations += 1
             results.append(result)
             work += counted
             budget -= max(len(result), counted)
+        store.work_max = OPERATION_WORK_MAX
         return results, work
 
     @property
@@ -249,30 +268,24 @@ class ReplicatedState:
         store.commit()
         return results
 
-    def _apply_one(self, context: Context, operation: bytes) -> bytes:
-        store = self._store.application
-        store.begin()
+    def _apply_one(self, context: Context, operation: bytes) -> tuple[bytes, bool]:
+        """The encoded result, and whether the operation's changes may be kept."""
         try:
             result = _checked(self._service.apply(context, operation))
         except OperationRefused as error:
-            store.rollback()
-            return encode_error(error.code, error.message)
+            return encode_error(error.code, error.message), False
         except (MemoryError, RecursionError):
             raise
         except _BUGS as bug:  # the service's own bug, the same on every replica
-            store.rollback()
-            return self._failed(bug)
+            return self._failed(bug), False
         if self._is_full():
-            store.rollback()
-            return _NO_SPACE
-        if excess := store.excess:
-            store.rollback()
+            return _NO_SPACE, False
+        if excess := self._store.application.excess:
             prefix, unit, most, used = excess
             keys = shown(prefix[len(application_key(self._service.quota_prefix)) :])
             text = f"the quota of {keys} is {most} {unit}, and this would make it {used}"
-            return encode_error("quota_exceeded", text)
-        store.commit()
-        return result
+            return encode_error("quota_exceeded", text), False
+        return result, True
 
     def _is_full(self) -> bool:
         """Whether the current operation makes the store larger, and larger than the limit."""

@@ -15,7 +15,6 @@ from bft.governance.administrators import Administrators
 from bft.messagepack import bytes_of, pack_strict, unpack
 from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
 from bft.protocol.parameters import Parameters
-from bft.scheduling.fair_share import ANONYMOUS, Tenant
 from bft.state.system_records import SystemRecord, SystemRecords
 
 _OUTCOME_BYTES = 128  # the overhead that a cached outcome counts besides the results
@@ -94,11 +93,6 @@ class Sessions:
         """The request's session, if the session belongs to the request's client."""
         session = self._by_id.get(request.session)
         return session if session is not None and session.client == request.client else None
-
-    def tenant_of(self, client: ClientKey) -> Tenant:
-        """The client's certified name; a client without a session belongs to the anonymous tenant."""
-        own = self._of_client.get(client)
-        return self._by_id[own[0]].name if own else ANONYMOUS
 
     def registered(self, request: Request) -> Session | None:
         """The session that the same REGISTER opened before."""

@@ -4,6 +4,7 @@ import ssl
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Final
+from weakref import WeakValueDictionary
 
 from bft.codec import MessageType, encode_frame
 from bft.config import Address
@@ -37,13 +38,10 @@ _SESSIONS_PER_CLIENT_MAX: Final = 256  # answers to further sessions go to all c
 class _Client:
     """A client identity, with all its connections."""
 
-    __slots__ = ("connections", "name", "sessions", "source")
+    __slots__ = ("connections", "name", "sessions")
 
-    def __init__(self, key: bytes, name: str) -> None:
+    def __init__(self, name: str) -> None:
         self.name: Final = name
-        self.source: Final = Sender(
-            replica=None, key=key, name=name, items_max=INBOUND_ITEMS_MAX, bytes_max=INBOUND_BYTES_MAX
-        )
         self.connections: list[Connection] = []
         self.sessions: OrderedDict[int, Connection] = OrderedDict()  # where each session last sent from
 
@@ -72,6 +70,8 @@ class ClientPort:
         self._warning_log = warning_log
         self._on_closed = on_closed  # of an admitted connection
         self._clients: dict[bytes, _Client] = {}
+        self._tenants: WeakValueDictionary[str, Sender] = WeakValueDictionary()  # all keys of a name share one queue
+        self._senders: dict[Connection, Sender] = {}
         self._connections = 0
         self._unflushed: dict[Connection, None] = {}
         self._revoked: frozenset[int] = frozenset()
@@ -192,8 +192,10 @@ class ClientPort:
             self._make_capacity(subject.name)
         self._count(1)
         key = connection.certificate.public_key.raw
-        client = self._clients.setdefault(key, known or _Client(key, subject.name))
+        client = self._clients.setdefault(key, known or _Client(subject.name))
         client.connections.append(connection)
+        sender = Sender(replica=None, name=subject.name, items_max=INBOUND_ITEMS_MAX, bytes_max=INBOUND_BYTES_MAX)
+        self._senders[connection] = self._tenants.setdefault(subject.name, sender)
 
     def _make_capacity(self, name: str) -> None:
         """All places are taken: let the name with most connections give one up, or raise ConnectionRefused."""
@@ -210,7 +212,7 @@ class ClientPort:
 
     def received(self, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
         if self._knows_admission or all(kind == MessageType.INSPECT for kind, _ in frames):
-            self._inbox.put(self._clients[connection.certificate.public_key.raw].source, connection, frames)
+            self._inbox.put(self._senders[connection], connection, frames)
         else:
             _refuse(connection, Rejection.ADMISSION_UNKNOWN)
 
@@ -220,7 +222,7 @@ class ClientPort:
         self._count(-1)
         self._unflushed.pop(connection, None)
         self._on_closed(connection)
-        self._inbox.forget(client.source, connection)
+        self._inbox.forget(self._senders.pop(connection), connection)
         client.connections.remove(connection)
         for session in [session for session, at in client.sessions.items() if at is connection]:
             del client.sessions[session]

@@ -21,7 +21,6 @@ SHUTDOWN_TIMEOUT_S: Final = 1.0
 # Reasons of the REFUSAL that a replica sends before closing a client's new connection.  The REFUSAL names no request.
 CLIENT_HAS_TOO_MANY: Final = "this client has too many connections"
 ALL_HAVE_TOO_MANY: Final = "too many connections"
-_STEADY_BYTES_PER_S: Final = 125_000  # a frame that comes in more slowly counts as stuck
 _WRITE_HIGH_BYTES: Final = 1 << 20  # above so many unsent bytes, frames stay in `_waiting` and may be dropped
 
 
@@ -113,7 +112,8 @@ class Connection(asyncio.Protocol):
         self._waiting: deque[bytes] = deque()
         self._waiting_bytes = 0
         self._in_transit = InTransit()
-        self._frame_began_ns = 0  # the incomplete frame, monotonic; 0: there is none
+        self._frame_began_ns = 0  # the incomplete frame, monotonic
+        self.receiving_ns = 0  # how long the first of the latest frames took, from the first byte to the last
         self.is_open = False
         self.dropped = 0  # frames given up because the other end does not read
         loop = asyncio.get_running_loop()
@@ -136,12 +136,6 @@ class Connection(asyncio.Protocol):
     def is_receiving(self) -> bool:
         """Whether a frame has begun to come in and is not complete."""
         return self._splitter.buffered > 0
-
-    @property
-    def is_receiving_steadily(self) -> bool:
-        """Whether a frame is coming in, at a rate that a slow connection has."""
-        took_ns = time.monotonic_ns() - self._frame_began_ns
-        return self._splitter.buffered * 10**9 > took_ns * _STEADY_BYTES_PER_S
 
     # --- sending
 
@@ -249,11 +243,10 @@ class Connection(asyncio.Protocol):
             return
         self._settings.traffic.received += len(data)
         try:
+            now_ns = time.monotonic_ns()
+            self.receiving_ns = now_ns - self._frame_began_ns if self.is_receiving else 0
             frames = self._splitter.feed(data)
-            if not self.is_receiving:
-                self._frame_began_ns = 0
-            elif frames or not self._frame_began_ns:
-                self._frame_began_ns = time.monotonic_ns()
+            self._frame_began_ns = now_ns if frames else now_ns - self.receiving_ns
             if not frames:
                 # The length field is not part of the bound.
                 if (

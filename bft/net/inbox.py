@@ -4,7 +4,8 @@ When a queue is full, the node stops reading the sender's connection until half 
 the sender down.  Replicas and clients have separate rings, so that many clients cannot crowd out the replicas' votes.
 
 Turns alone are not fair, because frames differ: the answer to a question of 8 bytes takes as long as hundreds of votes.
-So a sender's turns in a round have a time budget, and a sender that took more than its share of the time is throttled.
+So a round has a time budget for each replica and one for all clients, and a sender that took more than its share of the
+time is throttled.
 A replica's burst allowance is enough for several view changes.
 """
 
@@ -21,7 +22,7 @@ from bft.net.connection import Connection
 from bft.scheduling.fair_share import FairShare
 
 TURNS_NS: Final = 2_000_000  # a replica's budget in a round; the last turn may exceed the budget
-CLIENT_TURNS_NS: Final = 10_000_000  # a client's budget: long enough for a burst of requests to become one batch
+CLIENT_TURNS_NS: Final = 10_000_000  # of all clients together: long enough for a burst of requests to become one batch
 CHARGED_PART: Final = 4  # all replicas together may take this part of the time (1 / 4) with frames that are charged
 SAVED_NS: Final = 12_000_000_000  # the burst allowance: an idle replica saves its share of at most so much time
 THROTTLE_MAX_NS: Final = 500_000_000  # shorter than any timeout, even after a NEW-VIEW that took long
@@ -38,6 +39,7 @@ class Frame(Struct, frozen=True):
     type: int
     body: bytes
     arrived_ns: int  # monotonic
+    receiving_ns: int  # from the first byte to the last
     demanded_ns: int  # the source's `demanded_ns` at arrival
 
     @property
@@ -46,13 +48,12 @@ class Frame(Struct, frozen=True):
         return self.arrived_ns + self.source.demanded_ns - self.demanded_ns
 
 
-@dataclass(slots=True, eq=False, kw_only=True)
+@dataclass(slots=True, weakref_slot=True, eq=False, kw_only=True)
 class Sender:
-    """A replica, or a client with all its connections."""
+    """A replica, or a tenant with all its keys and connections."""
 
-    replica: int | None  # None: a client
-    key: bytes  # raw public key
-    name: str  # certified: all clients of a name have one share
+    replica: int | None  # None: a tenant
+    name: str  # certified
     items_max: int
     bytes_max: int
     frames: deque[Frame] = field(default_factory=deque)
@@ -84,7 +85,6 @@ class Inbox:
         self._shares = shares or FairShare()
         self._replicas: deque[Sender] = deque()  # senders with frames, in serving order
         self._clients: deque[Sender] = deque()
-        self.took_out_ns = 0  # when the latest frame was taken out, monotonic
 
     def __len__(self) -> int:
         return sum(len(source.frames) for ring in (self._replicas, self._clients) for source in ring)
@@ -115,9 +115,10 @@ class Inbox:
         """Queue a sender's frames; stops reading the connection when the queue is full."""
         if not source.frames:
             (self._clients if source.replica is None else self._replicas).append(source)
-        now_ns = time.monotonic_ns()
+        now_ns, receiving_ns = time.monotonic_ns(), connection.receiving_ns
         for type_, body in frames:
-            source.frames.append(Frame(source, connection, type_, body, now_ns, source.demanded_ns))
+            source.frames.append(Frame(source, connection, type_, body, now_ns, receiving_ns, source.demanded_ns))
+            receiving_ns = 0
             source.waiting_bytes += len(body)
         is_full = len(source.frames) >= source.items_max or source.waiting_bytes >= source.bytes_max
         if is_full and connection not in source.paused:
@@ -138,63 +139,67 @@ class Inbox:
         _resume(source)
 
     def take(self, *, from_replicas: int, from_clients: int, longer_alone: int = 1) -> Iterator[Frame]:
-        """The next round's frames, up to the limits: round-robin, until each sender's time budget is used up.
+        """The next round's frames, up to the limits: round-robin, until the time budgets are used up.
 
         The time until the caller asks for the next frame, or for no more, counts as the time that the frame took. If
-        only a single client was active lately, that client gets `longer_alone` times the frames and the time.  The
-        first frame of another client may wait for one such round.
+        only a single tenant was active lately, that tenant gets `longer_alone` times the frames and the time.  The
+        first frame of another tenant may wait for one such round.
         """
-        of_replicas = self._serve(self._replicas, from_replicas, turns_ns=TURNS_NS)
+        of_replicas = self._serve_replicas(from_replicas)
         if not self._clients:
             return of_replicas
         times = 1 if len(self._clients) > 1 or self._shares.is_contended else longer_alone
-        of_clients = self._serve(self._clients, times * from_clients, turns_ns=times * CLIENT_TURNS_NS)
-        return chain(of_replicas, of_clients)
+        return chain(of_replicas, self._serve_clients(times * from_clients, times * CLIENT_TURNS_NS))
 
-    def _serve(self, ring: deque[Sender], limit: int, *, turns_ns: int) -> Iterator[Frame]:
-        if not ring:
-            return
-        left_ns: dict[Sender, int] = {}  # of each sender's budget
-        self.took_out_ns = time.monotonic_ns()
-        try:
-            while ring and limit:
-                limit -= 1
-                source = self._next(ring, left_ns, self.took_out_ns)
-                if source is None:
-                    return
-                ring.remove(source)
-                frame = source.frames.popleft()
-                source.waiting_bytes -= len(frame.body)
-                if source.frames:
-                    ring.append(source)
-                _resume(source)
-                try:
-                    yield frame
-                finally:  # also when the caller wants no more
-                    now_ns = time.monotonic_ns()
-                    took_ns, self.took_out_ns = now_ns - self.took_out_ns, now_ns
-                    left_ns[source] = left_ns.get(source, turns_ns) - took_ns
-                    if source.replica is not None and not source.was_useful:
-                        source.demanded_ns += took_ns
-                        source.demanded_bytes += len(frame.body)
-        finally:
-            if ring is self._clients:
-                for source, unused_ns in left_ns.items():
-                    self._shares.charge(source.name, turns_ns - unused_ns, now_ns=self.took_out_ns)
+    def _serve_replicas(self, limit: int) -> Iterator[Frame]:
+        """A replica that is served once may use its whole budget, because a round for each frame would cost more."""
+        left_ns: dict[Sender, int] = {}  # of each replica's budget
+        began_ns = time.monotonic_ns()
+        for _ in range(limit):
+            for source in self._replicas:
+                if left_ns[source] > 0 if source in left_ns else source.throttled_until_ns <= began_ns:
+                    break
+            else:
+                return
+            frame = _take_frame(self._replicas, source)
+            try:
+                yield frame
+            finally:  # also when the caller wants no more
+                now_ns = time.monotonic_ns()
+                took_ns, began_ns = now_ns - began_ns, now_ns
+                left_ns[source] = left_ns.get(source, TURNS_NS) - took_ns
+                if not source.was_useful:
+                    source.demanded_ns += took_ns
+                    source.demanded_bytes += len(frame.body)
 
-    def _next(self, ring: deque[Sender], left_ns: dict[Sender, int], now_ns: int) -> Sender | None:
-        """The first sender that is not throttled and has budget left.
-
-        A sender that is served once may use the whole budget, because a round for each frame would cost more than the
-        frames do.
-        """
-        for source in ring:
-            if left_ns[source] > 0 if source in left_ns else self._throttled_until_ns(source) <= now_ns:
-                return source
-        return None
+    def _serve_clients(self, limit: int, budget_ns: int) -> Iterator[Frame]:
+        """A tenant pays in CPU time: by the wall clock, any other process could make a tenant seem heavy."""
+        now_ns, cpu_ns = time.monotonic_ns(), time.thread_time_ns()
+        until_ns = now_ns + budget_ns
+        for _ in range(limit):
+            source = next((each for each in self._clients if self._throttled_until_ns(each) <= now_ns), None)
+            if source is None or now_ns >= until_ns:
+                return
+            frame = _take_frame(self._clients, source)
+            try:
+                yield frame
+            finally:
+                began_ns, now_ns, cpu_ns = cpu_ns, time.monotonic_ns(), time.thread_time_ns()
+                self._shares.charge(source.name, cpu_ns - began_ns + READING_NS * len(frame.body), now_ns=now_ns)
 
     def _throttled_until_ns(self, source: Sender) -> int:
         return source.throttled_until_ns if source.replica is not None else self._shares.throttled_until_ns(source.name)
+
+
+def _take_frame(ring: deque[Sender], source: Sender) -> Frame:
+    """The sender's next frame; the sender goes to the end of the ring."""
+    ring.remove(source)
+    frame = source.frames.popleft()
+    source.waiting_bytes -= len(frame.body)
+    if source.frames:
+        ring.append(source)
+    _resume(source)
+    return frame
 
 
 def _resume(source: Sender) -> None:

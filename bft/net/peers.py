@@ -5,12 +5,12 @@ a replica can still receive from a peer that the replica cannot dial.
 """
 
 import ssl
+import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from bft.codec import MessageType
 from bft.config import Address, ClusterConfig
 from bft.net.connection import Connection, ConnectionRefused, ConnectionSettings
 from bft.net.dialer import Dialer
@@ -88,7 +88,6 @@ class PeerNetwork:
         self._sources = {
             replica.id: Sender(
                 replica=replica.id,
-                key=replica.public_key,
                 name=str(replica.id),
                 items_max=INBOUND_ITEMS_MAX,
                 bytes_max=INBOUND_BYTES_MAX,
@@ -142,12 +141,11 @@ class PeerNetwork:
         if self.is_connected(peer):
             self._on_connected(peer)
 
-    def is_sending(self, peer: int) -> bool:
-        """Whether a frame of `peer` is coming in steadily, or a proposal of `peer` waits here to be read."""
-        if peer not in self._inbound:
-            return False
-        waiting = self._sources[peer].frames
-        return self._inbound[peer].is_receiving_steadily or any(f.type == MessageType.PROPOSAL for f in waiting)
+    def backlog_ns(self, peers: int) -> int:
+        """How long frames of so many peers have waited here unread, apart from delays that the senders caused."""
+        now_ns = time.monotonic_ns()
+        waits_ns = [now_ns - source.frames[0].waits_since_ns for source in self._sources.values() if source.frames]
+        return max(0, sorted(waits_ns)[-peers]) if len(waits_ns) >= peers else 0
 
     def last_error(self, peer: int) -> str:
         """Why there is no outbound connection to `peer`; empty while connected."""

@@ -137,11 +137,11 @@ class Answers:
                 able.append(connection)
             else:
                 del self._early[connection], self._early_bytes[connection]
+            cpu_ns = time.thread_time_ns()
             if self._core.readable:
                 self._answer_query(connection, query, round_)
-            ended_ns = time.monotonic_ns()
-            self._shares.charge(_name(connection), ended_ns - now_ns, now_ns=ended_ns)
-            now_ns = ended_ns
+            now_ns = time.monotonic_ns()
+            self._shares.charge(_name(connection), time.thread_time_ns() - cpu_ns, now_ns=now_ns)
 
     def _throttled_until_ns(self, connection: Connection) -> int:
         return self._shares.throttled_until_ns(_name(connection))

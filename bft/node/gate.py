@@ -105,7 +105,8 @@ class Gate:
             return Received(sender, vote, frame.waits_since_ns)
         if self._is_unwanted(frame, sender):
             return None
-        return Received(sender, self._authenticator.open_peer(sender, frame.type, frame.body), frame.waits_since_ns)
+        message = self._authenticator.open_peer(sender, frame.type, frame.body)
+        return Received(sender, message, frame.waits_since_ns, frame.receiving_ns)
 
     def _is_unwanted(self, frame: Frame, sender: int) -> bool:
         """Whether the frame answers a question that nobody asked."""
@@ -117,9 +118,10 @@ class Gate:
 
     def _open_client(self, frame: Frame) -> Event | ClientQuery | StateQuestion:
         if frame.type == MessageType.REQUEST:
-            request = self._open_request(frame.source.key, frame.body)
-            self._clients.remember(frame.source.key, answer_key(request), frame.connection)
-            return ClientRequest(request)
+            key = frame.connection.certificate.public_key.raw
+            request = self._open_request(key, frame.body)
+            self._clients.remember(key, answer_key(request), frame.connection)
+            return ClientRequest(request, frame.source.name)
         if frame.type not in _QUESTIONS:
             raise InvalidMessage("a client sends requests, queries and watches")
         if frame.type in _ADMIN_ONLY and frame.connection.certificate.subject_identity.role is not Role.ADMIN:

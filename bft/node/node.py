@@ -56,13 +56,9 @@ from bft.node.status import StatusReport
 from bft.node.useless_frames import UselessFrames
 from bft.proofs.epochs import Epochs, certificate_in, make_epoch_proof
 from bft.protocol.messages import (
-    Authenticated,
-    Batch,
-    ClientKey,
     Refusal,
     Reply,
     Request,
-    RequestKind,
     Seq,
     StableCheckpoint,
 )
@@ -113,8 +109,6 @@ _LONGER_ALONE: Final = 4  # so that the frames of one busy client fill a batch
 _ANSWERING_NS: Final = 2_000_000  # of a round, for queries, because the replicas' messages wait meanwhile
 _SMALL_BYTES: Final = 4096  # a request up to this size is accepted even when disk space is low
 _REPEATED_BYTES: Final = 1 << 18  # of a round, for results that clients ask for again, which take 3 ms a megabyte
-_OPERATION_BYTES: Final = 1000  # to execute an operation takes as long as to store so many bytes
-_REGISTRATION_OPERATIONS: Final = 20  # and a registration as long as so many operations
 _PROGRESS: Final = (fx.Executed, fx.CatchingUp)  # a frame that has such effects was useful
 # When all replicas are stopped together, the peer connections close within this time, and no view change is needed.
 _JOINT_STOP_S: Final = 0.2
@@ -280,7 +274,7 @@ class Node:
         Raises StorageFailure or DataDirectoryError when the replica must stop, and NextEpoch when a new epoch begins.
         """
         now = self._now()
-        self._gather(self.core.step(self._start(), now), now.monotonic_ns)
+        self._gather(self.core.step(self._start(), now))
         self._submit()
         self._close_revoked()
         async with asyncio.TaskGroup() as tasks:
@@ -368,6 +362,7 @@ class Node:
         self.counters.rounds += 1
         if self._useless.worked(time.monotonic_ns() - now.monotonic_ns):
             self._useless.charge(primary=self.core.primary)
+            self.core.shares.slowdown = self._useless.slowdown
         return self._next_due_ns()
 
     def _next_due_ns(self) -> int | None:
@@ -392,13 +387,13 @@ class Node:
         elif isinstance(opened, Received):
             effects = self.core.absorb(opened, now)
             source.was_useful = self.core.is_counted or any(isinstance(effect, _PROGRESS) for effect in effects)
-            self._gather(effects, self._inbox.took_out_ns)
+            self._gather(effects)
             if not source.was_useful:
                 source.demanded_bytes += sum([len(answer) for _, answer in sent[answers:]])
         elif isinstance(opened, ClientRequest):
             effects = self._refuse_if_disk_is_low(opened.request.message, len(opened.request.payload))
             effects = effects or self.core.absorb(opened, now)
-            self._gather(effects, self._inbox.took_out_ns)
+            self._gather(effects)
             self._repeated_bytes += sum(_result_bytes(e.reply) for e in effects if isinstance(e, fx.SendReply))
         elif isinstance(opened, ClientQuery):
             self.counters.queries += 1
@@ -418,9 +413,9 @@ class Node:
         effects += core.settle(now)
         due_ns = core.next_deadline_ns
         if due_ns is not None and due_ns <= began_ns:
-            effects += core.step(Tick(self.peers.is_sending(core.primary)), self._now())
+            effects += core.step(Tick(self.peers.backlog_ns(core.quorums.weak)), self._now())
             self._outgoing.on_tick()
-        self._gather(effects, began_ns)
+        self._gather(effects)
 
     def _close_revoked(self) -> None:
         """Disconnect revoked clients, also before each read: one round may execute a revocation and later writes."""
@@ -439,14 +434,6 @@ class Node:
             fx.SendReply(request.client, Refusal(request.session, request.number, Rejection.DISK_FULL)),
         ]
 
-    def _charge_clients(self, batches: list[Batch], answers: list[fx.SendReply], began_ns: int) -> None:
-        """Charge the time since `began_ns` to the clients of the executed requests, by size of request and result."""
-        sizes = _sizes_by_client(batches, answers)
-        if total := sum(sizes.values()):
-            now_ns, core = time.monotonic_ns(), self.core
-            for client, size in sizes.items():
-                core.shares.charge(self.executor.tenant_of(client), (now_ns - began_ns) * size // total, now_ns=now_ns)
-
     # --- effects
 
     def _submit(self) -> None:
@@ -459,10 +446,9 @@ class Node:
             connections = (self.peers.traffic, self.clients.traffic)
             self._free_memory.release(sum([connection.sent + connection.received for connection in connections]))
 
-    def _gather(self, effects: list[Effect], began_ns: int) -> None:
-        """Add the effects' records and messages to the round; work on the effects began at `began_ns`."""
+    def _gather(self, effects: list[Effect]) -> None:
+        """Add the effects' records and messages to the round."""
         outgoing, round_ = self._outgoing, self._round
-        batches: list[Batch] = []
         answers: list[fx.SendReply] = []
         for effect in effects:
             match effect:
@@ -474,8 +460,7 @@ class Node:
                     outgoing.send(round_, None, message)
                 case fx.Send(to, message):
                     outgoing.send(round_, to, message)
-                case fx.Executed(seq=seq, batch=batch):
-                    batches.append(batch)
+                case fx.Executed(seq=seq):
                     outgoing.phases.passed(seq, Phase.EXECUTED)
                     round_.executed.append(seq)
                     self._observations.note(effect, in_view=self.core.view)
@@ -489,7 +474,6 @@ class Node:
                     self._observations.note(effect, in_view=self.core.view)
         if answers:
             outgoing.reply(round_, answers)
-            self._charge_clients(batches, answers, began_ns)
 
     def _persist(self, record: fx.Record) -> None:
         self._outgoing.phases.saw(record)
@@ -583,26 +567,6 @@ def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedSt
     if cluster.administrators.threshold:  # an adopted state brings its own administrators
         state.records.put(SystemRecord.ADMINISTRATORS, cluster.administrators.record)
     return state
-
-
-def _sizes_by_client(batches: list[Batch], answers: list[fx.SendReply]) -> dict[ClientKey, int]:
-    """Each client's relative weight in the batches and answers."""
-    requests = [request for batch in batches for request in batch.requests]
-    sizes = dict.fromkeys([request.message.client for request in requests] + [answer.client for answer in answers], 0)
-    for request in requests:
-        sizes[request.message.client] += _size_of(request)
-    for answer in answers:
-        sizes[answer.client] += _result_bytes(answer.reply)
-    return sizes
-
-
-def _size_of(request: Authenticated[Request]) -> int:
-    """The cost of executing a request, in bytes that cost as much to store."""
-    message = request.message
-    is_expensive = message.kind is RequestKind.REGISTER  # a registration brings a certificate to verify
-    return len(request.payload) + _OPERATION_BYTES * (
-        _REGISTRATION_OPERATIONS if is_expensive else len(message.operations)
-    )
 
 
 def _result_bytes(reply: Reply | Refusal) -> int:

@@ -21,18 +21,16 @@ from bft.node.outgoing import Outgoing
 from bft.node.scrub import Scrubber
 from bft.node.snapshots import SnapshotWriter
 from bft.protocol.parameters import MS
-from bft.scheduling.fair_share import ANONYMOUS
 from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
 
 _WAITS_MAX: Final = 16  # tenants; so many that ten tenants with long queues do not hide another tenant
-_NO_SESSION: Final = "(no session)"  # no certificate has this name
 
 
 def longest_waits_ms(waits_ns: dict[str, int]) -> dict[str, int]:
     """The few tenants that have waited longest, the longest wait first."""
     longest = Counter(waits_ns).most_common(_WAITS_MAX)
-    return {_NO_SESSION if tenant == ANONYMOUS else tenant: wait_ns // MS for tenant, wait_ns in longest}
+    return {tenant: wait_ns // MS for tenant, wait_ns in longest}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

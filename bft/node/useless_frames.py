@@ -13,6 +13,7 @@ from bft.net.inbox import Sender
 from bft.protocol.messages import ReplicaId
 
 _CHARGED_EVERY_NS: Final = 10_000_000
+_SLOWDOWN_MAX: Final = 8
 
 
 class UselessFrames:
@@ -22,6 +23,7 @@ class UselessFrames:
         self._peers = peers
         self._worked_ns = 0  # wall-clock time, since the CPU time was read
         self._cpu_ns = time.process_time_ns()
+        self.slowdown = 1.0  # wall-clock time over CPU time, lately
 
     def worked(self, took_ns: int) -> bool:
         """Note a round's duration; returns whether charging the peers is due."""
@@ -32,6 +34,7 @@ class UselessFrames:
         """Charge the peers, except the primary, which must not be throttled."""
         cpu_ns = time.process_time_ns()
         had_ns = min(cpu_ns - self._cpu_ns, self._worked_ns)
+        self.slowdown += (min(self._worked_ns / max(had_ns, 1), _SLOWDOWN_MAX) - self.slowdown) / 8
         for peer in self._peers:
             useless_ns, size = peer.demanded_ns - peer.charged_ns, peer.demanded_bytes
             peer.charged_ns, peer.demanded_bytes = peer.demanded_ns, 0

@@ -135,10 +135,9 @@ class Watches:
     def _ask_again(self, key: tuple[Connection, int], executed: Seq, *, is_last: bool = False) -> None:
         connection, watch = key
         waiting = self.waiting[key]
-        began_ns = time.monotonic_ns()
+        cpu_ns = time.thread_time_ns()
         answer, later = self._ask(connection, waiting.operation)
-        ended_ns = time.monotonic_ns()
-        self._shares.charge(_name(connection), ended_ns - began_ns, now_ns=ended_ns, asked=False)
+        self._shares.charge(_name(connection), time.thread_time_ns() - cpu_ns, now_ns=time.monotonic_ns(), asked=False)
         if later is None or is_last:
             self._forget(connection, watch)
             self._answer(connection, waiting.nonce, executed, answer)

@@ -30,18 +30,16 @@ class Parameters:
     begins: Beginning = ORIGIN
     checkpoint_interval: int = 128  # K: batches between checkpoints
     window: int = 256  # L: sequence numbers between the watermarks, a multiple of K, at least 2 K
-    pipeline_depth: int = 8  # batches proposed and not yet executed, at most
+    pipeline_depth: int = 4  # batches proposed and not yet executed, at most
     batch_requests_max: int = 256
     batch_bytes_max: int = 1 << 20
     operations_max: int = 1024  # operations in one request
     request_bytes_max: int = 25 << 16  # encoded payload of a request: the largest value plus 64 KiB
 
-    pending_requests_max: int = 16_384  # received and not executed
-    pending_bytes_max: int = 64 << 20
-    pending_per_origin_max: int = 4_096  # from a client's connection, or relayed by a replica
-    pending_bytes_per_origin_max: int = 8 << 20
+    pending_bytes_max: int = 64 << 20  # received from clients and not executed; a request counts at least 4 KiB
+    pending_bytes_per_tenant_max: int = 16 << 20
     result_bytes_max: int = 1 << 20  # beyond so many bytes of results, a request's further operations are skipped
-    batch_result_bytes_max: int = 4 << 20  # beyond so many, a batch's further requests wait for a later batch
+    batch_cost_max: int = 12 << 20  # in units of work; beyond so many, a batch executes only small requests
 
     session_window: int = 128  # numbers of one session in flight
     sessions_max: int = 4_096

@@ -1,1 +1,1 @@
-"""Which request is proposed next: the request pool and the clients' fair shares.  Pure."""
+"""Which request is kept, relayed and proposed: the cost model, the pool, admission, batches and fair shares.  Pure."""

@@ -54,6 +54,7 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.protocol.parameters import Beginning
+from bft.scheduling.request_pool import ENTRY_BYTES
 from bft.sim.administrators import ApprovalChecker
 from bft.sim.amnesia import AmnesiaTracker
 from bft.sim.certificates import Certificates
@@ -112,7 +113,9 @@ class Checker(Observer):
             "slots": parameters.window,
             "bodies": 3 * parameters.window,
             "held": parameters.n * (parameters.held_messages_max + parameters.held_proposals_max),
-            "pending": parameters.pending_requests_max + parameters.window * parameters.batch_requests_max,
+            "pending": parameters.pending_bytes_max // ENTRY_BYTES,
+            "proposable": parameters.pending_bytes_max // ENTRY_BYTES
+            + parameters.window * parameters.batch_requests_max,
             "sessions": parameters.sessions_max,
         }
         self._effects: dict[type, Callable[[Host, Any], None]] = {

@@ -50,7 +50,7 @@ from bft.sim.network import Address
 from bft.sim.observed_state import ObservedState
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
-from bft.sim.symbolic import Registry, SymbolicAdmission, SymbolicSigner
+from bft.sim.symbolic import Registry, SymbolicAdmission, SymbolicSigner, symbolic_name
 from bft.state.system_records import SystemRecord
 from bft.state.trie import MerkleTrie
 
@@ -290,7 +290,7 @@ class Host:
         if self.core is not None:
             request = self._registry.open_request(self.id, client, sealed)
             if request is not None:
-                self._handle(ClientRequest(request))
+                self._handle(ClientRequest(request, symbolic_name(client)))
 
     def _handle(self, event: Event) -> None:
         if self.core is None:

@@ -30,10 +30,24 @@ class ObservedState(ReplicatedState):
         self.damaged = False  # in this life of the replica
 
     def apply_all(
-        self, operations: Sequence[bytes], *, client: bytes, client_name: str, seq: int, time_ns: int, budget: int
+        self,
+        operations: Sequence[bytes],
+        *,
+        client: bytes,
+        client_name: str,
+        seq: int,
+        time_ns: int,
+        budget: int,
+        work_max: int | None = None,
     ) -> tuple[list[bytes], int]:
         results, work = super().apply_all(
-            operations, client=client, client_name=client_name, seq=seq, time_ns=time_ns, budget=budget
+            operations,
+            client=client,
+            client_name=client_name,
+            seq=seq,
+            time_ns=time_ns,
+            budget=budget,
+            work_max=work_max,
         )
         self.applied += [(seq, time_ns, client, operation) for operation in operations[: len(results)]]
         return results, work

@@ -55,8 +55,8 @@ _DRAWN_SEPARATELY = (
 )  # with separate random generators, so that the other families' draws stay the same
 # limits that Byzantine clients of a simulated cluster can reach
 _TIGHT: dict[str, Any] = {
-    "pending_requests_max": 256,
-    "pending_per_origin_max": 64,
+    "pending_bytes_max": 1 << 20,
+    "pending_bytes_per_tenant_max": 1 << 18,
     "session_window": 16,
     "sessions_max": 48,
     "sessions_per_client_max": 6,
@@ -313,7 +313,7 @@ def _draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], 
         "session_reply_bytes_max": chance.choice((400, 1000, 1 << 20)),
         "reply_bytes_max": chance.choice((600, 2000, 1 << 20)),
         "result_bytes_max": chance.choice((60, 1 << 20)),
-        "batch_result_bytes_max": chance.choice((200, 1 << 20)),
+        "batch_cost_max": chance.choice((1 << 18, 12 << 20)),
         "client_reply_bytes_max": chance.choice((500, 1500, 1 << 20)),
     }
     return tuple(drawn.items())

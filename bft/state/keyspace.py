@@ -47,7 +47,7 @@ class KeySpace:
         self._quotas: Quotas | None = None  # of prefixed keys
         self._uncounted: Final = tuple(prefix + beginning for beginning in uncounted)
         self.work = 0
-        self._work_max: Final = work_max
+        self.work_max = work_max
         self._prefix: Final = prefix
         self._data: dict[bytes, bytes] = {}
         self._dirty: dict[bytes, None] = {}
@@ -105,7 +105,7 @@ class KeySpace:
     def charge(self, work: int) -> None:
         """See `ReadStore.charge`."""
         self.work += work
-        if self.work > self._work_max:
+        if self.work > self.work_max:
             raise OperationRefused("too_much_work", "one operation reads or writes too much: divide it")
 
     # --- writes of an operation -------------------------------------------------------------------------------------

@@ -42,7 +42,14 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import MS, Parameters
-from bft.sim.symbolic import ClientSigner, Registry, SymbolicAdmission, SymbolicSigner, symbolic_certificate
+from bft.sim.symbolic import (
+    ClientSigner,
+    Registry,
+    SymbolicAdmission,
+    SymbolicSigner,
+    symbolic_certificate,
+    symbolic_name,
+)
 from tests.datadriven.words import Words
 
 _WALL_NS = 1_800_000_000_000_000_000
@@ -214,7 +221,7 @@ class Stage:
         self.words.requests[signed.digest] = name
         match a.text("via", "client"):
             case "client":
-                return self._step(ClientRequest(signed))
+                return self._step(ClientRequest(signed, symbolic_name(request.client)))
             case "nobody":
                 return []
             case replica:

@@ -18,6 +18,7 @@ import pytest
 
 from bft.client import connect
 from bft.codec import Hello, encode_frame
+from bft.codec.frames import PROTOCOL_VERSION
 from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft.ops import launcher
@@ -27,8 +28,8 @@ from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, kill, load, read_back,
 
 pytestmark = pytest.mark.e2e
 
-FOUR_GIB_HEADER = b"\xff\xff\xff\xff\x02\x20"
-GARBAGE = b"\x00\x00\x00\x10\x02\x20" + b"\xc1" * 14
+FOUR_GIB_HEADER = b"\xff\xff\xff\xff%c\x20" % PROTOCOL_VERSION
+GARBAGE = b"\x00\x00\x00\x10%c\x20" % PROTOCOL_VERSION + b"\xc1" * 14
 
 
 # --- a day in the life

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from bft.codec import encode_frame
 from bft.kv import encode_put
 from bft.protocol.messages import Authenticated, Request
+from bft.scheduling.request_pool import ENTRY_BYTES
 from bft.sim.byzantine_clients import NAMES, ClientContext, parse
 from bft_crypto.ca import CertificateAuthority
 from tests.integration.harness import RawClient, add_client, make_cluster, running_cluster
@@ -71,5 +72,5 @@ async def test_no_behaviour_of_a_client_stops_another_or_deposes_the_primary(tmp
         assert [node.core.view for node in nodes] == [0] * 4
         limits = cluster.parameters
         for sizes in (node.core.sizes for node in nodes):
-            assert sizes["pending"] <= limits.pending_requests_max
+            assert sizes["pending"] <= limits.pending_bytes_max // ENTRY_BYTES
             assert sizes["sessions"] <= limits.sessions_per_client_max + 1

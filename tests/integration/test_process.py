@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from bft.codec import PROTOCOL_VERSION
 from bft.config import ClusterConfig
 from bft.errors import ExitCode
 from bft.kv import encode_get, encode_put
@@ -140,7 +141,7 @@ async def test_garbage_on_every_port_leaves_the_cluster_unharmed(tmp_path):
                 _, writer = await asyncio.open_connection(address.host, address.port)
                 writer.write(b"\xff" * 100_000)
                 writer.close()
-        client.writers[0].write(b"\xff\xff\xff\xff\x02\x01")
+        client.writers[0].write(b"\xff\xff\xff\xff%c\x01" % PROTOCOL_VERSION)
         await client.call(encode_put(b"a", b"1"))
         assert (await status(cluster, 1))["view"] == 0
 

@@ -14,7 +14,9 @@ import pytest
 import bft
 from bft.client import CasResult, Compare, Delete, DeleteResult, Get, Put
 from bft.client import _dispatcher as dispatcher
+from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.core import effects as fx
+from bft.core.pending_requests import PendingRequests
 from bft.net import clients
 from tests.integration.fake_replicas import until
 from tests.integration.harness import EffectsFilter, add_client, make_cluster, replica_config, running, running_cluster
@@ -212,7 +214,8 @@ async def test_a_stale_read_needs_one_replica_and_everything_else_waits_for_a_qu
                 assert await client.put(b"a", b"3", timeout=60) > entry.mod_revision
 
 
-async def test_a_session_that_the_replicas_evicted_ends_with_an_error_and_is_opened_anew(tmp_path, monkeypatch):
+@pytest.mark.parametrize("value", [b"2", bytes(100_000)], ids=["small", "large"])
+async def test_a_session_that_the_replicas_evicted_ends_with_an_error_and_is_opened_anew(tmp_path, monkeypatch, value):
     monkeypatch.setattr(dispatcher, "IDLE_S", math.inf)
     make_cluster(tmp_path, durability="memory", sessions_per_client_max=1)
     async with running_cluster(tmp_path), client_of(tmp_path) as evicted:
@@ -220,12 +223,34 @@ async def test_a_session_that_the_replicas_evicted_ends_with_an_error_and_is_ope
         async with client_of(tmp_path) as newer:
             await newer.put(b"a", b"1")
             with pytest.raises(bft.SessionLost):
-                await evicted.put(b"a", b"2")
+                await evicted.put(b"a", value)
             await evicted.put(b"b", b"3")
             assert evicted.status().session != first
             entry = await evicted.get(b"a")
             assert entry is not None
             assert entry.value == b"1"
+
+
+@pytest.mark.parametrize("behind", [{0, 1}, {1, 2}], ids=["with the primary", "two backups"])
+async def test_a_large_call_that_replicas_refuse_only_because_they_are_behind_executes_once(
+    tmp_path, monkeypatch, behind
+):
+    make_cluster(tmp_path, durability="memory")
+    refusal, refused = PendingRequests.refusal, set()
+
+    def as_if_behind(self, request):
+        if self._context.id in behind and request.message.number == 1 and len(request.payload) > 100_000:
+            refused.add(self._context.id)
+            return fx.Rejection.NO_SESSION
+        return refusal(self, request)
+
+    monkeypatch.setattr(PendingRequests, "refusal", as_if_behind)
+    monkeypatch.setattr(PrimaryProbe, "chooses", lambda *_, **__: True)  # every request goes to all replicas
+    async with running_cluster(tmp_path), client_of(tmp_path) as client:
+        await client.put(b"a", bytes(100_000))
+        entry = await client.get(b"a")
+        assert entry is not None
+        assert (entry.version, refused) == (1, behind)
 
 
 async def test_an_idle_client_whose_session_the_replicas_evicted_opens_another_one_and_no_call_fails(

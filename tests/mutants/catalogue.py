@@ -37,6 +37,10 @@ _TRANSFER = "bft/core/state_transfer.py"
 _LEADERSHIP_TRANSFER = "bft/core/leadership_transfer.py"
 _RETRANSMISSION = "bft/core/retransmission.py"
 _REQUEST_POOL = "bft/scheduling/request_pool.py"
+_ADMISSION = "bft/scheduling/admission.py"
+_BATCHER = "bft/scheduling/batcher.py"
+_PENDING_REQUESTS = "bft/core/pending_requests.py"
+_REQUEST_TIMERS = "bft/core/request_timers.py"
 _SUSPICION = "bft/core/suspicion.py"
 _REJOIN_HELP = "bft/core/rejoin_help.py"
 _SLOW_PRIMARY = "bft/core/slow_primary.py"
@@ -189,16 +193,16 @@ MUTANTS = (
     Mutant(
         "views that an idle cluster leaves make timeouts longer",
         _SUSPICION,
-        "if not self._current.active or (self.is_overdue and ",
-        "if not self._current.active or (",
+        "(self._has_waited(part=2) and not self._was_calm)",
+        "not self._was_calm",
     ),
     Mutant(
-        "a view that executed anything was long enough",
+        "a view that was calm for a moment was long enough",
         _SUSPICION,
-        "_BATCHES_OF_A_GOOD_VIEW = 8",
-        "_BATCHES_OF_A_GOOD_VIEW = 1",
+        "elif now_ns >= self._calm_since_ns + self.request_timeout_ns:",
+        "else:",
     ),
-    Mutant("timeouts never grow", _SUSPICION, "return timeout_ns << min(", "return timeout_ns + 0 * min("),
+    Mutant("timeouts never grow", _SUSPICION, "min(self._doublings + 1, ", "min(self._doublings, "),
     Mutant(
         "VIEW-CHANGE is sent once",
         _RETRANSMISSION,
@@ -220,15 +224,15 @@ MUTANTS = (
     Mutant(
         "request timers run in a view change",
         _SUSPICION,
-        "if not self._current.active or self._context.recovering or not self._pending:",
-        "if self._context.recovering or not self._pending:",
+        "self._once_read(self._pending.timers.due_ns) if self._current.active else None",
+        "self._once_read((due := self._pending.timers.due_ns) and due + (0 if self._current.active else "
+        "self._current.view * self._context.parameters.request_timeout_ns // 32))",
     ),
     Mutant(
         "only proposed requests are timed",
-        _SUSPICION,
-        "if not self._current.active or self._context.recovering or not self._pending:",
-        "if not self._current.active or self._context.recovering or "
-        "self._pending.unproposed_count == len(self._pending):",
+        _REQUEST_TIMERS,
+        "[timer.due_ns for timer in self.running.values()]",
+        "[timer.due_ns for timer in self.running.values() if timer.was_proposed]",
     ),
     Mutant(
         "an idle replica sends no STATUS",
@@ -244,12 +248,12 @@ MUTANTS = (
     ),
     Mutant("early messages are dropped", _REPLICA, "            self._early.keep(sender, message)\n", ""),
     Mutant(
-        "the largest client's requests are never evicted",
-        _REQUEST_POOL,
-        "if newest is None or self._of_origin[largest][short] <= than[short]:",
+        "the largest tenant's requests are never evicted",
+        _ADMISSION,
+        "if largest is None or pool.bytes_of[largest] <= wanted:",
         "if True:",
     ),
-    Mutant("requests are proposed as they came", _REQUEST_POOL, "            self._turns.rotate(origin)\n", ""),
+    Mutant("each batch begins with the same tenant", _BATCHER, "pool.queues.move_to_end(tenant)", "pass"),
     Mutant(
         "a full table forgets the least recently used",
         _SESSIONS,
@@ -257,10 +261,10 @@ MUTANTS = (
         "evicted = next(iter(self._by_id.values()))",
     ),
     Mutant(
-        "a lost request is not relayed again while nothing is executed",
-        _RETRANSMISSION,
-        "if is_backlog and at == self._relayed_at and now_ns < self._relayed_ns + repeat_ns:",
-        "if is_backlog and at == self._relayed_at:",
+        "a lost relay is not repeated",
+        _REQUEST_TIMERS,
+        "now_ns + timer.length_ns // _SENDS",
+        "now_ns + timer.length_ns",
     ),
     Mutant(
         "a lost proposal is not repeated",
@@ -351,8 +355,9 @@ MUTANTS = (
     Mutant(
         "the timer stops at the pre-prepare",
         _REPLICA,
-        "        self._pending.add_proposed(unexecuted)\n",
-        "        for request in batch.requests:\n            self._pending.remove(request.message.id)\n",
+        "        self._slow_primary.on_proposal(header.seq, batch)\n",
+        "        self._slow_primary.on_proposal(header.seq, batch)\n"
+        "        self._pending.timers.stop([request.message.id for request in batch.requests])\n",
     ),
     Mutant(
         "uncertified batches are executed",
@@ -714,32 +719,24 @@ MUTANTS = (
     ),
     Mutant(
         "one late request counts again and again",
-        _REQUEST_POOL,
-        "if any(not entry.blamed for entry in late):",
+        _SLOW_PRIMARY,
+        "if not all(timer.was_blamed for timer in late):",
         "if late:",
     ),
     Mutant(
-        "full batches are judged",
-        _REQUEST_POOL,
-        "if len(batch) >= limits.batch_requests_max or 2 * size >= limits.batch_bytes_max:",
-        "if False:",
+        "padded batches are not judged",
+        _SLOW_PRIMARY,
+        "if self._pending.timers.running:",
+        "if self._pending.timers.running and batch.size < 1 << 19:",
     ),
     Mutant(
-        "requests that were not relayed count",
-        _REQUEST_POOL,
-        "if not entry.proposed and entry.relayed_ns is not None]\n"
-        "        relayed = [entry for entry in relayed if not self._may_be_held_back(entry.account)]\n"
-        "        late = [entry for entry in relayed if entry.relayed_ns is not None"
-        " and entry.relayed_ns <= relayed_by_ns]",
-        "if not entry.proposed]\n"
-        "        relayed = [entry for entry in relayed if not self._may_be_held_back(entry.account)]\n"
-        "        late = [entry for entry in relayed if (entry.relayed_ns or 0) <= relayed_by_ns]",
+        "large requests count against a slow primary", _SLOW_PRIMARY, "if timer.estimate.is_small and not", "if not"
     ),
     Mutant(
         "requests that did not fit into a batch are not proposed again",
-        _REQUEST_POOL,
-        "if len(costs) < len(requests):",
-        "if False:",
+        _BATCHER,
+        "self._in_flight.difference_update(done, ordered)",
+        "self._in_flight.difference_update(done)",
     ),
     Mutant(
         "a replica that executes late does not compare its state",
@@ -748,16 +745,16 @@ MUTANTS = (
         "        self._execution.archive.trim(",
     ),
     Mutant(
-        "executed requests still use up their client's share",
+        "executed requests still use up their tenant's quota",
         _REQUEST_POOL,
-        "            share[1] -= length\n",
+        "            self.bytes_of[pending.tenant] -= size_of(pending.request)\n",
         "",
     ),
     Mutant(
         "a primary that recovers from a saved state alone begins at 1",
         _ORDERING,
-        "        self.next_seq = max(self.next_seq, self.log.low + 1)\n        return passed\n",
-        "        return passed\n",
+        "        self.next_seq = max(self.next_seq, self.log.low + 1)\n",
+        "",
     ),
     # State that a restart, an eviction or a transfer loses, reorders or does not write.
     Mutant(
@@ -929,9 +926,9 @@ MUTANTS = (
     ),
     Mutant(
         "names: each key of a name has a share of its own",
-        _REQUEST_POOL,
-        "            return self._by_id[request_id].account.tenant in held_back",
-        "            return request_id[0] in held_back",
+        _REPLICA,
+        "self._pending.on_request(request, tenant)",
+        "self._pending.on_request(request, request.message.client.hex())",
     ),
     Mutant(
         "names: a name with many keys closes the sessions of others",
@@ -1207,21 +1204,146 @@ MUTANTS = (
         "self._context.parameters.begins.seq",
     ),
     Mutant(
-        "a replica votes for rules that it does not know",
-        _EXECUTOR,
-        "            and self.state.knows(upgrade)\n",
+        "a replica votes for rules that it does not know", _EXECUTOR, "if not self.state.knows(upgrade):", "if False:"
+    ),
+    Mutant("a backup votes for an upgrade to a version that it does not know", _REPLICA, " or is_too_new:", ":"),
+    Mutant(
+        "an upgrade command that no quorum can read ends every view",
+        _PENDING_REQUESTS,
+        "if self._executor.upgrade_in(pending.request.message) is not None:",
+        "if False:",
+    ),
+    Mutant(
+        "bound: a backup takes a relay",
+        _PENDING_REQUESTS,
+        "            context.reject(sender, request, Rejection.NOT_WANTED)\n",
+        "            self._add(request, str(sender))\n",
+    ),
+    Mutant(
+        "bound: a large request without a session is taken",
+        _PENDING_REQUESTS,
+        "is None and declared(request) > SESSIONLESS_MAX:",
+        "is None and False:",
+    ),
+    Mutant(
+        "bound: the primary refuses a relay when the tenant's quota is full",
+        _PENDING_REQUESTS,
+        "elif self.batcher.on_relay(",
+        "elif self.pool.bytes + size_of(request) <= context.parameters.pending_bytes_per_tenant_max "
+        "and self.batcher.on_relay(",
+    ),
+    Mutant(
+        "bound: the primary holds a backup to no relay budget",
+        _BATCHER,
+        "budget.charge(estimate, now_ns))",
+        "now_ns)",
+    ),
+    Mutant(
+        "bound: a backup keeps to no relay budget",
+        _REQUEST_TIMERS,
+        "max(self._ready_ns(pending), self._budget.allowed_from_ns(estimate))",
+        "self._ready_ns(pending)",
+    ),
+    Mutant("bound: all backups share one relay budget", _BATCHER, "self._budgets[backup]", "self._budgets[0]"),
+    Mutant(
+        "bound: the primary's relay budget is no larger than the backup's",
+        _BATCHER,
+        "at_primary=True",
+        "at_primary=False",
+    ),
+    Mutant(
+        "bound: a tenant's requests are relayed all at once",
+        _REQUEST_TIMERS,
+        "max(pending.arrived_ns, self._paced_until_ns.get(pending.tenant, 0))",
+        "pending.arrived_ns",
+    ),
+    Mutant(
+        "bound: a timer restarts when another request is executed",
+        _PENDING_REQUESTS,
+        "            self.timers.stop(done)\n",
+        "            self.timers.stop(done)\n            self.timers.restart()\n",
+    ),
+    Mutant(
+        "bound: large requests are timed side by side",
+        _REQUEST_TIMERS,
+        "elif is_large_timed and not estimate.is_small:",
+        "elif False:",
+    ),
+    Mutant(
+        "bound: a small request waits for the timer of a large request",
+        _REQUEST_TIMERS,
+        "elif is_large_timed and not estimate.is_small:",
+        "elif is_large_timed:",
+    ),
+    Mutant(
+        "bound: timers run on for a tenant that proved expensive",
+        _PENDING_REQUESTS,
+        "                self.timers.on_expensive(tenant)\n",
         "",
     ),
     Mutant(
-        "a backup votes for an upgrade that it refuses",
-        _REPLICA,
-        " or is_refused:",
-        ":",
+        "bound: the primary keeps the small relays of a tenant that proved expensive",
+        _BATCHER,
+        "relay.estimate.is_small and relay.estimate.tenant == tenant",
+        "False",
     ),
     Mutant(
-        "an upgrade command that no quorum can read ends every view",
-        _REQUEST_POOL,
-        "if r.message.kind in _MAY_UPGRADE]",
-        "if False]",
+        "bound: small relays wait behind large relays",
+        _BATCHER,
+        "(not relay.estimate.is_small, relay.paid_ns)",
+        "relay.paid_ns",
+    ),
+    Mutant("bound: one backup's burst delays the relays of other backups", _BATCHER, "relay.paid_ns)", "0)"),
+    Mutant(
+        "bound: a backup votes beyond the pipeline",
+        _ORDERING,
+        "if slot.header is None and slot.seq > pipeline_end:",
+        "if False:",
+    ),
+    Mutant(
+        "bound: a withheld PREPARE is never sent", _REPLICA, " or self._ordering.vote_up_to(self._pipeline_end):", ":"
+    ),
+    Mutant("bound: a primary has any number of bytes in flight", _ORDERING, "min(window - in_flight, ", "min(window, "),
+    Mutant(
+        "bound: a backup refuses a batch for permissions",
+        _REPLICA,
+        "if lacks_earlier or ",
+        "if any(map(self._pending.refusal, batch.requests)) or lacks_earlier or ",
+    ),
+    Mutant(
+        "bound: a backup waits for an upgrade that the primary refused meanwhile",
+        _PENDING_REQUESTS,
+        "is Upgrade.NOT_PERMITTED]",
+        "is Upgrade.UNKNOWN_VERSION]",
+    ),
+    Mutant(
+        "bound: a replay marks a tenant as expensive",
+        _EXECUTOR,
+        "if tenant is not None and (fresh or outcome is None):",
+        "if tenant is not None:",
+    ),
+    Mutant(
+        "bound: a small request is left out behind an expensive one",
+        _EXECUTOR,
+        "if budget <= 0 and spent[tenant] > SMALL:",
+        "if budget <= 0:",
+    ),
+    Mutant("bound: the grace after a pause is repeated", _REQUEST_TIMERS, " and not timer.was_paused:", ":"),
+    Mutant("bound: timeouts never shrink", _SUSPICION, "max(0, self._doublings - 1)", "self._doublings"),
+    Mutant("bound: timeouts shrink while requests wait long", _SUSPICION, " or self._has_waited(part=4):", ":"),
+    Mutant(
+        "bound: a backlog at the backup counts against the primary", _SUSPICION, "due_ns + self._backlog_ns", "due_ns"
+    ),
+    Mutant(
+        "bound: a full link makes the primary slow",
+        _SLOW_PRIMARY,
+        "if 4 * received.receiving_ns > self._least_ns:",
+        "if False:",
+    ),
+    Mutant(
+        "bound: a backup pays for a relay before sending it",
+        _REQUEST_TIMERS,
+        "charge(estimate, sent_ns)",
+        "charge(estimate, now_ns)",
     ),
 )

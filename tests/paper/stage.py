@@ -31,9 +31,17 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Parameters
 from bft.service import StateMachine
-from bft.sim.symbolic import ClientSigner, Registry, SymbolicAdmission, SymbolicSigner, symbolic_certificate
+from bft.sim.symbolic import (
+    ClientSigner,
+    Registry,
+    SymbolicAdmission,
+    SymbolicSigner,
+    symbolic_certificate,
+    symbolic_name,
+)
 
 CLIENT = b"c" * 32
+TENANT = symbolic_name(CLIENT)
 
 
 def executor_of(replica: Replica) -> BatchExecutor:
@@ -150,7 +158,7 @@ class Stage:
         """Everybody agrees on a batch that registers the client once more."""
         batch = self.batch(seq)
         if self.me == view % self.n:
-            (proposal,) = sent(self.step(ClientRequest(batch.requests[0])), Proposal)
+            (proposal,) = sent(self.step(ClientRequest(batch.requests[0], TENANT)), Proposal)
             batch = proposal.batch
             self._vote(seq, batch.digest, view)
         else:
@@ -185,6 +193,11 @@ def sent(happened: list[Any], message_type: type) -> list[Any]:
 
 def rejections(happened: list[Any]) -> list[effects.Rejection]:
     return [e.reason for e in happened if isinstance(e, effects.Rejected)]
+
+
+def left(happened: list[Any]) -> list[int]:
+    """The views for which the replica sent a VIEW-CHANGE."""
+    return [e.view for e in happened if isinstance(e, effects.ViewChangeStarted)]
 
 
 def executed(happened: list[Any]) -> list[int]:

@@ -8,12 +8,12 @@ from bft.core.events import ClientRequest
 from bft.protocol.messages import NULL_BATCH, Batch, Commit, Evidence, Prepare, Proposal, Reply
 from bft.protocol.parameters import SECOND
 from bft.service import Context, StateMachine
-from tests.paper.stage import Stage, executed, rejections, sent
+from tests.paper.stage import TENANT, Stage, executed, rejections, sent
 
 
 def test_the_primary_proposes_a_request_at_once(primary: Stage) -> None:
     """§4.2: the primary starts the three-phase protocol on receiving a request."""
-    happened = primary.step(ClientRequest(primary.request(7)))
+    happened = primary.step(ClientRequest(primary.request(7), TENANT))
     (proposal,) = sent(happened, Proposal)
     assert (proposal.header.message.view, proposal.header.message.seq) == (0, 1)
 
@@ -21,7 +21,7 @@ def test_the_primary_proposes_a_request_at_once(primary: Stage) -> None:
 def test_a_backup_relays_a_request_to_the_primary_and_does_not_propose(backup: Stage) -> None:
     """§4.1, §4.4: a backup that gets a request relays the request to the primary."""
     request = backup.request(7)
-    happened = backup.step(ClientRequest(request))
+    happened = backup.step(ClientRequest(request, TENANT))
     assert effects.Send(0, request) in happened
     assert not sent(happened, Proposal)
 
@@ -169,7 +169,7 @@ def test_a_request_ordered_twice_executes_once(backup: Stage) -> None:
 def test_a_retransmitted_request_is_answered_from_the_cache(backup: Stage) -> None:
     """§4.1: if the request has been processed, the reply is re-sent."""
     batch = backup.commit_batch(1)
-    happened = backup.step(ClientRequest(batch.requests[0]))
+    happened = backup.step(ClientRequest(batch.requests[0], TENANT))
     assert [
         e.reply.outcome.number for e in happened if isinstance(e, effects.SendReply) and isinstance(e.reply, Reply)
     ] == [1]
@@ -180,7 +180,7 @@ def test_the_pipeline_is_bounded() -> None:
     """§5.1.4 (TOCS): the primary does not run ahead of the committed batches."""
     primary = Stage(n=4, me=0, batch_requests_max=1)
     for number in range(1, 2 * primary.parameters.pipeline_depth):
-        primary.step(ClientRequest(primary.request(number)))
+        primary.step(ClientRequest(primary.request(number), TENANT))
     assert len(sent(primary.effects, Proposal)) == primary.parameters.pipeline_depth
 
 
@@ -201,7 +201,7 @@ def commit_proposed(primary: Stage) -> None:
 def test_requests_that_come_while_fewer_are_in_flight_go_out_at_once_in_a_batch_of_their_own(primary: Stage) -> None:
     """§5.1.4 (TOCS): a batch of any size costs the same votes, so a batch should hold as much as is in flight."""
     for number in range(1, 9):
-        primary.step(ClientRequest(primary.request(number)))
+        primary.step(ClientRequest(primary.request(number), TENANT))
     assert batch_sizes(primary) == [1, 1, 2, 4]
 
 
@@ -209,7 +209,7 @@ def test_what_is_not_worth_a_batch_yet_is_proposed_when_what_is_in_flight_execut
     """§5.1.4 (TOCS): nothing waits for longer than one batch takes to commit."""
     primary = Stage(n=4, me=0)
     for number in range(1, 4):
-        primary.step(ClientRequest(primary.request(number)))
+        primary.step(ClientRequest(primary.request(number), TENANT))
     assert batch_sizes(primary) == [1, 1]
     commit_proposed(primary)
     assert batch_sizes(primary) == [1, 1, 1]
@@ -217,21 +217,21 @@ def test_what_is_not_worth_a_batch_yet_is_proposed_when_what_is_in_flight_execut
 
 def test_after_a_large_batch_the_next_ones_do_not_begin_small_again() -> None:
     """§5.1.4 (TOCS): clients ask again after each answer; the first request goes out at once, then half as many."""
-    primary = Stage(n=4, me=0)
+    primary = Stage(n=4, me=0, pipeline_depth=8)
     for number in range(1, 17):
-        primary.step(ClientRequest(primary.request(number)))
+        primary.step(ClientRequest(primary.request(number), TENANT))
     assert batch_sizes(primary) == [1, 1, 2, 4, 8]
     commit_proposed(primary)
     for number in range(17, 21):
-        primary.step(ClientRequest(primary.request(number)))
+        primary.step(ClientRequest(primary.request(number), TENANT))
     assert batch_sizes(primary)[5:] == [1, 3]
 
 
 def test_a_full_batch_does_not_wait_whatever_is_in_flight() -> None:
     """§5.1.4 (TOCS): so a long pipeline fills under heavy load."""
-    primary = Stage(n=4, me=0, batch_requests_max=2)
+    primary = Stage(n=4, me=0, batch_requests_max=2, pipeline_depth=8)
     for number in range(1, 9):
-        primary.step(ClientRequest(primary.request(number)))
+        primary.step(ClientRequest(primary.request(number), TENANT))
     assert batch_sizes(primary) == [1, 1, 2, 2, 2]
 
 

@@ -21,12 +21,12 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import SECOND
-from tests.paper.stage import Stage, rejections, sent
+from tests.paper.stage import TENANT, Stage, rejections, sent
 
 
 def test_a_backup_with_a_request_unexecuted_in_time_starts_a_view_change(backup: Stage) -> None:
     """§4.4: if the timer of backup i expires in view v, the backup moves to view v + 1."""
-    backup.step(ClientRequest(backup.request(1)))
+    backup.step(ClientRequest(backup.request(1), TENANT))
     (vote,) = {v.view for v in sent(backup.wait(3 * SECOND), ViewChange)}
     assert vote == 1
 
@@ -34,7 +34,7 @@ def test_a_backup_with_a_request_unexecuted_in_time_starts_a_view_change(backup:
 def test_the_timer_runs_until_execution_not_until_the_pre_prepare(backup: Stage) -> None:
     """§4.4: waiting for a request means that the request was received *and not executed*."""
     batch = backup.batch()
-    backup.step(ClientRequest(batch.requests[0]))
+    backup.step(ClientRequest(batch.requests[0], TENANT))
     backup.receive(0, backup.proposal(seq=1, batch=batch))
     assert sent(backup.wait(3 * SECOND), ViewChange)
 
@@ -47,13 +47,13 @@ def test_no_timer_runs_when_all_requests_are_executed(backup: Stage) -> None:
 
 def test_the_primary_does_not_suspect_itself(primary: Stage) -> None:
     """§4.4: *backups* wait."""
-    primary.step(ClientRequest(primary.request(1)))
+    primary.step(ClientRequest(primary.request(1), TENANT))
     assert not sent(primary.wait(60 * SECOND), ViewChange)
 
 
 def test_in_a_view_change_nothing_but_checkpoints_and_view_changes_is_accepted(backup: Stage) -> None:
     """§4.4: the backup stops accepting messages other than checkpoint, view-change and new-view."""
-    backup.step(ClientRequest(backup.request(1)))
+    backup.step(ClientRequest(backup.request(1), TENANT))
     backup.wait(3 * SECOND)
     assert not backup.replica.active
     happened = backup.receive(0, backup.proposal(seq=1, batch=backup.batch(2)))
@@ -65,6 +65,7 @@ def test_the_view_change_carries_what_was_prepared(backup: Stage) -> None:
     batch = backup.batch()
     backup.receive(0, backup.proposal(seq=1, batch=batch))
     backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest))
+    backup.step(ClientRequest(batch.requests[0], TENANT))
     vote = sent(backup.wait(3 * SECOND), ViewChange)[0]
     assert [(c.seq, c.digest) for c in vote.prepared] == [(1, batch.digest)]
 
@@ -208,8 +209,9 @@ def test_a_checkpoint_is_stable_at_a_quorum_of_equal_roots(backup: Stage) -> Non
     assert backup.replica.stable.seq == 4
 
 
-def test_a_stable_checkpoint_moves_the_watermarks(backup: Stage) -> None:
+def test_a_stable_checkpoint_moves_the_watermarks() -> None:
     """§4.3: h is the last stable checkpoint; messages held beyond the old H are now accepted."""
+    backup = Stage(n=4, me=1, pipeline_depth=8)
     for seq in range(1, 5):
         backup.commit_batch(seq)
     (own,) = sent(backup.effects, Checkpoint)
@@ -241,7 +243,7 @@ def test_after_a_crash_the_first_accepted_header_still_binds(backup: Stage) -> N
 
 def test_after_a_crash_in_a_view_change_it_stays_out_of_the_old_view(backup: Stage) -> None:
     """After a restart, never contradict an earlier statement."""
-    backup.step(ClientRequest(backup.request(1)))
+    backup.step(ClientRequest(backup.request(1), TENANT))
     backup.wait(3 * SECOND)
     backup.restart()
     assert (backup.replica.view, backup.replica.active) == (1, False)
@@ -255,6 +257,7 @@ def test_after_a_crash_the_view_change_still_carries_what_was_prepared(backup: S
     backup.receive(0, backup.proposal(seq=1, batch=batch))
     assert sent(backup.receive(2, backup.prepare(2, seq=1, digest=batch.digest)), Commit)
     backup.restart()
+    backup.step(ClientRequest(batch.requests[0], TENANT))
     vote = sent(backup.wait(3 * SECOND), ViewChange)[0]
     assert [(c.seq, c.digest) for c in vote.prepared] == [(1, batch.digest)]
 
@@ -269,9 +272,9 @@ def test_after_a_crash_executed_batches_execute_again_without_a_peer(backup: Sta
 
 def test_a_restarted_primary_does_not_use_a_sequence_number_twice(primary: Stage) -> None:
     """A correct replica is never accused: the header signed before the crash is remembered."""
-    primary.step(ClientRequest(primary.request(1)))
+    primary.step(ClientRequest(primary.request(1), TENANT))
     primary.restart()
-    happened = primary.step(ClientRequest(primary.request(2)))
+    happened = primary.step(ClientRequest(primary.request(2), TENANT))
     assert [p.header.message.seq for p in sent(happened, Proposal)] == [2]
 
 

@@ -62,7 +62,7 @@ class World:
         self.hosts = [self._host(replica) for replica in range(n)]
 
     def _host(self, replica):
-        sizes = {"slots": 0, "bodies": 0, "held": 0, "pending": 0, "sessions": 0}
+        sizes = {"slots": 0, "bodies": 0, "held": 0, "pending": 0, "proposable": 0, "sessions": 0}
         core = SimpleNamespace(
             last_executed=0, view=0, active=True, sizes=sizes, state_root=A, repairing=False, is_over=False
         )

@@ -40,7 +40,11 @@ def test_a_new_view_begins_at_the_highest_checkpoint_of_all_its_view_changes():
 def test_no_request_timer_fires_while_a_view_change_is_under_way():
     """Messages are slow, and the request for which the view was left is still owed."""
     run = scenario(
-        byzantine=((0, "silent"),), delay_ns=100 * MS, request_timeout_ns=SECOND, view_change_timeout_ns=5 * SECOND
+        byzantine=((0, "silent"),),
+        delay_ns=100 * MS,
+        request_timeout_ns=2 * SECOND,
+        view_change_timeout_ns=5 * SECOND,
+        events_max=20_000,  # a timer that fires again and again ends the run soon
     )
     assert run.view == 1
     assert run.view_changes == 3  # each correct replica left one view

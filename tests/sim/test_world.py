@@ -6,8 +6,9 @@ from collections import Counter
 import pytest
 
 from bft.core.effects import CheckpointTaken, LeftView, Stable
+from bft.core.events import Received
 from bft.core.ordering import Ordering
-from bft.core.suspicion import Suspicion
+from bft.core.replica import Replica
 from bft.protocol.messages import GENESIS, Checkpoint, CheckpointCertificate, ViewChange
 from bft.sim.clock import Clock
 from bft.sim.disk import Disk
@@ -176,12 +177,13 @@ def test_larger_batches_shift_nothing_else_that_a_seed_draws():
 def test_a_message_that_waits_at_a_host_says_since_when(monkeypatch):
     """So the simulator can have a replica that is slow itself."""
     waited_ns = []
-    on_message = Suspicion.on_message
+    consume = Replica._consume
 
-    def measured(self, arrived_ns, *, from_primary):
-        on_message(self, arrived_ns, from_primary=from_primary)
-        waited_ns.append(self._context.now_ns - self.arrived_ns)
+    def measured(self, event):
+        if isinstance(event, Received) and event.arrived_ns is not None:
+            waited_ns.append(self._context.now_ns - event.arrived_ns)
+        consume(self, event)
 
-    monkeypatch.setattr(Suspicion, "on_message", measured)
+    monkeypatch.setattr(Replica, "_consume", measured)
     simulate(SimOptions.draw(5, 4))
     assert max(waited_ns) > SECOND

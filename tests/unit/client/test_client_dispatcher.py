@@ -6,13 +6,16 @@ from hypothesis import strategies as st
 
 from bft.client._dispatcher import IDLE_S
 from bft.client._errors import ClientClosed, NotAuthorised, ResultLost, UpgradeRefused
+from bft.client._retry import RetryPolicy
 from bft.codec.auth import KeySigner
 from bft.core.effects import Rejection
 from bft.errors import ApplicationError, Overloaded, SessionLost, Timeout
 from bft.protocol.messages import Authenticated, ReplyStatus, Request, RequestKind
-from bft.protocol.parameters import Parameters
+from bft.protocol.parameters import SECOND, Parameters
 from bft.service.results import encode_error, encode_ok
 from tests.unit.client.world import CERTIFICATE, KEY, SESSION, Waiter, World, cluster_of, signed_request
+
+QUARTER_S = Parameters(n=4).request_timeout_ns / SECOND / 4
 
 
 def operations(world: World) -> list[list[bytes]]:
@@ -229,7 +232,7 @@ def test_the_first_copy_goes_to_the_primary_alone_and_later_ones_to_all():
     world = World.registered()
     world.submit(b"a", timeout=100)
     assert world.receivers() == [0]
-    world.pass_time(1.5)
+    world.pass_time(QUARTER_S)
     assert sorted(world.receivers()) == [0, 1, 2, 3]
 
 
@@ -238,7 +241,7 @@ def test_a_replica_whose_answer_is_arriving_gets_no_third_copy_of_the_request():
     world = World.registered()
     world.connections.speaking = {0, 2, 3}
     world.submit(b"a", timeout=100)
-    world.pass_time(1.5)
+    world.pass_time(QUARTER_S)
     assert world.receivers() == [0, 0, 1, 2, 3]
     world.pass_time(10)
     assert set(world.receivers()) == {1}
@@ -525,13 +528,15 @@ def test_each_call_that_is_refused_gets_an_error_of_its_own():
     assert first.error is not second.error
 
 
-def withdrawn(world: World) -> tuple[Waiter, Authenticated[Request], Authenticated[Request]]:
-    """A call that f+1 replicas refuse as too new; the request, and the no-op that replaces the request."""
+def withdrawn(
+    world: World, reason: str = Rejection.UPGRADE_REFUSED
+) -> tuple[Waiter, Authenticated[Request], Authenticated[Request]]:
+    """A call that f+1 replicas refuse to order; the request, and the no-op that replaces the request."""
     (waiter,) = world.submit(b"a")
     request = world.connections.sent[-1][1]
-    world.refuse(request, replicas=[3], reason=Rejection.UPGRADE_REFUSED)
+    world.refuse(request, replicas=[3], reason=reason)
     assert world.connections.sent[-1][1] == request
-    world.refuse(request, replicas=[1, 2], reason=Rejection.UPGRADE_REFUSED)
+    world.refuse(request, replicas=[1, 2], reason=reason)
     instead = world.connections.sent[-1][1]
     assert not waiter.done()
     return waiter, request, instead
@@ -570,3 +575,64 @@ def test_the_replicas_of_the_next_epoch_can_answer_such_a_request() -> None:
     world.dispatcher.enter_epoch(cluster, KeySigner(KEY, cluster.domain))
     world.answer(request, replicas=(3, 4))
     assert waiter.answer.value == b"result of a"
+
+
+# --- large requests without a session
+
+
+def test_a_call_that_is_refused_for_an_evicted_session_ends_with_session_lost_and_a_new_session_opens() -> None:
+    world = World.registered()
+    waiter, request, instead = withdrawn(world, Rejection.NO_SESSION)
+    assert (instead.message.number, instead.message.operations) == (request.message.number, (b"",))
+    world.answer(instead, status=ReplyStatus.UNKNOWN_SESSION, replicas=(0, 1))
+    assert isinstance(waiter.error, SessionLost)
+    assert world.take()[-1].message.kind is RequestKind.REGISTER
+
+
+def test_a_call_that_replicas_refused_only_because_they_were_behind_goes_out_again_under_a_new_number() -> None:
+    world = World.registered()
+    waiter, request, instead = withdrawn(world, Rejection.NO_SESSION)
+    world.take()
+    world.answer(instead, results=(encode_error("no_revocations", ""),), replicas=(0, 1))
+    (again,) = world.take()
+    assert (again.message.number, again.message.operations) == (request.message.number + 1, (b"a",))
+    world.answer(again, replicas=(0, 1))
+    assert waiter.answer.value == b"result of a"
+
+
+def test_such_a_call_does_not_go_out_again_if_the_other_replicas_ordered_it() -> None:
+    world = World.registered()
+    waiter, request, _ = withdrawn(world, Rejection.NO_SESSION)
+    world.take()
+    world.answer(request, replicas=(0, 2))
+    world.pass_time(5)
+    assert waiter.answer.value == b"result of a"
+    assert not world.take()
+
+
+# --- the first retransmission
+
+
+def first_pause_s(operation: bytes, retry: RetryPolicy) -> float:
+    """Before jitter, of a client that has measured no round trip."""
+    world = World.registered(retry=retry)
+    world.submit(operation)
+    world.take()
+    while not world.connections.sent:
+        world.pass_time(0.001)
+    assert world.receivers() == [0, 1, 2, 3]
+    return world.now - 100
+
+
+@pytest.mark.parametrize("jitter", [0, 0.25, 0.9])
+def test_a_small_request_goes_to_all_replicas_within_a_quarter_of_the_timeout_whatever_the_jitter(jitter) -> None:
+    """Otherwise a primary that answers slowly would teach the client to wait longer."""
+    assert first_pause_s(b"a", RetryPolicy(jitter=jitter)) * (1 + jitter) == pytest.approx(QUARTER_S, abs=0.003)
+
+
+def test_a_large_request_is_not_repeated_so_early() -> None:
+    assert first_pause_s(bytes(100_000), RetryPolicy()) > QUARTER_S + 0.1
+
+
+def test_a_first_pause_that_the_application_sets_counts_also_for_a_small_request() -> None:
+    assert first_pause_s(b"a", RetryPolicy(first_s=3)) == pytest.approx(3, abs=0.003)

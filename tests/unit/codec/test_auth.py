@@ -30,6 +30,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
+from bft.scheduling.request_pool import ENTRY_BYTES
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
 from tests.unit.codec.auth_messages import (
@@ -323,7 +324,7 @@ class TestWhatIsKnown:
     @pytest.mark.parametrize("earlier", [0, 20_000, 50_000])
     def test_a_full_table_of_pending_requests_and_as_many_votes_are_remembered(self, earlier):
         verified = VerifiedStatements()
-        keys = [b"%d" % number for number in range(earlier + 2 * Parameters(n=4).pending_requests_max)]
+        keys = [b"%d" % number for number in range(earlier + 2 * Parameters(n=4).pending_bytes_max // ENTRY_BYTES)]
         for key in keys:
             verified.add(key)
         assert all(map(verified.knows, keys[earlier:]))

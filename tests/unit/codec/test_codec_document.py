@@ -72,10 +72,11 @@ def test_a_parameters_default_is_the_documents(name, default):
     assert getattr(Parameters(n=4), name) == int(default)
 
 
-@pytest.mark.parametrize("suffix", ["bytes_max", "operations_max", "requests_max", "sessions_max", "age_max_ns"])
+@pytest.mark.parametrize(
+    "suffix", ["bytes_max", "cost_max", "operations_max", "requests_max", "sessions_max", "age_max_ns"]
+)
 def test_every_limit_that_a_client_can_meet_is_in_the_document(suffix):
     held_inside = {
-        "pending_requests_max",
         "pending_bytes_max",
         "archive_bytes_max",
         "archive_settled_bytes_max",

@@ -47,7 +47,7 @@ def test_a_frame_too_short_for_a_body_is_refused(length):
     assert refusal(length.to_bytes(4, "big"))
 
 
-@pytest.mark.parametrize("version", [0, 1, 3, 255])
+@pytest.mark.parametrize("version", [0, PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1, 255])
 def test_another_version_is_refused_and_named(version):
     assert f"version {version}" in refusal(frame(MessageType.STATUS, b"\x95", version))
 

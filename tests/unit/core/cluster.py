@@ -6,7 +6,7 @@ from bft.core import effects as fx
 from bft.core.events import ClientRequest, Event, Received, Start
 from bft.protocol.messages import Authenticated, CheckpointCertificate
 from bft.protocol.parameters import MS
-from tests.paper.stage import Stage
+from tests.paper.stage import TENANT, Stage
 
 
 class Cluster:
@@ -35,7 +35,7 @@ class Cluster:
     def order(self, number: int) -> None:
         """A client sends a request to all."""
         for replica in self.alive:
-            self.tell(replica, ClientRequest(self.stages[0].request(number)))
+            self.tell(replica, ClientRequest(self.stages[0].request(number), TENANT))
 
     def pass_time(self, nanoseconds: int) -> None:
         for _ in range(nanoseconds // (100 * MS)):

@@ -7,7 +7,7 @@ from bft.core.events import ClientRequest, Instant, Received
 from bft.protocol.messages import Batch, Batches, Bodies, CertifiedBatch, Prepare, Proposal, Reply, Status
 from bft.protocol.parameters import SECOND
 from bft.service import CLOCK_ERROR_NS, Context, ReadStore, StateMachine
-from tests.paper.stage import Stage, executed, rejections, sent
+from tests.paper.stage import TENANT, Stage, executed, rejections, sent
 from tests.unit.core.cluster import Cluster
 
 HOUR = 3600 * SECOND
@@ -212,7 +212,7 @@ def test_a_liar_cannot_make_a_restarted_replica_tell_too_early_a_time(backup: Ba
     """The liar and the restarted replica would be enough for a correct primary to propose that time."""
     backup.pass_time(HOUR)
     backup.restart()
-    backup.step(ClientRequest(backup.request(2)))  # a waiting replica sends STATUS often
+    backup.step(ClientRequest(backup.request(2), TENANT))  # a waiting replica sends STATUS often
     backup.status(3, ahead_ns=-HOUR)
     backup.status(0, ahead_ns=0)
     assert {status.clock_ns for status in sent(backup.wait(SECOND // 4), Status)} == {0}
@@ -229,7 +229,7 @@ def test_a_restarted_primary_does_not_propose_before_it_knows_how_much_time_has_
     late, right = (Status(0, True, 1, 0, 1, (), begun_ns + passed_ns) for passed_ns in (0, HOUR))
     primary.receive(3, late)
     primary.receive(1, right)
-    assert sent(primary.step(ClientRequest(primary.request(2))), Proposal) == []
+    assert sent(primary.step(ClientRequest(primary.request(2), TENANT)), Proposal) == []
     (proposal,) = sent(primary.receive(2, right), Proposal)
     assert proposal.batch.clock_ns >= begun_ns + HOUR
 
@@ -240,7 +240,7 @@ def test_a_restarted_primary_does_not_wait_for_ever_for_a_dead_replica_to_tell_t
     begun_ns = primary.replica._executor.time_ns
     primary.restart()
     primary.receive(3, Status(0, True, 1, 0, 1, (), begun_ns + HOUR))
-    primary.step(ClientRequest(primary.request(2)))
+    primary.step(ClientRequest(primary.request(2), TENANT))
     assert sent(primary.wait(2 * SECOND), Proposal)
 
 
@@ -255,7 +255,7 @@ def test_a_new_primary_proposes_a_time_that_backups_accept_at_once(executed: int
         primary.receive(replica, Status(0, True, executed, 0, 1, (), primary.replica._clock.read_ns()))
     for replica in (2, 3):
         primary.receive(replica, primary.view_change(replica, view=1, prepared=(proof,)))
-    (proposal,) = sent(primary.step(ClientRequest(primary.request(2))), Proposal)
+    (proposal,) = sent(primary.step(ClientRequest(primary.request(2), TENANT)), Proposal)
     assert proposal.batch.clock_ns == first.clock_ns + passed_ns
 
 
@@ -340,7 +340,7 @@ def test_a_lease_ends_in_an_idle_cluster_because_the_primary_proposes_an_empty_b
     primary.commit_batch(1)
     (reply,) = [e.reply for e in primary.effects if isinstance(e, SendReply) and isinstance(e.reply, Reply)]
     lease = primary.request(1, session=int.from_bytes(reply.outcome.results[0], "big"))
-    primary.step(ClientRequest(lease))
+    primary.step(ClientRequest(lease, TENANT))
     proposal = sent(primary.effects, Proposal)[-1]
     for replica in (1, 2, 3):
         primary.receive(replica, primary.prepare(replica, seq=2, digest=proposal.batch.digest))

@@ -4,7 +4,7 @@ from bft.core import effects
 from bft.core.events import ClientRequest, SnapshotSaved, Start
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, Prepare, Proposal, StableCheckpoint, ViewChange
-from tests.paper.stage import Stage, sent
+from tests.paper.stage import TENANT, Stage, sent
 
 
 def test_headers_of_a_new_view_beyond_our_old_window_bind_after_a_crash() -> None:
@@ -46,7 +46,7 @@ def test_a_primary_that_recovers_from_a_snapshot_alone_proposes_behind_it() -> N
     votes = tuple(primary.checkpoint(r, seq=4, root=root) for r in (0, 2, 3))
     primary.replica.recover([], CheckpointCertificate(votes))
     primary.step(Start())
-    happened = primary.step(ClientRequest(primary.request(99)))
+    happened = primary.step(ClientRequest(primary.request(99), TENANT))
     assert [p.header.message.seq for p in sent(happened, Proposal)] == [5]
 
 

@@ -1,17 +1,13 @@
-"""How often a replica repeats a VIEW-CHANGE or NEW-VIEW, and relays waiting requests to the primary."""
+"""How often a replica repeats a VIEW-CHANGE or NEW-VIEW."""
 
 from itertools import pairwise
-from typing import Any
 
 import pytest
 
-from bft.core.events import ClientRequest
 from bft.core.retransmission import ViewChangeBackoff
-from bft.protocol.messages import Batch, Request, Status
+from bft.protocol.messages import Status
 from bft.protocol.parameters import MS, SECOND
-from tests.paper.stage import Stage, sent
 from tests.unit.core.parts import new_context, set_time
-from tests.unit.core.requests import operation, register
 
 PEER = 2
 
@@ -83,61 +79,3 @@ def test_a_peer_that_moved_or_was_silent_gets_the_message_at_once(
     replica.reminders._last[PEER].next_ns = now_ns + 1  # not due yet
     replica.hear(status, now_ns=now_ns)
     assert replica.sends("view-change", now_ns=now_ns) is is_due
-
-
-# --- requests that wait for the primary
-
-
-@pytest.fixture
-def backup() -> Stage:
-    """Replica 1, a backup, with the client's session open."""
-    stage = Stage(n=4, me=1, checkpoint_interval=64)
-    stage.order(1, register())
-    return stage
-
-
-def test_a_request_that_came_during_a_view_change_reaches_the_new_primary_under_load(backup: Stage) -> None:
-    """Otherwise a client that sends to the backups alone could make the backups suspect every new primary."""
-    registered = Batch(backup.now.wall_ns, (register(),))
-    prepared = (backup.prepared(view=0, seq=1, digest=registered.digest),)
-    changes = [backup.view_change(r, view=2, prepared=prepared) for r in (0, 2, 3)]
-    for change in changes[:2]:
-        backup.receive(change.message.replica, change)
-    request = operation(1)
-    backup.step(ClientRequest(request))
-    happened = backup.receive(2, backup.new_view(2, changes))
-    for seq in range(2, 20):  # other clients' requests keep being executed
-        happened += backup.order(seq, operation(100 + seq), view=2)
-        happened += backup.wait(100 * MS)
-    assert request.message in sent(happened, Request)
-
-
-def test_a_relayed_request_that_was_lost_is_relayed_again_under_load(backup: Stage) -> None:
-    """The network may drop the request, or the primary be overloaded for a moment: no reason to suspect the primary."""
-    request = operation(1)
-    backup.step(ClientRequest(request))
-    happened: list[Any] = []
-    for seq in range(2, 19):
-        happened += backup.order(seq, operation(100 + seq))
-        happened += backup.wait(100 * MS)
-    assert request.message in sent(happened, Request)
-
-
-def test_a_backlog_is_relayed_again_only_when_the_primary_may_have_capacity_for_it(backup: Stage) -> None:
-    """Otherwise a flooded primary on a slow network receives almost nothing but the same requests."""
-    requests = [operation(number) for number in range(1, 81)]
-    for request in requests:
-        backup.step(ClientRequest(request))
-    oldest = [request.message for request in requests[:64]]
-    first = sent(backup.wait(400 * MS), Request)
-    assert first == oldest
-    assert sent(backup.wait(600 * MS), Request) == []  # nothing moves, and half a timeout is a second
-    assert sent(backup.wait(300 * MS), Request) == oldest  # the primary may have lost the requests
-    backup.order(2, requests[0])
-    assert sent(backup.wait(600 * MS), Request) == [request.message for request in requests[1:65]]
-
-
-def test_a_few_waiting_requests_are_relayed_with_every_status(backup: Stage) -> None:
-    """A restart or the network may have lost the requests, and then the primary would be suspected in vain."""
-    backup.step(ClientRequest(operation(1)))
-    assert sent(backup.wait(1900 * MS), Request).count(operation(1).message) >= 8

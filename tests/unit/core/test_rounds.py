@@ -3,7 +3,7 @@
 from bft.core.effects import Broadcast, Effect, Executed
 from bft.core.events import ClientRequest, Received
 from bft.protocol.messages import Batch, PeerMessage, Proposal
-from tests.paper.stage import Stage
+from tests.paper.stage import TENANT, Stage
 from tests.unit.core.requests import operation, register
 
 
@@ -15,7 +15,7 @@ def proposals(happened: list[Effect]) -> list[Batch]:
 def test_requests_of_one_round_become_one_batch() -> None:
     primary = Stage(n=4, me=0)
     for number in (1, 2, 3):
-        assert proposals(primary.replica.absorb(ClientRequest(operation(number)), primary.now)) == []
+        assert proposals(primary.replica.absorb(ClientRequest(operation(number), TENANT), primary.now)) == []
     (batch,) = proposals(primary.replica.settle(primary.now))
     assert [request.message.number for request in batch.requests] == [1, 2, 3]
 

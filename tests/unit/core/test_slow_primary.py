@@ -2,26 +2,30 @@
 
 import pytest
 
+from bft.core.context import CurrentView
+from bft.core.events import Received
+from bft.core.pending_requests import PendingRequests
 from bft.core.slow_primary import SlowPrimaryDetector
-from bft.protocol.messages import Authenticated, Request, RequestKind
+from bft.core.state_transfer import Repair
+from bft.protocol.messages import Authenticated, Batch, FetchBatches, Request
 from bft.protocol.parameters import MS, SECOND
-from bft.scheduling.request_pool import RequestPool
-from bft.sim.symbolic import ClientSigner, Registry
+from tests.paper.stage import Stage
 from tests.unit.core.parts import new_context, set_time
-
-REGISTRY = Registry(4)
-CLIENT = bytes(32)
+from tests.unit.core.requests import operation
 
 
 class Backup:
     """Feeds a detector: the primary proposes a request `gap_ms` after the relay, then the batch commits."""
 
     def __init__(self, batch_requests_max: int = 256) -> None:
-        self._context = new_context(request_timeout_ns=SECOND, batch_requests_max=batch_requests_max)
-        self.pending = RequestPool(self._context.parameters, self._context, lambda client: client)
-        self.detector = SlowPrimaryDetector(self._context, self.pending)
+        self._context = context = new_context(1, request_timeout_ns=SECOND, batch_requests_max=batch_requests_max)
+        stage = Stage(n=4, me=1)
+        stage.commit_batch(1)  # opens the session
+        self.pending = PendingRequests(context, CurrentView(0), stage.executor, Repair(context.parameters))
+        self.detector = SlowPrimaryDetector(context, self.pending)
         self._seq = 0
         self._number = 0
+        self.wait(100_000)  # the replica has run for a while
 
     @property
     def now_ns(self) -> int:
@@ -30,31 +34,32 @@ class Backup:
     def wait(self, milliseconds: int) -> None:
         set_time(self._context, self.now_ns + milliseconds * MS)
 
-    def relay(self, *, shown: bool = True) -> Authenticated[Request]:
-        """A client's request comes, and goes to the primary unless there is a flood."""
+    def relay(self, *, shown: bool = True, size: int = 1) -> Authenticated[Request]:
+        """A new tenant's request comes, and goes to the primary unless there is a flood."""
         self._number += 1
-        request = Request(CLIENT, 1, self._number, 0, RequestKind.APPLICATION, (b"x",))
-        signed = ClientSigner(REGISTRY, CLIENT).sign(request)
-        self.pending.add(signed, origin=CLIENT)
+        request = operation(self._number, bytes(size))
+        self.pending.pool.add(request, f"tenant {self._number}", self.now_ns)
         if shown:
-            self.pending.mark_relayed(signed)
-        return signed
+            self.pending.timers.advance(SECOND, refusal=lambda _: None, proposed=tuple)
+            assert request.message.id in self.pending.timers.running
+        return request
 
     def propose(self, *requests: Authenticated[Request], seq: int | None = None) -> int:
         if seq is None:
             self._seq += 1
             seq = self._seq
-        self.detector.on_proposal(seq, requests, arrived_ns=self.now_ns, wait_from_ns=-100 * SECOND)
-        self.pending.add_proposed(requests)
+        self.detector.on_message(Received(0, FetchBatches(0)))  # only the time of arrival matters
+        self.detector.on_proposal(seq, Batch(0, requests))
         return seq
 
     def execute(self, seq: int, *requests: Authenticated[Request]) -> None:
         for request in requests:
-            self.pending.remove(request.message.id)
+            self.pending.pool.remove(request.message.id)
+            self.pending.timers.stop([request.message.id])
         self.detector.on_executed(seq)
 
-    def round(self, *, gap_ms: int, commit_ms: int, shown: bool = True) -> None:
-        request = self.relay(shown=shown)
+    def round(self, *, gap_ms: int, commit_ms: int, shown: bool = True, size: int = 1) -> None:
+        request = self.relay(shown=shown, size=size)
         self.wait(gap_ms)
         seq = self.propose(request)
         self.wait(commit_ms)
@@ -96,12 +101,12 @@ def test_one_late_proposal_in_three_is_loss_and_not_delay(backup: Backup) -> Non
 
 
 def test_a_delay_below_a_fraction_of_the_timeout_never_counts(backup: Backup) -> None:
-    backup.rounds(100, gap_ms=120, commit_ms=1)
+    backup.rounds(100, gap_ms=240, commit_ms=1)
     assert not backup.detector.is_slow
 
 
 def test_a_request_that_was_not_relayed_says_nothing_about_the_primary(backup: Backup) -> None:
-    """In a flood only the oldest are relayed.  Otherwise a client could depose a correct primary."""
+    """In a flood most requests wait in their queue.  Otherwise a client could depose a correct primary."""
     for _ in range(100):
         backup.round(gap_ms=900, commit_ms=4, shown=False)
     assert not backup.detector.is_slow
@@ -128,15 +133,21 @@ def test_one_request_that_waits_long_counts_once(backup: Backup) -> None:
     assert not backup.detector.is_slow
 
 
-def test_a_primary_with_full_batches_may_let_other_requests_wait() -> None:
+def test_full_batches_do_not_excuse_a_primary_that_lets_relayed_requests_wait() -> None:
+    """A faulty primary can pad every batch."""
     backup = Backup(batch_requests_max=2)
     backup.rounds(16, gap_ms=2, commit_ms=4)
-    waiting = [backup.relay() for _ in range(10)]
-    for _ in range(30):
-        backup.wait(50)
-        waiting += [backup.relay(), backup.relay()]
-        batch, waiting = waiting[:2], waiting[2:]
-        backup.execute(backup.propose(*batch), *batch)
+    for number in range(8):
+        request = backup.relay()
+        backup.wait(900)
+        backup.execute(backup.propose(request, operation(1000 + number, bytes(600_000))), request)
+    assert backup.detector.is_slow
+
+
+def test_a_large_request_says_nothing_about_the_primary(backup: Backup) -> None:
+    """A correct primary proposes small requests first, and a large request is relayed only after a while."""
+    for _ in range(20):
+        backup.round(gap_ms=900, commit_ms=4, size=100_000)
     assert not backup.detector.is_slow
 
 

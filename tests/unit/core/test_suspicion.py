@@ -4,7 +4,6 @@ from typing import Any
 
 import pytest
 
-from bft.core.effects import ViewChangeStarted
 from bft.core.events import ClientRequest, Instant, Received, Tick
 from bft.protocol.messages import (
     Batch,
@@ -12,11 +11,10 @@ from bft.protocol.messages import (
     PreparedCertificate,
     ReplyStable,
     Request,
-    RequestKind,
     Status,
 )
 from bft.protocol.parameters import MS, SECOND
-from tests.paper.stage import CLIENT, Stage
+from tests.paper.stage import TENANT, Stage, left, sent
 from tests.unit.core.requests import operation, register
 
 
@@ -26,10 +24,6 @@ def backup() -> Stage:
     stage = Stage(n=4, me=1, checkpoint_interval=64)
     stage.order(1, register())
     return stage
-
-
-def left(happened: list[Any]) -> list[int]:
-    return [e.view for e in happened if isinstance(e, ViewChangeStarted)]
 
 
 def begin_view(stage: Stage, view: int, *prepared: PreparedCertificate) -> None:
@@ -42,21 +36,21 @@ def begin_view(stage: Stage, view: int, *prepared: PreparedCertificate) -> None:
 
 def test_a_backup_does_not_wait_for_a_request_that_its_client_gave_up(backup: Stage) -> None:
     """``acked`` of a later request covers the relayed request, which the primary refuses as already executed."""
-    backup.step(ClientRequest(operation(1)))
+    backup.step(ClientRequest(operation(1), TENANT))
     backup.order(2, operation(2, acked=1))
     assert left(backup.wait(3 * SECOND)) == []
 
 
 def test_a_backup_does_not_wait_for_a_second_registration_with_the_same_nonce(backup: Stage) -> None:
     """Client and nonce name a registration, regardless of ``session``, so the primary refuses the second."""
-    backup.step(ClientRequest(register(2, session=7)))
+    backup.step(ClientRequest(register(2, session=7), TENANT))
     backup.order(2, register(2, session=8))
     assert left(backup.wait(3 * SECOND)) == []
 
 
 def test_a_replica_that_was_paused_does_not_suspect_the_primary(backup: Stage) -> None:
     """After SIGSTOP or a suspended machine the replica was not listening, and the primary is not at fault."""
-    backup.step(ClientRequest(operation(1)))
+    backup.step(ClientRequest(operation(1), TENANT))
     backup.now = Instant(backup.now.monotonic_ns + 60 * SECOND, backup.now.wall_ns + 60 * SECOND)
     assert left(backup.step(Tick())) == []
 
@@ -67,13 +61,15 @@ def test_a_restarted_replica_that_is_still_behind_does_not_leave_the_view_alone(
     for peer in (0, 2, 3):
         backup.receive(peer, ReplyStable(7, 0, CheckpointCertificate(()), (), ()))
         backup.receive(peer, Status(0, True, 3, 0, 1))
-    backup.step(ClientRequest(operation(1)))
+    backup.step(ClientRequest(operation(1), TENANT))
     assert left(backup.wait(29 * SECOND)) == []
     assert left(backup.wait(4 * SECOND)) == [1]  # now a faulty primary may keep the replica behind
 
 
-@pytest.mark.parametrize(("batches", "timeout_s"), [(1, 4), (7, 4), (8, 2)])
-def test_a_view_that_times_out_before_it_executed_much_doubles_the_timeout(batches: int, timeout_s: int) -> None:
+@pytest.mark.parametrize(("batches", "calm_ms", "timeout_s"), [(1, 0, 4), (16, 0, 4), (1, 1000, 4), (1, 3000, 2)])
+def test_a_view_that_times_out_before_it_worked_well_for_a_timeout_doubles_the_timeout(
+    batches: int, calm_ms: int, timeout_s: int
+) -> None:
     """Found by seed 600635: messages took as long as the timeout allows, and each view ended after a batch or two."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
     prepared = []
@@ -81,28 +77,46 @@ def test_a_view_that_times_out_before_it_executed_much_doubles_the_timeout(batch
         stage.order(seq, register(seq))
         digest = Batch(stage.now.wall_ns, (register(seq),)).digest
         prepared.append(stage.prepared(view=0, seq=seq, digest=digest))
-    stage.step(ClientRequest(operation(1)))
+    stage.wait(calm_ms * MS)
+    stage.step(ClientRequest(operation(1), TENANT))
     assert left(stage.wait(2100 * MS)) == [1]
     begin_view(stage, 1, *prepared)
     assert left(stage.wait((timeout_s * 1000 - 300) * MS)) == []
     assert left(stage.wait(500 * MS)) == [2]
 
 
-def test_a_request_that_took_little_of_a_doubled_timeout_halves_it() -> None:
-    """A cluster with little to do needs hours for 32 batches, and a timeout now and then would keep waits at 128 s."""
+@pytest.mark.parametrize(("calm_s", "timeout_s"), [(1, 4), (5, 2)])
+def test_a_doubled_timeout_is_halved_when_no_request_waited_long_for_a_whole_timeout(
+    calm_s: int, timeout_s: int
+) -> None:
+    """A cluster with little to do executes few batches, and a timeout now and then would keep waits at 128 s."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
-    stage.step(ClientRequest(register()))
+    stage.step(ClientRequest(register(), TENANT))
     assert left(stage.wait(2100 * MS)) == [1]
     begin_view(stage, 1)
     stage.order(1, register(), view=1)
-    stage.step(ClientRequest(operation(1)))
-    assert left(stage.wait(2100 * MS)) == [2]
+    stage.wait(calm_s * SECOND)
+    stage.step(ClientRequest(operation(1), TENANT))
+    assert left(stage.wait(timeout_s * SECOND - 100 * MS)) == []
+    assert left(stage.wait(200 * MS)) == [2]
+
+
+def test_a_doubled_timeout_stays_while_requests_need_much_of_it() -> None:
+    """Otherwise the timeout that a slow network needs would be halved, and the next view would fail."""
+    stage = Stage(n=4, me=3, checkpoint_interval=64)
+    stage.step(ClientRequest(register(), TENANT))
+    assert left(stage.wait(2100 * MS)) == [1]
+    begin_view(stage, 1)
+    for seq in range(1, 7):
+        stage.step(ClientRequest(register(seq), TENANT))
+        assert left(stage.wait(3 * SECOND)) == []
+        stage.order(seq, register(seq), view=1)
 
 
 def test_a_primary_that_leaves_a_request_out_cannot_make_the_timeouts_shorter() -> None:
     """Otherwise a faulty primary resets the timeouts that a slow network needs, and the request waits for ever."""
     stage = Stage(n=4, me=3, checkpoint_interval=64)
-    stage.step(ClientRequest(operation(1)))
+    stage.step(ClientRequest(operation(1), TENANT))
     assert left(stage.wait(2100 * MS)) == [1]
     begin_view(stage, 1)
     for seq in range(1, 65):
@@ -117,25 +131,24 @@ def test_an_idle_view_that_ends_doubles_no_timeout() -> None:
     stage = Stage(n=4, me=3)
     for view in (1, 2):
         begin_view(stage, view)
-    stage.step(ClientRequest(register()))
+    stage.step(ClientRequest(register(), TENANT))
     assert left(stage.wait(2100 * MS)) == [3]
 
 
 def test_a_backlog_that_is_being_worked_off_deposes_no_primary(backup: Stage) -> None:
-    """OSDI'99 §4.4: the timer restarts when another request becomes the oldest.  Clients alone can make a backlog."""
-    requests = [operation(number) for number in range(1, 5)]
-    for request in requests:
-        backup.step(ClientRequest(request))
-    happened: list[Any] = []
-    for seq, request in enumerate(requests, start=2):
-        happened += backup.wait(1500 * MS)
-        happened += backup.order(seq, request)
-    assert left(happened) == []
+    """Clients alone can make a backlog.  A request's time begins with the relay, however long the queue was."""
+    requests = {number: operation(number, bytes(50_000)) for number in range(1, 25)}
+    happened = [effect for request in requests.values() for effect in backup.step(ClientRequest(request, TENANT))]
+    while requests:
+        happened += backup.wait(400 * MS)
+        relayed = [requests.pop(each.number) for each in sent(happened, Request) if each.number in requests]
+        happened += backup.order(backup.replica.last_executed + 1, *relayed)
+        assert left(happened) == []
+    assert backup.now.monotonic_ns > 2 * backup.parameters.request_timeout_ns
 
 
 def test_a_primary_that_leaves_a_request_out_is_suspected_though_it_has_others_executed(backup: Stage) -> None:
-    """A censored request becomes the oldest, and then has one timeout."""
-    backup.step(ClientRequest(operation(1)))
+    backup.step(ClientRequest(operation(1), TENANT))
     happened: list[Any] = []
     for seq in range(2, 12):
         happened += backup.wait(300 * MS)
@@ -146,7 +159,7 @@ def test_a_primary_that_leaves_a_request_out_is_suspected_though_it_has_others_e
 
 def test_a_replica_that_is_always_late_still_suspects_a_silent_primary_in_the_end(backup: Stage) -> None:
     """A flood may keep every round long.  If each counted as a pause, a faulty primary would be safe for ever."""
-    backup.step(ClientRequest(operation(1)))
+    backup.step(ClientRequest(operation(1), TENANT))
     happened: list[Any] = []
     for _ in range(60):
         backup.now = Instant(backup.now.monotonic_ns + 900 * MS, backup.now.wall_ns + 900 * MS)
@@ -156,7 +169,7 @@ def test_a_replica_that_is_always_late_still_suspects_a_silent_primary_in_the_en
 
 def test_a_primary_that_leaves_a_request_out_is_suspected_though_each_batch_takes_long(backup: Stage) -> None:
     """Batches that take a second each must not help the primary, though each looks like a pause of the backup."""
-    backup.step(ClientRequest(operation(1)))
+    backup.step(ClientRequest(operation(1), TENANT))
     happened: list[Any] = []
     for seq in range(2, 60):
         backup.now = Instant(backup.now.monotonic_ns + SECOND, backup.now.wall_ns + SECOND)
@@ -172,21 +185,21 @@ def test_a_request_that_executes_nothing_doubles_no_timeout() -> None:
     prepared: list[PreparedCertificate] = []
     for seq, view in enumerate((1, 2, 4), start=1):
         nothing = operation(view, session=99)
-        stage.step(ClientRequest(nothing))
+        stage.step(ClientRequest(nothing, TENANT))
         begin_view(stage, view, *prepared)
         stage.order(seq, nothing, view=view)
         assert stage.replica.last_executed == seq
         digest = Batch(stage.now.wall_ns, (nothing,)).digest
         prepared.append(stage.prepared(view=view, seq=seq, digest=digest))
-    stage.step(ClientRequest(register()))
+    stage.step(ClientRequest(register(), "another tenant"))
     assert left(stage.wait(2100 * MS)) == [5]
 
 
 def test_a_primary_that_leaves_one_of_many_waiting_requests_out_is_suspected(backup: Stage) -> None:
-    backup.step(ClientRequest(operation(1)))
+    backup.step(ClientRequest(operation(1), TENANT))
     happened: list[Any] = []
     for number in range(2, 12):
-        backup.step(ClientRequest(operation(number)))
+        backup.step(ClientRequest(operation(number), TENANT))
         happened += backup.wait(500 * MS)
         if backup.replica.active:
             happened += backup.order(number, operation(number))
@@ -197,7 +210,7 @@ def test_a_primary_that_executes_one_request_a_timeout_is_suspected_in_the_end(b
     """Otherwise a faulty primary and a flooding client could hold back another client's request for hours."""
     requests = [operation(number) for number in range(1, 60)]
     for request in requests:
-        backup.step(ClientRequest(request))
+        backup.step(ClientRequest(request, TENANT))
     happened: list[Any] = []
     for seq, request in enumerate(requests, start=2):
         happened += backup.wait(1900 * MS)
@@ -235,13 +248,13 @@ def slow_backup() -> Stage:
     return stage
 
 
-def turn_round(stage: Stage, seq: int, *, waits_here_ns: int, after_ns: int = SLOW_NS) -> None:
+def turn_round(stage: Stage, seq: int, *, waits_here_ns: int, after_ns: int = SLOW_NS, receiving_ns: int = 0) -> None:
     """A client's request comes, and ``after_ns`` later the proposal, which had been read ``waits_here_ns`` before."""
     batch = stage.batch(seq)
-    stage.step(ClientRequest(batch.requests[0]))
+    stage.step(ClientRequest(batch.requests[0], TENANT))
     stage.wait(after_ns)
     arrived_ns = stage.now.monotonic_ns - waits_here_ns
-    stage.step(Received(0, stage.proposal(seq=seq, batch=batch), arrived_ns))
+    stage.step(Received(0, stage.proposal(seq=seq, batch=batch), arrived_ns, receiving_ns))
     for replica in (2, 3):
         stage.step(Received(replica, stage.prepare(replica, seq=seq, digest=batch.digest), arrived_ns))
         stage.step(Received(replica, stage.commit(replica, seq=seq, digest=batch.digest), arrived_ns))
@@ -261,67 +274,71 @@ def test_a_slow_primary_that_also_keeps_this_replica_busy_is_left(slow_backup):
     assert not slow_backup.replica.active
 
 
-def wait_for_request(stage: Stage, waits_ns: int, *, behind_ns: int) -> None:
-    """A request is never executed; each message of the primary was read from the connection ``behind_ns`` ago."""
-    stage.step(ClientRequest(stage.request(100)))
-    end_ns = stage.now.monotonic_ns + waits_ns
-    seq = 17
-    while stage.now.monotonic_ns < end_ns:
-        commit = stage.commit(0, seq=seq, digest=bytes(32))
-        stage.step(Received(0, commit, stage.now.monotonic_ns - behind_ns))
-        stage.wait(SECOND // 2)
-
-
-def test_a_backlog_at_this_replica_gives_the_primary_more_time(slow_backup):
-    wait_for_request(slow_backup, 4 * SECOND, behind_ns=3 * SECOND)
+def test_a_proposal_that_took_long_to_come_in_does_not_make_the_primary_slow(slow_backup):
+    """A full link delays a correct primary's proposals, and not the votes of the other backups."""
+    for seq in range(17, 33):
+        turn_round(slow_backup, seq, waits_here_ns=0, receiving_ns=SLOW_NS // 2)
     assert slow_backup.replica.active
+
+
+def wait_for_request(stage: Stage, waits_ns: int, *, backlog_ns: int) -> None:
+    """A request is never executed, while messages of correct peers wait unread for ``backlog_ns``."""
+    stage.step(ClientRequest(stage.request(100), TENANT))
+    for _ in range(waits_ns // (100 * MS)):
+        stage.now = Instant(stage.now.monotonic_ns + 100 * MS, stage.now.wall_ns + 100 * MS)
+        stage.step(Tick(backlog_ns))
+
+
+@pytest.mark.parametrize(
+    ("waits_ms", "backlog_ms", "is_patient"),
+    [(1900, 0, True), (2000, 0, False), (4900, 3000, True), (5000, 3000, False)],
+)
+def test_a_backlog_at_this_replica_gives_the_primary_just_as_much_more_time(
+    slow_backup, waits_ms, backlog_ms, is_patient
+):
+    wait_for_request(slow_backup, waits_ms * MS, backlog_ns=backlog_ms * MS)
+    assert slow_backup.replica.active is is_patient
 
 
 def test_a_replica_that_is_slow_itself_doubles_its_timeouts_when_the_others_do():
     """Otherwise the replica would leave the next view alone, while the peers still wait there."""
     stage = Stage(n=4, me=3, checkpoint_interval=128, request_timeout_ns=2 * SECOND)
-    wait_for_request(stage, 2 * SECOND, behind_ns=3 * SECOND)
-    votes = [stage.view_change(replica, view=1) for replica in (1, 2, 3)]
-    for replica, vote in zip((1, 2), votes, strict=False):
-        stage.receive(replica, vote)
-    stage.receive(1, stage.new_view(1, votes))
+    wait_for_request(stage, 2 * SECOND, backlog_ns=3 * SECOND)
+    begin_view(stage, 1)
     stage.wait(3 * SECOND)
-    assert stage.replica.active
+    assert (stage.replica.view, stage.replica.active) == (1, True)
 
 
-def test_without_a_backlog_the_timeout_stands(slow_backup):
-    wait_for_request(slow_backup, 4 * SECOND, behind_ns=0)
+def test_a_backlog_that_is_worked_off_gives_the_primary_no_more_time(slow_backup):
+    wait_for_request(slow_backup, SECOND, backlog_ns=10 * SECOND)
+    slow_backup.wait(SECOND + 100 * MS)
     assert not slow_backup.replica.active
 
 
-def test_a_primary_that_fell_silent_after_a_backlog_has_no_more_time_than_others(slow_backup):
-    wait_for_request(slow_backup, SECOND, behind_ns=10 * SECOND)
-    slow_backup.wait(SECOND + SECOND // 2)
-    assert not slow_backup.replica.active
-
-
-def test_a_primary_that_only_keeps_this_replica_busy_is_left_in_the_end(slow_backup):
-    wait_for_request(slow_backup, 40 * SECOND, behind_ns=60 * SECOND)
-    assert not slow_backup.replica.active
-
-
-@pytest.mark.parametrize(("waits_s", "is_patient"), [(8, True), (11, False)])
-def test_no_timeout_ends_while_a_proposal_is_coming_in_but_not_for_ever(slow_backup, waits_s, is_patient):
-    """A megabyte takes longer than a timeout on a slow network, and a faulty primary may send as slowly as possible."""
-    slow_backup.step(ClientRequest(slow_backup.request(100)))
-    for _ in range(10 * waits_s):
+@pytest.mark.parametrize("excuse", ["waits here", "comes in slowly"])
+def test_no_message_of_the_primary_earns_the_primary_more_time(slow_backup, excuse):
+    """A faulty primary chooses how much to send, and how slowly."""
+    slow_backup.step(ClientRequest(slow_backup.request(100), TENANT))
+    commit = slow_backup.commit(0, seq=17, digest=bytes(32))
+    for _ in range(21):
+        arrived_ns = slow_backup.now.monotonic_ns - 60 * SECOND
+        late = Received(0, commit, arrived_ns) if excuse == "waits here" else Received(0, commit, None, 60 * SECOND)
+        slow_backup.step(late)
         slow_backup.wait(100 * MS)
-        slow_backup.step(Tick(primary_is_sending=True))
-    assert slow_backup.replica.active is is_patient
+    assert not slow_backup.replica.active
 
 
-def test_a_client_above_its_fair_share_may_wait_four_times_as_long_before_the_primary_is_suspected(backup):
-    backup.replica.shares.charge(b"another", MS, now_ns=0)
-    backup.replica.shares.charge(CLIENT, MS, now_ns=0)
-    request = backup._client.sign(Request(CLIENT, 1, 1, 0, RequestKind.APPLICATION, (bytes(600_000),)))
-    backup.step(ClientRequest(request))
-    timeout_ns = backup.replica._suspicion.request_timeout_ns
-    backup.wait(timeout_ns * 7 // 2)
-    assert backup.replica.active
-    backup.wait(timeout_ns)
-    assert not backup.replica.active
+def test_a_pause_gives_a_request_more_time_only_once(backup: Stage) -> None:
+    """Otherwise a primary that keeps the backup busy would never be suspected."""
+    backup.step(ClientRequest(operation(1), TENANT))
+    views = []
+    for _ in range(2):
+        backup.now = Instant(backup.now.monotonic_ns + 5 * SECOND, backup.now.wall_ns + 5 * SECOND)
+        views.append(left(backup.step(Tick())))
+    assert views == [[], [1]]
+
+
+def test_no_request_times_out_during_a_view_change(backup: Stage) -> None:
+    """A backup that left alone would run ahead of the peers, view after view."""
+    backup.step(ClientRequest(operation(1), TENANT))
+    assert left(backup.wait(20 * SECOND)) == [1]

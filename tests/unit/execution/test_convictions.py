@@ -20,7 +20,7 @@ from bft.protocol.messages import (
     Proposal,
 )
 from bft.sim.symbolic import SymbolicAdmission
-from tests.paper.stage import Stage, rejections, sent
+from tests.paper.stage import TENANT, Stage, rejections, sent
 
 
 @pytest.fixture
@@ -96,7 +96,7 @@ def test_a_primary_puts_a_proof_on_record_at_once_and_only_once() -> None:
     primary = Stage(n=4, me=0)
     (alone,) = sent(primary.receive(2, proof(primary)), Proposal)
     assert [e.accused for e in alone.batch.evidence] == [3]
-    (following,) = sent(primary.step(ClientRequest(primary.request(1))), Proposal)
+    (following,) = sent(primary.step(ClientRequest(primary.request(1), TENANT)), Proposal)
     assert (len(following.batch.requests), following.batch.evidence) == (1, ())
 
 

@@ -75,7 +75,7 @@ class Script:
             sessions_max=6,
             sessions_per_client_max=2,
             result_bytes_max=4 << 10,
-            batch_result_bytes_max=8 << 10,
+            batch_cost_max=1 << 20,
             session_reply_bytes_max=16 << 10,
         )
         self.execution = BatchExecutor(limits, Authority(), self.state)
@@ -192,13 +192,13 @@ def _leases(script: Script) -> Iterator[str]:
 def _limits(script: Script) -> Iterator[str]:
     batch, call, state = script.batch, script.call, script.state
     yield batch("results that fill a request", call("ada", *[kv.encode_range()] * 9, kv.encode_put(b"late", b"")))
-    rows = [call("bob", *[kv.encode_range()] * 3) for _ in range(4)]
-    yield batch("results that fill a batch", *rows)
-    yield batch("what waited", *rows)
     yield batch(
         "a key and a value too long", call("ada", kv.encode_put(b"k" * 2049, b""), kv.encode_put(b"k", BIG + BIG))
     )
     yield batch("large values", call("ada", *[kv.encode_put(b"big%d" % i, BIG) for i in range(2)]))
+    rows = [call(name, kv.encode_get(b"big0")) for name in ("bob", "bob", "eve")]
+    yield batch("results that fill a batch", *rows, call("eve", kv.encode_status()), call("ada", kv.encode_status()))
+    yield batch("what waited", *rows[1:])
     yield batch("results too large", call("ada", kv.encode_txn((), (Get(b"big0"), Get(b"big1")))))
     compares = [Compare.value(b"big0", "!=", b"other")] * 100
     yield batch("conditions on a large value", call("ada", kv.encode_txn(compares)))

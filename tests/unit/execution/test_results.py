@@ -9,8 +9,10 @@ from bft.core.effects import SendReply
 from bft.core.events import ClientRequest
 from bft.kv import Range, encode_events, encode_get, encode_put, encode_txn
 from bft.protocol.messages import Authenticated, Proposal, ReplyStatus, Request
+from bft.protocol.parameters import SECOND
+from bft.scheduling.cost import SMALL
 from bft.state.system_records import SystemRecord
-from tests.paper.stage import Stage, sent
+from tests.paper.stage import TENANT, Stage, sent
 from tests.unit.core.requests import operation, outcomes, register
 
 
@@ -43,12 +45,11 @@ def test_a_bundle_that_searches_much_for_small_results_is_bounded(search: bytes)
 
 
 def test_a_request_after_a_long_search_waits_for_the_next_batch() -> None:
-    stage = Stage(n=4, me=1, checkpoint_interval=64, pipeline_depth=4, batch_result_bytes_max=1000)
+    stage = Stage(n=4, me=1, checkpoint_interval=64, pipeline_depth=4, batch_cost_max=SMALL)
     stage.order(1, register())
-    search = encode_txn([], [Range()] * 40)
-    requests = [operation(number, search) for number in (1, 2)]
-    happened = stage.order(2, *requests)
-    assert [outcome.number for outcome in outcomes(happened)] == [1]
+    stage.order(2, operation(1, *[encode_put(b"%d" % number, b"") for number in range(1000)]))
+    happened = stage.order(3, operation(2, encode_txn([], [Range()] * 40)), operation(3, encode_get(b"1")))
+    assert [outcome.number for outcome in outcomes(happened)] == [2]
 
 
 def test_every_record_of_the_state_fits_into_a_state_chunk() -> None:
@@ -61,9 +62,9 @@ def test_every_record_of_the_state_fits_into_a_state_chunk() -> None:
 
 def test_a_request_that_one_batch_had_no_budget_for_is_executed_in_the_next() -> None:
     """A client's large results must not cost the request of another client its place."""
-    stage = Stage(n=4, me=1, checkpoint_interval=64, pipeline_depth=4, batch_result_bytes_max=1000)
+    stage = Stage(n=4, me=1, checkpoint_interval=64, pipeline_depth=4, batch_cost_max=SMALL)
     stage.order(1, register())
-    stage.order(2, operation(1, encode_put(b"k", bytes(2000))))
+    stage.order(2, operation(1, encode_put(b"k", bytes(200_000))))
     gets = [operation(number, encode_get(b"k")) for number in (2, 3)]
     happened = stage.order(3, *gets)
     happened += stage.order(4, gets[1])
@@ -72,34 +73,34 @@ def test_a_request_that_one_batch_had_no_budget_for_is_executed_in_the_next() ->
 
 def test_a_primary_proposes_again_the_requests_that_a_batch_had_no_budget_for() -> None:
     """Otherwise they would wait until the backups suspect the primary."""
-    stage = Stage(n=4, me=0, checkpoint_interval=64, batch_result_bytes_max=1000)
+    stage = Stage(n=4, me=0, checkpoint_interval=64, batch_cost_max=SMALL)
     agree(stage, register())
-    agree(stage, operation(1, encode_put(b"k", bytes(2000))))
+    agree(stage, operation(1, encode_put(b"k", bytes(200_000))))
     gets = [operation(number, encode_get(b"k")) for number in (2, 3)]
     (following,) = sent(agree(stage, *gets), Proposal)
     assert following.batch.requests == (gets[1],)
 
 
-def test_beside_others_a_client_with_small_requests_that_are_much_work_has_one_at_a_time_executed() -> None:
+def test_beside_others_a_client_with_small_requests_that_are_much_work_is_throttled() -> None:
     """Sixteen requests of 70 bytes, each of which searched much, left another client a fifth, and ended the view."""
     stage = Stage(n=4, me=0, checkpoint_interval=64)
     agree(stage, register())
     agree(stage, operation(1, *[encode_put(b"%d" % number, b"") for number in range(1000)]))
     search = encode_txn([], [Range()] * 40)
     agree(stage, operation(2, search))
-    for tenant in (b"another", b"and another"):
+    for tenant in ("another", "and another"):
         stage.replica.shares.charge(tenant, 1, now_ns=stage.now.monotonic_ns)
     requests = [operation(number, search) for number in (3, 4)]
     for request in requests:
-        stage.replica.absorb(ClientRequest(request), stage.now)
-    (proposal,) = sent(stage.replica.settle(stage.now), Proposal)
-    assert proposal.batch.requests == (requests[0],)
+        stage.replica.absorb(ClientRequest(request, TENANT), stage.now)
+    assert not sent(stage.replica.settle(stage.now), Proposal)
+    assert sent(stage.wait(SECOND), Proposal)[0].batch.requests[0] == requests[0]
 
 
 def agree(stage: Stage, *requests: Authenticated[Request]) -> list[Any]:
     """The primary hears of these in one round and proposes them, and all vote; the effects of the last vote."""
     for request in requests:
-        stage.replica.absorb(ClientRequest(request), stage.now)
+        stage.replica.absorb(ClientRequest(request, TENANT), stage.now)
     (proposal,) = sent(stage.replica.settle(stage.now), Proposal)
     header = proposal.header.message
     assert proposal.batch.requests == requests
@@ -114,14 +115,14 @@ def test_only_a_client_that_asks_itself_gets_its_result_again() -> None:
     stage, _ = results_of_a_bundle_of_gets(1)
     again = operation(2, encode_get(b"k"))
     assert not [e for e in stage.receive(3, again) if isinstance(e, SendReply)]
-    assert [e for e in stage.step(ClientRequest(again)) if isinstance(e, SendReply)]
+    assert [e for e in stage.step(ClientRequest(again, TENANT)) if isinstance(e, SendReply)]
 
 
 def test_a_client_that_asks_for_a_discarded_result_is_told_so():
     """Otherwise it would ask for ever, and its session's window would fill."""
     stage = Stage(n=4, me=1, session_reply_bytes_max=0)
     stage.commit_batch(1)
-    happened = stage.step(ClientRequest(stage.request(1)))
+    happened = stage.step(ClientRequest(stage.request(1), TENANT))
     (outcome,) = outcomes(happened)
     assert (outcome.status, outcome.seq) == (ReplyStatus.RESULT_DISCARDED, 0)
 

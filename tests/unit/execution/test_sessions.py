@@ -6,6 +6,7 @@ from typing import Any
 
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from bft.codec import Limits, MessageType
 from bft.core.ports import Disposition
@@ -14,7 +15,6 @@ from bft.execution.sessions import Session, Sessions
 from bft.kv import KeyValue
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
-from bft.scheduling.fair_share import ANONYMOUS
 from bft.state.system_records import SystemRecord
 from tests.paper.stage import CLIENT, Stage
 from tests.unit.core import requests
@@ -113,12 +113,18 @@ def test_the_least_recently_used_session_is_evicted() -> None:
 
 
 def test_all_keys_of_a_certified_name_are_one_tenant() -> None:
-    sessions = table()
-    keys = [bytes([value]) * 32 for value in range(3)]
-    assert {sessions.tenant_of(key) for key in keys} == {ANONYMOUS}
-    for position, key in enumerate(keys):
-        opened(sessions, client=key, name="x", position=position + 1)
-    assert {sessions.tenant_of(key) for key in keys} == {"x"}
+    executor = Stage(n=4, me=1).executor
+    own = [opened(executor.sessions, client=bytes([value]) * 32, name="x", position=value) for value in (1, 2, 3)]
+    assert {executor.tenant_of(request(session, 1)) for session in own} == {"x"}
+
+
+def test_only_a_request_in_a_session_of_its_own_client_has_a_tenant() -> None:
+    """Otherwise a made-up key could have its requests charged to another tenant."""
+    executor = Stage(n=4, me=1).executor
+    session = opened(executor.sessions)
+    assert executor.tenant_of(replace(request(session, 1), client=b"d" * 32)) is None
+    assert executor.tenant_of(replace(request(session, 1), session=session.id + 1)) is None
+    assert executor.tenant_of(replace(register(2), session=session.id)) is None
 
 
 def test_one_client_cannot_evict_anothers_sessions() -> None:

@@ -8,6 +8,7 @@ from typing import Any
 import msgpack
 import pytest
 
+from bft.core.ports import Upgrade
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState, restored_content
 from bft.governance import ports
@@ -534,10 +535,16 @@ def test_with_a_threshold_of_one_a_proposal_is_applied_at_once() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "versions", "is_ordered"), [("north", b"1.2", True), ("north", b"99.1", False), ("shop", b"1.2", False)]
+    ("name", "versions", "verdict"),
+    [
+        ("north", b"1.2", Upgrade.PERMITTED),
+        ("north", b"99.1", Upgrade.UNKNOWN_VERSION),
+        ("shop", b"1.2", Upgrade.NOT_PERMITTED),
+        ("shop", b"99.1", Upgrade.UNKNOWN_VERSION),
+    ],
 )
 def test_a_replica_helps_only_administrators_to_propose_an_upgrade_and_only_one_that_it_knows(
-    cluster: Cluster, name: str, versions: bytes, *, is_ordered: bool
+    cluster: Cluster, name: str, versions: bytes, verdict: Upgrade
 ) -> None:
     cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "shop", key_of("shop"), True))
     assert cluster.register(name)
@@ -545,7 +552,7 @@ def test_a_replica_helps_only_administrators_to_propose_an_upgrade_and_only_one_
     proposal = msgpack.packb(["propose", int(RequestKind.UPGRADE), versions, DAY_NS])
     for kind, command in ((RequestKind.PROPOSAL, proposal), (RequestKind.UPGRADE, versions)):
         request = Request(key_of(name), cluster.sessions[name], 1, 0, kind, (command,))
-        assert cluster._execution.can_be_proposed(request) is is_ordered
+        assert cluster._execution.upgrade_in(request) is verdict
 
 
 def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(cluster: Cluster) -> None:
@@ -555,9 +562,18 @@ def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(c
     assert cluster.register("south")
     approval = encode_decision("approve", proposal.digest)
     request = Request(key_of("south"), cluster.sessions["south"], 1, 0, RequestKind.PROPOSAL, (approval,))
-    assert cluster._execution.can_be_proposed(request)
+    assert cluster._execution.upgrade_in(request) is Upgrade.PERMITTED
     cluster.state.known_versions = FIRST
-    assert not cluster._execution.can_be_proposed(request)
+    assert cluster._execution.upgrade_in(request) is Upgrade.UNKNOWN_VERSION
+
+
+def test_an_upgrade_without_a_session_is_not_permitted_and_other_requests_get_no_verdict(cluster: Cluster) -> None:
+    cluster.state.known_versions = Versions(1, 2)
+    upgrade, other = (
+        Request(key_of("north"), 7, 1, 0, kind, (b"1.2",)) for kind in (RequestKind.UPGRADE, RequestKind.APPLICATION)
+    )
+    assert cluster._execution.upgrade_in(upgrade) is Upgrade.NOT_PERMITTED
+    assert cluster._execution.upgrade_in(other) is None
 
 
 def test_an_admin_command_that_only_some_replicas_can_decode_is_refused_alike_by_all(cluster: Cluster) -> None:

@@ -29,7 +29,7 @@ from bft.protocol.parameters import Beginning
 from bft.service.results import Error, Ok, decode_result
 from bft.sim.symbolic import SymbolicAdmission, symbolic_change
 from bft.state.system_records import SystemRecord
-from tests.paper.stage import Stage, executed, sent
+from tests.paper.stage import TENANT, Stage, executed, sent
 from tests.unit.core.requests import operation, outcomes, register
 
 CHANGE = symbolic_change(3)
@@ -140,7 +140,7 @@ def test_an_idle_primary_brings_the_end_about(stage: Stage) -> None:
     primary = Stage(n=4, me=0)
     happened: list[Any] = []
     for seq, request in ((1, register()), (2, change())):
-        (proposal,) = sent(primary.step(ClientRequest(request)), Proposal)
+        (proposal,) = sent(primary.step(ClientRequest(request, TENANT)), Proposal)
         happened = primary._vote(seq, proposal.batch.digest, 0)
     assert [p.header.message.seq for p in sent(happened, Proposal)] == [3, 4]
 
@@ -149,7 +149,7 @@ def test_the_next_epoch_has_the_state_the_sessions_and_its_own_first_view(stage:
     then = following(over(stage), view=2)
     assert (then.replica.view, then.replica.primary, then.replica.last_executed) == (2, 2, 4)
     assert not then.replica.is_over
-    (before,) = outcomes(then.step(ClientRequest(put(4))))
+    (before,) = outcomes(then.step(ClientRequest(put(4), TENANT)))
     assert (before.seq, before.status) == (4, ReplyStatus.EXECUTED)  # as it was executed in the epoch before
     (after,) = outcomes(then.order(5, put(5), view=2))
     assert (after.seq, after.status) == (5, ReplyStatus.EXECUTED)

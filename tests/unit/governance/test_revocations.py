@@ -128,7 +128,7 @@ def test_only_the_first_list_of_a_request_is_read(stage: Stage) -> None:
 
 def test_a_batch_executes_few_long_lists() -> None:
     """To verify and read a long list takes milliseconds, even if the CA did not sign it."""
-    stage = Stage(n=4, me=1, batch_result_bytes_max=1 << 20)
+    stage = Stage(n=4, me=1, batch_cost_max=1 << 20)
     order(stage, 1, register(client=ALICE), register(client=BOB))
     found = order(stage, 2, *[revoke(number, bytes(60_000)) for number in range(1, 9)])
     assert len(found) == 2

@@ -11,7 +11,6 @@ from bft.protocol.messages import (
     Batch,
     Batches,
     CertifiedBatch,
-    Commit,
     Outcome,
     Prepare,
     Request,
@@ -22,7 +21,7 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import SECOND
 from bft.service import Context, StateMachine
 from bft.service.results import Error, Ok, decode_result
-from tests.paper.stage import Stage, rejections, sent
+from tests.paper.stage import TENANT, Stage, rejections, sent
 from tests.unit.core.requests import SESSION, operation, outcomes, register
 
 NEXT = Versions(NEWEST, 2)  # `Teller` has a version 2
@@ -119,12 +118,12 @@ def test_a_replica_that_does_not_know_the_new_rules_stops_and_newer_code_goes_on
 @pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
 def test_no_replica_helps_to_a_version_that_it_does_not_know(beyond: Versions) -> None:
     stage = stage_at(NEXT)
-    assert rejections(stage.step(ClientRequest(upgrade(1, beyond)))) == [Rejection.UPGRADE_REFUSED]
+    assert rejections(stage.step(ClientRequest(upgrade(1, beyond), TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert sent(stage.order(2, upgrade(1, beyond)), Prepare) == []
 
 
 def test_an_admin_command_that_no_quorum_votes_for_costs_one_change_of_the_view(old: Stage) -> None:
-    old.step(ClientRequest(upgrade(1, NEXT)))
+    old.step(ClientRequest(upgrade(1, NEXT), TENANT))
     old.wait(2 * old.parameters.request_timeout_ns)
     assert [change.view for change in sent(old.effects, ViewChange)][:1] == [1]
     (first,) = [effect.batch.digest for effect in old.effects if isinstance(effect, Executed)]
@@ -159,13 +158,12 @@ def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() 
         ReplicatedState(Teller()).restore(8, ahead.snapshot_items(8))
 
 
-def test_a_backup_that_is_behind_votes_for_an_upgrade_once_it_knows_the_administrators_session() -> None:
+def test_a_backup_that_is_behind_votes_for_a_known_upgrade_before_it_knows_the_administrators_session() -> None:
+    """Execution judges sessions and rights.  Otherwise one administrator could have correct primaries deposed."""
     stage = Stage(n=4, me=1, service=Teller(), checkpoint_interval=8)
     state_of(stage).versions = FIRST
     proposal = stage.proposal(seq=2, batch=Batch(stage.now.wall_ns, (upgrade(1, NEXT),)))
-    assert sent(stage.receive(0, proposal), Prepare) == []
-    assert sent(stage.order(1, register()), Commit) != []
-    assert {vote.seq for vote in sent(stage.wait(SECOND), Prepare)} == {2}
+    assert [vote.seq for vote in sent(stage.receive(0, proposal), Prepare)] == [2]
 
 
 @pytest.mark.parametrize(("versions", "following"), [(FIRST, NEXT), (NEXT, Versions(NEWEST, 3))], ids=str)
@@ -176,8 +174,8 @@ def test_only_an_administrators_upgrade_reaches_replicas_that_do_not_know_the_ne
     stage = stage_at(versions)
     state_of(stage).known_versions = Versions(NEWEST, 3)
     stranger = operation(1, str(following).encode(), kind=RequestKind.UPGRADE, session=SESSION + 1)
-    assert rejections(stage.step(ClientRequest(stranger))) == [Rejection.UPGRADE_REFUSED]
+    assert rejections(stage.step(ClientRequest(stranger, TENANT))) == [Rejection.UPGRADE_REFUSED]
     with monkeypatch.context() as patched:
         patched.setattr(state_of(stage), "may_change_rights", lambda _, *, is_administrator: False)
-        assert rejections(stage.step(ClientRequest(upgrade(1, following)))) == [Rejection.UPGRADE_REFUSED]
-    assert rejections(stage.step(ClientRequest(upgrade(1, following)))) == []
+        assert rejections(stage.step(ClientRequest(upgrade(1, following), TENANT))) == [Rejection.UPGRADE_REFUSED]
+    assert rejections(stage.step(ClientRequest(upgrade(1, following), TENANT))) == []

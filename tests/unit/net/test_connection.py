@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 from typing import cast
 from unittest.mock import Mock
 
@@ -34,7 +35,7 @@ from bft_crypto.keys import PrivateKey
 from tests.integration.harness import add_client, make_cluster
 
 HELLO = encode_frame(Hello("test-0badcafe", 0, Role.CLIENT, "test"))
-QUERY = b"\0\0\0\x06\x02\x31\x92\x01\xc4\x00"
+QUERY = b"\0\0\0\x06%c\x31\x92\x01\xc4\x00" % PROTOCOL_VERSION
 
 
 @pytest.fixture
@@ -279,9 +280,9 @@ async def test_a_hello_that_does_not_agree_with_certificate_and_cluster_ends_the
 @pytest.mark.parametrize(
     "garbage",
     [
-        b"\xff\xff\xff\xff\x02\x01",
+        b"\xff\xff\xff\xff%c\x01" % PROTOCOL_VERSION,
         b"\0\0\0\x04\x01\x01\x90\x90",
-        b"\0\0\0\x03\x02\x63\x90",
+        b"\0\0\0\x03%c\x63\x90" % PROTOCOL_VERSION,
         b"GET / HTTP/1.1\r\n\r\n",
         QUERY,
     ],
@@ -664,7 +665,7 @@ async def test_answers_go_to_the_connection_that_the_session_sent_from(directory
             writer.write(HELLO + replace_nonce(number))
         await until(lambda: len(inbox) == 2)
         frames = sorted(inbox.take(from_replicas=0, from_clients=2), key=lambda frame: frame.body)
-        key = frames[0].source.key
+        key = frames[0].connection.certificate.public_key.raw
         for session, frame in enumerate(frames, start=10):
             port.remember(key, session, frame.connection)
         assert list(port.route(key, 10)) == [frames[0].connection]
@@ -707,21 +708,71 @@ async def test_a_connection_sends_a_large_frame_once_while_the_peer_does_not_rea
         assert len(received) == 2
 
 
-async def test_a_long_frame_counts_as_coming_in_until_it_gets_stuck(directory, monkeypatch):
-    network = peer_network(directory, 0, Inbox(lambda: None))
+@pytest.fixture
+def clock(monkeypatch):
+    """The clock of the connections and the inbox, which stands still until a test advances the time."""
+    clock = SimpleNamespace(now_ns=1 << 50)
+    for module in ("connection", "inbox", "peers"):
+        monkeypatch.setattr(f"bft.net.{module}.time", SimpleNamespace(monotonic_ns=lambda: clock.now_ns))
+    return clock
+
+
+async def test_a_frame_says_how_long_it_took_from_its_first_byte_to_its_last(directory, clock):
+    inbox = Inbox(lambda: None)
+    network = peer_network(directory, 0, inbox)
     address = network.listener.bind()
+    frame = encode_frame(Status(0, True, 1, 0, 0))
     async with serving(network):
         _, writer = await connect(address, replica_contexts(directory, 1)[1])
-        frame = encode_frame(Bodies((Batch(1, (), ()),) * 200))
-        writer.write(encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1")) + frame[:-1])
-        monkeypatch.setattr("bft.net.connection._STEADY_BYTES_PER_S", 1)
-        await until(lambda: network.is_sending(1))
-        monkeypatch.setattr("bft.net.connection._STEADY_BYTES_PER_S", 1 << 60)
-        assert not network.is_sending(1)
-        monkeypatch.setattr("bft.net.connection._STEADY_BYTES_PER_S", 1)
-        writer.write(frame[-1:])
-        await until(lambda: not network.is_sending(1))
+        hello = encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1"))
+        parts = {100: hello, 1: frame[:3], 2: frame[3:-1], 4: frame[-1:] + frame + frame[:1], 200: frame[1:], 0: frame}
+        for pause_ns, part in parts.items():
+            received = network.traffic.received + len(part)
+            writer.write(part)
+            await until(lambda received=received: network.traffic.received == received)
+            clock.now_ns += pause_ns
+        assert [each.receiving_ns for each in inbox.take(from_replicas=9, from_clients=0)] == [1 + 2, 0, 4, 0]
         writer.close()
+
+
+def test_the_backlog_is_the_wait_that_frames_of_so_many_peers_have_reached(directory, clock):
+    """With f + 1 peers, a faulty peer alone cannot make a replica think that the replica is slow."""
+    inbox = Inbox(lambda: None)
+    network = peer_network(directory, 0, inbox)
+    for peer, pause_ns in ((1, 100), (2, 10), (1, 1)):
+        inbox.put(network._sources[peer], Mock(receiving_ns=0), [(1, b"")])
+        clock.now_ns += pause_ns
+    assert [network.backlog_ns(peers) for peers in (1, 2, 3)] == [111, 11, 0]
+
+
+def test_the_time_that_a_peers_own_useless_frames_took_is_no_backlog(directory, clock):
+    inbox = Inbox(lambda: None)
+    network = peer_network(directory, 0, inbox)
+    inbox.put(network._sources[1], Mock(receiving_ns=0), [(1, b"useless"), (1, b"")])
+    clock.now_ns += 5
+    for frame in inbox.take(from_replicas=1, from_clients=0):
+        frame.source.was_useful = False
+        clock.now_ns += 100
+    assert network.backlog_ns(1) == 5
+
+
+async def test_all_keys_of_a_tenant_share_one_queue(directory):
+    """Otherwise a tenant with ten keys would have ten turns."""
+    add_client(directory, "other")
+    home = directory / "clients" / "test"
+    home.rename(home.with_name("first"))
+    add_client(directory, "test")
+    async with client_port(directory) as (_, inbox, address):
+        writers = []
+        for count, (folder, name) in enumerate([("first", "test"), ("test", "test"), ("other", "other")], start=1):
+            writers.append((await connect(address, client_context(directory, folder)))[1])
+            writers[-1].write(encode_frame(Hello("test-0badcafe", 0, Role.CLIENT, name)) + QUERY)
+            await until(lambda count=count: len(inbox) == count)
+        frames = [frame for _ in range(3) for frame in inbox.take(from_replicas=0, from_clients=1)]
+        assert len({frame.connection.certificate.public_key.raw for frame in frames}) == 3
+        assert [frame.source.name for frame in frames] == ["test", "other", "test"]
+        for writer in writers:
+            writer.close()
 
 
 @pytest.mark.parametrize("step", ["listener.keep_alive", "connection.peer_certificate", "connection.decode_body"])

@@ -8,13 +8,14 @@ import pytest
 from bft.codec import MessageType
 from bft.net import inbox as module
 from bft.net.connection import Connection
-from bft.net.inbox import THROTTLE_MAX_NS, Inbox, Sender
+from bft.net.inbox import CLIENT_TURNS_NS, THROTTLE_MAX_NS, Inbox, Sender
 from bft.scheduling.fair_share import FairShare
 
 
 class FakeConnection:
     def __init__(self) -> None:
         self.reading = True
+        self.receiving_ns = 0
 
     def pause_reading(self) -> None:
         self.reading = False
@@ -24,11 +25,11 @@ class FakeConnection:
 
 
 def source(
-    replica: int | None, *, items: int = 10, size: int = 1000, key: bytes = b""
+    replica: int | None, *, items: int = 10, size: int = 1000, name: str = ""
 ) -> tuple[Sender, Connection, FakeConnection]:
     connection = FakeConnection()
     return (
-        Sender(replica=replica, key=key, name=key.decode(), items_max=items, bytes_max=size),
+        Sender(replica=replica, name=name, items_max=items, bytes_max=size),
         cast("Connection", connection),
         connection,
     )
@@ -36,9 +37,10 @@ def source(
 
 @pytest.fixture
 def clock(monkeypatch):
-    """The inbox's clock, which stands still until a test advances the time."""
-    clock = SimpleNamespace(now_ns=1 << 50)
-    monkeypatch.setattr(module, "time", SimpleNamespace(monotonic_ns=lambda: clock.now_ns))
+    """The inbox's clocks, which stand still until a test advances the time; ``idle_ns`` of that took no CPU time."""
+    clock = SimpleNamespace(now_ns=1 << 50, idle_ns=0)
+    time = SimpleNamespace(monotonic_ns=lambda: clock.now_ns, thread_time_ns=lambda: clock.now_ns - clock.idle_ns)
+    monkeypatch.setattr(module, "time", time)
     return clock
 
 
@@ -216,16 +218,16 @@ def test_a_client_has_longer_rounds_only_while_no_other_one_waits_or_was_served_
     def next_round() -> int:
         return len(list(inbox.take(from_replicas=0, from_clients=2, longer_alone=4)))
 
-    inbox.put(*source(None, items=100, key=b"busy")[:2], [(1, b"")] * 50)
+    inbox.put(*source(None, items=100, name="busy")[:2], [(1, b"")] * 50)
     assert next_round() == 8
-    inbox.put(*source(None, items=100, key=b"other")[:2], [(1, b"")])
+    inbox.put(*source(None, items=100, name="other")[:2], [(1, b"")])
     assert [next_round(), next_round()] == [2, 2]
 
 
 def test_a_client_that_used_up_its_share_is_throttled_while_others_are_served(clock):
     shares = FairShare()
     inbox = Inbox(lambda: None, shares)
-    greedy, modest = source(None, items=100, key=b"greedy"), source(None, items=100, key=b"modest")
+    greedy, modest = source(None, items=100, name="greedy"), source(None, items=100, name="modest")
     inbox.put(*greedy[:2], [(1, b"dear")] * 50)
     inbox.put(*modest[:2], [(1, b"cheap")])
     for _ in range(2):
@@ -238,3 +240,33 @@ def test_a_client_that_used_up_its_share_is_throttled_while_others_are_served(cl
     assert [frame.body for frame in inbox.take(from_replicas=0, from_clients=1)] == [b"cheap"]
     clock.now_ns += inbox.throttle_ns or 0
     assert [frame.body for frame in inbox.take(from_replicas=0, from_clients=1)] == [b"dear"]
+
+
+def test_all_tenants_together_have_one_budget_in_a_round_and_the_next_round_serves_the_others(clock):
+    """Otherwise the replicas' votes would wait the longer the more tenants there are."""
+    inbox = make()
+    for name in "abcd":
+        inbox.put(*source(None, name=name)[:2], [(1, b"")] * 5)
+    for expected in (["a", "b"], ["c", "d"]):
+        served = []
+        for frame in inbox.take(from_replicas=0, from_clients=99):
+            served.append(frame.source.name)
+            clock.now_ns += CLIENT_TURNS_NS // 2
+            clock.idle_ns += CLIENT_TURNS_NS // 2
+        assert served == expected
+
+
+@pytest.mark.parametrize(
+    ("size", "idle_ns", "is_throttled"), [(0, 0, True), (0, 20_000_000, False), (1 << 22, 20_000_000, True)]
+)
+def test_a_tenant_pays_for_cpu_time_and_bytes_but_not_for_the_time_of_other_processes(
+    clock, size, idle_ns, is_throttled
+):
+    shares = FairShare()
+    inbox = Inbox(lambda: None, shares)
+    inbox.put(*source(None, name="served")[:2], [(1, bytes(size))])
+    for _ in inbox.take(from_replicas=0, from_clients=1):
+        clock.now_ns += 20_000_000
+        clock.idle_ns += idle_ns
+    shares.charge("modest", 1, now_ns=clock.now_ns)
+    assert (shares.throttled_until_ns("served") > clock.now_ns) is is_throttled

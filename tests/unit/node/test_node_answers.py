@@ -112,7 +112,8 @@ def test_the_queries_of_one_client_that_wait_take_little_memory():
     for _ in range(10):
         answers.answer(ClientQuery(connection, Query(7, bytes(100_000))), round_)
     core.last_executed = 5
-    answers.answer_early(round_)
+    while answers.early_due_ns is not None:  # one call answers for a bounded time
+        answers.answer_early(round_)
     assert 1 < len(round_.to_connections) < 5
 
 
@@ -134,7 +135,8 @@ def test_a_client_cannot_fill_the_memory_with_queries_that_wait():
 def test_queries_that_waited_are_answered_a_few_at_a_time_and_those_of_each_client_in_turn(monkeypatch):
     """A thousand of one client, which took a millisecond each, held up the replica for half a second after a batch."""
     clock = count(1_000_000, 1_000_000)
-    monkeypatch.setattr("bft.node.answers.time", SimpleNamespace(monotonic_ns=lambda: next(clock)))
+    time = SimpleNamespace(monotonic_ns=lambda: next(clock), thread_time_ns=lambda: 0)
+    monkeypatch.setattr("bft.node.answers.time", time)
     answers, core = replica([])
     core.last_prepared, round_ = 5, Round()
     greedy, modest = cast("Any", Ada()), cast("Any", Ada())

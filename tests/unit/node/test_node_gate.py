@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from bft.codec import encode_body
-from bft.core.events import Received
+from bft.codec import MessageType, encode_body
+from bft.core.events import ClientRequest, Received
 from bft.node.gate import Gate
 from bft.protocol.messages import Request, RequestKind
 from tests.unit.codec.auth_messages import CLIENT, CLIENT_KEY, MESSAGES, NEW_VIEW, connection_of, forged, gate
@@ -22,16 +22,17 @@ def test_what_a_peer_sent_says_when_it_was_read(name):
     connection = SimpleNamespace(close=pytest.fail)
     frame = cast("Any", SimpleNamespace(source=source, waits_since_ns=ARRIVED_NS, connection=connection))
     frame.type, frame.body = encode_body(message)
+    frame.receiving_ns = 7
     opened = Gate(gate(), cast("Any", None), lambda _: False, lambda *_: True).open(frame)
-    assert opened == Received(source.replica, message, ARRIVED_NS)
+    is_vote = frame.type in (MessageType.PREPARE, MessageType.COMMIT)  # too short to be long in coming
+    assert opened == Received(source.replica, message, ARRIVED_NS, 0 if is_vote else 7)
 
 
 def test_a_large_request_that_still_waits_is_not_read_again_when_its_client_repeats_it():
     """Otherwise a client that repeats values of 900 kB keeps every replica busy without a single further request."""
     message = CLIENT.sign(Request(CLIENT_KEY.public.raw, 1, 1, 0, RequestKind.APPLICATION, (bytes(100_000),)))
-    frame = cast(
-        "Any", SimpleNamespace(source=SimpleNamespace(replica=None, key=CLIENT_KEY.public.raw), connection=None)
-    )
+    connection = Mock(certificate=Mock(public_key=CLIENT_KEY.public))
+    frame = cast("Any", SimpleNamespace(source=SimpleNamespace(replica=None, name="shop"), connection=connection))
     clients = cast("Any", SimpleNamespace(remember=lambda *_: None))
     of_clients = Gate(gate(), clients, lambda _: False, lambda *_: True)
 
@@ -40,7 +41,7 @@ def test_a_large_request_that_still_waits_is_not_read_again_when_its_client_repe
         return of_clients.open(frame)
 
     first = opened()
-    assert first.request == message
+    assert first == ClientRequest(message, "shop")
     assert opened().request is first.request
 
 

@@ -24,7 +24,7 @@ class Peer(Sender):
     __slots__ = ("charges",)
 
     def __init__(self, replica: int) -> None:
-        super().__init__(replica=replica, key=b"", name="", items_max=1, bytes_max=1)
+        super().__init__(replica=replica, name="", items_max=1, bytes_max=1)
         self.charges: list[tuple[int, int]] = []
 
     def charge(self, took_ns: int, *, size: int, senders: int) -> None:
@@ -76,3 +76,13 @@ def test_bytes_alone_are_charged_too(cpu):
     assert useless.worked(10 * MS)
     useless.charge(primary=0)
     assert peer.charges == [(0, 10 * MS // READING_NS)]
+
+
+@pytest.mark.parametrize(("had_ms", "slowdown"), [(100, 1), (25, 4), (0, 8)])
+def test_the_slowdown_approaches_the_time_of_the_work_over_its_cpu_time_up_to_a_limit(cpu, had_ms, slowdown):
+    useless = UselessFrames([])
+    for _ in range(50):
+        cpu[0] += had_ms * MS
+        useless.worked(100 * MS)
+        useless.charge(primary=0)
+    assert useless.slowdown == pytest.approx(slowdown, rel=0.01)

@@ -1,0 +1,128 @@
+"""A request's way from its arrival to its execution: into the pool, then to the batcher or to a timer.
+
+The primary and the backups judge a request by the same rule, `PendingRequests.refusal`.  So no backup waits for a
+request that a correct primary refuses.
+"""
+
+from __future__ import annotations
+
+from bft.core.context import CurrentView, ReplicaContext
+from bft.core.effects import Rejection
+from bft.core.ports import Disposition, ExecutedBatch, Executor, Upgrade
+from bft.core.replies import send_replies
+from bft.core.request_timers import RequestTimers
+from bft.core.state_transfer import Repair
+from bft.protocol.messages import Authenticated, Batch, ReplicaId, Request
+from bft.scheduling.admission import make_capacity
+from bft.scheduling.batcher import Batcher
+from bft.scheduling.cost import SESSIONLESS_MAX, UNIT_NS, ExpectedCosts, Tenant, declared
+from bft.scheduling.fair_share import FairShare
+from bft.scheduling.request_pool import RequestPool, size_of
+
+
+class PendingRequests:
+    """The pool, and the two parts that take requests out of the pool's queues: as primary, or as backup."""
+
+    def __init__(self, context: ReplicaContext, current: CurrentView, executor: Executor, repair: Repair) -> None:
+        self._context = context
+        self._current = current
+        self._executor = executor
+        self._repair = repair
+        self._expected = ExpectedCosts(context.parameters.request_timeout_ns, executor.tenant_of)
+        self.pool = RequestPool()
+        self.shares = FairShare(self.pool.bytes_of)
+        self._begin_anew()
+
+    def _begin_anew(self) -> None:
+        """No request is proposed or timed."""
+        context = self._context
+        self.pool.put_back([pending.id for pending in self.pool])
+        self.batcher = Batcher(context.parameters, self.pool, self.shares, self._expected)
+        self.timers = RequestTimers(context, self._current, self.pool, self._expected)
+
+    def refusal(self, request: Authenticated[Request]) -> Rejection | None:
+        """Why the request need not be ordered, by the replica's present state."""
+        if self._repair.under_way:  # while the state is wrong, so are the sessions in the state
+            return None if declared(request) <= SESSIONLESS_MAX else Rejection.OVERLOADED
+        message = request.message
+        disposition = self._executor.judge(message)
+        if disposition is Disposition.EXECUTED:
+            return Rejection.ALREADY_EXECUTED
+        if disposition is Disposition.OUTSIDE_WINDOW:
+            return Rejection.OUTSIDE_WINDOW
+        # Anybody can make up a key.  A small request is ordered all the same, because the replica may be behind.
+        if self._executor.tenant_of(message) is None and declared(request) > SESSIONLESS_MAX:
+            return Rejection.NO_SESSION
+        return None if self._executor.upgrade_in(message) in (None, Upgrade.PERMITTED) else Rejection.UPGRADE_REFUSED
+
+    def on_request(self, request: Authenticated[Request], tenant: Tenant) -> None:
+        """A request from the client's own connection."""
+        context, client = self._context, request.message.client
+        reason = self.refusal(request) or self._add(request, tenant)
+        if reason is Rejection.ALREADY_EXECUTED:
+            context.reject(client, request, reason)
+            outcome = self._executor.last_reply(request)
+            send_replies(context, (outcome,), view=self._current.view, seq=outcome.seq)
+        elif reason is not None:
+            context.refuse(request, reason)
+
+    def _add(self, request: Authenticated[Request], tenant: Tenant) -> Rejection | None:
+        """A second request with the same id is the client's fault: the first stays, and either settles both."""
+        known = self.pool.get(request.message.id)
+        if known is not None:
+            known.repeated_ns = self._context.now_ns
+            return None if known.request.digest == request.digest else Rejection.CONFLICTING
+        if not make_capacity(self.pool, tenant, size_of(request), self._context.parameters):
+            return Rejection.OVERLOADED
+        self.pool.add(request, tenant, self._context.now_ns)
+        self.batcher.on_request(request)
+        return None
+
+    def on_relay(self, sender: ReplicaId, request: Authenticated[Request]) -> None:
+        """A request from a peer.  Only the primary takes it, so no peer decides what a backup waits for."""
+        context = self._context
+        if not self._current.active or context.quorums.primary(self._current.view) != context.id:
+            context.reject(sender, request, Rejection.NOT_WANTED)
+        elif reason := self.refusal(request):
+            context.reject(sender, request, reason)
+        elif self.batcher.on_relay(sender, request, context.now_ns):
+            context.is_counted = True
+        else:
+            context.reject(sender, request, Rejection.OVERLOADED)
+
+    def on_executed(self, batch: Batch, executed: ExecutedBatch, *, commit_ns: int) -> None:
+        """Forget the executed requests, and charge the tenants for what the requests cost beyond the declared."""
+        now_ns = self._context.now_ns
+        if self.pool or self.batcher:
+            done = [request.message.id for request in executed.requests]
+            # In this state the primary refuses these relays, though a later batch may give the permission back.
+            timed = [timer.request.message for timer in self.timers.running.values()]
+            done += [request.id for request in timed if self._executor.upgrade_in(request) is Upgrade.NOT_PERMITTED]
+            for request_id in done:
+                self.pool.remove(request_id)
+            self.batcher.on_executed(done, [request.message.id for request in batch.requests])
+            self.timers.stop(done)
+        for tenant, surplus in executed.surpluses:
+            self.shares.charge(tenant, surplus * UNIT_NS, now_ns=now_ns)
+            if surplus and self._expected.note(tenant, surplus, now_ns):
+                self.batcher.on_expensive(tenant, now_ns)
+                self.timers.on_expensive(tenant)
+        self.shares.on_executed(commit_ns, now_ns)
+
+    def on_state(self) -> None:
+        """A state transfer passed over batches, which may have held any pending request."""
+        for pending in self.pool:
+            if self.refusal(pending.request):
+                self.pool.remove(pending.id)
+        self._begin_anew()
+
+    def enter_view(self) -> None:
+        """In the new view nothing is proposed yet, and every request gets the full timeout again.
+
+        An upgrade is dropped, and its administrator has to repeat the command: if too few replicas know the next
+        version, no primary can commit the command, and view would follow view for ever.
+        """
+        for pending in self.pool:
+            if self._executor.upgrade_in(pending.request.message) is not None:
+                self.pool.remove(pending.id)
+        self._begin_anew()

@@ -1,0 +1,174 @@
+"""A backup's timers: which requests the backup relays to the primary, and when each has to be executed.
+
+A timer starts with the relay, and the relays keep to a budget that a correct primary always grants (`RelayBudget`).
+Each tenant's requests are relayed in order and at the tenant's own pace, whether or not the earlier requests were
+executed.  Small requests of all tenants are timed side by side, large requests one at a time.  A timer's length depends
+on the request and its tenant, and on nothing that the primary chooses.  ``docs/consensus.md`` derives the bound.
+
+Deviation (§4.4): the paper has one timer, which starts again whenever a request is executed.  A faulty primary with
+hostile clients could then keep a request waiting for as many timeouts as there are requests before that request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable
+
+from msgspec import Struct
+
+from bft.core.context import CurrentView, ReplicaContext
+from bft.protocol.messages import Authenticated, Request, RequestId
+from bft.scheduling.admission import TENANTS, RelayBudget
+from bft.scheduling.cost import SMALL, Estimate, ExpectedCosts, Tenant, pace_ns
+from bft.scheduling.request_pool import PendingRequest, RequestPool
+
+_BYTES_A_TIMEOUT = 1 << 20  # the slowest link carries at least so much in a timeout
+_FEW_TENANTS = 4  # the fewer tenants wait, the faster is each tenant's pace, down to so many
+_ABANDONED_TIMEOUTS = 5  # a queued request that its client has not repeated for so long is dropped
+_SENDS = 4  # of a request while its timer runs, because a copy may be lost
+
+
+class RequestTimer(Struct, gc=False):
+    """The timer of one request; times are monotonic."""
+
+    request: Authenticated[Request]
+    estimate: Estimate
+    started_ns: int  # with the first send
+    length_ns: int
+    due_ns: int
+    check_ns: int  # when to send the request next
+    was_paused: bool = False  # a pause of the replica has moved ``due_ns``
+    was_proposed: bool = False  # in this view
+    was_blamed: bool = False  # `SlowPrimaryDetector` has held the request against the primary
+
+
+class RequestTimers:
+    """The backup's side of one view."""
+
+    def __init__(
+        self, context: ReplicaContext, current: CurrentView, pool: RequestPool, expected: ExpectedCosts
+    ) -> None:
+        self._context = context
+        self._current = current
+        self._pool = pool
+        self._expected = expected
+        self._timeout_ns = context.parameters.request_timeout_ns  # not doubled: the pace has to match the primary's
+        self._budget = RelayBudget(self._timeout_ns, at_primary=False)
+        self._paced_until_ns: dict[Tenant, int] = {}  # of each tenant: no timer starts before then
+        self.running: dict[RequestId, RequestTimer] = {}  # oldest first
+
+    def advance(
+        self,
+        timeout_ns: int,
+        *,
+        refusal: Callable[[Authenticated[Request]], object],
+        proposed: Callable[[], Container[RequestId]],
+    ) -> int | None:
+        """Start timers, and send the timed requests that are not ``proposed``; returns when there is more to do.
+
+        The backup asks for a reason for ``refusal`` before each send and at the deadline, because meanwhile a session
+        may have ended, or a later request may have given this request up.
+        """
+        now_ns = self._context.now_ns
+        next_ns = self._start_timers(timeout_ns)
+        checked = {key: timer for key, timer in self.running.items() if min(timer.check_ns, timer.due_ns) <= now_ns}
+        in_flight = proposed() if checked else ()
+        for request_id, timer in checked.items():
+            if refusal(timer.request):
+                self._pool.remove(request_id)
+                del self.running[request_id]
+                next_ns.append(now_ns)  # a large request may have waited for this timer
+            elif timer.check_ns <= now_ns:
+                timer.check_ns = now_ns + timer.length_ns // _SENDS
+                if request_id in in_flight:
+                    timer.was_proposed = True
+                else:
+                    self._context.send(self._context.quorums.primary(self._current.view), timer.request)
+        return min([*next_ns, *[timer.check_ns for timer in self.running.values()]], default=None)
+
+    def _start_timers(self, timeout_ns: int) -> list[int]:
+        """Start each tenant's next timer, the longest ready first; returns when further timers may start."""
+        now_ns, pool = self._context.now_ns, self._pool
+        self._paced_until_ns = {
+            tenant: until_ns
+            for tenant, until_ns in self._paced_until_ns.items()
+            if until_ns > now_ns or tenant in pool.queues
+        }
+        is_large_timed = not all(timer.estimate.is_small for timer in self.running.values())
+        next_ns = []
+        for pending in sorted(map(pool.head, pool.queues), key=self._ready_ns):
+            # As of a while ago, so that the primary expects no more, though the primary executed a little earlier.
+            estimate = self._expected.estimate(pending.request, now_ns - self._timeout_ns // 2)
+            start_ns = max(self._ready_ns(pending), self._budget.allowed_from_ns(estimate))
+            if now_ns > pending.repeated_ns + _ABANDONED_TIMEOUTS * timeout_ns:
+                pool.remove(pending.id)
+                start_ns = now_ns
+            elif is_large_timed and not estimate.is_small:
+                continue
+            elif start_ns <= now_ns:
+                start_ns = self._start(pending, estimate, timeout_ns)
+                is_large_timed |= not estimate.is_small
+            if pending.tenant in pool.queues:
+                next_ns.append(start_ns)
+        return next_ns
+
+    def _ready_ns(self, pending: PendingRequest) -> int:
+        return max(pending.arrived_ns, self._paced_until_ns.get(pending.tenant, 0))
+
+    def _start(self, pending: PendingRequest, estimate: Estimate, timeout_ns: int) -> int:
+        """Start the request's timer; returns when the tenant's next timer may start.
+
+        A small request is sent at once, and gets one timeout.  A request that is long or expected to be expensive is
+        sent only after a while, in which a correct primary usually proposes the client's own copy.  Lengths count in
+        whole sixteenths of a timeout on the slowest link.
+        """
+        now_ns = self._context.now_ns
+        transfer_ns = 16 * len(pending.request.payload) // _BYTES_A_TIMEOUT * self._timeout_ns // 16
+        work_ns = 2 * pace_ns(estimate.surplus // 4, self._timeout_ns) if estimate.surplus >= SMALL else 0
+        sent_ns, length_ns = now_ns + transfer_ns + work_ns, timeout_ns + transfer_ns
+        timer = RequestTimer(pending.request, estimate, sent_ns, length_ns, sent_ns + length_ns, sent_ns)
+        self.running[pending.id] = timer
+        self._pool.dequeue(pending)
+        self._budget.charge(estimate, sent_ns)
+        tenants = max(_FEW_TENANTS, len(self._pool.bytes_of.keys() | self._paced_until_ns.keys()))
+        self._paced_until_ns[pending.tenant] = now_ns + pace_ns(estimate.cost, self._timeout_ns) * tenants // TENANTS
+        return self._paced_until_ns[pending.tenant]
+
+    def stop(self, request_ids: Iterable[RequestId]) -> None:
+        for request_id in request_ids:
+            timer = self.running.pop(request_id, None)
+            if timer is not None and timer.started_ns > self._context.now_ns:
+                self._budget.refund(timer.estimate, self._context.now_ns)
+
+    def on_expensive(self, tenant: Tenant) -> None:
+        """The tenant's requests ceased to be small: those that are timed as small go back to their queue."""
+        estimates = {request_id: timer.estimate for request_id, timer in self.running.items()}
+        stopped = [key for key, estimate in estimates.items() if estimate.is_small and estimate.tenant == tenant]
+        self._pool.put_back(stopped)
+        self.stop(stopped)
+
+    # --- deadlines
+
+    @property
+    def due_ns(self) -> int | None:
+        """The earliest deadline."""
+        return min([timer.due_ns for timer in self.running.values()], default=None)
+
+    def restart(self) -> None:
+        """Give every request its full time again."""
+        for timer in self.running.values():
+            timer.due_ns = max(timer.due_ns, self._context.now_ns + timer.length_ns)
+
+    def on_pause(self) -> None:
+        """The replica did not run for a while, and first has to read what came meanwhile.
+
+        Each request is granted that once.  Otherwise a primary that keeps the backup busy would never be suspected.
+        """
+        grace_ns = self._context.now_ns + self._timeout_ns // 4
+        for timer in self.running.values():
+            if timer.due_ns < grace_ns and not timer.was_paused:
+                timer.due_ns, timer.was_paused = grace_ns, True
+
+    def has_waited(self, *, part: int) -> bool:
+        """Whether a request has used up 1 / ``part`` of its time."""
+        now_ns = self._context.now_ns
+        return any(part * (now_ns - timer.started_ns) >= timer.length_ns for timer in self.running.values())

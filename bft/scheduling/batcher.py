@@ -1,0 +1,162 @@
+"""The primary's choice of requests: first those that backups wait for, then each tenant's in turn.
+
+Only the first rule matters for the bound on delay.  Turns and throttling share out the remaining time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+from msgspec import Struct
+
+from bft.protocol.messages import Authenticated, Digest, ReplicaId, Request, RequestId
+from bft.protocol.parameters import Parameters
+from bft.scheduling.admission import RelayBudget
+from bft.scheduling.cost import UNIT_NS, Estimate, ExpectedCosts, Tenant, declared
+from bft.scheduling.fair_share import FairShare
+from bft.scheduling.request_pool import RequestPool
+
+
+class Relay(Struct, gc=False):
+    """A request for which a backup's timer runs."""
+
+    request: Authenticated[Request]
+    estimate: Estimate
+    arrived_ns: int
+    paid_ns: int  # relays are proposed in this order, so that one backup's burst delays no other backup
+    backups: tuple[ReplicaId, ...] = ()  # that relayed the request
+
+
+class Batcher:
+    """The primary's side of one view; all times monotonic."""
+
+    def __init__(self, parameters: Parameters, pool: RequestPool, shares: FairShare, expected: ExpectedCosts) -> None:
+        self._parameters = parameters
+        self._pool = pool
+        self._shares = shares
+        self._expected = expected
+        self._budgets = [RelayBudget(parameters.request_timeout_ns, at_primary=True) for _ in range(parameters.n)]
+        # By digest: a client may give each replica another request with the same id, and executing any settles all.
+        self._relays: dict[Digest, Relay] = {}
+        self._in_flight: set[RequestId] = set()
+        self._expensive: set[RequestId] = set()  # in flight, of expensive tenants
+        self._stale_until_ns: dict[Tenant | None, int] = {}  # see `on_expensive`
+
+    def __len__(self) -> int:
+        """The requests that are relayed or in flight."""
+        return len(self._in_flight.union([relay.request.message.id for relay in self._relays.values()]))
+
+    # --- relays
+
+    def on_relay(self, backup: ReplicaId, request: Authenticated[Request], now_ns: int) -> bool:
+        """Take a relayed request, whatever the pool holds; False for a second copy, or beyond the backup's budget."""
+        relay = self._relays.get(request.digest)
+        if relay is None:
+            estimate, budget = self._expected.estimate(request, now_ns), self._budgets[backup]
+            if now_ns < max(budget.allowed_from_ns(estimate), self._stale_until_ns.get(estimate.tenant, 0)):
+                return False
+            relay = self._relays[request.digest] = Relay(request, estimate, now_ns, budget.charge(estimate, now_ns))
+        if backup in relay.backups:
+            return False
+        relay.backups += (backup,)
+        return True
+
+    def on_expensive(self, tenant: Tenant, now_ns: int) -> None:
+        """The tenant's requests ceased to be small: drop the relays that backups sent before executing as far.
+
+        The backups stop those timers.  Relays that are still under way must not use up the budget for large requests.
+        """
+        self._stale_until_ns = {
+            other: until_ns for other, until_ns in self._stale_until_ns.items() if until_ns > now_ns
+        }
+        self._stale_until_ns[tenant] = now_ns + self._parameters.request_timeout_ns // 8
+        self._forget(lambda relay: relay.estimate.is_small and relay.estimate.tenant == tenant)
+
+    def longest_wait_ns(self, now_ns: int) -> int:
+        """Of the relayed requests."""
+        return next((now_ns - relay.arrived_ns for relay in self._relays.values()), 0)
+
+    # --- proposing
+
+    def ready_count(self, now_ns: int) -> int:
+        """About how many requests may be proposed now."""
+        queues = self._pool.queues
+        return len(self._ready_relays(now_ns)) + sum([len(queues[tenant]) for tenant in self._ready_tenants(now_ns)])
+
+    def ready_ns(self, now_ns: int) -> int | None:
+        """When the first throttled tenant with a queued request may be served again."""
+        untils_ns = map(self._shares.throttled_until_ns, self._pool.queues)
+        return min([until_ns for until_ns in untils_ns if until_ns > now_ns], default=None)
+
+    def take(self, bytes_max: int, now_ns: int) -> tuple[Authenticated[Request], ...]:
+        """The requests of the next batch; only a single request may exceed ``bytes_max``.
+
+        The requests declare at most half the cost that a batch may have, so that results seldom get any left out.
+        """
+        taken: list[Authenticated[Request]] = []
+        expensive: set[RequestId] = set()
+        size = cost = 0
+        for request, tenant in self._candidates(now_ns):
+            own = declared(request)
+            size, cost = size + len(request.payload), cost + own
+            is_full = 2 * cost > self._parameters.batch_cost_max or len(taken) == self._parameters.batch_requests_max
+            if taken and (is_full or size > bytes_max):
+                break
+            taken.append(request)
+            self.on_proposed((request,))
+            if tenant is not None:
+                self._shares.charge(tenant, own * UNIT_NS, now_ns=now_ns)
+            if self._expected.is_expensive(tenant, now_ns):
+                expensive.add(request.message.id)
+        self._expensive |= expensive
+        return tuple(taken)
+
+    def _candidates(self, now_ns: int) -> Iterator[tuple[Authenticated[Request], Tenant | None]]:
+        """Requests in the order of proposing.  The caller proposes each request before asking for the next."""
+        for relay in sorted(self._ready_relays(now_ns), key=lambda relay: (not relay.estimate.is_small, relay.paid_ns)):
+            if relay.request.message.id not in self._in_flight:
+                yield relay.request, relay.estimate.tenant
+        pool = self._pool
+        while tenants := self._ready_tenants(now_ns):
+            for tenant in tenants:
+                yield pool.head(tenant).request, tenant
+                if tenant in pool.queues:
+                    pool.queues.move_to_end(tenant)
+
+    def _ready_relays(self, now_ns: int) -> list[Relay]:
+        relays = [relay for relay in self._relays.values() if relay.request.message.id not in self._in_flight]
+        return [relay for relay in relays if not self._waits_for_batch(relay.estimate.tenant, now_ns)]
+
+    def _ready_tenants(self, now_ns: int) -> list[Tenant]:
+        tenants = [tenant for tenant in self._pool.queues if self._shares.throttled_until_ns(tenant) <= now_ns]
+        return [tenant for tenant in tenants if not self._waits_for_batch(tenant, now_ns)]
+
+    def _waits_for_batch(self, tenant: Tenant | None, now_ns: int) -> bool:
+        """Expensive tenants have requests in one batch at a time, so that a small request waits for only one such."""
+        return bool(self._expensive) and self._expected.is_expensive(tenant, now_ns)
+
+    # --- requests in flight
+
+    def on_request(self, request: Authenticated[Request]) -> None:
+        """The pool took a client's request, which a backup's relay may have overtaken."""
+        if request.message.id in self._in_flight:
+            self.on_proposed((request,))
+
+    def on_proposed(self, requests: Iterable[Authenticated[Request]]) -> None:
+        """The requests are in a batch of this view."""
+        for request in requests:
+            request_id = request.message.id
+            self._in_flight.add(request_id)
+            if (pending := self._pool.get(request_id)) is not None:
+                self._pool.dequeue(pending)
+
+    def on_executed(self, executed: Iterable[RequestId], ordered: Sequence[RequestId]) -> None:
+        """A batch was executed.  The ``ordered`` requests that execution left out are proposed again."""
+        done = set(executed)
+        self._pool.put_back([request_id for request_id in ordered if request_id in self._in_flight])
+        self._in_flight.difference_update(done, ordered)
+        self._expensive &= self._in_flight
+        self._forget(lambda relay: relay.request.message.id in done)
+
+    def _forget(self, is_over: Callable[[Relay], bool]) -> None:
+        self._relays = {digest: relay for digest, relay in self._relays.items() if not is_over(relay)}

@@ -1,0 +1,68 @@
+"""The attacks of `make attacks` that once stopped a correct client or deposed a correct primary."""
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bft.core.effects import ViewChangeCause
+from tests.attacks.hostile import RELAYED_BYTES
+from tests.attacks.table import VICTIM
+from tests.attacks.target import Phase, Target
+from tests.e2e.harness import wait_until
+
+pytestmark = pytest.mark.e2e
+
+KEY = f"{VICTIM}/key".encode()
+
+
+@pytest.fixture
+def target(tmp_path: Path, attack: str) -> Iterator[Target]:
+    target = Target(tmp_path / "c", attack)
+    with target.running():
+        yield target
+
+
+@pytest.mark.parametrize("attack", ["delay"])
+async def test_a_primary_that_orders_only_made_up_requests_is_deposed(target: Target) -> None:
+    async with target.victim() as victim:
+        await victim.put(KEY, b"before")
+        async with target.neighbours(Phase(), hostile=True):
+            await victim.put(KEY, b"attacked", timeout=30)
+        assert victim.status().view == 1
+    assert ViewChangeCause.REQUEST_TIMEOUT in target.view_changes()[1]
+
+
+@pytest.mark.parametrize("attack", ["relays"])
+async def test_large_requests_that_a_backup_relays_under_made_up_keys_are_not_ordered(target: Target) -> None:
+    async with target.victim() as victim:
+        await victim.put(KEY, b"before")
+        before = target.status(0)
+        async with target.neighbours(Phase(), hostile=True):
+            relayed = before["received_frames"]["REQUEST"] + 5
+            await asyncio.to_thread(wait_until, lambda: target.status(0)["received_frames"]["REQUEST"] >= relayed)
+            await victim.put(KEY, b"attacked")
+            after = target.status(0)
+    assert after["wal"]["bytes"] - before["wal"]["bytes"] < RELAYED_BYTES
+    assert target.view_changes() == {}
+
+
+async def write_under_attack(target: Target) -> None:
+    """Write for three request timeouts, in which a backup's timer would expire, and once more afterwards."""
+    async with target.victim() as victim:
+        await victim.put(KEY, b"before")
+        await target.measure(victim, int(target.bound_s), hostile=True)
+        await victim.put(KEY, b"afterwards")
+
+
+@pytest.mark.parametrize("attack", ["administrator"])
+async def test_an_upgrade_proposed_in_a_session_that_ends_meanwhile_deposes_no_primary(target: Target) -> None:
+    await write_under_attack(target)
+    assert target.view_changes() == {}
+
+
+@pytest.mark.parametrize("attack", ["refused"])
+async def test_a_client_that_fills_its_backlog_at_the_primary_alone_deposes_no_primary(target: Target) -> None:
+    await write_under_attack(target)
+    assert target.view_changes() == {}

@@ -1,0 +1,292 @@
+"""Which requests a replica takes, from clients and from peers; and that a correct primary takes what a backup times."""
+
+import heapq
+import itertools
+import random
+from typing import Any
+
+import pytest
+
+from bft.core.effects import Broadcast, Executed, Rejection, Send
+from bft.core.events import ClientRequest, Instant, Received, Tick
+from bft.governance.pending_commands import encode_decision
+from bft.governance.versions import FIRST
+from bft.protocol.messages import Authenticated, Batch, Prepare, Proposal, Request, RequestKind
+from bft.protocol.parameters import MS, SECOND
+from bft.sim.symbolic import symbolic_name
+from tests.paper.stage import TENANT, Stage, left, rejections, sent
+from tests.unit.core.requests import SESSION, operation, outcomes, register
+from tests.unit.core.tenants import EXPENSIVE, ask, commit, key_of, proposed, request_of, with_tenants
+
+TIMEOUT_NS = 2 * SECOND
+STRANGER = 200  # has no session
+
+
+# --- from clients
+
+
+@pytest.mark.parametrize("me", [0, 1], ids=["primary", "backup"])
+@pytest.mark.parametrize(
+    ("tenant", "size", "refused"), [(STRANGER, 1000, []), (STRANGER, 20_000, [Rejection.NO_SESSION]), (0, 20_000, [])]
+)
+def test_a_request_without_a_session_has_to_be_small(me: int, tenant: int, size: int, refused: list[Rejection]) -> None:
+    assert rejections(ask(with_tenants(me), request_of(tenant, 1, size=size))) == refused
+
+
+def test_of_two_requests_with_one_id_the_first_stays_and_either_settles_both() -> None:
+    backup = with_tenants(1)
+    first, second = request_of(0, 1), request_of(0, 1, size=5)
+    assert rejections(ask(backup, first, first, second)) == [Rejection.CONFLICTING]
+    backup.order(2, second)
+    assert backup.replica.sizes["pending"] == 0
+    assert left(backup.wait(2 * TIMEOUT_NS)) == []
+
+
+def test_all_keys_of_a_tenant_share_one_quota() -> None:
+    backup = with_tenants(1, pending_bytes_per_tenant_max=100_000)
+    happened = [backup.step(ClientRequest(request_of(key, 1, size=40_000), "one name")) for key in range(3)]
+    assert list(map(rejections, happened)) == [[], [], [Rejection.OVERLOADED]]
+
+
+def test_executed_requests_leave_nothing_behind_at_the_primary() -> None:
+    primary = with_tenants(0)
+    happened = ask(primary, request_of(0, 1)) + primary.receive(1, request_of(1, 1))
+    while happened:
+        happened = commit(primary, happened)
+    assert (primary.replica.sizes["pending"], primary.replica.sizes["proposable"]) == (0, 0)
+
+
+def test_a_new_primary_proposes_the_requests_that_it_timed_as_a_backup() -> None:
+    stage = Stage(n=4, me=1)
+    stage.step(ClientRequest(register(), TENANT))
+    happened = [e for peer in (2, 3) for e in stage.receive(peer, stage.view_change(peer, view=1))]
+    assert proposed(happened) == [register()]
+
+
+def test_a_primary_serves_a_throttled_tenant_when_the_throttling_ends() -> None:
+    primary = with_tenants(0)
+    primary.replica.shares.charge("light", MS, now_ns=0)
+    primary.replica.shares.charge(symbolic_name(key_of(0)), 50 * MS, now_ns=0)
+    assert proposed(ask(primary, request_of(0, 1))) == []
+    until_ns = primary.replica.shares.throttled_until_ns(symbolic_name(key_of(0)))
+    assert proposed(primary.wait(until_ns))[:1] == [request_of(0, 1)]
+
+
+# --- from peers
+
+
+@pytest.mark.parametrize("sender", [0, 2], ids=["from the primary", "from a backup"])
+def test_a_backup_takes_no_relay(sender: int) -> None:
+    backup = with_tenants(1)
+    assert rejections(backup.receive(sender, request_of(0, 1))) == [Rejection.NOT_WANTED]
+    assert (backup.replica.sizes["pending"], backup.replica.sizes["proposable"]) == (0, 0)
+    assert left(backup.wait(2 * TIMEOUT_NS)) == []
+
+
+def test_a_faulty_backup_gets_no_large_request_without_a_session_into_the_primary() -> None:
+    """Such relays left a client a twentieth of its throughput, and grew each replica by 300 MiB."""
+    primary = with_tenants(0)
+    happened = [e for key in range(20) for e in primary.receive(3, request_of(STRANGER + key, 1, size=100_000))]
+    assert rejections(happened) == [Rejection.NO_SESSION] * 20
+    assert (proposed(happened), primary.replica.sizes["proposable"]) == ([], 0)
+
+
+def test_a_faulty_backup_uses_up_its_own_relay_budget_and_no_other() -> None:
+    primary = with_tenants(0)
+    for number in range(200):
+        primary.receive(3, request_of(STRANGER, number))
+    assert primary.replica.sizes["proposable"] < 100
+    assert rejections(primary.receive(3, request_of(0, 1))) == [Rejection.OVERLOADED]
+    assert rejections(primary.receive(1, request_of(0, 1)) + ask(primary, request_of(1, 1))) == []
+
+
+def test_relays_under_made_up_keys_get_no_tenant_throttled() -> None:
+    """Each key counted as one more light tenant, and two tenants that were served in turn kept 2 %."""
+    primary = Stage(n=4, me=0)
+    primary.wait(SECOND)
+    for key in range(100):
+        primary.receive(3, register(client=key_of(key)))
+    for name in ("a", "b"):
+        primary.replica.shares.charge(name, 20 * MS, now_ns=SECOND)
+    assert max(map(primary.replica.shares.throttled_until_ns, ("a", "b"))) <= SECOND
+
+
+def test_a_primary_takes_a_relay_though_the_tenants_quota_is_full() -> None:
+    """A client without any right deposed correct primaries: the client filled its quota at the primary alone."""
+    primary = with_tenants(0, pending_bytes_per_tenant_max=100_000, pending_bytes_max=100_000)
+    *filling, timed = [request_of(0, number, size=40_000) for number in (1, 2, 3)]
+    happened = ask(primary, *filling, timed)
+    assert rejections(happened) == [Rejection.OVERLOADED]
+    happened = primary.receive(1, timed) + commit(primary, happened)
+    assert (rejections(happened), proposed(happened)) == ([], [timed])
+
+
+# --- what execution decides
+
+
+def upgrade(number: int, *, session: int = SESSION) -> Authenticated[Request]:
+    return operation(number, str(FIRST).encode(), kind=RequestKind.UPGRADE, session=session)
+
+
+def test_a_backup_votes_for_an_upgrade_that_the_administrator_may_no_longer_order(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """One administrator deposed correct primaries: the primary had judged by an earlier state than the backups."""
+    backup = Stage(n=4, me=1)
+    backup.order(1, register())
+    monkeypatch.setattr(backup.executor.admin_commands, "may_upgrade", lambda _: False)
+    assert rejections(backup.step(ClientRequest(upgrade(1), TENANT))) == [Rejection.UPGRADE_REFUSED]
+    proposal = backup.proposal(seq=2, batch=Batch(backup.now.wall_ns, (upgrade(1),)))
+    assert sent(backup.receive(0, proposal), Prepare)
+
+
+def test_a_backup_stops_waiting_for_an_upgrade_that_was_not_permitted_for_a_single_batch(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """An administrator may give up a right and take the right back, so that each relay finds the primary refusing."""
+    backup = Stage(n=4, me=1, checkpoint_interval=64)
+    backup.order(1, register())
+    backup.step(ClientRequest(upgrade(1), TENANT))
+    for seq in range(2, 10, 2):
+        backup.wait(MS)
+        with monkeypatch.context() as patched:
+            patched.setattr(backup.executor.admin_commands, "may_upgrade", lambda _: False)
+            backup.order(seq, operation(seq))  # the primary gets the relay in this state
+        backup.order(seq + 1, operation(seq + 1))
+        backup.wait(TIMEOUT_NS // 4)
+    assert left(backup.effects) == []
+
+
+@pytest.mark.parametrize(
+    "refused",
+    [upgrade(1, session=99), request_of(STRANGER, 1, size=100_000), operation(1000)],
+    ids=["an upgrade without a session", "large without a session", "outside the window"],
+)
+def test_a_backup_votes_for_a_request_that_it_would_not_take_from_a_client(refused: Authenticated[Request]) -> None:
+    backup = Stage(n=4, me=1)
+    backup.order(1, register())
+    assert rejections(backup.step(ClientRequest(refused, TENANT)))
+    assert sent(backup.receive(0, backup.proposal(seq=2, batch=Batch(backup.now.wall_ns, (refused,)))), Prepare)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        upgrade(1),
+        operation(1, encode_decision("propose", int(RequestKind.UPGRADE), b"1.1", SECOND), kind=RequestKind.PROPOSAL),
+    ],
+    ids=["ordered", "proposed"],
+)
+def test_a_new_view_drops_an_upgrade_and_takes_it_again_from_the_administrator(command: Authenticated[Request]) -> None:
+    """If too few replicas know the version, no primary can have it agreed on, and view would follow view."""
+    backup = Stage(n=4, me=3)
+    backup.order(1, register())
+    prepared = (backup.prepared(view=0, seq=1, digest=Batch(backup.now.wall_ns, (register(),)).digest),)
+    for view in (1, 2):
+        assert sent(backup.step(ClientRequest(command, TENANT)), Request) == [command.message]
+        changes = [backup.view_change(replica, view=view, prepared=prepared) for replica in (0, 1, 2)]
+        backup.receive(view, backup.new_view(view, changes))
+        assert (backup.replica.view, backup.replica.sizes["pending"]) == (view, 0)
+
+
+def test_a_small_request_is_executed_behind_requests_that_used_up_the_batchs_cost() -> None:
+    backup = with_tenants(1)
+    expensive = [request_of(1, number, result=1_000_000) for number in range(1, 9)]
+    answered = [(each.client, each.number) for each in outcomes(backup.order(2, *expensive, request_of(0, 1)))]
+    assert (key_of(0), 1) in answered
+    assert (key_of(1), 8) not in answered
+
+
+# --- a real backup and a real primary
+
+
+class Pair:
+    """Primary 0 and backup 1, with a delay between the two; replica 2 votes for every proposal."""
+
+    def __init__(self, draw: random.Random, delay_max_ns: int) -> None:
+        self.stages = [with_tenants(0), with_tenants(1)]
+        self._draw, self._delay_max_ns = draw, delay_max_ns
+        self._agenda: list[tuple[int, int, int, Any]] = []
+        self._order = itertools.count()
+        self._link_ns = [0, 0]  # a link keeps the order of its messages
+        self.now_ns = 0
+        self.taken: set[bytes] = set()
+        self.refused: list[tuple[int, Authenticated[Request]]] = []  # first copies, for lack of capacity
+        self.surprised_ns: dict[bytes, list[int]] = {}  # when the primary executed a client's expensive requests
+
+    def at(self, when_ns: int, replica: int, event: Any) -> None:
+        heapq.heappush(self._agenda, (when_ns, next(self._order), replica, event))
+
+    def run(self, until_ns: int) -> None:
+        while self.now_ns < until_ns:
+            due_ns, replica = min((stage.replica.next_deadline_ns or 0, stage.me) for stage in self.stages)
+            event: Any = Tick()
+            if self._agenda and self._agenda[0][0] <= due_ns:
+                due_ns, _, replica, event = heapq.heappop(self._agenda)
+            self.now_ns = max(self.now_ns, due_ns)
+            stage = self.stages[replica]
+            stage.now = Instant(self.now_ns, 10**18 + self.now_ns)
+            happened = stage.step(event)
+            if replica == 0:
+                self._observe(event, happened)
+            for effect in happened:
+                if isinstance(effect, Broadcast) or (isinstance(effect, Send) and effect.to == 1 - replica):
+                    self._send(replica, effect.message)
+
+    def _observe(self, event: Any, happened: list[Any]) -> None:
+        for request in [each for e in happened if isinstance(e, Executed) for each in e.batch.requests]:
+            if int.from_bytes(request.message.operations[0][:4], "big") >= EXPENSIVE:
+                self.surprised_ns.setdefault(request.message.client, []).append(self.now_ns)
+        relay = event.message if isinstance(event, Received) else None
+        if isinstance(relay, Authenticated) and isinstance(relay.message, Request):
+            if not rejections(happened):
+                self.taken.add(relay.digest)
+            elif relay.digest not in self.taken and rejections(happened) != [Rejection.ALREADY_EXECUTED]:
+                self.refused.append((self.now_ns, relay))
+
+    def _send(self, sender: int, message: Any) -> None:
+        when_ns = max(self._link_ns[sender], self.now_ns + self._draw.randint(MS, self._delay_max_ns))
+        self._link_ns[sender] = when_ns
+        self.at(when_ns, 1 - sender, Received(sender, message))
+        if isinstance(message, Proposal):
+            stage, seq, digest = self.stages[0], message.header.message.seq, message.batch.digest
+            for vote in (stage.prepare(2, seq=seq, digest=digest), stage.commit(2, seq=seq, digest=digest)):
+                for replica in (0, 1):
+                    self.at(when_ns, replica, Received(2, vote))
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_correct_primary_takes_every_relay_of_a_correct_backup_and_keeps_its_view(seed: int) -> None:
+    """Ten hostile tenants send to the backup alone, and so does a correct tenant.
+
+    The only relays that the primary may refuse are those of a tenant that proved expensive a moment ago.
+    """
+    draw = random.Random(seed)
+    pair = Pair(draw, delay_max_ns=draw.choice([5 * MS, TIMEOUT_NS // 40]))
+    kinds = [{"size": 58_000}, {"size": 58_000}, {"result": 100_000}, {"result": EXPENSIVE}, {"size": 200_000}, {}]
+    for tenant in range(1, 11):
+        early, late = (draw.choice(kinds) if seed else kinds[0] for _ in range(2))
+        key, begins_ns = tenant, draw.randrange(SECOND)
+        if draw.random() < 0.2:
+            key, early, late = STRANGER + tenant, {}, {}
+        for number in range(1, 25):
+            request = request_of(key, number, **(early if number < 8 else late))
+            pair.at(begins_ns + number * 20 * MS, 1, ClientRequest(request, symbolic_name(key_of(tenant))))
+    for number in range(1, 9):
+        pair.at(number * 500 * MS, 1, ClientRequest(request_of(0, number), symbolic_name(key_of(0))))
+    pair.run(3 * TIMEOUT_NS)
+
+    assert len(pair.taken) > 20
+    assert left(pair.stages[1].effects) == []
+    for when_ns, relay in pair.refused:
+        assert any(0 <= when_ns - at_ns < TIMEOUT_NS // 4 for at_ns in pair.surprised_ns.get(relay.message.client, []))
+    assert all(pair.stages[1].replica.has_executed(request_of(0, number).message) for number in range(1, 9))
+
+
+def test_a_correct_primary_takes_large_relays_that_follow_one_that_was_sent_late() -> None:
+    """The longer a request, the later the backup sends the request, and the closer the next relays may follow."""
+    pair = Pair(random.Random(0), delay_max_ns=MS)
+    for tenant, size in enumerate([1_500_000, 66_000, 66_000, 66_000, 66_000]):
+        pair.at(0, 1, ClientRequest(request_of(tenant, 1, size=size), symbolic_name(key_of(tenant))))
+    pair.run(5 * TIMEOUT_NS)
+    assert (len(pair.taken), len(pair.refused)) == (5, 0)

@@ -1,0 +1,101 @@
+"""How much may be in flight: the batches that a backup votes for, and the bytes that a primary proposes."""
+
+from typing import Any
+
+import pytest
+
+from bft.protocol.messages import Prepare
+from bft.protocol.parameters import SECOND
+from tests.paper.stage import Stage, executed, sent
+from tests.unit.core.tenants import ask, commit, proposed, request_of, with_tenants
+
+DEPTH = 4
+
+
+@pytest.fixture
+def backup() -> Stage:
+    """Replica 3 with six proposals, of which none has committed."""
+    stage = Stage(n=4, me=3, checkpoint_interval=8, pipeline_depth=DEPTH)
+    for seq in range(1, 7):
+        stage.receive(0, stage.proposal(seq=seq, batch=stage.batch(seq)))
+    return stage
+
+
+def votes(happened: list[Any]) -> list[int]:
+    return [prepare.seq for prepare in sent(happened, Prepare)]
+
+
+def commit_at_peers(backup: Stage, seq: int) -> list[Any]:
+    digest = backup.batch(seq).digest
+    return [e for peer in (0, 1, 2) for e in backup.receive(peer, backup.commit(peer, seq=seq, digest=digest))]
+
+
+def test_a_backup_votes_for_no_more_than_a_pipeline_of_unexecuted_batches(backup: Stage) -> None:
+    """Otherwise a faulty primary leaves a window of expensive batches that the next view has to execute first."""
+    backup.wait(SECOND)
+    assert set(votes(backup.effects)) == {1, 2, 3, 4}
+
+
+def test_each_executed_batch_releases_one_withheld_prepare(backup: Stage) -> None:
+    assert [votes(commit_at_peers(backup, seq)) for seq in (1, 2, 3)] == [[5], [6], []]
+
+
+def test_a_batch_that_committed_without_the_backups_prepare_is_executed_in_its_turn(backup: Stage) -> None:
+    happened = [effect for seq in range(6, 0, -1) for effect in commit_at_peers(backup, seq)]
+    assert (executed(happened), votes(happened)) == ([1, 2, 3, 4, 5, 6], [])
+
+
+def test_a_batch_that_commits_by_the_released_prepare_is_executed_at_once(backup: Stage) -> None:
+    digest = backup.batch(5).digest
+    backup.receive(2, backup.prepare(2, seq=5, digest=digest))
+    for peer in (0, 2):
+        backup.receive(peer, backup.commit(peer, seq=5, digest=digest))
+    happened = [effect for seq in (4, 3, 2, 1) for effect in commit_at_peers(backup, seq)]
+    assert executed(happened) == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_proposal_without_a_prepare_binds_the_backup_all_the_same(backup: Stage, restarts: bool) -> None:
+    if restarts:
+        backup.restart()
+    backup.receive(0, backup.proposal(seq=5, batch=backup.batch(50)))
+    assert [evidence.accused for evidence in backup.replica.evidence] == [0]
+
+
+def test_a_backup_votes_for_all_batches_that_a_new_view_proposes_again(backup: Stage) -> None:
+    """A correct replica has prepared those batches, and the view cannot go on without them."""
+    prepared = tuple(backup.prepared(view=0, seq=seq, digest=backup.batch(seq).digest) for seq in range(1, 7))
+    changes = [backup.view_change(replica, view=1, prepared=prepared) for replica in (0, 1, 2)]
+    assert votes(backup.receive(1, backup.new_view(1, changes))) == [1, 2, 3, 4, 5, 6]
+
+
+def test_a_backup_that_fetches_a_state_votes_beyond_its_pipeline() -> None:
+    """The cluster may need the vote, because another replica is down."""
+    laggard = Stage(n=4, me=1, checkpoint_interval=8)
+    for peer in (0, 2, 3):
+        laggard.receive(peer, laggard.checkpoint(peer, seq=8, root=bytes(32)))
+    assert votes(laggard.receive(0, laggard.proposal(seq=9, batch=laggard.batch()))) == [9]
+
+
+# --- the primary's bytes in flight
+
+
+def test_an_idle_primary_has_a_single_large_request_in_flight() -> None:
+    """On a slow link a small request then waits for one large request, and not for a pipeline of them."""
+    primary = with_tenants(0)
+    first, second = request_of(0, 1, size=400_000), request_of(1, 1, size=400_000)
+    happened = ask(primary, first, second)
+    assert proposed(happened) == [first]
+    primary.wait(SECOND)
+    assert proposed(commit(primary, happened)) == [second]
+
+
+@pytest.mark.parametrize(("idle_ns", "in_flight"), [(0, 2), (SECOND, 1)], ids=["just now", "a while ago"])
+def test_links_that_carried_much_just_now_may_have_more_in_flight(idle_ns: int, in_flight: int) -> None:
+    primary = with_tenants(0)
+    primary.wait(SECOND)  # the tenant is alone, and so is not throttled
+    for number in range(1, 9):
+        commit(primary, ask(primary, request_of(0, number, size=400_000)))
+    primary.wait(idle_ns)
+    happened = ask(primary, *[request_of(0, number, size=400_000) for number in range(9, 13)])
+    assert min(len(proposed(happened)), 2) == in_flight

@@ -1,0 +1,116 @@
+"""Beyond ``batch_cost_max`` a batch executes one small request's cost for each tenant, and leaves out the rest."""
+
+from contextlib import suppress
+
+import pytest
+
+from bft.core.ports import ExecutedBatch
+from bft.execution.executor import BatchExecutor
+from bft.execution.replicated_state import ReplicatedState
+from bft.protocol.messages import Authenticated, Batch, Request
+from bft.protocol.parameters import Parameters
+from bft.scheduling.cost import SMALL, declared
+from bft.service import Context, OperationRefused, StateMachine
+from bft.service.results import Ok, decode_result
+from bft.sim.symbolic import SymbolicAdmission, symbolic_name
+from tests.unit.core.requests import SESSION, operation, register
+
+HOG, ADA, BOB = CLIENTS = [bytes([value]) * 32 for value in (1, 2, 3)]
+NOT_SMALL = [b"work", b"work and catch", b"long result"]
+
+
+class Worker(StateMachine):
+    """Stores each operation as a key and does what the operation says; the usual result is the revision."""
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        ctx.store.put(operation, b"")
+        if operation == b"work":
+            ctx.store.charge(4 * SMALL)
+        elif operation == b"work and catch":
+            with suppress(OperationRefused):
+                ctx.store.charge(4 * SMALL)
+        elif operation == b"long result":
+            return bytes(SMALL + 1)
+        return b"%d" % ctx.revision
+
+
+class Replica:
+    """All clients have a session, and one request to work uses up a batch."""
+
+    def __init__(self) -> None:
+        parameters = Parameters(n=4, batch_cost_max=2 * SMALL)
+        self.executor = BatchExecutor(parameters, SymbolicAdmission(), ReplicatedState(Worker()))
+        self.execute(*[register(client=client) for client in CLIENTS])
+
+    def execute(self, *requests: Authenticated[Request]) -> ExecutedBatch:
+        return self.executor.execute(Batch(1, requests))
+
+
+def call(client: bytes, number: int, *operations: bytes) -> Authenticated[Request]:
+    return operation(number, *operations, client=client, session=SESSION + CLIENTS.index(client))
+
+
+EXPENSIVE = call(HOG, 1, b"work")
+
+
+def test_a_small_request_of_another_tenant_is_executed_behind_expensive_requests() -> None:
+    small = call(ADA, 1, b"a")
+    executed = Replica().execute(EXPENSIVE, call(HOG, 2, b"work"), call(HOG, 3, b"a"), small)
+    assert executed.requests == (EXPENSIVE, small)
+    assert [outcome.request_digest for outcome in executed.outcomes] == [EXPENSIVE.digest, small.digest]
+
+
+def test_a_tenant_gets_as_many_requests_as_cost_one_small_request_together() -> None:
+    requests = [call(ADA, number, b"a") for number in range(1, 30)]
+    executed = Replica().execute(EXPENSIVE, *requests)
+    assert executed.requests == (EXPENSIVE, *requests[: SMALL // declared(requests[0])])
+
+
+def test_requests_without_a_session_count_as_one_tenant_however_many_keys_they_have() -> None:
+    made_up = [operation(1, client=bytes([value]) * 32) for value in range(10, 40)]
+    small = call(ADA, 1, b"a")
+    executed = Replica().execute(EXPENSIVE, *made_up, small)
+    assert executed.requests == (EXPENSIVE, *made_up[: SMALL // declared(made_up[0])], small)
+
+
+@pytest.mark.parametrize("dear", NOT_SMALL)
+def test_a_request_that_proves_not_small_is_left_out_and_leaves_no_trace(dear: bytes) -> None:
+    """No write stays, no revision is consumed, and the request's number is still free."""
+    tried, spared = Replica(), Replica()  # the second leaves a request out without trying it
+    executed = tried.execute(EXPENSIVE, call(ADA, 1, dear, b"a"), call(BOB, 1, b"b"))
+    spared.execute(EXPENSIVE, call(ADA, 1, bytes(100_000)), call(BOB, 1, b"b"))
+    assert executed.requests == (EXPENSIVE, call(BOB, 1, b"b"))
+    assert decode_result(executed.outcomes[1].results[0]) == Ok(b"2")
+    assert tried.executor.root() == spared.executor.root()
+
+
+@pytest.mark.parametrize("dear", NOT_SMALL)
+def test_such_a_request_is_executed_at_the_head_of_the_next_batch(dear: bytes) -> None:
+    replica = Replica()
+    replica.execute(EXPENSIVE, call(ADA, 1, dear))
+    (outcome,) = replica.execute(call(ADA, 1, dear)).outcomes
+    assert isinstance(decode_result(outcome.results[0]), Ok)
+
+
+def test_such_a_request_makes_its_tenant_expensive() -> None:
+    executed = Replica().execute(EXPENSIVE, call(ADA, 1, b"work"))
+    assert dict(executed.surpluses)[symbolic_name(ADA)] >= SMALL
+
+
+def test_the_operations_before_one_that_proves_not_small_keep_their_results() -> None:
+    executed = Replica().execute(EXPENSIVE, call(ADA, 1, b"a", b"work", b"b"))
+    assert [decode_result(result) for result in executed.outcomes[1].results] == [Ok(b"2")]
+
+
+@pytest.mark.parametrize("first", [b"work", bytes(100_000)], ids=["proves not small", "declares not small"])
+def test_a_later_request_does_not_overtake_a_request_of_its_tenant_that_is_left_out(first: bytes) -> None:
+    assert Replica().execute(EXPENSIVE, call(ADA, 1, first), call(ADA, 2, b"a")).requests == (EXPENSIVE,)
+
+
+def test_a_replay_is_no_surplus() -> None:
+    """Otherwise a faulty primary could order an old request again to make a correct tenant seem expensive."""
+    replica, request = Replica(), call(ADA, 1, b"long result")
+    first, again = replica.execute(request), replica.execute(request)
+    assert dict(first.surpluses)[symbolic_name(ADA)] >= SMALL
+    assert again.outcomes[0].results == first.outcomes[0].results
+    assert not again.surpluses

@@ -1,0 +1,107 @@
+"""How much a tenant may have in the pool, and how much a backup may relay."""
+
+import random
+
+import pytest
+
+from bft.protocol.parameters import MS, SECOND, Parameters
+from bft.scheduling.admission import TENANTS, RelayBudget, make_capacity
+from bft.scheduling.cost import SMALL, Estimate
+from bft.scheduling.request_pool import ENTRY_BYTES, RequestPool, size_of
+from tests.unit.core.requests import operation
+
+TIMEOUT_NS = 2 * SECOND
+LIMITS = Parameters(n=4, pending_bytes_max=8 * ENTRY_BYTES, pending_bytes_per_tenant_max=6 * ENTRY_BYTES)
+SMALLEST, LARGEST_SMALL, LARGE = (Estimate("alice", cost, 0) for cost in (SMALL // 14, SMALL, 2 * SMALL))
+
+
+def offer(pool: RequestPool, tenant: str, count: int, *, size: int = 1) -> int:
+    """How many of ``count`` requests of the tenant the pool takes."""
+    taken = 0
+    for number in range(len(held(pool, tenant)), len(held(pool, tenant)) + count):
+        request = operation(number, bytes(size), client=tenant.encode().ljust(32))
+        if make_capacity(pool, tenant, size_of(request), LIMITS):
+            pool.add(request, tenant, 0)
+            taken += 1
+    return taken
+
+
+def held(pool: RequestPool, tenant: str) -> list[int]:
+    return [pending.request.message.number for pending in pool if pending.tenant == tenant]
+
+
+def test_a_tenant_has_no_more_than_its_quota_and_gets_the_capacity_of_executed_requests_back() -> None:
+    pool = RequestPool()
+    assert offer(pool, "alice", 10) == 6
+    for pending in pool:
+        pool.remove(pending.id)
+    assert offer(pool, "alice", 10) == 6
+
+
+def test_a_full_pool_evicts_the_newest_requests_of_the_largest_tenant_until_both_have_as_much() -> None:
+    pool = RequestPool()
+    offer(pool, "alice", 6)
+    assert offer(pool, "bob", 6) == 4
+    assert held(pool, "alice") == [0, 1, 2, 3]
+
+
+def test_the_tenant_with_most_bytes_loses_a_request_and_not_the_tenant_with_most_requests() -> None:
+    pool = RequestPool()
+    offer(pool, "alice", 1, size=4 * ENTRY_BYTES)
+    offer(pool, "bob", 3)
+    assert offer(pool, "carol", 1) == 1
+    assert (held(pool, "alice"), held(pool, "bob")) == ([], [0, 1, 2])
+
+
+def test_a_request_that_is_proposed_or_timed_is_never_evicted() -> None:
+    pool = RequestPool()
+    offer(pool, "alice", 6)
+    for pending in pool:
+        pool.dequeue(pending)
+    assert offer(pool, "bob", 6) == 2
+    assert len(held(pool, "alice")) == 6
+
+
+def granted(budget: RelayBudget, estimate: Estimate, *, timeouts: int) -> int:
+    """How many relays a backup gets through that tries all the time."""
+    count = 0
+    for now_ns in range(0, timeouts * TIMEOUT_NS, 10 * MS):
+        while budget.allowed_from_ns(estimate) <= now_ns and count < 10_000:
+            budget.charge(estimate, now_ns)
+            count += 1
+    return count
+
+
+def test_a_backup_may_relay_two_small_requests_a_timeout_for_each_tenant_and_a_liar_little_more() -> None:
+    own, at_primary = (
+        granted(RelayBudget(TIMEOUT_NS, at_primary=at), LARGEST_SMALL, timeouts=20) for at in (False, True)
+    )
+    assert 20 * 2 * TENANTS <= own < at_primary < 1.5 * own
+
+
+def test_large_relays_do_not_use_up_the_budget_for_small_relays() -> None:
+    budget = RelayBudget(TIMEOUT_NS, at_primary=True)
+    assert granted(budget, LARGE, timeouts=1) < 10
+    assert budget.allowed_from_ns(LARGEST_SMALL) <= 0
+
+
+def test_an_idle_backup_saves_up_no_more_than_one_burst() -> None:
+    budget, now_ns = RelayBudget(TIMEOUT_NS, at_primary=True), 1000 * TIMEOUT_NS
+    for _ in range(5 * TENANTS):
+        budget.charge(LARGEST_SMALL, now_ns)
+    assert budget.allowed_from_ns(LARGEST_SMALL) > now_ns
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_primarys_budget_grants_whatever_the_backups_budget_allowed_though_delays_vary(seed: int) -> None:
+    draw = random.Random(seed)
+    own, at_primary = RelayBudget(TIMEOUT_NS, at_primary=False), RelayBudget(TIMEOUT_NS, at_primary=True)
+    kinds = draw.choice([[SMALLEST, LARGEST_SMALL], [LARGE], [SMALLEST, LARGEST_SMALL, LARGE]])
+    sent_ns = arrived_ns = 0
+    for _ in range(2000):
+        estimate = draw.choice(kinds)
+        sent_ns = max(sent_ns + (TIMEOUT_NS if draw.random() < 0.01 else 0), own.allowed_from_ns(estimate))
+        own.charge(estimate, sent_ns)
+        arrived_ns = max(arrived_ns, sent_ns + (TIMEOUT_NS // 2 if draw.random() < 0.05 else 0))
+        assert at_primary.allowed_from_ns(estimate) <= arrived_ns
+        at_primary.charge(estimate, arrived_ns)

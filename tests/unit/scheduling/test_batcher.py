@@ -1,0 +1,205 @@
+"""Which requests the primary puts into its next batch."""
+
+from typing import Any
+
+import pytest
+
+from bft.protocol.messages import Authenticated, Request
+from bft.protocol.parameters import MS, SECOND, Parameters
+from bft.scheduling.batcher import Batcher
+from bft.scheduling.cost import SMALL, ExpectedCosts, declared
+from bft.scheduling.fair_share import FairShare
+from bft.scheduling.request_pool import RequestPool
+from tests.unit.core.requests import operation
+
+TIMEOUT_NS = 2 * SECOND
+
+
+def request(name: str, size: int = 1) -> Authenticated[Request]:
+    """``a1`` is request 1 of tenant a."""
+    return operation(int(name[1:]), bytes(size), client=name[0].encode() * 32)
+
+
+class Primary:
+    """A batcher and the parts that the batcher reads; requests go by their names."""
+
+    def __init__(self, **overrides: Any) -> None:
+        self.pool, self.shares = RequestPool(), FairShare()
+        self.expected = ExpectedCosts(TIMEOUT_NS, lambda message: chr(message.client[0]))
+        self.batcher = Batcher(Parameters(n=4, **overrides), self.pool, self.shares, self.expected)
+
+    def ask(self, names: str, *, size: int = 1) -> None:
+        for name in names.split():
+            self.pool.add(request(name, size), name[0], 0)
+            self.batcher.on_request(request(name, size))
+
+    def relay(self, name: str, *, by: int = 1, size: int = 1, now_ns: int = 0) -> bool:
+        return self.batcher.on_relay(by, request(name, size), now_ns)
+
+    def take(self, bytes_max: int = 1 << 20, *, now_ns: int = 0) -> str:
+        taken = [each.message for each in self.batcher.take(bytes_max, now_ns)]
+        return " ".join(f"{chr(each.client[0])}{each.number}" for each in taken)
+
+    def execute(self, names: str, *, left_out: str = "") -> None:
+        done = [request(name).message.id for name in names.split()]
+        for request_id in done:
+            self.pool.remove(request_id)
+        self.batcher.on_executed(done, done + [request(name).message.id for name in left_out.split()])
+
+    def throttle(self, tenant: str) -> int:
+        self.shares.charge("light", MS, now_ns=0)
+        self.shares.charge(tenant, 50 * MS, now_ns=0)
+        return self.shares.throttled_until_ns(tenant)
+
+
+@pytest.fixture
+def primary() -> Primary:
+    return Primary()
+
+
+# --- turns and limits
+
+
+def test_requests_of_different_tenants_are_proposed_in_turn(primary: Primary) -> None:
+    primary.ask("a1 a2 a3 b1 b2 c1")
+    assert primary.take() == "a1 b1 c1 a2 b2 a3"
+
+
+def test_the_next_batch_goes_on_with_the_tenant_whose_turn_it_is() -> None:
+    primary = Primary(batch_requests_max=2)
+    primary.ask("a1 a2 b1 b2 c1 c2")
+    assert [primary.take() for _ in range(4)] == ["a1 b1", "c1 a2", "b2 c2", ""]
+
+
+def test_a_request_that_a_batch_had_no_capacity_for_leads_the_next_however_long_it_is(primary: Primary) -> None:
+    primary.ask("a1 a2")
+    primary.ask("b1", size=5000)
+    assert [primary.take(1000) for _ in range(3)] == ["a1", "b1", "a2"]
+
+
+def test_a_batch_declares_at_most_half_the_cost_that_execution_allows() -> None:
+    primary = Primary(batch_cost_max=5 * declared(request("a1")))
+    primary.ask("a1 a2 a3")
+    assert primary.take() == "a1 a2"
+
+
+def test_a_throttled_tenant_waits_and_holds_up_nobody(primary: Primary) -> None:
+    until_ns = primary.throttle("a")
+    primary.ask("a1 b1")
+    assert (primary.batcher.ready_count(0), primary.batcher.ready_ns(0)) == (1, until_ns)
+    assert primary.take() == "b1"
+    assert primary.take(now_ns=until_ns) == "a1"
+
+
+def test_beside_a_light_tenant_a_batch_holds_few_of_a_tenants_long_requests(primary: Primary) -> None:
+    primary.ask("a1")
+    primary.ask("b1 b2 b3 b4 b5 b6", size=150_000)
+    assert primary.take().startswith("a1 b1")
+    assert len(primary.pool.queues["b"]) >= 3
+
+
+def test_a_tenant_alone_fills_the_batch(primary: Primary) -> None:
+    primary.ask("b1 b2 b3 b4", size=150_000)
+    assert primary.take(now_ns=SECOND) == "b1 b2 b3 b4"
+
+
+# --- relays
+
+
+def test_relays_come_before_all_queues_and_small_relays_before_large(primary: Primary) -> None:
+    primary.ask("a1 b1 b2")
+    primary.relay("c1", size=70_000)
+    primary.relay("b2")
+    primary.relay("d1", now_ns=TIMEOUT_NS)
+    assert primary.take(now_ns=TIMEOUT_NS) == "b2 d1 c1 a1 b1"
+
+
+def test_one_backups_burst_does_not_delay_the_relay_of_another_backup(primary: Primary) -> None:
+    for number in range(20):
+        primary.relay(f"a{number}", by=3)
+    primary.relay("b1", by=1)
+    assert primary.take().startswith("a0 b1")
+
+
+def test_a_relay_is_proposed_though_its_tenant_is_throttled(primary: Primary) -> None:
+    primary.throttle("a")
+    primary.ask("a1 a2")
+    primary.relay("a1")
+    assert primary.take() == "a1"
+
+
+def test_a_request_is_proposed_once_whoever_sends_it_and_when(primary: Primary) -> None:
+    assert [primary.relay("a1", by=backup) for backup in (1, 2, 1)] == [True, True, False]
+    assert primary.take() == "a1"
+    primary.ask("a1")
+    primary.relay("a1", by=3)
+    assert primary.take() == ""
+
+
+def test_of_two_relayed_requests_with_one_id_one_is_proposed_and_settles_both(primary: Primary) -> None:
+    assert primary.relay("a1", by=1, size=1)
+    assert primary.relay("a1", by=2, size=2)
+    assert primary.take() == "a1"
+    primary.execute("a1")
+    assert (len(primary.batcher), primary.take()) == (0, "")
+
+
+def test_each_backup_has_a_budget_of_its_own_which_time_refills(primary: Primary) -> None:
+    taken = [primary.relay(f"a{number}", by=3, size=60_000) for number in range(100)]
+    assert 12 < sum(taken) < 60
+    assert primary.relay("b1", by=1)
+    assert not primary.relay("b2", by=3)
+    assert primary.relay("b2", by=3, now_ns=TIMEOUT_NS // 10)
+
+
+def test_small_relays_of_a_tenant_that_proves_expensive_are_dropped_also_those_under_way(primary: Primary) -> None:
+    """The backups stop those timers, and the stale relays must leave the budget for large requests alone."""
+    primary.relay("a1")
+    primary.relay("b1")
+    primary.expected.note("a", 8 * SMALL, 0)
+    primary.batcher.on_expensive("a", 0)
+    assert not any(primary.relay(f"a{number}", now_ns=MS) for number in range(2, 10))
+    assert primary.relay("c1", size=70_000, now_ns=MS)
+    assert primary.take() == "b1 c1"
+    assert primary.relay("a1", now_ns=TIMEOUT_NS // 4)
+
+
+def test_the_longest_wait_is_that_of_the_oldest_relay_that_is_not_executed(primary: Primary) -> None:
+    primary.relay("a1", now_ns=1)
+    primary.relay("a2", now_ns=5)
+    primary.take()
+    assert primary.batcher.longest_wait_ns(10) == 9
+    primary.execute("a1")
+    assert primary.batcher.longest_wait_ns(10) == 5
+
+
+# --- after execution
+
+
+def test_requests_that_execution_left_out_are_proposed_again_before_later_ones(primary: Primary) -> None:
+    primary.relay("b1")
+    primary.ask("a1 a2")
+    assert primary.take() == "b1 a1 a2"
+    primary.ask("a3")
+    primary.execute("a1", left_out="b1 a2")
+    assert primary.take() == "b1 a2 a3"
+
+
+def test_a_request_that_a_new_view_proposes_again_is_in_no_other_batch(primary: Primary) -> None:
+    primary.ask("a1 a2")
+    primary.batcher.on_proposed([request("a1"), request("b1")])
+    primary.relay("b1")
+    assert primary.take() == "a2"
+
+
+def test_expensive_tenants_have_requests_in_one_batch_at_a_time(primary: Primary) -> None:
+    """A small request then waits for only one such batch."""
+    for tenant in "ab":
+        primary.expected.note(tenant, SMALL, 0)
+    primary.ask("a1")
+    assert primary.take() == "a1"
+    primary.ask("a2 c1")
+    primary.relay("b1")
+    assert primary.take() == "c1"
+    primary.execute("a1")
+    assert primary.take() == "b1 a2"

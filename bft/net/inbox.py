@@ -85,6 +85,8 @@ class Inbox:
         self._shares = shares or FairShare()
         self._replicas: deque[Sender] = deque()  # senders with frames, in serving order
         self._clients: deque[Sender] = deque()
+        self._clients_served_ns = 0  # when the clients' last part of a round ended, monotonic
+        self.owed_ns = 0  # to the clients in this round: as long as other work kept their frames waiting
 
     def __len__(self) -> int:
         return sum(len(source.frames) for ring in (self._replicas, self._clients) for source in ring)
@@ -173,9 +175,15 @@ class Inbox:
                     source.demanded_bytes += len(frame.body)
 
     def _serve_clients(self, limit: int, budget_ns: int) -> Iterator[Frame]:
-        """A tenant pays in CPU time: by the wall clock, any other process could make a tenant seem heavy."""
+        """A tenant pays in CPU time: by the wall clock, any other process could make a tenant seem heavy.
+
+        After a long round the clients get as long.  Otherwise a faulty primary that keeps the rounds long with
+        expensive batches would have a correct client's frame wait one such round for each hostile tenant.
+        """
         now_ns, cpu_ns = time.monotonic_ns(), time.thread_time_ns()
-        until_ns = now_ns + budget_ns
+        ready_ns = [max(each.frames[0].arrived_ns, self._throttled_until_ns(each)) for each in self._clients]
+        self.owed_ns = max(0, now_ns - max(min(ready_ns, default=now_ns), self._clients_served_ns))
+        until_ns = now_ns + max(budget_ns, self.owed_ns)
         for _ in range(limit):
             source = next((each for each in self._clients if self._throttled_until_ns(each) <= now_ns), None)
             if source is None or now_ns >= until_ns:
@@ -186,6 +194,7 @@ class Inbox:
             finally:
                 began_ns, now_ns, cpu_ns = cpu_ns, time.monotonic_ns(), time.thread_time_ns()
                 self._shares.charge(source.name, cpu_ns - began_ns + READING_NS * len(frame.body), now_ns=now_ns)
+                self._clients_served_ns = now_ns
 
     def _throttled_until_ns(self, source: Sender) -> int:
         return source.throttled_until_ns if source.replica is not None else self._shares.throttled_until_ns(source.name)

@@ -106,9 +106,11 @@ StateFactory: TypeAlias = Callable[[StateMachine], ReplicatedState]
 _FROM_REPLICAS: Final = 128  # frames of a round, at most
 _FROM_CLIENTS: Final = 64
 _LONGER_ALONE: Final = 4  # so that the frames of one busy client fill a batch
-_ANSWERING_NS: Final = 2_000_000  # of a round, for queries, because the replicas' messages wait meanwhile
+_ANSWERING_NS: Final = (
+    2_000_000  # of a round, for queries and repeated results, because the replicas' messages wait meanwhile
+)
 _SMALL_BYTES: Final = 4096  # a request up to this size is accepted even when disk space is low
-_REPEATED_BYTES: Final = 1 << 18  # of a round, for results that clients ask for again, which take 3 ms a megabyte
+_REPEATING_NS: Final = 8  # a byte of a result that a client asks for again, to encode and to send
 _PROGRESS: Final = (fx.Executed, fx.CatchingUp)  # a frame that has such effects was useful
 # When all replicas are stopped together, the peer connections close within this time, and no view change is needed.
 _JOINT_STOP_S: Final = 0.2
@@ -342,7 +344,7 @@ class Node:
             from_replicas=_FROM_REPLICAS, from_clients=_FROM_CLIENTS, longer_alone=_LONGER_ALONE
         ):
             self._consume(frame, self.gate.open(frame), now)
-            if self.answers.took_ns > _ANSWERING_NS or self._repeated_bytes > _REPEATED_BYTES:
+            if self.answers.took_ns + self._repeated_bytes * _REPEATING_NS > max(_ANSWERING_NS, self._inbox.owed_ns):
                 break  # only clients cause such work
         return self._end_round(now)
 

@@ -256,6 +256,19 @@ def test_all_tenants_together_have_one_budget_in_a_round_and_the_next_round_serv
         assert served == expected
 
 
+def test_after_a_long_round_the_clients_get_as_long(clock):
+    """Otherwise a primary with expensive batches has a client wait for one long round for each hostile tenant."""
+    inbox = make()
+    for name in "abcd":
+        inbox.put(*source(None, name=name)[:2], [(1, b"")])
+    inbox.put(*source(0)[:2], [(1, b"")])
+    served = []
+    for frame in inbox.take(from_replicas=1, from_clients=99):
+        served.append(frame.source.name)
+        clock.now_ns += CLIENT_TURNS_NS * (3 if frame.source.replica == 0 else 1)
+    assert served == ["", "a", "b", "c"]
+
+
 @pytest.mark.parametrize(
     ("size", "idle_ns", "is_throttled"), [(0, 0, True), (0, 20_000_000, False), (1 << 22, 20_000_000, True)]
 )

@@ -11,7 +11,7 @@ from bft import kv
 from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
 from bft.client._cluster_connection import ClusterConnection
 from bft.client._event_merger import Change
-from bft.client._fast_reads import Agreed, fast_read_timeout
+from bft.client._fast_reads import fast_read_timeout
 from bft.client._inflight_limit import InflightLimit
 from bft.client._kv import KeyValueClient
 from bft.client._lease import Lease, held_lease
@@ -22,6 +22,7 @@ from bft.client._stale_reads import Stored
 from bft.client._status import ClientStatus
 from bft.client._tracing import has_provider, traced, tracer
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
+from bft.client.protocol.read_collector import Agreed
 from bft.config import ClusterConfig
 from bft.errors import ApplicationError
 from bft.kv import Entry, StoreStatus, prefix_end

@@ -1,72 +1,20 @@
-"""Fast reads: all replicas answer, nothing is ordered, and still the read is linearizable.
-
-Equal results of a quorum are not enough.  Say a key was written and then written back: a replica that executed neither
-write agrees with a replica that executed both, and the read misses the completed first write.  So an answer counts only
-if the answer's state is at least as new as the states of *some* quorum of replicas.  docs/reads.md has the proof, after
-Berger et al., SRDS 2021.
-"""
+"""Fast reads: all replicas answer, nothing is ordered, and still the read is linearizable."""
 
 import asyncio
-from collections import Counter
 from collections.abc import Iterable
 from itertools import count
-from typing import Final, NamedTuple
+from typing import Final
 
 from bft.client._ports import Connections
+from bft.client.protocol.read_collector import ROUNDS_MAX, Agreed, ReadCollector
 from bft.codec import Query, QueryAnswer, encode_frame
 from bft.core.quorum import Quorums
-from bft.protocol.messages import ReplicaId, Seq
+from bft.protocol.messages import ReplicaId
 
-ROUNDS_MAX: Final = 4  # queries to each replica for a read
 TIMEOUT_MIN_S: Final = 0.1  # after `fast_read_timeout` a read is ordered instead
 TIMEOUT_MAX_S: Final = 1.0
 _ROUND_TRIPS: Final = 4  # the timeout, in round trips of ordered operations
 _PAUSE_S: Final = 0.002  # until replicas that are behind are asked again
-
-
-class Agreed(NamedTuple):
-    """The answer of a quorum, from states at `seq` or later."""
-
-    result: bytes
-    seq: Seq
-
-
-class ReadCollector:
-    """The answers to one read, the latest of each replica."""
-
-    def __init__(self, quorums: Quorums) -> None:
-        self._quorums = quorums
-        self._answers: dict[ReplicaId, tuple[Seq, bytes]] = {}
-
-    def add(self, sender: ReplicaId, seq: Seq, result: bytes) -> Agreed | None:
-        """Take an answer that the replica gave after the read began; return the result if a quorum now agrees."""
-        self._answers[sender] = seq, result
-        floor = self._floor
-        if floor is None:
-            return None
-        recent = [(at, said) for at, said in self._answers.values() if at >= floor]
-        said, votes = Counter(said for _, said in recent).most_common(1)[0]
-        return Agreed(said, min(at for at, each in recent if each == said)) if votes >= self._quorums.quorum else None
-
-    @property
-    def _floor(self) -> Seq | None:
-        """The newest state of the least advanced quorum. Faulty replicas cannot raise the floor with high numbers.
-
-        The floor is at least as new as every result that a client knew before the read began (docs/reads.md).
-        """
-        seqs = sorted([seq for seq, _ in self._answers.values()])
-        return seqs[self._quorums.quorum - 1] if len(seqs) >= self._quorums.quorum else None
-
-    @property
-    def behind(self) -> list[ReplicaId]:
-        """The replicas that answered from too old a state."""
-        floor = self._floor
-        return [] if floor is None else [replica for replica, (seq, _) in self._answers.items() if seq < floor]
-
-    @property
-    def is_split(self) -> bool:
-        """Whether all replicas answered, none is behind, and still no quorum agrees."""
-        return len(self._answers) == self._quorums.n and not self.behind
 
 
 class _PendingRead:

@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bft.client._fast_reads import ROUNDS_MAX, Agreed, FastReader, ReadCollector, fast_read_timeout
+from bft.client._fast_reads import FastReader, fast_read_timeout
 from bft.client.protocol.collector import ReplyCollector
+from bft.client.protocol.read_collector import ROUNDS_MAX, Agreed, ReadCollector
 from bft.codec import QueryAnswer
 from bft.core.quorum import Quorums
 from tests.unit.client.world import World, outcome_of, reply_of, signed_request

@@ -29,6 +29,12 @@ if TYPE_CHECKING:
 @click.option(
     "-n", "--replicas", "sizes", multiple=True, type=click.IntRange(1, 31), help="Cluster size; may be repeated. [4, 7]"
 )
+@click.option(
+    "--kind",
+    type=click.Choice(["faults", "timely"]),
+    help="Only runs with faults of all kinds, or only timely runs, which check the bound on delay under attack. "
+    "Default: every third seed is timely; with --family or --behaviour, none.",
+)
 @click.option("--family", "families", multiple=True, help="Only faults of this kind, as crash; may be repeated.")
 @click.option(
     "--behaviour",
@@ -49,6 +55,7 @@ def sim(  # noqa: PLR0917 - click passes them by name
     start: int,
     seed: int | None,
     sizes: tuple[int, ...],
+    kind: str | None,
     families: tuple[str, ...],
     behaviours: tuple[str, ...],
     budget: float | None,
@@ -62,15 +69,20 @@ def sim(  # noqa: PLR0917 - click passes them by name
     """Run whole clusters in the deterministic simulator, under faults that each seed draws.
 
     Every safety property is checked after every event; after the faults end, every request has to complete while the
-    Byzantine replicas keep misbehaving.  The clients' history has to be linearizable. Exits with 1 when a property did
-    not hold, and prints the command that reproduces the violation.
+    Byzantine replicas keep misbehaving.  In a timely run every request has to complete within the bound on delay,
+    and no correct primary may be deposed.  The clients' history has to be linearizable. Exits with 1 when a property
+    did not hold, and prints the command that reproduces the violation.
     """
     from bft.sim.campaign import Draw, Summary, run_seeds, within
+    from bft.sim.options import Kind
 
     if list_behaviours:
         _print_behaviours(as_json=as_json)
         return ExitCode.OK
-    chosen = Draw(_checked_families(families), _checked_behaviours(behaviours, sizes or (4,)))
+    if families and kind == Kind.TIMELY:
+        raise click.UsageError("a timely run has no family of faults: leave out --family or --kind")
+    only = Kind(kind) if kind else Kind.FAULTS if families or behaviours else None
+    chosen = Draw(_checked_families(families), only, _checked_behaviours(behaviours, sizes or (4,)))
     if show_options:
         _show_options([seed] if seed is not None else range(start, start + seeds), sizes or (4,), chosen)
         return ExitCode.OK

@@ -60,6 +60,7 @@ from bft.sim.amnesia import AmnesiaTracker
 from bft.sim.certificates import Certificates
 from bft.sim.contradictions import Contradictions, contradict
 from bft.sim.coverage import Coverage
+from bft.sim.delay_checker import DelayChecker
 from bft.sim.faults import ActiveFaults
 from bft.sim.hosts import Host, Observer
 from bft.sim.options import SimOptions
@@ -109,6 +110,7 @@ class Checker(Observer):
         self._doubtful: list[str] = []  # right only if the replica turns out to be excused
         parameters = options.parameters
         self._approvals = ApprovalChecker(options.administrators) if options.administrators else None
+        self.delays = DelayChecker(options, scheduler, self._fail) if options.timely else None
         self._bounds = {  # of `Replica.sizes`
             "slots": parameters.window,
             "bodies": 3 * parameters.window,
@@ -171,6 +173,8 @@ class Checker(Observer):
             check = self._effects.get(type(effect))
             if check is not None:
                 check(host, effect)
+        if self.delays is not None:
+            self.delays.on_step(host.id, effects, view=self._view[host.id])
         if self._doubtful:
             self._check_doubtful(host)
         if host.state.applied:
@@ -284,6 +288,8 @@ class Checker(Observer):
 
     def on_accepted(self, request: Request, outcome: Outcome) -> None:
         """A correct client believes this outcome."""
+        if self.delays is not None:
+            self.delays.on_accepted(request)
         is_revoked = request.client in self.authority.revoked
         if outcome.status is ReplyStatus.RESULT_DISCARDED and self._options.limits and not is_revoked:
             return

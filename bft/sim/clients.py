@@ -41,7 +41,8 @@ from bft.sim.symbolic import (
 )
 from bft_crypto.merkle import verify_inclusion
 
-_RETRY_NS = 700 * MS
+_RETRY_NS = 700 * MS  # where the run is not timely
+_RETRY_MAX_NS = 4 * SECOND
 _DELAY_NS = 5 * MS  # of a message; on a slower network, Byzantine clients strike proportionally less often
 _KEYS = 5  # few, so that operations of different clients meet
 _NEXT_KEY = 1000  # between the numbers of one client's keys
@@ -103,7 +104,10 @@ class SimulatedClient:
         self._fast_reads = options.parameters.fast_reads
         self._probe = PrimaryProbe(self._random.random)
         self._access_random = random.Random(f"rights {options.seed} {index}") if options.access_control else None
-        self._administrator = _administrator(options, registry, index) if options.administrators else None
+        # In a timely run the correct administrators remove no attacker.
+        is_deciding = options.administrators and not options.timely
+        self._administrator = _administrator(options, registry, index) if is_deciding else None
+        self._retry_ns = options.request_timeout_ns // 4 if options.timely else _RETRY_NS
         self._issued = 0
         self._issued_before = 0  # in earlier sessions
         self._sessions = 0
@@ -177,7 +181,9 @@ class SimulatedClient:
         self._window = None
         self._issued_before = self._issued
         self._sessions += 1
-        if self._sessions % _SESSIONS_PER_KEY == 0 and self._administrator is None:  # nobody would admit the new key
+        if (
+            self._sessions % _SESSIONS_PER_KEY == 0 and not self._options.administrators
+        ):  # nobody would admit the new key
             self._former_key = self.key
             self._authority.revoked.append(self.key)
             self.key = self._registry.client_key(self.index + _NEXT_KEY * len(self.keys))
@@ -230,14 +236,16 @@ class SimulatedClient:
         self._collecting[request.session, request.number] = entry
         for replica in range(self._options.n) if entry.to_all else (self._views.primary,):
             self._transmit(self.index, replica, signed)
-        self._scheduler.after(_RETRY_NS, self._retry, request.session, request.number)
+        self._scheduler.after(self._retry_ns, self._retry, request.session, request.number, self._retry_ns)
 
-    def _retry(self, session: int, number: int) -> None:
+    def _retry(self, session: int, number: int, waited_ns: int) -> None:
+        """Send to all replicas.  In a timely run the pauses double, as the pauses of the SDK do."""
         entry = self._collecting.get((session, number))
         if entry is not None:
             for replica in range(self._options.n):
                 self._transmit(self.index, replica, entry.signed)
-            self._scheduler.after(_RETRY_NS, self._retry, session, number)
+            pause_ns = min(2 * waited_ns, _RETRY_MAX_NS) if self._options.timely else waited_ns
+            self._scheduler.after(pause_ns, self._retry, session, number, pause_ns)
 
     def receive(self, sender: ReplicaId, sealed: Any) -> None:
         """A reply that came on the authenticated link of `sender`."""
@@ -256,7 +264,7 @@ class SimulatedClient:
             return
         del self._collecting[outcome.session, outcome.number]
         took_ns = self._scheduler.now_ns - entry.submitted_ns
-        self._probe.observe(took_ns / SECOND, to_all=entry.to_all, retried=took_ns > _RETRY_NS)
+        self._probe.observe(took_ns / SECOND, to_all=entry.to_all, retried=took_ns > self._retry_ns)
         self._on_accepted(entry.signed.message, outcome)
         if outcome.session == 0:
             self._on_registered(outcome)

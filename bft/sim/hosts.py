@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -14,6 +14,7 @@ from bft.core.effects import (
     CannotRepair,
     Committed,
     Effect,
+    Executed,
     Persist,
     Record,
     SaveSnapshot,
@@ -34,6 +35,7 @@ from bft.protocol.messages import (
     Commit,
     PeerMessage,
     Prepare,
+    Proposal,
     Refusal,
     ReplicaId,
     Reply,
@@ -55,6 +57,7 @@ from bft.state.system_records import SystemRecord
 from bft.state.trie import MerkleTrie
 
 _INBOX_MAX = 20_000  # of a paused process; more is dropped, as full socket buffers would
+_OPERATION_NS = 10_000  # to execute an operation, where execution takes time
 
 
 class Observer(ABC):
@@ -98,14 +101,16 @@ class Carrier(ABC):
     def to_client(self, source: Address, client: bytes, reply: Reply | Refusal) -> None: ...
 
 
-_Release = tuple[int, list[Effect]]  # leaves when that many WAL records are durable
+_Release = tuple[int, Sequence[Effect | partial[None]]]  # leaves when that many WAL records are durable
+_OnAnswer = Callable[[Seq, bytes], None]
 
 
 class Host:
     """Runs one core: steps the core, writes the WAL, and releases each message once all earlier records are durable.
 
     As in `bft.node.outgoing`, nothing waits for the record that a batch committed, except with fast reads.  So a crash
-    may lose the record of a batch whose results have left.
+    may lose the record of a batch whose results have left.  While a correct replica executes, the replica handles and
+    sends nothing.
     """
 
     def __init__(
@@ -170,6 +175,8 @@ class Host:
         self._armed_for_ns: int | None = None  # the deadline that the alarm is for, on the host's clock
         self._inbox.clear()
         self._round_due = False
+        self._executes_until_ns = 0  # virtual time
+        self._queries: list[tuple[Seq, bytes, ClientKey, _OnAnswer]] = []  # each waits for the execution of a batch
         self.paused = False
         self.is_outdated = False
         make: Callable[..., Replica] = Replica
@@ -283,7 +290,8 @@ class Host:
             self._observer.on_not_authentic(self)
         else:
             now = self.clock.read(self._scheduler.now_ns)
-            self._handle(Received(sender, message, arrived_ns=now.monotonic_ns))
+            size = message.batch.size if isinstance(message, Proposal) else 0  # other messages of a primary are short
+            self._handle(Received(sender, message, now.monotonic_ns, self._options.sending_ns(size)))
 
     def receive_request(self, client: ClientKey, sealed: Any) -> None:
         """Take a message from the link of a client."""
@@ -292,10 +300,35 @@ class Host:
             if request is not None:
                 self._handle(ClientRequest(request, symbolic_name(client)))
 
+    def query(self, operation: bytes, client: ClientKey, on_answer: _OnAnswer) -> None:
+        """Answer by the rules of `bft.node.answers`: once every batch is executed that is prepared now."""
+        core = self.core
+        if core is not None and core.readable and not self.paused:
+            until = core.last_executed if self._parameters.fast_reads else core.last_prepared
+            self._queries.append((until, operation, client, on_answer))
+            self._answer_queries(core)
+
+    def _answer_queries(self, core: Replica) -> None:
+        due = [query for query in self._queries if query[0] <= core.last_executed]
+        self._queries = [query for query in self._queries if query[0] > core.last_executed]
+        if due and core.readable:
+            answers = [partial(on_answer, *self.read(operation, client)) for _, operation, client, on_answer in due]
+            self._releases.append((self._awaited, answers))
+            self._release()
+
+    def read(self, operation: bytes, client: ClientKey) -> tuple[Seq, bytes]:
+        """The last executed sequence number, and the result of the query there."""
+        result = self.state.query(operation, client=client, client_name=symbolic_name(client))
+        return self.executor.last_executed, result
+
+    @property
+    def _is_executing(self) -> bool:
+        return self._scheduler.now_ns < self._executes_until_ns
+
     def _handle(self, event: Event) -> None:
         if self.core is None:
             return
-        if self.paused:
+        if self.paused or self._is_executing:
             if len(self._inbox) < _INBOX_MAX:
                 self._inbox.append(event)
         elif self._options.round_events_max == 1:
@@ -316,6 +349,8 @@ class Host:
 
     def _take_round(self) -> None:
         """Absorb all waiting events, settle once, and apply the effects together, as `bft.node` does."""
+        if self._is_executing:
+            return
         core, events = self.core, list(self._inbox)
         self._inbox.clear()
         if core is None or not events:
@@ -356,7 +391,7 @@ class Host:
 
     def _step(self, event: Event) -> None:
         core = self.core
-        if core is None or self._is_redundant(core, event):
+        if core is None or self._is_executing or self._is_redundant(core, event):
             return
         now = self.clock.read(self._scheduler.now_ns)
         try:
@@ -371,6 +406,8 @@ class Host:
     def _apply_effects(self, effects: list[Effect]) -> None:
         if not effects:
             return
+        if self._options.execution_ns_per_byte and self.correct:
+            self._take_time([effect for effect in effects if isinstance(effect, Executed)])
         disk = self.disk
         held: list[Effect] = []
         is_urgent = False
@@ -394,7 +431,35 @@ class Host:
         if held:
             self._releases.append((self._awaited, held))
             self._release()
+        if self._queries and self.core is not None:
+            self._answer_queries(self.core)
         self._sync()
+
+    def _take_time(self, executed: list[Executed]) -> None:
+        size, self.state.work = self.state.work + sum([each.batch.size for each in executed]), 0
+        operations = sum([each.operations for each in executed])
+        if took_ns := size * self._options.execution_ns_per_byte + operations * _OPERATION_NS:
+            self._executes_until_ns = self._scheduler.now_ns + took_ns
+            self._scheduler.after(took_ns, self._end_execution, self.incarnation)
+
+    def _end_execution(self, incarnation: int) -> None:
+        """As in `bft.node`, the timers come before the messages that arrived meanwhile."""
+        if incarnation != self.incarnation or self.core is None or self._is_executing:
+            return
+        self._release()
+        self._sync()
+        if self._is_timer_due(self.core):
+            self._step(Tick(self._backlog_ns(self.core.quorums.weak)))
+        self._take_round()
+        if self.core is not None:
+            self._arm(self.core.next_deadline_ns)
+
+    def _backlog_ns(self, peers: int) -> int:
+        """How long messages of so many peers have waited in the inbox."""
+        oldest = {event.sender: event.arrived_ns for event in reversed(self._inbox) if isinstance(event, Received)}
+        arrivals_ns = sorted(filter(None, oldest.values()))
+        now_ns = self.clock.read(self._scheduler.now_ns).monotonic_ns
+        return now_ns - arrivals_ns[peers - 1] if len(arrivals_ns) >= peers else 0
 
     def _save_snapshot(self, seq: Seq) -> None:
         trie = self.state.trie_at(seq)
@@ -410,7 +475,7 @@ class Host:
 
     def _sync(self) -> None:
         """Begin to sync the written records, unless a sync is under way."""
-        if self._syncing or self.disk.synced >= self._written:
+        if self._syncing or self._is_executing or self.disk.synced >= self._written:
             return
         self._syncing = True
         delay = int(self._options.sync_ns * (0.5 + self._scheduler.exponential() / 2))
@@ -425,11 +490,11 @@ class Host:
         self._sync()
 
     def _release(self) -> None:
-        while self._releases and self._releases[0][0] <= self.disk.synced:
+        while self._releases and self._releases[0][0] <= self.disk.synced and not self._is_executing:
             for effect in self._releases.popleft()[1]:
                 self._send(effect)
 
-    def _send(self, effect: Effect) -> None:
+    def _send(self, effect: Effect | partial[None]) -> None:
         match effect:
             case Broadcast():
                 self._observer.on_sent(self, effect.message)
@@ -446,6 +511,8 @@ class Host:
             case TruncateWal():
                 self.disk.truncate(effect.seq)
                 self._observer.on_truncated(self, effect.seq)
+            case partial():
+                effect()
             case _:
                 pass
 
@@ -461,11 +528,9 @@ class Host:
         if incarnation != self.incarnation or at_ns != self._timer_ns or self.core is None:
             return
         self._timer_ns = self._armed_for_ns = None
-        if self.paused:
-            return  # the timers are checked when the host resumes
-        deadline_ns = self.core.next_deadline_ns
-        due = deadline_ns is not None and deadline_ns <= self.clock.read(self._scheduler.now_ns).monotonic_ns
-        if due:
+        if self.paused or self._is_executing:
+            return  # the timers are checked when the host goes on
+        if self._is_timer_due(self.core):
             self._take_round()
             self._step(Tick())
             if self._is_quiet and self.core is not None:
@@ -473,4 +538,8 @@ class Host:
                 self._sync()
             self._is_quiet = True
         else:
-            self._arm(deadline_ns)
+            self._arm(self.core.next_deadline_ns)
+
+    def _is_timer_due(self, core: Replica) -> bool:
+        deadline_ns = core.next_deadline_ns
+        return deadline_ns is not None and deadline_ns <= self.clock.read(self._scheduler.now_ns).monotonic_ns

@@ -9,8 +9,11 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import FIRST, Versions
 from bft.kv import KeyValue
 from bft.protocol.messages import Seq
+from bft.service.results import encode_ok
+from bft.sim.symbolic import Padded
 
 UPGRADED = Versions(1, 2)  # the versions after a simulated upgrade
+_DONE = encode_ok(b"")
 
 
 class _NextKeyValue(KeyValue):
@@ -27,6 +30,7 @@ class ObservedState(ReplicatedState):
         self.initial_store_bytes_max = store_bytes_max
         self.set_initial_versions(FIRST)
         self.applied: list[tuple[Seq, int, bytes, bytes]] = []  # (seq, time, client, operation)
+        self.work = 0  # of the executed operations, until the host has taken the time for the work
         self.damaged = False  # in this life of the replica
 
     def apply_all(
@@ -40,6 +44,13 @@ class ObservedState(ReplicatedState):
         budget: int,
         work_max: int | None = None,
     ) -> tuple[list[bytes], int]:
+        if isinstance(first := operations[0], Padded):
+            if work_max is not None and first.work > work_max:
+                self.work += work_max
+                return [], 0
+            self.applied.append((seq, time_ns, client, first))
+            self.work += first.work
+            return [_DONE] * len(operations), first.work
         results, work = super().apply_all(
             operations,
             client=client,
@@ -49,6 +60,7 @@ class ObservedState(ReplicatedState):
             budget=budget,
             work_max=work_max,
         )
+        self.work += work
         self.applied += [(seq, time_ns, client, operation) for operation in operations[: len(results)]]
         return results, work
 

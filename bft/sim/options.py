@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, is_dataclass
 from enum import StrEnum
 from typing import Any
 
 from bft.protocol.parameters import Parameters
 from bft.service.state_machine import STORE_BYTES_MAX
+from bft.sim.attacks import Sabotage, Stream, draw_sabotage, draw_tenants
 from bft.sim.byzantine import draw
 from bft.sim.byzantine_clients import SWARM as CLIENT_SWARM
 from bft.sim.scheduler import MS, SECOND
@@ -39,7 +40,20 @@ class Family(StrEnum):
     RECONFIGURATION = "reconfiguration"
 
 
+class Kind(StrEnum):
+    """The two kinds of drawn runs."""
+
+    FAULTS = "faults"  # any faults, small tables and short timeouts; progress is demanded after the faults
+    TIMELY = "timely"  # attackers alone, production parameters; the bound on delay is demanded throughout
+
+    @classmethod
+    def of(cls, seed: int) -> Kind:
+        """The kind of the seed in a campaign of both kinds."""
+        return cls.TIMELY if seed % _TIMELY_EVERY == _TIMELY_EVERY - 1 else cls.FAULTS
+
+
 ALL_FAMILIES = tuple(Family)
+_TIMELY_EVERY = 3  # one seed in so many is a timely run, unless the kind is chosen
 _KEYED_EVERY = 100  # one seed in so many has real signatures and real bytes
 _DELAYS_PER_REQUEST = 10  # five from client to result, and as many again for view changes and retransmission
 _MESSAGES_PER_STATUS = 10  # from a replica to a peer in a nearly idle cluster: STATUS, and the messages it triggers
@@ -78,6 +92,7 @@ class SimOptions:
     in_flight: int = 4  # requests of one client
     fast_reads: bool = False  # clients accept results on a quorum of replies
     think_ns: int = 300 * MS  # mean pause of a client before the next request
+    queries: bool = False  # after each result a client also reads without ordering
     session_requests: int = 0  # after so many a client opens another session; 0: never
 
     checkpoint_interval: int = 4
@@ -123,6 +138,11 @@ class SimOptions:
     twins: tuple[int, ...] = ()  # replicas that run twice: two correct cores, two disks, one key
     rounds: tuple[Round, ...] = ()  # of the fault phase, one after the other: the groups that can talk
     omitted: tuple[str, ...] = ()  # faults, by kind and index as "crash 2", that do not strike; see `bft.sim.shrinking`
+    timely: bool = False  # production parameters, and the promises of `bft.sim.delay_checker` are demanded
+    link_mbit_per_s: int = 0  # of each link in each direction; 0: messages take no time to send
+    execution_ns_per_byte: int = 0  # of requests and of work; 0: execution takes no time
+    tenants: tuple[tuple[Stream, ...], ...] = ()  # hostile, active to the end
+    sabotage: Sabotage | None = None  # of the Byzantine replicas, active to the end
     keyed: bool = False  # real Ed25519 and the real codec; otherwise signatures are symbolic
     within_f: bool = True  # False: more than f may be faulty, and safety is not demanded
 
@@ -216,6 +236,7 @@ class SimOptions:
             crash_stop=tuple(sorted(stopped)),
             byzantine=tuple(sorted(zip(byzantine, texts, strict=True))),
             keyed=seed % _KEYED_EVERY == 0,
+            queries=True,
             byzantine_clients=hostile_clients,
             restarts=tables.choice((2, 4, 8)),
             changes=changes,
@@ -229,6 +250,43 @@ class SimOptions:
             store_bytes_max=store.choice((600, 1700, 2300)) if store.random() < 0.3 else STORE_BYTES_MAX,
             twins=(twin,) if twins else (),
             rounds=draw_rounds(apart, instances=n + 1, phase_ns=6 * SECOND) if twins else (),
+        )
+
+    @classmethod
+    def draw_timely(cls, seed: int, n: int) -> SimOptions:
+        """Options of a seed in which only attackers are faulty, and sending, syncing and executing take time."""
+        chance = random.Random(f"timely {seed} {n}")
+        production = Parameters(n=n)
+        f = (n - 1) // 3
+        first = chance.choice((0, 0, 0, 1, chance.randrange(n)))  # faulty replicas in a row lead views in a row
+        count = chance.choice((0, f, f, f, chance.randint(0, f)))
+        # A failed view doubles the timeouts for the next faulty primary.
+        texts = [chance.choices(("no_replies", "withhold_new_view", draw(chance)), (6, 1, 3))[0] for _ in range(count)]
+        byzantine = [((first + place) % n, text) for place, text in enumerate(texts)]
+        sabotage = draw_sabotage(chance) if byzantine and chance.random() < 0.9 else None
+        phase_ns = (2**f + 3) * production.request_timeout_ns
+        if sabotage is not None and sabotage.claims == "straggler" and first == 1:
+            phase_ns += production.straggler_wait_ns
+        return cls(
+            seed=seed,
+            n=n,
+            timely=True,
+            clients=2,
+            requests=20,
+            think_ns=phase_ns // 20,
+            queries=True,
+            session_requests=chance.choice((0, 7)),
+            request_timeout_ns=production.request_timeout_ns,
+            administrators=chance.choice((0, 2)),
+            fault_phase_ns=phase_ns,
+            delay_ns=chance.choice((200_000, MS, 10 * MS)),
+            link_mbit_per_s=chance.choice((100, 300, 1000)),
+            sync_ns=chance.choice((500_000, 2 * MS, 10 * MS)),
+            execution_ns_per_byte=chance.choice((2, 5)),  # the bound assumes no slower execution
+            round_events_max=128,
+            byzantine=tuple(sorted(byzantine)),
+            sabotage=sabotage,
+            tenants=draw_tenants(chance),
         )
 
     @property
@@ -252,6 +310,16 @@ class SimOptions:
         return _MESSAGES_PER_STATUS * self.n**2 * SECOND // self.parameters.status_interval_ns
 
     @property
+    def delay_bound_ns(self) -> int:
+        """The promise of docs/consensus.md for up to twelve tenants: three request timeouts at n = 4."""
+        f = max(1, (self.n - 1) // 3)
+        return ((2 << f) - 2 + f) * self.request_timeout_ns
+
+    def sending_ns(self, size: int) -> int:
+        """How long a link takes to send `size` bytes."""
+        return size * 8000 // self.link_mbit_per_s if self.link_mbit_per_s else 0
+
+    @property
     def spare(self) -> int:
         """How many more replicas may be faulty at any one time."""
         faulty = {replica for replica, _ in self.byzantine} | set(self.crash_stop) | set(self.twins)
@@ -266,7 +334,9 @@ class SimOptions:
 
     @property
     def parameters(self) -> Parameters:
-        """The replicas' parameters: small windows and short timeouts, so that every edge is met often."""
+        """The replicas' parameters: unless the run is timely, small windows and short timeouts, to meet every edge."""
+        if self.timely:
+            return Parameters(n=self.n, request_timeout_ns=self.request_timeout_ns, **dict(self.limits))
         return Parameters(
             n=self.n,
             fast_reads=self.fast_reads,
@@ -294,13 +364,15 @@ class SimOptions:
     @property
     def replay(self) -> str:
         """The command that runs this seed again, on one line."""
-        if self == SimOptions.draw(self.seed, self.n):
-            return f"bft sim --seed {self.seed} -n {self.n}"
+        kind, draw_kind = (Kind.TIMELY, self.draw_timely) if self.timely else (Kind.FAULTS, self.draw)
+        if self == draw_kind(self.seed, self.n):
+            return f"bft sim --seed {self.seed} -n {self.n}" + ("" if kind is Kind.of(self.seed) else f" --kind {kind}")
         if self.families and self == SimOptions.draw(self.seed, self.n, self.families):
             return f"bft sim --seed {self.seed} -n {self.n}" + "".join(
                 f" --family {family}" for family in self.families
             )
-        return f"python -c 'from bft.sim.simulation import *; simulate({self.describe()}, print)'"
+        imports = "from bft.sim.attacks import *; from bft.sim.simulation import *"
+        return f"python -c '{imports}; simulate({self.describe()}, print)'"
 
 
 def _draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], ...]:
@@ -334,4 +406,7 @@ def _written(value: object) -> str:
     """The value as Python source, in double quotes only."""
     if isinstance(value, tuple):
         return "(" + "".join(f"{_written(item)}, " for item in value) + ")"
+    if is_dataclass(value):
+        given = [(f.name, held) for f in fields(value) if (held := getattr(value, f.name)) != f.default]
+        return f"{type(value).__name__}({', '.join(f'{name}={_written(held)}' for name, held in given)})"
     return f'"{value}"' if isinstance(value, str) else repr(value)

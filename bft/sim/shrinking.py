@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 
 from bft.sim.options import QUICK_NS, SimOptions
 from bft.sim.simulation import simulate
@@ -126,11 +126,12 @@ def _changes(options: SimOptions) -> Iterator[Mapping[str, object]]:
         if n < options.n and all(replica < n for replica, _ in options.byzantine):
             yield {"n": n, "crash_stop": tuple(r for r in options.crash_stop if r < n), "twins": (), "rounds": ()}
     yield from ({name: value} for name, value in _ORDINARY.items())
-    for name in ("byzantine_clients", "byzantine", "crash_stop"):
+    for name in ("byzantine_clients", "byzantine", "crash_stop", "tenants"):
         held = getattr(options, name)
         yield {name: ()}
         yield from ({name: held[:i] + held[i + 1 :]} for i in range(len(held)) if len(held) > 1)
     yield {"twins": (), "rounds": ()}
+    yield from _fewer_moves(options)
     yield from _fewer_faults(options)
     yield from ({name: 0} for name in ("loss", "duplicate", "reorder", "clock_offset_ns", "clock_drift_ppm"))
     yield from ({name: value} for name, value in (("delay_ns", QUICK_NS), ("round_events_max", 1)))
@@ -138,6 +139,15 @@ def _changes(options: SimOptions) -> Iterator[Mapping[str, object]]:
     for index, (replica, text) in enumerate(options.byzantine):
         for part in text.split("+") if "+" in text else ():
             yield {"byzantine": (*options.byzantine[:index], (replica, part), *options.byzantine[index + 1 :])}
+
+
+def _fewer_moves(options: SimOptions) -> Iterator[Mapping[str, object]]:
+    for stream in dict.fromkeys(stream for streams in options.tenants for stream in streams):
+        yield {"tenants": tuple(tuple(s for s in streams if s != stream) for streams in options.tenants)}
+    if (plan := options.sabotage) is not None:
+        yield {"sabotage": None}
+        yield from ({"sabotage": replace(plan, relays=(relay,))} for relay in plan.relays)
+        yield from ({"sabotage": replace(plan, **{field.name: field.default})} for field in fields(plan))  # type: ignore[arg-type]
 
 
 def _fewer_faults(options: SimOptions) -> Iterator[Mapping[str, object]]:

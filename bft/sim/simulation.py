@@ -12,6 +12,7 @@ from typing import Any
 from bft.core.quorum import Quorums
 from bft.protocol.messages import (
     Authenticated,
+    ClientKey,
     Digest,
     Outcome,
     PeerMessage,
@@ -24,7 +25,9 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import Beginning
 from bft.sim.accountability import AccountabilityChecker
 from bft.sim.administrators import first_administrators
+from bft.sim.adversary import Adversary, Saboteur
 from bft.sim.behaviours.base import Behaviour
+from bft.sim.behaviours.combinators import Together
 from bft.sim.byzantine import parse
 from bft.sim.byzantine_clients import parse as parse_client
 from bft.sim.checkers import Checker
@@ -39,6 +42,7 @@ from bft.sim.linearizability import check, check_by_witness
 from bft.sim.network import Address, Network
 from bft.sim.observed_state import UPGRADED
 from bft.sim.options import SimOptions
+from bft.sim.queries import Readers
 from bft.sim.reconfiguration import draw_changed, following, inherited
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.symbolic import Registry, SymbolicAuthority
@@ -62,6 +66,7 @@ class Run:
     last_executed: int
     state_root: str
     accepted: int  # requests, by clients
+    reads: int  # without ordering, that had a result
     latencies_ns: tuple[int, ...]
     view_changes: int  # started, over all correct replicas
     transfers: int  # of state, to replicas that were behind
@@ -93,7 +98,17 @@ class Simulation(Carrier):
         self.checker = checker_class(options, self._registry, self._scheduler, self._trace)
         self.conspiracy = Conspiracy()
         instances = (*range(options.n), *options.twins)
-        keys = [self._registry.client_key(index) for index in range(options.clients + len(options.byzantine_clients))]
+        clients = options.clients + len(options.byzantine_clients)
+        keys = [self._registry.client_key(index) for index in range(clients + len(options.tenants))]
+        self._tenant_addresses = {key: len(instances) + keys.index(key) for key in keys[clients:]}
+        self._adversary = Adversary(
+            options,
+            self._scheduler,
+            self._registry,
+            keys=keys[clients:],
+            primary=lambda: max(host.core.view for host in self.correct if host.core is not None) % options.n,
+            transmit=lambda key, replica, request: self._to_host(self._tenant_addresses[key], key, replica, request),
+        )
         self.hosts = [
             Host(
                 replica,
@@ -143,7 +158,9 @@ class Simulation(Carrier):
             )
             for index, text in enumerate(options.byzantine_clients)
         ]
+        self.readers = Readers(options, self._scheduler, self.hosts)
         if before is not None:
+            self.readers.history = before.readers.history
             self.clients = before.clients
             for client in self.clients:
                 client.enter_epoch(options, self._from_client, self._on_accepted)
@@ -181,6 +198,7 @@ class Simulation(Carrier):
         for client in self.clients if self._before is None else ():
             scheduler.at(chance.randrange(200 * MS), client.start)
         self._faults.schedule()
+        self._adversary.start()
         if self.options.old_code:
             scheduler.at(chance.randrange(self.options.fault_phase_ns), self._upgrade_if_known)
 
@@ -281,9 +299,9 @@ class Simulation(Carrier):
         if any(host.core.recovery_state or host.core.repairing for host in self.correct if host.core is not None):
             return False
         executed = [host.core.last_executed for host in self.correct if host.core is not None]
-        if not self.options.byzantine_clients:
+        if not (self.options.byzantine_clients or self.options.tenants or self.options.sabotage):
             return len(set(executed)) == 1
-        self._target_seq = self._target_seq or max(executed)  # Byzantine clients never stop, so fix a target
+        self._target_seq = self._target_seq or max(executed)  # attackers never stop, so fix a target
         return min(executed) >= self._target_seq
 
     def _why_stuck(self) -> str:
@@ -299,10 +317,12 @@ class Simulation(Carrier):
         )
 
     def _check_history(self) -> None:
-        """The correct clients' history is linearizable: in the order that the replies claim, and by search."""
+        """The correct clients' history is linearizable: in the order that the replies claim, and by search.
+
+        Reads without ordering have no place in the order of the replies, so only the search covers those reads.
+        """
         history = [operation for client in self.clients[: self.options.clients] for operation in client.history]
-        for checker_class in (check_by_witness, check):
-            verdict = checker_class(history)
+        for verdict in (check_by_witness(history), check(history + self.readers.history)):
             if not verdict:  # no verdict is not enough
                 raise self._violation(str(verdict))
 
@@ -322,6 +342,7 @@ class Simulation(Carrier):
             last_executed=last_executed,
             state_root=roots.pop().hex(),
             accepted=sum(client.accepted for client in self.clients[: self.options.clients]),
+            reads=len(self.readers.history),
             latencies_ns=tuple(
                 latency for client in self.clients[: self.options.clients] for latency in client.latencies_ns
             ),
@@ -339,9 +360,13 @@ class Simulation(Carrier):
     def to_replica(self, source: Address, target: ReplicaId, message: PeerMessage) -> None:
         sender, sealed = self.hosts[source].id, self._registry.seal(message)
         for host in self._instances[target]:
-            self._network.transmit(source, host.address, host.receive, sender, sealed)
+            self._network.transmit(source, host.address, host.receive, sender, sealed, message=message)
 
     def to_client(self, source: Address, client: bytes, reply: Reply | Refusal) -> None:
+        if client in self._tenant_addresses:
+            if self.hosts[source].correct:
+                self._adversary.receive(client, reply)
+            return
         known = next((known for known in self.clients if client in known.keys), None)
         if known is not None:
             address = self._client_address + known.index
@@ -358,15 +383,22 @@ class Simulation(Carrier):
         if index < self.options.clients:
             self._heard.append(request)
             client = request.message.client  # any key that the client ever had
-        address, sealed = self._client_address + index, self._registry.seal(request)
+            if self.checker.delays is not None:
+                self.checker.delays.on_sent(request.message)
+        self._to_host(self._client_address + index, client, replica, request)
+
+    def _to_host(self, source: Address, client: ClientKey, replica: ReplicaId, request: Authenticated[Request]) -> None:
+        sealed = self._registry.seal(request)
         for host in self._instances[replica]:
-            self._network.transmit(address, host.address, host.receive_request, client, sealed)
+            self._network.transmit(source, host.address, host.receive_request, client, sealed, message=request)
 
     # --- helpers
 
     def _behaviour(self, replica: ReplicaId) -> Behaviour | None:
         """The replica's behaviour; None for a correct replica.  Each twin gets a behaviour that changes nothing."""
         texts = dict(self.options.byzantine)
+        if replica in texts and self.options.sabotage is not None:
+            return Together(Saboteur(self.options.sabotage, self._adversary, self._scheduler), parse(texts[replica]))
         if replica in texts:
             return parse(texts[replica])
         return Behaviour() if replica in self.options.twins else None
@@ -376,6 +408,8 @@ class Simulation(Carrier):
         self.checker.on_accepted(request, outcome)
         self._done_ns = self._scheduler.now_ns
         options = self.options
+        if options.queries:
+            self.readers.after_result(request.client)
         accepted = sum(client.accepted for client in self.clients) + 1
         if accepted * (options.restarts + 1) > (self._restarted + 1) * options.clients * options.requests:
             self._restarted += 1

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar, cast
+from typing import Any, Self, TypeVar, cast
 
 from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.messagepack import pack_strict
@@ -31,12 +31,32 @@ from bft.protocol.messages import (
     Seq,
     SignedMessage,
     StableCheckpoint,
+    StateChunk,
     ViewChange,
 )
 from bft_crypto.digests import tagged
 
 S = TypeVar("S", bound=SignedMessage)
 OnSigned = Callable[[ReplicaId, Authenticated[Any]], None]
+_STATEMENT_BYTES = 120  # a signature, and the fields of a vote
+
+
+class Padded(bytes):
+    """Bytes that count as `padding` bytes longer, and whose execution as an operation counts as `work`.
+
+    So a large or expensive request takes virtual time, but neither memory nor CPU time.
+    """
+
+    padding: int
+    work: int
+
+    def __new__(cls, content: bytes, padding: int, work: int = 0) -> Self:
+        padded = super().__new__(cls, content)
+        padded.padding, padded.work = padding, work
+        return padded
+
+    def __len__(self) -> int:
+        return super().__len__() + self.padding
 
 
 class Registry:
@@ -247,6 +267,16 @@ def statements_of(message: PeerMessage) -> Iterable[Authenticated[Any]]:
             return ()
 
 
+def wire_bytes(message: PeerMessage) -> int:
+    """About as many bytes as the codec would write."""
+    nodes = message.nodes if isinstance(message, StateChunk) else ()
+    return sum([_statement_bytes(s) for s in statements_of(message)]) + sum([len(node) for _, node in nodes])
+
+
+def _statement_bytes(statement: Authenticated[Any]) -> int:
+    return _STATEMENT_BYTES + len(statement.payload) + sum([_statement_bytes(s) for s in nested(statement.message)])
+
+
 def _in_batch(batch: Batch) -> Iterable[Authenticated[Any]]:
     return (*batch.requests, *[s for evidence in batch.evidence for s in (evidence.first, evidence.second)])
 
@@ -267,5 +297,7 @@ def nested(message: SignedMessage) -> Iterable[Authenticated[Any]]:
 
 def _request_payload(request: Request) -> bytes:
     """The real encoding: the digest identifies a request in batches and outcomes."""
-    fields = (request.client, request.session, request.number, request.acked, int(request.kind), request.operations)
-    return pack_strict(fields)
+    first = request.operations[0] if request.operations else b""
+    operations = (bytes(first), *request.operations[1:]) if isinstance(first, Padded) else request.operations
+    payload = pack_strict((*request.id, request.acked, int(request.kind), operations))
+    return Padded(payload, first.padding) if isinstance(first, Padded) else payload

@@ -30,13 +30,14 @@ _PROTOCOL_TESTS = (
 )
 _SEEDS = """
 import sys
-from bft.sim.options import SimOptions
+from bft.sim.campaign import Draw
+from bft.sim.options import ALL_FAMILIES
 from bft.sim.simulation import simulate
 from tests.mutants.first_failure import is_broken_code
 for seed in range(int(sys.argv[1])):
     for n in (4, 7):
         try:
-            simulate(SimOptions.draw(seed, n))
+            simulate(Draw(ALL_FAMILIES).options(seed, n))
         except Exception as violation:
             if is_broken_code(violation):
                 continue

@@ -83,6 +83,17 @@ def test_the_workers_of_a_campaign_import_nothing_from_the_current_directory(tmp
     assert not marker.exists()
 
 
+def test_the_kind_of_run_can_be_chosen(bft):
+    for kind, count in (("timely", 3), ("faults", 0)):
+        assert bft("sim", "--seeds", 3, "--kind", kind, "--show-options").out.count("timely=True") == count
+
+
+def test_a_timely_run_with_a_family_of_faults_is_refused(bft):
+    result = bft("sim", "--kind", "timely", "--family", "crash")
+    assert result.code == ExitCode.USAGE
+    assert "leave out --family or --kind" in result.err
+
+
 def test_a_replica_misbehaves_as_it_is_told(bft):
     result = bft("sim", "--seed", 1, "-n", 4, "--quiet", "--behaviour", "0=equivocate_split")
     assert result.code == ExitCode.OK

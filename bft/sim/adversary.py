@@ -1,0 +1,286 @@
+"""Hostile tenants and Byzantine replicas that carry out the plans of `bft.sim.attacks` together."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from itertools import count
+from typing import Any
+
+from bft.core.effects import Broadcast, Effect, Send
+from bft.core.events import ClientRequest, Event, Received
+from bft.core.quorum import Quorums
+from bft.governance.pending_commands import encode_decision
+from bft.governance.versions import FIRST
+from bft.protocol.messages import (
+    Authenticated,
+    Batch,
+    ClientKey,
+    Commit,
+    NewView,
+    PeerMessage,
+    Prepare,
+    PrePrepare,
+    Proposal,
+    QueryStable,
+    ReplicaId,
+    Reply,
+    ReplyStatus,
+    Request,
+    RequestId,
+    RequestKind,
+    Seq,
+    SessionId,
+    Status,
+    View,
+)
+from bft.sim.attacks import Sabotage, Stream
+from bft.sim.behaviours.base import Behaviour, own_statement
+from bft.sim.behaviours.context import BehaviourContext
+from bft.sim.options import SimOptions
+from bft.sim.scheduler import MS, SECOND, WALL_EPOCH_NS, Scheduler
+from bft.sim.symbolic import Padded, Registry, symbolic_certificate
+
+NO_SESSION: SessionId = 1  # no registration opens this session
+MADE_UP = b"made up "  # the beginning of every key that a replica made up
+_POLL_NS = 20 * MS  # of a Byzantine replica
+_UNKNOWN_VERSIONS = "9.9"
+
+Addressed = tuple[ReplicaId, Authenticated[Request]]
+
+
+class Adversary:
+    """Makes the requests of all attackers, who share their keys and sessions."""
+
+    def __init__(
+        self,
+        options: SimOptions,
+        scheduler: Scheduler,
+        registry: Registry,
+        *,
+        keys: list[ClientKey],
+        primary: Callable[[], ReplicaId],
+        transmit: Callable[[ClientKey, ReplicaId, Authenticated[Request]], None],
+    ) -> None:
+        """`keys`: of the hostile tenants.  `primary`: of the highest view of a correct replica."""
+        self.keys = keys
+        self._options = options
+        self._scheduler = scheduler
+        self._registry = registry
+        self._primary = primary
+        self._transmit = transmit
+        self._window = options.parameters.session_window
+        self._sessions: dict[ClientKey, list[SessionId]] = {key: [] for key in keys}  # the newest last
+        self._numbers: Counter[SessionId] = Counter()  # the last number used
+        self._serials = count(1)
+        self._made: Counter[tuple[ClientKey | None, Stream]] = Counter()
+
+    def start(self) -> None:
+        """Each tenant opens a session for each stream, and one for the Byzantine replicas."""
+        for key, streams in zip(self.keys, self._options.tenants, strict=True):
+            for addressed in self.burst(Stream(kind="register", count=len(streams) + 1), key):
+                self._scheduler.at(200 * MS, self._transmit, key, *addressed)
+            for place, stream in enumerate(streams):
+                self._scheduler.at(SECOND + stream.offset_ms * MS, self._strike, stream, key, place + 1)
+
+    def _strike(self, stream: Stream, key: ClientKey, place: int) -> None:
+        for addressed in self.burst(stream, key, place):
+            self._transmit(key, *addressed)
+        self._scheduler.after(stream.every_ms * MS, self._strike, stream, key, place)
+
+    def receive(self, key: ClientKey, reply: Any) -> None:
+        """Learn a tenant's new session from the first reply."""
+        if isinstance(reply, Reply) and reply.outcome.session == 0 and reply.outcome.status is ReplyStatus.EXECUTED:
+            session, known = int.from_bytes(reply.outcome.results[0], "big"), self._sessions[key]
+            if not known or session > known[-1]:
+                known.append(session)
+
+    def is_hostile(self, key: ClientKey) -> bool:
+        return key in self._sessions or key.startswith(MADE_UP)
+
+    def burst(self, stream: Stream, key: ClientKey | None = None, place: int = 0) -> Iterator[Addressed]:
+        """The next burst of the stream, with the receivers; the arguments are those of `request`."""
+        primary, n = self._primary(), self._options.n
+        backups = [(primary + step) % n for step in range(1, n)]
+        receivers = {"all": [primary, *backups], "primary": [primary], "backups": backups, "one backup": backups[:1]}
+        for _ in range(stream.count):
+            first = self.request(stream, key, place)
+            for index, receiver in enumerate(receivers[stream.to]):
+                if index == 0 or stream.copies == "equal":
+                    yield receiver, first
+                elif stream.copies == "different":
+                    yield receiver, self.request(stream, key, place)
+                else:
+                    m = first.message
+                    operations = (Padded(b"copy %d" % next(self._serials), stream.size, stream.work), *m.operations[1:])
+                    yield receiver, self._registry.mint(Request(*m.id, m.acked, m.kind, operations))
+
+    def request(self, stream: Stream, key: ClientKey | None = None, place: int = 0) -> Authenticated[Request]:
+        """The stream's next request, in the tenant's session at `place` from the newest.
+
+        Without `key` a replica makes the request: for an operation, with the key of any tenant; otherwise, or if there
+        is no tenant, with a made-up key.
+        """
+        serial = next(self._serials)
+        self._made[key, stream] += 1
+        size, work = (0, 0) if self._made[key, stream] % (stream.cheap + 1) else (stream.size, stream.work)
+        if key is None:
+            is_tenants = stream.kind == "operations" and self.keys
+            key = self.keys[serial % len(self.keys)] if is_tenants else MADE_UP + serial.to_bytes(24, "big")
+        if stream.kind == "register":
+            certificate = Padded(symbolic_certificate(key) if key in self._sessions else b"", size, 0)
+            nonce = WALL_EPOCH_NS + self._scheduler.now_ns + serial
+            return self._registry.mint(Request(key, 0, nonce, 0, RequestKind.REGISTER, (certificate,)))
+        sessions = self._sessions.get(key, [])[-1 - place :]
+        session = sessions[0] if sessions and stream.kind != "no session" else NO_SESSION
+        self._numbers[session] = number = self._numbers[session] + 1
+        kind = RequestKind.APPLICATION
+        operations: tuple[bytes, ...] = (Padded(b"%d" % serial, size, work), *[b""] * (stream.operations - 1))
+        if stream.kind == "upgrade":
+            command = (str(FIRST) if serial % 5 else _UNKNOWN_VERSIONS).encode()
+            kind, operations = RequestKind.UPGRADE, (command,)
+            if self._options.administrators:
+                kind, operations = RequestKind.PROPOSAL, (encode_decision("propose", int(kind), command, SECOND),)
+        return self._registry.mint(Request(key, session, number, max(0, number - self._window), kind, operations))
+
+
+class Saboteur(Behaviour):
+    """A Byzantine replica that relays the adversary's requests and, as primary, proposes in place of the core."""
+
+    def __init__(self, plan: Sabotage, adversary: Adversary, scheduler: Scheduler) -> None:
+        self._plan = plan
+        self._adversary = adversary
+        self._scheduler = scheduler  # the plan's times are virtual times
+        self._relays_due_ns = [0] * len(plan.relays)
+        self._waiting: dict[RequestId, tuple[Authenticated[Request], int]] = {}  # and since when; oldest first
+        self._relayed: set[RequestId] = set()  # by a backup
+        self._proposed: set[RequestId] = set()
+        self._view: View = 0  # of the last NEW-VIEW that the replica made
+        self._new_view: tuple[PeerMessage, int] | None = None  # held back, and since when
+        self._next_seq: Seq = 1
+        self._gap: Seq | None = None
+        self._batch_due_ns = self._claim_due_ns = 0
+        self._clock_offset_ns = WALL_EPOCH_NS  # the agreed clock, less the virtual time
+
+    @property
+    def _has_begun(self) -> bool:
+        return self._scheduler.now_ns >= self._plan.begin_ms * MS
+
+    def _leads(self, context: BehaviourContext) -> bool:
+        return self._has_begun and context.view == self._view and context.view % context.n == context.id
+
+    def hear(self, event: Event, context: BehaviourContext) -> Iterable[Event]:
+        match event:
+            case Received(message=Status(clock_ns=clock_ns)) if clock_ns:
+                self._clock_offset_ns = clock_ns - self._scheduler.now_ns
+            case ClientRequest(request=request) if self._leads(context):
+                self._wait(request)
+                return ()
+            case Received(message=Authenticated(message=Request()) as relayed) if self._leads(context):
+                self._wait(relayed, is_relay=True)
+                return ()
+        # A core that hears only clients times out, and is then alone in a view change.
+        is_deaf = self._plan.claims == "straggler" and self._has_begun and context.view == 0 != context.id
+        return () if is_deaf and isinstance(event, Received) else (event,)
+
+    def _wait(self, request: Authenticated[Any], *, is_relay: bool = False) -> None:
+        """Keep the request.  The first relay shows that a backup's timer has begun to run."""
+        request_id = request.message.id
+        is_news = request_id not in self._waiting or (is_relay and request_id not in self._relayed)
+        if is_news and request_id not in self._proposed:
+            self._waiting[request_id] = request, self._scheduler.now_ns
+        if is_relay:
+            self._relayed.add(request_id)
+
+    def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
+        message = effect.message
+        if (new_view := own_statement(message, context, NewView)) is not None:
+            if new_view.view > self._view:
+                self._view, self._gap = new_view.view, None
+                self._next_seq = 1 + max([context.stable, *[header.message.seq for header in new_view.pre_prepares]])
+                self._new_view = message, self._scheduler.now_ns
+                self._relayed.clear()
+            return () if self._new_view is not None and self._has_begun else (effect,)
+        if isinstance(message, Proposal) and message.header.message.seq >= self._next_seq:
+            if self._has_begun:
+                return ()
+            self._next_seq = message.header.message.seq + 1
+        is_vote = own_statement(message, context, Prepare) or own_statement(message, context, Commit)
+        return () if is_vote and self._has_begun and not self._plan.votes else (effect,)
+
+    def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
+        effects = super().transform(effects, context)
+        if context.now_ns >= (self.wake_ns or 0):
+            self.wake_ns = context.now_ns + _POLL_NS
+            if self._has_begun:
+                effects += [*self._relay(context), *self._claim_amnesia(context), *self._propose(context)]
+        return effects
+
+    def _relay(self, context: BehaviourContext) -> Iterator[Effect]:
+        now_ns = self._scheduler.now_ns
+        for index, stream in enumerate(self._plan.relays):
+            if now_ns >= self._relays_due_ns[index]:
+                self._relays_due_ns[index] = now_ns + stream.every_ms * MS
+                for receiver, request in self._adversary.burst(stream):
+                    if self._leads(context):
+                        self._wait(request)
+                    if receiver != context.id:
+                        yield Send(receiver, request)
+
+    def _claim_amnesia(self, context: BehaviourContext) -> Iterator[Effect]:
+        if self._plan.claims == "amnesiac" and not self._leads(context) and context.now_ns >= self._claim_due_ns:
+            self._claim_due_ns = context.now_ns + SECOND
+            yield Broadcast(QueryStable(0, context.parameters.checkpoint_interval, context.f + 2))
+
+    def _propose(self, context: BehaviourContext) -> Iterator[Effect]:
+        if not self._leads(context):
+            return
+        plan, adversary, parameters = self._plan, self._adversary, context.parameters
+        now_ns, percent_ns = self._scheduler.now_ns, parameters.request_timeout_ns // 100
+        held_since_ns = now_ns - plan.hold_percent * percent_ns
+        if self._new_view is not None:
+            if self._new_view[1] <= held_since_ns:
+                yield Broadcast(self._new_view[0])
+                self._new_view = None
+            return
+        due = [request for request, since_ns in self._waiting.values() if since_ns <= held_since_ns]
+        if due and now_ns >= self._batch_due_ns:
+            self._batch_due_ns = now_ns + plan.pace_percent * percent_ns
+            seq, self._gap = self._gap or self._take_seq(), None
+            yield from self._order(seq, due[: plan.batch_requests], context)
+        elif plan.favours and (own := [r for r, _ in self._waiting.values() if adversary.is_hostile(r.message.client)]):
+            yield from self._order(self._take_seq(), own, context)
+        elif plan.behind_gap and self._gap is None and self._next_seq <= context.executed + 1:
+            self._gap = self._take_seq()
+            self._wait(adversary.request(Stream()))
+            for _ in range(min(plan.behind_gap, context.stable + parameters.window - self._gap)):
+                yield from self._order(
+                    self._take_seq(), [adversary.request(plan.filler)], context, commits=plan.commits
+                )
+
+    def _take_seq(self) -> Seq:
+        self._next_seq += 1
+        return self._next_seq - 1
+
+    def _order(
+        self, seq: Seq, requests: list[Authenticated[Request]], context: BehaviourContext, *, commits: bool = True
+    ) -> Iterator[Effect]:
+        """Propose as many of the requests as fit into a batch, and the padding if it fits too."""
+        parameters, now_ns = context.parameters, self._scheduler.now_ns
+        taken: list[Authenticated[Request]] = []
+        size = 0
+        for request in requests[: parameters.batch_requests_max - 1]:
+            if taken and size + len(request.payload) > parameters.batch_bytes_max:
+                break
+            size += len(request.payload)
+            taken.append(request)
+            self._waiting.pop(request.message.id, None)
+            self._proposed.add(request.message.id)
+        if 0 < self._plan.padding < parameters.batch_bytes_max - size:
+            taken.append(self._adversary.request(Stream(kind="no session", size=self._plan.padding)))
+        batch = Batch(WALL_EPOCH_NS + now_ns, tuple(taken), (), now_ns + self._clock_offset_ns)
+        proposal = Proposal(context.signer.sign(PrePrepare(context.view, seq, batch.digest, context.id)), batch)
+        if commits:
+            yield Broadcast(proposal)
+        else:
+            yield from (Send(backup, proposal) for backup in context.others[: Quorums.of(context.n).quorum - 1])

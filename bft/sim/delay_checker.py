@@ -1,0 +1,81 @@
+"""The promises of a timely run: a bound on delay, no correct primary deposed, little spent on keys without a session.
+
+docs/consensus.md states the promises and their assumptions.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import NoReturn
+
+from bft.core.effects import Broadcast, Effect, ViewChangeCause, ViewChangeStarted
+from bft.protocol.messages import Authenticated, Proposal, ReplicaId, Request, RequestId, View
+from bft.sim.adversary import MADE_UP, NO_SESSION
+from bft.sim.options import SimOptions
+from bft.sim.scheduler import SECOND, Scheduler
+from bft.sim.trace import describe
+
+_SESSIONLESS_BYTES_MAX = 16 << 10
+_RELAYED_BYTES_MAX = 8 << 20  # for one faulty replica in one request timeout, a burst included
+# A view may end so although its primary is correct.  The primary chooses the first three.  A replica that joins f + 1
+# replicas, or follows the primary, follows a correct replica, whose own cause is checked.
+_NO_DEPOSITION = (
+    ViewChangeCause.ALONE,
+    ViewChangeCause.LOST_DISK,
+    ViewChangeCause.LEADERSHIP_TRANSFER,
+    ViewChangeCause.JOINED,
+    ViewChangeCause.PRIMARY_LEFT,
+)
+
+
+class DelayChecker:
+    """Calls `fail` when a promise is broken."""
+
+    def __init__(self, options: SimOptions, scheduler: Scheduler, fail: Callable[[str], NoReturn]) -> None:
+        self._n = options.n
+        self._faulty = {replica for replica, _ in options.byzantine}
+        self._scheduler = scheduler
+        self._fail = fail
+        self._timeout_ns = options.request_timeout_ns
+        self._bound_ns = options.delay_bound_ns
+        self._waiting: set[RequestId] = set()
+        self._made_up: dict[View, deque[tuple[int, int]]] = {}  # proposed within the last timeout: when, and the bytes
+
+    def on_sent(self, request: Request) -> None:
+        """A correct client sends a request, for the first time or again.  All such requests are small."""
+        if request.id not in self._waiting:
+            self._waiting.add(request.id)
+            self._scheduler.after(self._bound_ns, self._check_answered, request)
+
+    def on_accepted(self, request: Request) -> None:
+        self._waiting.discard(request.id)
+
+    def _check_answered(self, request: Request) -> None:
+        if request.id in self._waiting:
+            self._fail(f"a correct client has no result after {self._bound_ns / SECOND:.0f} s: {describe(request)}")
+
+    def on_step(self, replica: ReplicaId, effects: list[Effect], *, view: View) -> None:
+        """A step of a correct replica that began in `view`."""
+        for effect in effects:
+            match effect:
+                case ViewChangeStarted(view=following, cause=cause):
+                    if cause not in _NO_DEPOSITION and view % self._n not in self._faulty:
+                        self._fail(f"replica {replica} deposes the correct primary of view {view}: {cause}")
+                    view = following
+                case Broadcast(message=Proposal(batch=batch)):  # a NEW-VIEW's batches are not the primary's choice
+                    for request in batch.requests:
+                        self._check_proposed(view, request)
+
+    def _check_proposed(self, view: View, request: Authenticated[Request]) -> None:
+        """Keys cost nothing to make up: a request without a session is small, and each relayer has a budget."""
+        size = len(request.payload)
+        if request.message.session == NO_SESSION and size > _SESSIONLESS_BYTES_MAX:
+            self._fail(f"the correct primary of view {view} proposes {size} bytes without a session")
+        if request.message.client.startswith(MADE_UP):
+            now_ns, ordered = self._scheduler.now_ns, self._made_up.setdefault(view, deque())
+            ordered.append((now_ns, size))
+            while ordered[0][0] < now_ns - self._timeout_ns:
+                ordered.popleft()
+            if (total := sum([size for _, size in ordered])) > len(self._faulty) * _RELAYED_BYTES_MAX:
+                self._fail(f"the correct primary of view {view} proposes {total} bytes of made-up keys in a timeout")

@@ -1,0 +1,34 @@
+"""Reads without ordering are part of the history that has to be linearizable."""
+
+from dataclasses import replace
+
+import pytest
+
+from bft.core.replica import Replica
+from bft.sim.options import SimOptions
+from bft.sim.scheduler import MS, SECOND
+from bft.sim.simulation import scenario, simulate
+from bft.sim.violation import Violation
+
+pytestmark = pytest.mark.sim
+
+
+@pytest.mark.parametrize("fast_reads", [False, True])
+def test_reads_have_results_and_leave_the_trace_as_it_is(fast_reads):
+    options = SimOptions(seed=0, fault_phase_ns=SECOND, fast_reads=fast_reads, byzantine=((3, "no_replies"),))
+    with_reads = simulate(replace(options, queries=True))
+    assert with_reads.reads > 0
+    assert with_reads.trace_hash == simulate(options).trace_hash
+
+
+def lossy(seed):
+    """A faulty backup completes a write with a single correct replica, and then backs the replicas that are behind."""
+    faults = {"byzantine": ((3, "stale_reads"),), "loss": 0.25, "delay_ns": 20 * MS}
+    return scenario(seed, queries=True, requests=20, think_ns=100 * MS, **faults)
+
+
+def test_a_replica_that_answers_before_executing_its_prepared_batches_is_noticed(monkeypatch):
+    lossy(0)
+    monkeypatch.setattr(Replica, "last_prepared", Replica.last_executed)
+    with pytest.raises(Violation, match="not linearizable"):
+        [lossy(seed) for seed in range(10)]

@@ -1,0 +1,126 @@
+"""Timely runs: the bound on delay holds, and no correct primary is deposed, whatever the attackers combine."""
+
+from dataclasses import replace
+
+import pytest
+
+from bft.core.effects import ViewChangeCause
+from bft.sim.attacks import Sabotage, Stream
+from bft.sim.campaign import Draw
+from bft.sim.options import Kind, SimOptions
+from bft.sim.scheduler import MS, SECOND
+from bft.sim.simulation import simulate
+from bft.sim.violation import Violation
+from tests.seeds import some_of
+
+pytestmark = pytest.mark.sim
+
+QUIET = SimOptions(
+    seed=0,
+    timely=True,
+    clients=2,
+    requests=20,
+    think_ns=500 * MS,
+    session_requests=7,
+    request_timeout_ns=2 * SECOND,
+    fault_phase_ns=10 * SECOND,
+    link_mbit_per_s=1000,
+    sync_ns=2 * MS,
+    execution_ns_per_byte=14,
+    round_events_max=128,
+)
+BRIEF = replace(QUIET, requests=6, fault_phase_ns=3 * SECOND)
+
+
+def timely(**settings):
+    return simulate(replace(QUIET, **settings))
+
+
+# --- attacks that seeds found, made smaller
+
+
+def test_a_primary_that_serves_made_up_requests_in_padded_batches_delays_no_client_beyond_the_bound():
+    decoys = Stream(kind="no session", to="backups", count=64, every_ms=2166)
+    plan = Sabotage(relays=(decoys,), pace_percent=45, batch_requests=1, padding=200_000)
+    assert timely(seed=23, byzantine=((0, "no_replies"),), sabotage=plan).accepted == 40
+
+
+@pytest.mark.parametrize("size", [10_000, 200_000])
+def test_a_backup_that_relays_made_up_requests_gets_little_of_them_ordered(size):
+    relays = Stream(kind="no session", to="primary", count=64, every_ms=100, size=size)
+    run = simulate(replace(BRIEF, seed=3, byzantine=((3, "no_replies"),), sabotage=Sabotage(relays=(relays,))))
+    assert run.view_changes == 0
+
+
+def test_one_administrator_that_ends_the_session_of_its_upgrade_proposal_deposes_no_primary():
+    registrations = Stream(kind="register", to="primary", count=64, every_ms=2216)
+    upgrade = Stream(kind="upgrade", to="primary", every_ms=2216, offset_ms=5)
+    run = timely(seed=6, administrators=2, sync_ns=10 * MS, link_mbit_per_s=100, tenants=((registrations, upgrade),))
+    assert run.view_changes == 0
+
+
+def test_a_tenant_that_fills_its_quota_at_the_primary_and_asks_the_backups_deposes_no_primary():
+    long = Stream(to="primary", count=64, every_ms=32_000, operations=1024, work=65_536)
+    busy = Stream(to="primary", count=64, every_ms=5416, work=4 << 20, cheap=1)
+    tenants = ((long, replace(long, to="backups", count=1, every_ms=500)), *[(busy,)] * 4)
+    assert timely(seed=38, delay_ns=200_000, tenants=tenants).view_changes == 0
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("seed", some_of(8))
+def test_drawn_attacks_break_no_promise(seed):
+    simulate(SimOptions.draw_timely(seed, 4))
+
+
+# --- each check can fail
+
+
+def test_a_request_that_waits_beyond_the_bound_is_noticed():
+    with pytest.raises(Violation, match="no result after 6 s"):
+        timely(cut_off=((0, 0, 7 * SECOND), (1, 0, 7 * SECOND)))
+
+
+def test_a_correct_primary_that_is_deposed_is_noticed():
+    with pytest.raises(Violation, match="deposes the correct primary of view 0"):
+        timely(cut_off=((0, SECOND, 7 * SECOND),))
+
+
+def test_a_primary_that_proposes_a_large_request_without_a_session_is_noticed(monkeypatch):
+    monkeypatch.setattr("bft.core.pending_requests.SESSIONLESS_MAX", 1 << 30)
+    with pytest.raises(Violation, match="bytes without a session"):
+        timely(tenants=((Stream(kind="no session", size=200_000),),))
+
+
+def test_a_view_change_that_a_primary_grants_is_no_deposition():
+    run = simulate(replace(BRIEF, byzantine=((3, "no_replies"),), sabotage=Sabotage(claims="amnesiac")))
+    assert run.coverage[f"view change: {ViewChangeCause.LOST_DISK}"] > 0
+
+
+# --- the simulated world
+
+
+@pytest.mark.parametrize(
+    ("stream", "slower"),
+    [(Stream(size=1_600_000), {"link_mbit_per_s": 100}), (Stream(work=8 << 20), {"execution_ns_per_byte": 14})],
+)
+def test_sending_and_executing_take_time(stream, slower):
+    tenants = ((replace(stream, every_ms=200),),)
+    quick = replace(BRIEF, think_ns=150 * MS, requests=16, execution_ns_per_byte=0, tenants=tenants)
+    assert max(simulate(quick).latencies_ns) < 60 * MS < max(simulate(replace(quick, **slower)).latencies_ns)
+
+
+def test_every_third_seed_of_a_campaign_is_timely_unless_a_kind_is_chosen():
+    assert [Draw(()).options(seed, 4).timely for seed in range(6)] == [False, False, True] * 2
+    assert all(Draw((), Kind.TIMELY).options(seed, 4).timely for seed in range(3))
+
+
+def test_the_replay_command_names_the_kind_if_the_seed_alone_would_draw_the_other_kind():
+    assert SimOptions.draw_timely(2, 4).replay == "bft sim --seed 2 -n 4"
+    assert SimOptions.draw_timely(3, 4).replay == "bft sim --seed 3 -n 4 --kind timely"
+    assert SimOptions.draw(2, 4).replay == "bft sim --seed 2 -n 4 --kind faults"
+
+
+def test_plans_of_attacks_are_written_as_source():
+    names = {"SimOptions": SimOptions, "Stream": Stream, "Sabotage": Sabotage}
+    for options in (SimOptions.draw_timely(seed, 4) for seed in range(10)):
+        assert eval(options.describe(), names) == options  # noqa: S307 - our own text

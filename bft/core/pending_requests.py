@@ -12,7 +12,7 @@ from bft.core.ports import Disposition, ExecutedBatch, Executor, Upgrade
 from bft.core.replies import send_replies
 from bft.core.request_timers import RequestTimers
 from bft.core.state_transfer import Repair
-from bft.protocol.messages import Authenticated, Batch, ReplicaId, Request
+from bft.protocol.messages import Authenticated, Batch, ReplicaId, ReplyStatus, Request, RequestId, Seq
 from bft.scheduling.admission import make_capacity
 from bft.scheduling.batcher import Batcher
 from bft.scheduling.cost import SESSIONLESS_MAX, UNIT_NS, ExpectedCosts, Tenant, declared
@@ -62,7 +62,7 @@ class PendingRequests:
         if reason is Rejection.ALREADY_EXECUTED:
             context.reject(client, request, reason)
             outcome = self._executor.last_reply(request)
-            send_replies(context, (outcome,), view=self._current.view, seq=outcome.seq)
+            send_replies(context, (outcome,), (0,), view=self._current.view, seq=outcome.seq)
         elif reason is not None:
             context.refuse(request, reason)
 
@@ -89,6 +89,19 @@ class PendingRequests:
             context.is_counted = True
         else:
             context.reject(sender, request, Rejection.OVERLOADED)
+
+    def answer(self, executed: ExecutedBatch, seq: Seq) -> None:
+        """Before `on_executed`: answer each request once, if the batch ran the request or the client asked here.
+
+        A tenant pays for the answers.  Otherwise a faulty primary could order a tenant's old requests again and again,
+        until the backups throttle the tenant, read none of the tenant's requests, and so never suspect the primary.
+        """
+        indexes: dict[RequestId, int] = {}
+        for index, (request, outcome) in enumerate(zip(executed.requests, executed.outcomes, strict=True)):
+            request_id = request.message.id
+            if (outcome.seq == seq and outcome.status is ReplyStatus.EXECUTED) or self.pool.get(request_id):
+                indexes.setdefault(request_id, index)
+        send_replies(self._context, executed.outcomes, indexes.values(), view=self._current.view, seq=seq)
 
     def on_executed(self, batch: Batch, executed: ExecutedBatch, *, commit_ns: int) -> None:
         """Forget the executed requests, and charge the tenants for what the requests cost beyond the declared."""

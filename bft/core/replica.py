@@ -38,7 +38,6 @@ from bft.core.pending_requests import PendingRequests
 from bft.core.ports import Disposition, Executor, Signer, TransferableState, Upgrade
 from bft.core.quorum import Quorums
 from bft.core.rejoin_help import AmnesiacHelper, RequestedViewChange, StragglerHelper
-from bft.core.replies import send_replies
 from bft.core.retransmission import Retransmission
 from bft.core.slow_primary import SlowPrimaryDetector
 from bft.core.state_transfer import CatchUp, Repair, StateServer
@@ -413,9 +412,9 @@ class Replica:
         """Execute a batch, answer the clients, and take a checkpoint when due."""
         executed = self._execution.execute(certified)
         seq = certified.seq
+        self._pending.answer(executed, seq)
         self._pending.on_executed(certified.batch, executed, commit_ns=self._ordering.age_ns(seq))
         self._ordering.on_executed(certified.batch)
-        send_replies(self._context, executed.outcomes, view=self.view, seq=seq)
         self._slow_primary.on_executed(seq)
         self._context.note(effects.Executed(seq, certified.view, certified.batch, executed.operations))
         for accused in executed.convicted:

@@ -4,17 +4,19 @@ Deviation (§4.1): the paper signs each reply.  Here a replica signs the Merkle 
 reply carries a Merkle path to the root.
 """
 
+from collections.abc import Collection, Sequence
+
 from bft.core.context import ReplicaContext
 from bft.protocol.messages import BatchResult, Outcome, Reply, Seq, View
 from bft_crypto import merkle
 
 
-def send_replies(context: ReplicaContext, outcomes: tuple[Outcome, ...], *, view: View, seq: Seq) -> None:
-    """Answer the clients of the outcomes; a recovering replica signs nothing, and so answers no client."""
-    if not outcomes or context.recovering:
+def send_replies(
+    context: ReplicaContext, outcomes: Sequence[Outcome], indexes: Collection[int], *, view: View, seq: Seq
+) -> None:
+    """Answer the clients of the outcomes at ``indexes``; a recovering replica signs nothing, and so answers nobody."""
+    if not indexes or context.recovering:
         return
     root, paths = merkle.all_proofs([outcome.leaf for outcome in outcomes])
     result = context.sign(BatchResult(view, seq, root, context.id))
-    context.answer(
-        [Reply(outcome, result, index, len(outcomes), paths[index]) for index, outcome in enumerate(outcomes)]
-    )
+    context.answer([Reply(outcomes[index], result, index, len(outcomes), paths[index]) for index in indexes])

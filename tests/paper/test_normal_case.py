@@ -154,13 +154,14 @@ def test_each_replica_answers_the_client(backup: Stage) -> None:
 
 
 def test_a_request_ordered_twice_executes_once(backup: Stage) -> None:
-    """§4.2: exactly-once by the last reply kept for the client; the second is answered from the cache."""
+    """§4.2: exactly-once by the last reply kept for the client, which stays the same."""
     backup.commit_batch(1)
     first = [e.reply.outcome for e in backup.effects if isinstance(e, effects.SendReply) and isinstance(e.reply, Reply)]
     batch = Batch(backup.now.wall_ns, (backup.request(1),))
     backup.receive(0, backup.proposal(seq=2, batch=batch))
     happened = [e for r in (0, 2, 3) for e in backup.receive(r, backup.commit(r, seq=2, digest=batch.digest))]
     assert [(e.seq, e.operations) for e in happened if isinstance(e, effects.Executed)] == [(2, 0)]
+    happened = backup.step(ClientRequest(backup.request(1), TENANT))
     assert [
         e.reply.outcome for e in happened if isinstance(e, effects.SendReply) and isinstance(e.reply, Reply)
     ] == first

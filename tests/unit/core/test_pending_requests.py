@@ -22,6 +22,18 @@ TIMEOUT_NS = 2 * SECOND
 STRANGER = 200  # has no session
 
 
+# --- answers
+
+
+@pytest.mark.parametrize("tenant", [0, STRANGER], ids=["executed", "without a session"])
+def test_a_primary_cannot_make_a_backup_answer_a_request_again(tenant: int) -> None:
+    """The tenant would pay for the answers, and a backup reads no request of a throttled tenant."""
+    backup, request = with_tenants(1), request_of(tenant, 1)
+    ask(backup, request)
+    assert len(outcomes(backup.order(2, request, request))) == 1
+    assert outcomes(backup.order(3, request)) == []
+
+
 # --- from clients
 
 

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from bft.codec import Limits, MessageType
+from bft.core.events import ClientRequest
 from bft.core.ports import Disposition
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import Session, Sessions
@@ -16,7 +17,7 @@ from bft.kv import KeyValue
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.state.system_records import SystemRecord
-from tests.paper.stage import CLIENT, Stage
+from tests.paper.stage import CLIENT, TENANT, Stage
 from tests.unit.core import requests
 
 LARGEST = 2**64 - 1
@@ -371,7 +372,8 @@ def test_a_client_whose_session_was_closed_before_it_heard_of_it_is_told_to_regi
     """It repeats its registration.  A refusal would be final for it; after ``RESULT_DISCARDED`` it registers anew."""
     stage = Stage(n=4, me=1, checkpoint_interval=64, sessions_per_client_max=1)
     first, second = requests.register(1), requests.register(2)
-    found = [requests.outcomes(stage.order(seq, each)) for seq, each in enumerate((first, second, first), start=1)]
+    found = [requests.outcomes(stage.order(seq, each)) for seq, each in enumerate((first, second), start=1)]
+    found.append(requests.outcomes(stage.step(ClientRequest(first, TENANT))))
     executed, discarded = ReplyStatus.EXECUTED, ReplyStatus.RESULT_DISCARDED
     assert [outcome.status for (outcome,) in found] == [executed, executed, discarded]
 
@@ -379,6 +381,7 @@ def test_a_client_whose_session_was_closed_before_it_heard_of_it_is_told_to_regi
 def test_a_client_whose_clock_is_an_hour_ahead_is_told_that_its_clock_is_wrong() -> None:
     stage = Stage(n=4, me=1)
     ahead = stage.now.wall_ns + 3_600 * SECOND
+    stage.step(ClientRequest(requests.register(ahead), TENANT))
     (outcome,) = requests.outcomes(stage.order(1, requests.register(ahead)))
     assert outcome.status is ReplyStatus.REFUSED
     assert b"clock is wrong" in outcome.results[0]

@@ -814,7 +814,7 @@ class Replica:
             self._on_status_timeout()
 
     def _on_status_timeout(self) -> None:
-        """Broadcast STATUS; if nothing was executed since the last STATUS, retransmit and ask for missing data."""
+        """Broadcast STATUS; retransmit if nothing was executed since the last STATUS, and catch up if behind."""
         now_ns, parameters = self._context.now_ns, self._context.parameters
         executed = self.last_executed
         behind = self._catch_up.behind(executed) or self.stable.seq > executed
@@ -824,10 +824,11 @@ class Replica:
         self._amnesia.ask()
         self._view_changes.reconsider()
         self._retarget()
-        if executed == self._executed_at_last_status:
+        is_stalled, is_lagging = executed == self._executed_at_last_status, self._catch_up.check_lag(executed)
+        if is_stalled:
             self._retransmission.retransmit()
-            if behind and not self._catch_up.transferring:
-                self._catch_up_now()
+        if behind and (is_stalled or is_lagging) and not self._catch_up.transferring:
+            self._catch_up_now()
         self._executed_at_last_status = executed
         self._requested_view_change = self._straggler_helper.view_wanted()
         busy = behind or self._pending.pool or self._early or self._ahead or self._retransmission.has_unfinished()

@@ -70,6 +70,7 @@ class CatchUp:
         self._sources = {peer: TransferSource() for peer in others}
         self._queries: dict[ReplicaId, StateQuery] = {}  # by peer: the last query, until the answer comes
         self._unanswered = 0  # queries for batches in a row that brought nothing
+        self._reported: Seq = 0  # as executed by a correct peer, at the last status timeout; 0 once a fetch helps
         self._turn = 0  # rotates among the peers that hold batches
         self._target: CheckpointCertificate | None = None  # of the state transfer that is under way
         self._target_ns = 0  # when the target was set, monotonic
@@ -113,8 +114,21 @@ class CatchUp:
 
     def far_behind(self, last_executed: Seq, *, margin: int) -> bool:
         """Whether a correct peer is more than so many batches ahead: then a delay here is not the primary's fault."""
+        return self.transferring or self._executed_by_correct_peer() > last_executed + margin
+
+    def check_lag(self, last_executed: Seq) -> bool:
+        """Once in a status interval: whether the replica is below where a correct peer was an interval ago.
+
+        Progress alone proves nothing.  A faulty primary can give the next primary one batch in each interval, while the
+        other backups execute a window of expensive batches, for which the next view then has to wait.
+        """
+        reported, self._reported = self._reported, self._executed_by_correct_peer()
+        return last_executed < reported
+
+    def _executed_by_correct_peer(self) -> Seq:
+        """How far f + 1 peers claim to have executed."""
         claims, weak = self._claims(), self._context.quorums.weak
-        return self.transferring or (len(claims) >= weak and claims[weak - 1] > last_executed + margin)
+        return claims[weak - 1] if len(claims) >= weak else 0
 
     # --- certified batches
 
@@ -170,7 +184,7 @@ class CatchUp:
             if certified.seq == last_executed + len(wanted) + 1:
                 wanted.append(certified)
         if wanted:
-            self._unanswered = 0
+            self._unanswered = self._reported = 0
         else:
             self._context.reject(sender, message, Rejection.STALE)
         return wanted

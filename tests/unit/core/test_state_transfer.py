@@ -220,3 +220,17 @@ def test_a_laggard_vouches_for_no_later_state_before_the_one_that_it_fetched_is_
     assert votes == [[]] * 4
     (vote,) = sent(laggard.step(SnapshotSaved(4)), Checkpoint)
     assert vote.seq == 8
+
+
+@pytest.mark.parametrize(("ahead", "fetches"), [((2, 3), True), ((0,), False)], ids=["f + 1 peers", "a liar"])
+def test_a_replica_that_gets_a_batch_now_and_then_fetches_what_peers_have_executed(
+    ahead: tuple[int, ...], fetches: bool
+) -> None:
+    """Otherwise a faulty primary keeps the next primary a window of expensive batches behind."""
+    laggard = Stage(n=4, me=1, checkpoint_interval=64)
+    for seq in range(1, 21):
+        laggard.commit_batch(seq)
+        for peer in ahead:
+            laggard.receive(peer, Status(0, True, 60, 0, 1))
+        laggard.wait(100 * MS)
+    assert bool(asked(laggard.effects, FetchBatches)) is fetches

@@ -7,7 +7,6 @@ the same table, and ``flush`` writes the table under the state's Merkle root bef
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from bft.core.ports import Disposition
@@ -85,6 +84,7 @@ class Sessions:
         self._dirty: dict[SessionId, None] = {}  # changed or evicted since the last flush
         self._dirty_clients: dict[ClientKey, None] = {}  # likewise, of `_evicted`
         self.outcome_bytes = 0  # cached results of all sessions
+        self._outcome_bytes_of: Counter[str] = Counter()  # of each tenant that has any
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -169,18 +169,13 @@ class Sessions:
         session.last_used = position
         self._by_id.move_to_end(session.id)
         self._dirty[session.id] = None
-        self.outcome_bytes += session.outcome_bytes - before
-        if self.outcome_bytes > limits.client_reply_bytes_max:  # otherwise no client has too many
-            # Each checkpoint writes the results of the sessions in use anew: 256 MB for 64 full sessions.
-            own = [self._by_id[session_id] for session_id in self._of_client[session.client]]
-            self._forget_outcomes(sorted(own, key=lambda s: s.last_used), most=limits.client_reply_bytes_max)
+        self._count(session, session.outcome_bytes - before)
+        # By tenant and not by key: each checkpoint writes the results of the sessions in use anew, at nobody's cost.
+        self._forget_outcomes(session.name, most=limits.tenant_reply_bytes_max)
         excess = self.outcome_bytes - limits.reply_bytes_max
         if excess > 0:
-            held = Counter[str]()
-            for each in self._by_id.values():
-                held[each.name] += each.outcome_bytes
-            largest_tenant, most = held.most_common(1)[0]
-            self._forget_outcomes([s for s in self._by_id.values() if s.name == largest_tenant], most=most - excess)
+            most, largest_tenant = max([(held, name) for name, held in self._outcome_bytes_of.items()])
+            self._forget_outcomes(largest_tenant, most=most - excess)
 
     def close(self, revoked: frozenset[int]) -> None:
         """End every session that was opened with a revoked certificate."""
@@ -216,26 +211,32 @@ class Sessions:
         self._dirty.clear()
         self._dirty_clients.clear()
         self.outcome_bytes = 0
+        self._outcome_bytes_of.clear()
         sessions = [_decode(value) for _, value in records.items(SystemRecord.SESSION)]
         for session in sorted(sessions, key=lambda s: s.last_used):
             self._insert(session)
         self._evicted = {client: tuple(unpack(known)) for client, known in records.items(SystemRecord.EVICTED_SESSIONS)}
 
-    def _forget_outcomes(self, sessions: Collection[Session], *, most: int) -> None:
-        """Forget the results of ``sessions``, least recently used first, until at most ``most`` bytes remain."""
-        held = sum([session.outcome_bytes for session in sessions])
-        for session in sessions:
-            if held <= most:
+    def _forget_outcomes(self, tenant: str, *, most: int) -> None:
+        """Forget the tenant's results, least recently used session first, until at most ``most`` bytes remain."""
+        if self._outcome_bytes_of[tenant] <= most:
+            return
+        for session in [each for each in self._by_id.values() if each.name == tenant and each.outcomes]:
+            self._count(session, -session.outcome_bytes)
+            session.forget_all()
+            self._dirty[session.id] = None
+            if self._outcome_bytes_of[tenant] <= most:
                 return
-            if session.outcomes:
-                held -= session.outcome_bytes
-                self.outcome_bytes -= session.outcome_bytes
-                session.forget_all()
-                self._dirty[session.id] = None
+
+    def _count(self, session: Session, more_bytes: int) -> None:
+        self.outcome_bytes += more_bytes
+        self._outcome_bytes_of[session.name] += more_bytes
+        if not self._outcome_bytes_of[session.name]:
+            del self._outcome_bytes_of[session.name]
 
     def _insert(self, session: Session) -> None:
         self._by_id[session.id] = session
-        self.outcome_bytes += session.outcome_bytes
+        self._count(session, session.outcome_bytes)
         self._of_client.setdefault(session.client, []).append(session.id)
 
     def _eviction_victim(self) -> Session:
@@ -246,7 +247,7 @@ class Sessions:
     def _evict(self, session: Session) -> None:
         del self._by_id[session.id]
         self._dirty[session.id] = None
-        self.outcome_bytes -= session.outcome_bytes
+        self._count(session, -session.outcome_bytes)
         client = session.client
         own = self._of_client[client]
         own.remove(session.id)

@@ -45,7 +45,7 @@ class Parameters:
     sessions_max: int = 4_096
     sessions_per_client_max: int = 64
     session_reply_bytes_max: int = 4 << 20  # cached results of one session
-    client_reply_bytes_max: int = 8 << 20  # cached results of all sessions of one client
+    tenant_reply_bytes_max: int = 8 << 20  # cached results of all sessions of one tenant
     reply_bytes_max: int = 256 << 20  # cached results of all sessions
     registration_age_max_ns: int = 600 * SECOND  # of a registration that evicts a session, by the client's clock
 

@@ -386,7 +386,7 @@ def _draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], 
         "reply_bytes_max": chance.choice((600, 2000, 1 << 20)),
         "result_bytes_max": chance.choice((60, 1 << 20)),
         "batch_cost_max": chance.choice((1 << 18, 12 << 20)),
-        "client_reply_bytes_max": chance.choice((500, 1500, 1 << 20)),
+        "tenant_reply_bytes_max": chance.choice((500, 1500, 1 << 20)),
     }
     return tuple(drawn.items())
 

@@ -766,14 +766,14 @@ MUTANTS = (
     Mutant(
         "forgotten results stay in the state",
         _SESSIONS,
-        "                session.forget_all()\n                self._dirty[session.id] = None",
-        "                session.forget_all()",
+        "            session.forget_all()\n            self._dirty[session.id] = None",
+        "            session.forget_all()",
     ),
     Mutant(
         "the size of cached results is not counted again after a restart",
         _SESSIONS,
-        "self._by_id[session.id] = session\n        self.outcome_bytes += session.outcome_bytes",
-        "self._by_id[session.id] = session\n        self.outcome_bytes += 0",
+        "self._by_id[session.id] = session\n        self._count(session, session.outcome_bytes)",
+        "self._by_id[session.id] = session",
     ),
     Mutant(
         "a restarted replica forgets which sessions were closed",

@@ -242,7 +242,7 @@ def test_when_cached_results_are_too_many_the_name_with_most_loses_some() -> Non
 
 
 def test_cached_results_of_one_clients_sessions_are_bounded_and_cost_no_other_client_any() -> None:
-    sessions = table(client_reply_bytes_max=3_000)
+    sessions = table(tenant_reply_bytes_max=3_000)
     other = opened(sessions, nonce=9, client=b"o" * 32, position=1)
     execute(sessions, other, request(other, 1), position=2, result=bytes(1000))
     own = [opened(sessions, nonce=number, position=number << 16) for number in range(1, 6)]
@@ -250,6 +250,15 @@ def test_cached_results_of_one_clients_sessions_are_bounded_and_cost_no_other_cl
         execute(sessions, session, request(session, 1), position=(10 + number) << 16, result=bytes(1000))
     assert [bool(session.outcomes) for session in own] == [False, False, False, True, True]
     assert other.outcomes
+
+
+def test_a_tenant_with_many_keys_keeps_no_more_results_than_a_tenant_with_one_key() -> None:
+    """A tiny request in each session makes the next checkpoint write and hash all these results again."""
+    sessions = table(tenant_reply_bytes_max=3_000)
+    for number in range(1, 6):
+        session = opened(sessions, client=bytes([number]) * 32, name="north", position=number << 16)
+        execute(sessions, session, request(session, 1), position=(10 + number) << 16, result=bytes(1000))
+    assert sessions.outcome_bytes <= 3_000
 
 
 def test_acknowledged_results_are_forgotten() -> None:

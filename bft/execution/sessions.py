@@ -78,6 +78,7 @@ class Sessions:
     def __init__(self, parameters: Parameters) -> None:
         self._parameters = parameters
         self._by_id: OrderedDict[SessionId, Session] = OrderedDict()  # in order of last_used
+        self._of_tenant: dict[str, Counter[ClientKey]] = {}  # how many sessions each key of each tenant has
         self._of_client: dict[ClientKey, list[SessionId]] = {}
         # For each client that has a session: the highest nonces of the client's closed sessions, ascending.
         self._evicted: dict[ClientKey, tuple[int, ...]] = {}
@@ -208,6 +209,7 @@ class Sessions:
         """Load the table from the replicated state."""
         self._by_id.clear()
         self._of_client.clear()
+        self._of_tenant.clear()
         self._dirty.clear()
         self._dirty_clients.clear()
         self.outcome_bytes = 0
@@ -237,18 +239,26 @@ class Sessions:
     def _insert(self, session: Session) -> None:
         self._by_id[session.id] = session
         self._count(session, session.outcome_bytes)
+        self._of_tenant.setdefault(session.name, Counter())[session.client] += 1
         self._of_client.setdefault(session.client, []).append(session.id)
 
     def _eviction_victim(self) -> Session:
         """The least recently used session of the names that hold most, and of their keys that hold most."""
-        of_name = Counter([session.name for session in self._by_id.values()])
-        return max(self._by_id.values(), key=lambda s: (of_name[s.name], len(self._of_client[s.client])))
+        held = {name: (keys.total(), max(keys.values())) for name, keys in self._of_tenant.items()}
+        most = max(held.values())
+        largest = {name: self._of_tenant[name] for name, counts in held.items() if counts == most}
+        return next(s for s in self._by_id.values() if s.name in largest and largest[s.name][s.client] == most[1])
 
     def _evict(self, session: Session) -> None:
         del self._by_id[session.id]
         self._dirty[session.id] = None
         self._count(session, -session.outcome_bytes)
-        client = session.client
+        client, keys = session.client, self._of_tenant[session.name]
+        keys[client] -= 1
+        if not keys[client]:
+            del keys[client]
+        if not keys:
+            del self._of_tenant[session.name]
         own = self._of_client[client]
         own.remove(session.id)
         if own:

@@ -933,8 +933,8 @@ MUTANTS = (
     Mutant(
         "names: a name with many keys closes the sessions of others",
         _SESSIONS,
-        "key=lambda s: (of_name[s.name], len(",
-        "key=lambda s: (0, len(",
+        "name: (keys.total(), max(",
+        "name: (0, max(",
     ),
     Mutant(
         "names: a lease that is over stays counted",

@@ -12,7 +12,7 @@ from bft.core.ports import Disposition, ExecutedBatch, Executor, Upgrade
 from bft.core.replies import send_replies
 from bft.core.request_timers import RequestTimers
 from bft.core.state_transfer import Repair
-from bft.protocol.messages import Authenticated, Batch, ReplicaId, ReplyStatus, Request, RequestId, Seq
+from bft.protocol.messages import Authenticated, Batch, ReplicaId, Request, RequestId, Seq
 from bft.scheduling.admission import make_capacity
 from bft.scheduling.batcher import Batcher
 from bft.scheduling.cost import SESSIONLESS_MAX, UNIT_NS, ExpectedCosts, Tenant, declared
@@ -91,15 +91,15 @@ class PendingRequests:
             context.reject(sender, request, Rejection.OVERLOADED)
 
     def answer(self, executed: ExecutedBatch, seq: Seq) -> None:
-        """Before `on_executed`: answer each request once, if the batch ran the request or the client asked here.
+        """Before `on_executed`: answer each request once; from the cache only if the client asked here.
 
-        A tenant pays for the answers.  Otherwise a faulty primary could order a tenant's old requests again and again,
-        until the backups throttle the tenant, read none of the tenant's requests, and so never suspect the primary.
+        Otherwise a faulty primary could fill a client's connections by ordering old requests again and again.  An
+        outcome of this batch goes out in any case, because the client needs f + 1 replies about the same batch.
         """
         indexes: dict[RequestId, int] = {}
         for index, (request, outcome) in enumerate(zip(executed.requests, executed.outcomes, strict=True)):
             request_id = request.message.id
-            if (outcome.seq == seq and outcome.status is ReplyStatus.EXECUTED) or self.pool.get(request_id):
+            if outcome.seq == seq or self.pool.get(request_id):
                 indexes.setdefault(request_id, index)
         send_replies(self._context, executed.outcomes, indexes.values(), view=self._current.view, seq=seq)
 

@@ -116,12 +116,16 @@ class ClientPort:
         return client in self._clients
 
     def send(self, client: bytes, session: int, frame: bytes) -> None:
-        """Queue an answer to a session, if the client is still connected."""
+        """Queue a reply to a session, if the client is still connected.
+
+        The tenant is not charged here, because the primary can cause replies.  Results count in the cost of a request.
+        """
         for connection in self.route(client, session):
-            self.send_on(connection, frame)
+            connection.send(frame)
+            self._unflushed[connection] = None
 
     def send_on(self, connection: Connection, frame: bytes) -> None:
-        """Queue an answer on one connection."""
+        """Queue an answer on one connection, and charge the tenant."""
         if len(frame) >= _LARGE_BYTES:
             self._inbox.charge(connection.certificate.subject_identity.name, len(frame) * _SENDING_NS)
         connection.send(frame)

@@ -396,7 +396,9 @@ class Node:
             effects = self._refuse_if_disk_is_low(opened.request.message, len(opened.request.payload))
             effects = effects or self.core.absorb(opened, now)
             self._gather(effects)
-            self._repeated_bytes += sum(_result_bytes(e.reply) for e in effects if isinstance(e, fx.SendReply))
+            if repeated := sum([_result_bytes(e.reply) for e in effects if isinstance(e, fx.SendReply)]):
+                self._repeated_bytes += repeated
+                self._inbox.charge(opened.tenant, repeated * _REPEATING_NS)
         elif isinstance(opened, ClientQuery):
             self.counters.queries += 1
             self._close_revoked()

@@ -25,10 +25,14 @@ STRANGER = 200  # has no session
 # --- answers
 
 
-@pytest.mark.parametrize("tenant", [0, STRANGER], ids=["executed", "without a session"])
-def test_a_primary_cannot_make_a_backup_answer_a_request_again(tenant: int) -> None:
-    """The tenant would pay for the answers, and a backup reads no request of a throttled tenant."""
-    backup, request = with_tenants(1), request_of(tenant, 1)
+def test_a_backup_tells_of_an_unknown_session_though_the_client_asked_only_other_replicas() -> None:
+    """A client that is nearer to some replicas than a commit takes would never get equal replies from two."""
+    assert len(outcomes(with_tenants(1).order(2, request_of(STRANGER, 1)))) == 1
+
+
+def test_a_primary_cannot_make_a_backup_send_a_result_again() -> None:
+    """A result may have megabytes, and the primary can order the request as often as it likes."""
+    backup, request = with_tenants(1), request_of(0, 1)
     ask(backup, request)
     assert len(outcomes(backup.order(2, request, request))) == 1
     assert outcomes(backup.order(3, request)) == []

@@ -664,7 +664,8 @@ async def test_answers_go_to_the_connection_that_the_session_sent_from(directory
         for number, (_, writer) in enumerate(connections):
             writer.write(HELLO + replace_nonce(number))
         await until(lambda: len(inbox) == 2)
-        frames = sorted(inbox.take(from_replicas=0, from_clients=2), key=lambda frame: frame.body)
+        taken = [frame for _ in range(2) for frame in inbox.take(from_replicas=0, from_clients=1)]
+        frames = sorted(taken, key=lambda frame: frame.body)
         key = frames[0].connection.certificate.public_key.raw
         for session, frame in enumerate(frames, start=10):
             port.remember(key, session, frame.connection)

@@ -181,7 +181,7 @@ def test_a_frame_that_comes_wakes_the_node():
     assert woken
 
 
-def test_what_a_closed_connection_brought_is_forgotten_and_the_others_of_its_sender_are_read_again():
+def test_what_a_closed_connection_brought_is_forgotten_and_the_others_of_its_sender_are_read_again(clock):
     inbox = make()
     sender, connection, fake = source(None, items=4)
     other = cast("Connection", FakeConnection())

@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from bft.protocol.messages import Authenticated, PeerMessage, ReplicaId, Request, Seq
+from bft.protocol.messages import Authenticated, ClientKey, PeerMessage, ReplicaId, Request, Seq
 from bft.scheduling.cost import Tenant
 
 
@@ -43,6 +43,13 @@ class ClientRequest(Struct, frozen=True, gc=False):
     tenant: Tenant  # the name in the connection's certificate
 
 
+class ClientGone(Struct, frozen=True, gc=False):
+    """The client's last connection closed.  A client that comes back sends its requests again."""
+
+    client: ClientKey
+    tenant: Tenant
+
+
 class Tick(Struct, frozen=True, gc=False):
     """``Replica.next_deadline_ns`` was reached (early or spurious ticks are harmless)."""
 
@@ -70,5 +77,5 @@ class Connected(Struct, frozen=True, gc=False):
 
 
 Event: TypeAlias = (
-    Start | Received | ClientRequest | Tick | SnapshotSaved | StateDamaged | TransferLeadership | Connected
+    Start | Received | ClientRequest | Tick | SnapshotSaved | StateDamaged | TransferLeadership | Connected | ClientGone
 )

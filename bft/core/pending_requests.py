@@ -70,7 +70,6 @@ class PendingRequests:
         """A second request with the same id is the client's fault: the first stays, and either settles both."""
         known = self.pool.get(request.message.id)
         if known is not None:
-            known.repeated_ns = self._context.now_ns
             return None if known.request.digest == request.digest else Rejection.CONFLICTING
         if not make_capacity(self.pool, tenant, size_of(request), self._context.parameters):
             return Rejection.OVERLOADED

@@ -18,6 +18,7 @@ from bft.core.early_messages import EarlyMessages
 from bft.core.effects import Effect, Record, Rejection, ViewChangeCause
 from bft.core.equivocation import EquivocationDetector
 from bft.core.events import (
+    ClientGone,
     ClientRequest,
     Connected,
     Event,
@@ -213,6 +214,8 @@ class Replica:
                 self._on_message(sender, message)
             case ClientRequest(request, tenant):
                 self._pending.on_request(request, tenant)
+            case ClientGone(client, tenant):
+                self._pending.pool.drop_queued(tenant, client)
             case Tick(backlog_ns):
                 self._on_tick(backlog_ns)
             case SnapshotSaved(seq):

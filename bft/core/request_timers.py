@@ -23,7 +23,6 @@ from bft.scheduling.request_pool import PendingRequest, RequestPool
 
 _BYTES_A_TIMEOUT = 1 << 20  # the slowest link carries at least so much in a timeout
 _FEW_TENANTS = 4  # the fewer tenants wait, the faster is each tenant's pace, down to so many
-_ABANDONED_TIMEOUTS = 5  # a queued request that its client has not repeated for so long is dropped
 _SENDS = 4  # of a request while its timer runs, because a copy may be lost
 
 
@@ -99,12 +98,9 @@ class RequestTimers:
             # As of a while ago, so that the primary expects no more, though the primary executed a little earlier.
             estimate = self._expected.estimate(pending.request, now_ns - self._timeout_ns // 2)
             start_ns = max(self._ready_ns(pending), self._budget.allowed_from_ns(estimate))
-            if now_ns > pending.repeated_ns + _ABANDONED_TIMEOUTS * timeout_ns:
-                pool.remove(pending.id)
-                start_ns = now_ns
-            elif is_large_timed and not estimate.is_small:
+            if is_large_timed and not estimate.is_small:
                 continue
-            elif start_ns <= now_ns:
+            if start_ns <= now_ns:
                 start_ns = self._start(pending, estimate, timeout_ns)
                 is_large_timed |= not estimate.is_small
             if pending.tenant in pool.queues:

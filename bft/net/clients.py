@@ -225,13 +225,13 @@ class ClientPort:
         client = self._clients[key]
         self._count(-1)
         self._unflushed.pop(connection, None)
-        self._on_closed(connection)
         self._inbox.forget(self._senders.pop(connection), connection)
         client.connections.remove(connection)
         for session in [session for session, at in client.sessions.items() if at is connection]:
             del client.sessions[session]
         if not client.connections:
             del self._clients[key]
+        self._on_closed(connection)
         if reason:
             self.closed_for_cause += reason not in (_EVICTED, *_TELL_REFUSED)
             self._warning_log.warn(

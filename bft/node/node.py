@@ -17,6 +17,7 @@ from bft.config import Address, ClusterConfig, ReplicaConfig
 from bft.core import effects as fx
 from bft.core.effects import Effect, Rejection
 from bft.core.events import (
+    ClientGone,
     ClientRequest,
     Connected,
     Event,
@@ -34,7 +35,7 @@ from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.net.clients import OUTBOUND_BYTES_MAX as CLIENT_OUTBOUND_BYTES_MAX
 from bft.net.clients import ClientPort
-from bft.net.connection import ConnectionSettings
+from bft.net.connection import Connection, ConnectionSettings
 from bft.net.inbox import Frame, Inbox
 from bft.net.peers import OUTBOUND_BYTES_MAX as PEER_OUTBOUND_BYTES_MAX
 from bft.net.peers import PeerNetwork
@@ -201,7 +202,7 @@ class Node:
             ),
             inbox=self._inbox,
             warning_log=warning_log,
-            on_closed=lambda connection: self.answers.forget(connection),  # noqa: PLW0108 (made below)
+            on_closed=self._on_client_closed,
         )
         self.answers: Final[Answers] = Answers(
             cluster,
@@ -489,6 +490,12 @@ class Node:
         """Have the next round pass an event of the node to the core."""
         self._local.append(event)
         self._schedule.wake()
+
+    def _on_client_closed(self, connection: Connection) -> None:
+        self.answers.forget(connection)
+        certificate = connection.certificate
+        if not self.clients.is_connected(certificate.public_key.raw):
+            self._post(ClientGone(certificate.public_key.raw, certificate.subject_identity.name))
 
     def _on_snapshot_saved(self, seq: Seq) -> None:
         self._saved_seq = max(self._saved_seq, seq)

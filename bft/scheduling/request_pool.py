@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from bft.protocol.messages import Authenticated, Request, RequestId
+from bft.protocol.messages import Authenticated, ClientKey, Request, RequestId
 from bft.scheduling.cost import Tenant
 
 ENTRY_BYTES: Final = 4096  # the least that a request counts, so that a bound on bytes also bounds the number
@@ -20,13 +20,12 @@ def size_of(request: Authenticated[Request]) -> int:
 
 
 class PendingRequest(Struct, gc=False):
-    """A request that waits for execution; times are monotonic."""
+    """A request that waits for execution."""
 
     request: Authenticated[Request]
     id: RequestId
     tenant: Tenant  # of the connection that brought the request
-    arrived_ns: int
-    repeated_ns: int  # when the client sent the request last
+    arrived_ns: int  # monotonic
 
 
 class RequestPool:
@@ -58,7 +57,7 @@ class RequestPool:
 
     def add(self, request: Authenticated[Request], tenant: Tenant, now_ns: int) -> None:
         """Append a request with a new id to the tenant's queue."""
-        pending = PendingRequest(request, request.message.id, tenant, now_ns, now_ns)
+        pending = PendingRequest(request, request.message.id, tenant, now_ns)
         self._by_id[pending.id] = self._queue_of(tenant)[pending.id] = pending
         self.bytes_of[tenant] += size_of(request)
         self.bytes += size_of(request)
@@ -85,6 +84,11 @@ class RequestPool:
             self.bytes_of[pending.tenant] -= size_of(pending.request)
             if not self.bytes_of[pending.tenant]:
                 del self.bytes_of[pending.tenant]
+
+    def drop_queued(self, tenant: Tenant, client: ClientKey) -> None:
+        """Forget the client's requests that stand in the tenant's queue."""
+        for request_id in [queued for queued in self.queues.get(tenant, ()) if queued[0] == client]:
+            self.remove(request_id)
 
     def waits_ns(self, now_ns: int) -> dict[Tenant, int]:
         """For each tenant with a pending request: how long the oldest has waited, across view changes."""

@@ -1266,14 +1266,14 @@ MUTANTS = (
     Mutant(
         "bound: large requests are timed side by side",
         _REQUEST_TIMERS,
-        "elif is_large_timed and not estimate.is_small:",
-        "elif False:",
+        "if is_large_timed and not estimate.is_small:",
+        "if False:",
     ),
     Mutant(
         "bound: a small request waits for the timer of a large request",
         _REQUEST_TIMERS,
-        "elif is_large_timed and not estimate.is_small:",
-        "elif is_large_timed:",
+        "if is_large_timed and not estimate.is_small:",
+        "if is_large_timed:",
     ),
     Mutant(
         "bound: timers run on for a tenant that proved expensive",

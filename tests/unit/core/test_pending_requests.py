@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from bft.core.effects import Broadcast, Executed, Rejection, Send
-from bft.core.events import ClientRequest, Instant, Received, Tick
+from bft.core.events import ClientGone, ClientRequest, Instant, Received, Tick
 from bft.governance.pending_commands import encode_decision
 from bft.governance.versions import FIRST
 from bft.protocol.messages import Authenticated, Batch, Prepare, Proposal, Request, RequestKind
@@ -62,6 +62,16 @@ def test_all_keys_of_a_tenant_share_one_quota() -> None:
     backup = with_tenants(1, pending_bytes_per_tenant_max=100_000)
     happened = [backup.step(ClientRequest(request_of(key, 1, size=40_000), "one name")) for key in range(3)]
     assert list(map(rejections, happened)) == [[], [], [Rejection.OVERLOADED]]
+
+
+def test_a_client_that_is_gone_leaves_only_its_timed_requests_behind() -> None:
+    """Otherwise ten tenants leave 64 MB of work, and the memory stays high for minutes after they have left."""
+    backup = with_tenants(1)
+    for key in (0, 1):
+        for number in (1, 2, 3):
+            backup.step(ClientRequest(request_of(key, number, size=100_000), "one name"))
+    backup.step(ClientGone(key_of(0), "one name"))
+    assert backup.replica.sizes["pending"] == 1 + 3
 
 
 def test_executed_requests_leave_nothing_behind_at_the_primary() -> None:

@@ -15,7 +15,8 @@ _CEILING_S = 4.0
 class RetryPolicy:
     """When to retransmit an unanswered request to all replicas. A retransmitted request still executes only once.
 
-    The pauses double from `first_s` (None: as measured round trips suggest) to `ceiling_s`.  A `jitter` of 0.25 makes
+    The pauses double from `first_s` to `ceiling_s`.  Without `first_s` the first pause follows the measured round
+    trips, and for a small request is at most a quarter of the cluster's request timeout.  A `jitter` of 0.25 makes
     each pause 75 % to 125 % as long, so that clients that failed together do not return together.  Raises ValueError
     for values that cannot work.
     """

@@ -62,7 +62,7 @@ class Ordering:
         return has_slot and self.bytes_allowed(last_executed=last_executed) > 0
 
     def bytes_allowed(self, *, last_executed: Seq) -> int:
-        """How long the next batch may be: no more is in flight than the links carried lately in an eighth timeout.
+        """How long the next batch may be: no more is in flight than the links lately carried in 1/8 of a timeout.
 
         On a slow link a small request then waits for a single large request, and not for a pipeline of them.
         """

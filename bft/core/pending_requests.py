@@ -103,7 +103,7 @@ class PendingRequests:
         send_replies(self._context, executed.outcomes, indexes.values(), view=self._current.view, seq=seq)
 
     def on_executed(self, batch: Batch, executed: ExecutedBatch, *, commit_ns: int) -> None:
-        """Forget the executed requests, and charge the tenants for what the requests cost beyond the declared."""
+        """Forget the executed requests, and charge the tenants for the requests' surplus."""
         now_ns = self._context.now_ns
         if self.pool or self.batcher:
             done = [request.message.id for request in executed.requests]

@@ -854,7 +854,7 @@ class Replica:
 
     @property
     def shares(self) -> FairShare:
-        """How much of the replica's time each client takes; the shell charges the clients."""
+        """How much of the replica's time each tenant takes; the shell charges for frames, queries and watches."""
         return self._pending.shares
 
     @property

@@ -22,7 +22,7 @@ from bft.scheduling.cost import SMALL, Estimate, ExpectedCosts, Tenant, pace_ns
 from bft.scheduling.request_pool import PendingRequest, RequestPool
 
 _BYTES_A_TIMEOUT = 1 << 20  # the slowest link carries at least so much in a timeout
-_FEW_TENANTS = 4  # the fewer tenants wait, the faster is each tenant's pace, down to so many
+_FEW_TENANTS = 4  # each tenant's pace is faster when fewer tenants wait, but no faster than for so many
 _SENDS = 4  # of a request while its timer runs, because a copy may be lost
 
 

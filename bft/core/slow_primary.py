@@ -3,8 +3,9 @@
 A backup measures two things.  The *turn-around* of a request runs from the moment when the backup relayed the request
 to the primary until a proposal arrives.  The *commit time* of a batch runs from the PRE-PREPARE to the execution: two
 exchanges of votes among all, with a sync of the disk each, and nothing that needs the primary.  If the turn-arounds are
-a multiple of recent commit times again and again, the primary delays requests.  A correct primary puts relayed small
-requests into its next batch, so a request that a batch leaves out counts as still waiting.
+again and again longer than four recent commit times and than a quarter of the request timeout, the primary delays
+requests.  Only small requests are measured.  A correct primary puts them into its next batch, so a request that a batch
+leaves out counts as still waiting.
 
 A turn-around can be measured only when a client sends to all replicas at once; each client does so with some requests
 (``bft.client.protocol.primary_probe``).

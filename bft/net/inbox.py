@@ -5,8 +5,7 @@ the sender down.  Replicas and clients have separate rings, so that many clients
 
 Turns alone are not fair, because frames differ: the answer to a question of 8 bytes takes as long as hundreds of votes.
 So a round has a time budget for each replica and one for all clients, and a sender that took more than its share of the
-time is throttled.
-A replica's burst allowance is enough for several view changes.
+time is throttled.  A replica's burst allowance is enough for several view changes.
 """
 
 import time
@@ -78,7 +77,7 @@ class Sender:
 
 
 class Inbox:
-    """All queues. `wake` is called when frames arrive; `shares` says which clients are throttled."""
+    """All queues. `wake` is called when frames arrive; `shares` says which tenants are throttled."""
 
     def __init__(self, wake: Callable[[], None], shares: FairShare | None = None) -> None:
         self._wake = wake
@@ -177,8 +176,8 @@ class Inbox:
     def _serve_clients(self, limit: int, budget_ns: int) -> Iterator[Frame]:
         """A tenant pays in CPU time: by the wall clock, any other process could make a tenant seem heavy.
 
-        After a long round the clients get as long.  Otherwise a faulty primary that keeps the rounds long with
-        expensive batches would have a correct client's frame wait one such round for each hostile tenant.
+        The clients get as much time as other work kept their frames waiting.  Otherwise a faulty primary with expensive
+        batches could make a correct client's frame wait one long round for each hostile tenant.
         """
         now_ns, cpu_ns = time.monotonic_ns(), time.thread_time_ns()
         ready_ns = [max(each.frames[0].arrived_ns, self._throttled_until_ns(each)) for each in self._clients]

@@ -52,7 +52,7 @@ class Parameters:
     # Clients read without ordering, and therefore accept every ordered result on a quorum of replies, not on f + 1.
     fast_reads: bool = False
 
-    request_timeout_ns: int = 2 * SECOND  # from the arrival of a request to its execution
+    request_timeout_ns: int = 2 * SECOND  # from a backup's relay of a small request to the request's execution
     view_change_timeout_ns: int = 2 * SECOND  # from a quorum of VIEW-CHANGEs to the NEW-VIEW
     timeout_doublings_max: int = 6  # both timeouts double for each failed attempt, up to this often
     status_interval_ns: int = 200 * MS  # while something is pending

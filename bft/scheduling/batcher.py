@@ -62,7 +62,7 @@ class Batcher:
         return True
 
     def on_expensive(self, tenant: Tenant, now_ns: int) -> None:
-        """The tenant's requests ceased to be small: drop the relays that backups sent before executing as far.
+        """The tenant's requests ceased to be small: drop the relays that backups sent before they knew that.
 
         The backups stop those timers.  Relays that are still under way must not use up the budget for large requests.
         """
@@ -73,7 +73,7 @@ class Batcher:
         self._forget(lambda relay: relay.estimate.is_small and relay.estimate.tenant == tenant)
 
     def longest_wait_ns(self, now_ns: int) -> int:
-        """Of the relayed requests."""
+        """How long the oldest relayed request has waited here."""
         return next((now_ns - relay.arrived_ns for relay in self._relays.values()), 0)
 
     # --- proposing
@@ -91,7 +91,7 @@ class Batcher:
     def take(self, bytes_max: int, now_ns: int) -> tuple[Authenticated[Request], ...]:
         """The requests of the next batch; only a single request may exceed ``bytes_max``.
 
-        The requests declare at most half the cost that a batch may have, so that results seldom get any left out.
+        The requests declare at most half the cost that a batch may have, so that execution seldom leaves one out.
         """
         taken: list[Authenticated[Request]] = []
         expensive: set[RequestId] = set()
@@ -132,7 +132,7 @@ class Batcher:
         return [tenant for tenant in tenants if not self._waits_for_batch(tenant, now_ns)]
 
     def _waits_for_batch(self, tenant: Tenant | None, now_ns: int) -> bool:
-        """Expensive tenants have requests in one batch at a time, so that a small request waits for only one such."""
+        """All expensive tenants share one batch in flight, so that a small request waits for only one such batch."""
         return bool(self._expensive) and self._expected.is_expensive(tenant, now_ns)
 
     # --- requests in flight

@@ -44,13 +44,13 @@ def pace_ns(cost: int, timeout_ns: int) -> int:
 class Estimate(NamedTuple):
     """What a request is expected to cost."""
 
-    tenant: Tenant | None  # of the request's session; a request without a session executes nothing
+    tenant: Tenant | None  # of the request's session; None: no session, so the request cannot reach the service
     declared: int
     surplus: int
 
     @property
     def cost(self) -> int:
-        """The cost by which relays are paced.  Keys can be made up, so a request without a session counts as much."""
+        """The cost by which relays are paced.  Without a session, always half of `SMALL`: keys can be made up."""
         if self.tenant is None:
             return 2 * SESSIONLESS_MAX
         return min(self.declared + self.surplus, SMALL) if self.is_small else self.declared + self.surplus

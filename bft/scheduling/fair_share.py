@@ -3,8 +3,7 @@
 Turns alone are not fair.  A correct client that waits for each answer has an empty queue most of the time, and hostile
 tenants fill that time with the most expensive requests that the limits allow.  So each tenant has `TURN_NS` of a
 replica's time free in each turn, which lasts about as long as a commit.  A tenant that takes more is *heavy*, and
-pays for the whole turn.  While a lighter tenant is active, all heavy tenants together get a fifth of
-the time.
+pays for the whole turn.  While a lighter tenant is active, all heavy tenants together get a fifth of the time.
 
 Example: a request of tenant A takes 1 ms, and requests of B and C take 20 ms each.  Served in turn, A gets 2 % of the
 time.  Here B and C are throttled for 200 ms after each request, and A has four fifths of the time.  Without A

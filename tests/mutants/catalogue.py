@@ -1316,6 +1316,7 @@ MUTANTS = (
         "is Upgrade.NOT_PERMITTED]",
         "is Upgrade.UNKNOWN_VERSION]",
     ),
+    Mutant("bound: a replay is answered", _PENDING_REQUESTS, "if outcome.seq == seq or", "if True or"),
     Mutant(
         "bound: a replay marks a tenant as expensive",
         _EXECUTOR,

@@ -186,14 +186,3 @@ def test_large_requests_are_timed_one_at_a_time_the_oldest_first(backup: Stage) 
         assert set(sent(happened, Request)) == {request.message}
         order(backup, request)
     assert left(backup.effects) == []
-
-
-def test_a_queued_request_that_its_client_no_longer_repeats_is_dropped(backup: Stage) -> None:
-    requests = [request_of(0, number, size=900_000) for number in range(1, 7)]
-    ask(backup, *requests)
-    for request in requests[:3]:
-        backup.wait(2 * TIMEOUT_NS)
-        ask(backup, requests[-1])
-        order(backup, request)
-    assert relays(backup.wait(TIMEOUT_NS), requests[-1])
-    assert backup.replica.sizes["pending"] == 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from bft.core.events import ClientRequest
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
@@ -12,7 +13,7 @@ from bft.kv import KeyValue, encode_get
 from bft.protocol.messages import GENESIS, Authenticated, Outcome, ReplyStatus, Request, RequestKind
 from bft.service.results import Error, Ok, decode_result
 from bft.sim.symbolic import SymbolicAdmission, symbolic_revocations
-from tests.paper.stage import Stage, executor_of
+from tests.paper.stage import TENANT, Stage, executor_of
 from tests.unit.core.requests import operation, outcomes, register
 
 ALICE, BOB = b"a" * 32, b"b" * 32
@@ -136,7 +137,7 @@ def test_a_batch_executes_few_long_lists() -> None:
 
 def test_the_same_request_again_is_answered_from_the_cache(stage: Stage) -> None:
     request = revoke(1, symbolic_revocations(1, [ALICE]))
-    assert order(stage, 2, request) == order(stage, 3, request)
+    assert order(stage, 2, request) == outcomes(stage.step(ClientRequest(request, TENANT)))
 
 
 def test_a_replica_that_transferred_the_state_knows_who_is_revoked(stage: Stage) -> None:

@@ -30,7 +30,7 @@ The following do not save a slow primary:
 - clients that the primary serves at once: a batch that leaves out an overdue request does not count as prompt.
 
 Not found: a primary that sends its bytes as slowly as a full link would, or that delays single requests among many
-prompt requests.  The detector can only shorten the backups' patience; the bound on delay rests on `RequestTimers`.
+prompt requests.  The detector can only end a view earlier than a timeout; the bound needs only the timers.
 
 Deviation (§4.4): in the paper the timeout alone makes a backup suspect the primary.  Prime (Amir et al. 2011) measures
 the network with pings; here the votes that are sent anyway are the measure.

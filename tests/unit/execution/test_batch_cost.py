@@ -73,22 +73,22 @@ def test_requests_without_a_session_count_as_one_tenant_however_many_keys_they_h
     assert executed.requests == (EXPENSIVE, *made_up[: SMALL // declared(made_up[0])], small)
 
 
-@pytest.mark.parametrize("dear", NOT_SMALL)
-def test_a_request_that_proves_not_small_is_left_out_and_leaves_no_trace(dear: bytes) -> None:
+@pytest.mark.parametrize("expensive", NOT_SMALL)
+def test_a_request_that_proves_not_small_is_left_out_and_leaves_no_trace(expensive: bytes) -> None:
     """No write stays, no revision is consumed, and the request's number is still free."""
     tried, spared = Replica(), Replica()  # the second leaves a request out without trying it
-    executed = tried.execute(EXPENSIVE, call(ADA, 1, dear, b"a"), call(BOB, 1, b"b"))
+    executed = tried.execute(EXPENSIVE, call(ADA, 1, expensive, b"a"), call(BOB, 1, b"b"))
     spared.execute(EXPENSIVE, call(ADA, 1, bytes(100_000)), call(BOB, 1, b"b"))
     assert executed.requests == (EXPENSIVE, call(BOB, 1, b"b"))
     assert decode_result(executed.outcomes[1].results[0]) == Ok(b"2")
     assert tried.executor.root() == spared.executor.root()
 
 
-@pytest.mark.parametrize("dear", NOT_SMALL)
-def test_such_a_request_is_executed_at_the_head_of_the_next_batch(dear: bytes) -> None:
+@pytest.mark.parametrize("expensive", NOT_SMALL)
+def test_such_a_request_is_executed_at_the_head_of_the_next_batch(expensive: bytes) -> None:
     replica = Replica()
-    replica.execute(EXPENSIVE, call(ADA, 1, dear))
-    (outcome,) = replica.execute(call(ADA, 1, dear)).outcomes
+    replica.execute(EXPENSIVE, call(ADA, 1, expensive))
+    (outcome,) = replica.execute(call(ADA, 1, expensive)).outcomes
     assert isinstance(decode_result(outcome.results[0]), Ok)
 
 

@@ -8,7 +8,7 @@ malformed or beyond a limit.  No reader checks that the input is canonical; `bft
 pure and thread-safe.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 import msgpack
@@ -29,7 +29,7 @@ def is_compiled() -> bool:
 
 # --- writing
 
-# The encoding of a value made of tuples, ints, bytes, str, bool and None.  Anything else is the caller's bug.
+# The encoding of a value made of tuples, lists, ints, bytes, str, bool and None.  Anything else is the caller's bug.
 pack: Final[Callable[[tuple[Any, ...] | int], bytes]] = msgspec.msgpack.encode
 
 
@@ -112,17 +112,6 @@ def unpack_flat(data: bytes, *, text_max: int) -> tuple[Any, ...]:
         return tuple([unpacker.unpack() for _ in range(length)])
     except _MALFORMED as error:
         raise ValueError(str(error)) from error
-
-
-def unpack_stream(chunks: Iterable[bytes], *, array_max: int) -> Iterator[Any]:
-    """The complete values in consecutive chunks, with tuples for arrays.  Texts, maps and extensions must be empty."""
-    unpacker = _unpacker(array_max=array_max, text_max=0, buffer_bytes_max=0)
-    for chunk in chunks:
-        try:
-            unpacker.feed(chunk)
-            yield from unpacker
-        except _MALFORMED as error:
-            raise ValueError(str(error)) from error
 
 
 def _array_header(data: bytes) -> tuple[int, int]:

@@ -74,7 +74,7 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     if as_json:
         print_json(
             {"valid": True, "cluster": config.cluster, "seq": certificate.seq, "root": certificate.root.hex()}
-            | {"signers": signers, "retired": retired, "items": sum(1 for _ in found.state.items())}
+            | {"signers": signers, "retired": retired, "items": found.count}
         )
         return
     listed = ", ".join(map(str, signers))

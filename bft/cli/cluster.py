@@ -12,6 +12,7 @@ from bft.cli.output import Group, examples, print_table, show_transfer, warn_if_
 from bft.errors import ExitCode
 from bft.ops.escaping import plain
 from bft.service.loader import KEY_VALUE
+from bft.service.state_machine import STORE_BYTES_MAX
 
 if TYPE_CHECKING:
     from bft.ops.lifecycle import NotReady, ReplicaStopped
@@ -79,7 +80,7 @@ def cluster() -> None:
 @click.option(
     "--store-mib",
     type=click.IntRange(1, 1 << 20),
-    default=1024,
+    default=STORE_BYTES_MAX >> 20,
     show_default=True,
     help="Size limit of the service's data, in MiB; see also `bft rights set-store-limit`.",
 )

@@ -12,8 +12,9 @@ from bft.config import ClusterConfig
 from bft.errors import InvalidMessage, NoQuorum, VerificationFailed
 from bft.net.tcp import explain
 from bft.protocol.messages import CheckpointCertificate, FetchState, Seq, StableCheckpoint
-from bft.state.transfer import StateSync
-from bft.state.trie import MerkleTrie
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
+from bft.state.transfer import TOP, StateSync
 
 _TIME_SLICE_S: Final = 30.0  # then the next replica takes over, so that a slow replica cannot delay the backup
 _TRIES: Final = 3  # failures after which a replica is no longer asked
@@ -27,7 +28,16 @@ Progress = Callable[[int, int, int, int], None]  # replica, nodes received, node
 class StateReader:
     """Reads for one backup.  Nodes from one replica are kept when another takes over, also at a later checkpoint."""
 
-    def __init__(self, config: ClusterConfig, identity: ClientIdentity, verify: Verifier, progress: Progress) -> None:
+    def __init__(
+        self,
+        config: ClusterConfig,
+        identity: ClientIdentity,
+        verify: Verifier,
+        progress: Progress,
+        blocks: Blocks | None = None,
+    ) -> None:
+        """The state goes into `blocks`; without `blocks`, into memory."""
+        self._blocks = blocks or Blocks()
         self._config = config
         self._identity = identity
         self._verify = verify
@@ -37,7 +47,7 @@ class StateReader:
         self._target: CheckpointCertificate | None = None
         self._bytes = 0
 
-    async def read(self, *, at_least: Seq = 0) -> tuple[bytes, MerkleTrie]:
+    async def read(self, *, at_least: Seq = 0) -> tuple[bytes, Snapshot]:
         """The state at checkpoint ``at_least`` or later, and the checkpoint's certificate as a frame body.
 
         Raises NoQuorum when no replica helps.
@@ -69,7 +79,7 @@ class StateReader:
     def _newest(self) -> Seq:
         return 0 if self._target is None else self._target.seq
 
-    async def _try(self, replica: int, reasons: dict[int, str], *, nodes: bool) -> tuple[bytes, MerkleTrie] | None:
+    async def _try(self, replica: int, reasons: dict[int, str], *, nodes: bool) -> tuple[bytes, Snapshot] | None:
         reasons.pop(replica, None)
         try:
             return await self._read_from(replica, nodes=nodes)
@@ -78,7 +88,7 @@ class StateReader:
             reasons[replica] = known or type(error).__name__
             return None
 
-    async def _read_from(self, replica: int, *, nodes: bool) -> tuple[bytes, MerkleTrie] | None:
+    async def _read_from(self, replica: int, *, nodes: bool) -> tuple[bytes, Snapshot] | None:
         try:
             async with connected(self._config, replica, self._identity) as connection:
                 await self._update_target(connection)
@@ -88,16 +98,16 @@ class StateReader:
 
     async def _update_target(self, connection: AdminConnection) -> None:
         """Make the replica's checkpoint the target if no newer checkpoint is known."""
-        kind, body = await connection.ask(FetchState(0, (b"",)))
+        kind, body = await connection.ask(FetchState(0, (TOP,)))
         if kind != MessageType.STABLE_CHECKPOINT:
             raise BadResponse(_NONE_YET)
         certificate = self._verify(body, self._config)
         if self._target is None or certificate.seq > self._target.seq:
             root, before = certificate.root, self._sync
-            self._sync = StateSync(root, MerkleTrie()) if before is None else before.towards(root)
+            self._sync = StateSync(root, self._blocks) if before is None else before.towards(root)
             self._target = certificate
 
-    async def _read_nodes(self, replica: int, connection: AdminConnection) -> tuple[bytes, MerkleTrie] | None:
+    async def _read_nodes(self, replica: int, connection: AdminConnection) -> tuple[bytes, Snapshot] | None:
         """The state; None if the replica did not complete the transfer within a time slice."""
         loop = asyncio.get_running_loop()
         until = loop.time() + _TIME_SLICE_S
@@ -107,15 +117,16 @@ class StateReader:
         while not sync.complete:
             if loop.time() > until:
                 return None
-            paths = sync.missing(self._limits.nodes_max)
+            names = sync.missing(self._limits.nodes_max)
             try:
-                kind, body = await connection.ask(FetchState(target.seq, tuple(paths)))
+                kind, body = await connection.ask(FetchState(target.seq, tuple(names)))
                 if kind != MessageType.STATE_CHUNK:
                     raise BadResponse(_NONE_YET)
                 chunk = decode_body(MessageType.STATE_CHUNK, body, self._limits).unverified
-                accepted = {path for path, node in chunk.nodes if path in paths and sync.accept(path, node)}
+                asked = set(names)
+                accepted = {name for name, node in chunk.nodes if name in asked and sync.accept(name, node)}
             finally:
-                sync.requeue(paths)  # only nodes that were not accepted are requested again
+                sync.requeue(names)  # only nodes that were not accepted are requested again
             if not accepted or len(accepted) < len(chunk.nodes):
                 raise BadResponse(
                     "sent none of the nodes asked for" if not chunk.nodes else "sent nodes that fail verification"

@@ -7,7 +7,7 @@ from typing import Any, Final, cast
 
 from bft.codec.limits import (
     EPOCH_PROOFS,
-    NIBBLES_MAX,
+    NODE_NAME_BYTES,
     PATH_BYTES_MAX,
     PROVE_KEY,
     REFUSAL_REASON,
@@ -36,6 +36,7 @@ from bft.codec.wire import (
     blob,
     digest,
     fields_of,
+    fixed,
     flag,
     natural,
     text,
@@ -182,22 +183,19 @@ def _stable_checkpoint(d: Decoder, body: bytes) -> StableCheckpoint:
     return StableCheckpoint(d.stable(certificate))
 
 
-def _path(raw: Any) -> bytes:
-    path = blob(raw, "path", NIBBLES_MAX)
-    if path and max(path) > 15:
-        raise InvalidMessage("a path is not made of nibbles")
-    return path
+def _node_name(raw: Any) -> bytes:
+    return b"" if raw == b"" else fixed(raw, "name", NODE_NAME_BYTES)
 
 
 def _fetch_state(d: Decoder, body: bytes) -> FetchState:
-    seq, paths = unpack(body, fields=2, array_max=max(d.limits.nodes_max, 2))
-    array(paths, "paths", at_least=1, at_most=d.limits.nodes_max)
-    return FetchState(natural(seq, "seq"), tuple([_path(raw) for raw in paths]))
+    seq, names = unpack(body, fields=2, array_max=max(d.limits.nodes_max, 2))
+    array(names, "names", at_least=1, at_most=d.limits.nodes_max)
+    return FetchState(natural(seq, "seq"), tuple([_node_name(raw) for raw in names]))
 
 
 def _node(raw: Any, at_most: int) -> tuple[bytes, bytes]:
-    path, encoding = fields_of(raw, "node", 2)
-    return _path(path), blob(encoding, "node", at_most)
+    name, block = fields_of(raw, "node", 2)
+    return _node_name(name), blob(block, "node", at_most)
 
 
 def _state_chunk(d: Decoder, body: bytes) -> StateChunk:

@@ -38,7 +38,7 @@ from bft.protocol.messages import (
     Status,
 )
 
-PROTOCOL_VERSION: Final = 3
+PROTOCOL_VERSION: Final = 4
 _HEAD_BYTES: Final = 2  # version and type, which the length counts
 FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
 
@@ -124,7 +124,7 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     FetchBodies: (MessageType.FETCH_BODIES, lambda m: (m.digests,)),
     Bodies: (MessageType.BODIES, lambda m: (tuple([_batch_fields(b) for b in m.batches]),)),
     StableCheckpoint: (MessageType.STABLE_CHECKPOINT, lambda m: (stable_fields(m.certificate),)),
-    FetchState: (MessageType.FETCH_STATE, lambda m: (m.seq, m.paths)),
+    FetchState: (MessageType.FETCH_STATE, lambda m: (m.seq, m.names)),
     StateChunk: (MessageType.STATE_CHUNK, lambda m: (m.seq, m.nodes)),
     QueryStable: (MessageType.QUERY_STABLE, lambda m: (m.nonce, m.until, m.above)),
     ReplyStable: (MessageType.REPLY_STABLE, _reply_stable_fields),

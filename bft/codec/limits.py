@@ -19,7 +19,7 @@ INTEGER: Final = 9  # the longest unsigned integer
 HEAD: Final = 5  # the longest head of an array or of bytes
 DIGEST: Final = 2 + 32
 SIGNATURE: Final = 2 + 64
-NIBBLES_MAX: Final = 64  # of a path in the state's trie
+NODE_NAME_BYTES: Final = 40  # of a node in the state's tree
 
 PRE_PREPARE: Final = 1 + INTEGER + INTEGER + DIGEST + INTEGER
 COMMIT: Final = PRE_PREPARE
@@ -102,13 +102,13 @@ class Limits:
             MessageType.FETCH_BODIES: 1 + HEAD + p.window * DIGEST,
             MessageType.BODIES: bodies + p.window * (1 + INTEGER + 2 * HEAD),
             MessageType.STABLE_CHECKPOINT: 1 + stable,
-            MessageType.FETCH_STATE: 1 + INTEGER + HEAD + p.transfer_nodes_max * (2 + NIBBLES_MAX),
+            MessageType.FETCH_STATE: 1 + INTEGER + HEAD + p.transfer_nodes_max * (2 + NODE_NAME_BYTES),
             MessageType.STATE_CHUNK: 1
             + INTEGER
             + HEAD
             + p.transfer_bytes_max
             + node
-            + p.transfer_nodes_max * (1 + 2 + NIBBLES_MAX + HEAD),
+            + p.transfer_nodes_max * (1 + 2 + NODE_NAME_BYTES + HEAD),
             MessageType.QUERY_STABLE: 1 + 3 * INTEGER,
             MessageType.REPLY_STABLE: 1
             + 2 * INTEGER

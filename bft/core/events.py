@@ -63,7 +63,7 @@ class SnapshotSaved(Struct, frozen=True, gc=False):
 
 
 class StateDamaged(Struct, frozen=True, gc=False):
-    """The state on disk is not the state that the replica computed: a value is corrupted."""
+    """The replica has lost a part of its state, and has to fetch the stable checkpoint."""
 
 
 class TransferLeadership(Struct, frozen=True, gc=False):

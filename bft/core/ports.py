@@ -79,7 +79,7 @@ class Executor(Protocol):
         ...
 
     def root(self) -> Digest:
-        """The root of the state after ``last_executed``; asking changes no later root."""
+        """A hash of the state after ``last_executed``, right after a checkpoint its root; asking changes no root."""
         ...
 
     def adopt(self, seq: Seq) -> None:
@@ -127,7 +127,7 @@ class TransferableState(Protocol):
         """Release the checkpoints below ``seq``, except the checkpoints in ``keep``."""
         ...
 
-    def read_nodes(self, seq: Seq, paths: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
+    def read_nodes(self, seq: Seq, names: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
         """Nodes of the tree of checkpoint ``seq``; None when the checkpoint is not held."""
         ...
 
@@ -136,7 +136,7 @@ class TransferableState(Protocol):
         ...
 
     def begin_repair(self, seq: Seq, root: Digest) -> Digest:
-        """As ``begin_sync``, for a damaged state: reuse only nodes with the wanted hash; returns the true root."""
+        """As ``begin_sync``, for a wrong state; returns the root of the local state."""
         ...
 
     def differences(self, limit: int) -> list[tuple[bytes, Digest | None, Digest | None]]:
@@ -144,15 +144,15 @@ class TransferableState(Protocol):
         ...
 
     def missing_nodes(self, limit: int) -> list[bytes]:
-        """Paths to ask for next, without the paths that were handed out already (see ``requeue_nodes``)."""
+        """Names to ask for next, without the names that were handed out already (see ``requeue_nodes``)."""
         ...
 
-    def accept_node(self, path: bytes, encoding: bytes) -> bool:
-        """Take a node if the node has the hash expected at ``path``."""
+    def accept_node(self, name: bytes, block: bytes) -> bool:
+        """Take a node if the node has the hash in ``name``."""
         ...
 
-    def requeue_nodes(self, paths: Sequence[bytes]) -> None:
-        """The nodes at ``paths`` were asked for and did not come."""
+    def requeue_nodes(self, names: Sequence[bytes]) -> None:
+        """The nodes with ``names`` were asked for and did not come."""
         ...
 
     def sync_complete(self) -> bool: ...

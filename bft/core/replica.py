@@ -606,18 +606,19 @@ class Replica:
 
     # --- restart
 
-    def recover(self, records: Iterable[Record], snapshot: CheckpointCertificate) -> None:
+    def recover(self, records: Iterable[Record], snapshot: CheckpointCertificate, *, is_lost: bool = False) -> None:
         """Before ``Start``: continue from a snapshot, which the state holds, and the WAL written since.
 
-        A snapshot from an earlier epoch serves only as a base for state transfer.  Raises InvariantViolated when the
-        snapshot and the WAL cannot belong together.
+        A snapshot from an earlier epoch serves only as a base for state transfer.  If the snapshot ``is_lost``, the
+        state is empty and ``StateDamaged`` has to follow ``Start``.  Raises InvariantViolated when the snapshot and the
+        WAL cannot belong together.
         """
         records = list(records)
         is_earlier = snapshot.seq < self.stable.seq
         snapshot = self.stable if is_earlier else snapshot
         self._equivocation.recall(records)
         self._readable_from = replay.executed_at_most(records, snapshot)
-        if not is_earlier:
+        if not (is_earlier or is_lost):
             self._execution.adopt(snapshot.seq)
         self._ordering.advance(snapshot.seq)
         self._passed_in_replay = replay.replay(
@@ -908,7 +909,7 @@ class Replica:
 
     @property
     def state_root(self) -> Digest:
-        """Merkle root of the state after ``last_executed``; the cost grows with the changes since the last call."""
+        """A hash of the state after ``last_executed``; the cost grows with the changes since the last call."""
         return self._executor.root()
 
     @property

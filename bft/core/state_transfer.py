@@ -42,7 +42,7 @@ _SOON_INTERVALS = 16  # a state that goes wrong again within so many checkpoint 
 class StateQuery:
     """A FETCH-STATE that is not answered yet."""
 
-    paths: tuple[bytes, ...]
+    names: tuple[bytes, ...]
     asked_ns: int  # monotonic
     is_late: bool = False  # the query timed out and other peers were asked; the answer is still taken
     is_overtaken: bool = False  # other peers sent some of the nodes meanwhile, so the answer may bring nothing new
@@ -263,21 +263,21 @@ class CatchUp:
         if target is None or query is None or chunk.seq != target.seq:
             self._context.reject(sender, chunk, Rejection.NOT_WANTED)
             return
-        answers_earlier = bool(chunk.nodes) and set(query.paths).isdisjoint(path for path, _ in chunk.nodes)
-        accepted = {path: len(code) for path, code in chunk.nodes if self._state.accept_node(path, code)}
+        answers_earlier = bool(chunk.nodes) and set(query.names).isdisjoint(name for name, _ in chunk.nodes)
+        accepted = {name: len(block) for name, block in chunk.nodes if self._state.accept_node(name, block)}
         if answers_earlier and not accepted:  # a copy of an earlier answer: the current answer may still come
             self._context.reject(sender, chunk, Rejection.NOT_WANTED)
             return
         if not answers_earlier:
             del self._queries[sender]
-            self._state.requeue_nodes([path for path in query.paths if path not in accepted])
+            self._state.requeue_nodes([name for name in query.names if name not in accepted])
         self._nodes_received += len(accepted)
         self._bytes_received += sum(accepted.values())
         if accepted:
             self._timeouts = 0
             source.is_slow = False
             for other in self._queries.values():
-                other.is_overtaken = other.is_overtaken or not accepted.keys().isdisjoint(other.paths)
+                other.is_overtaken = other.is_overtaken or not accepted.keys().isdisjoint(other.names)
         elif not (chunk.nodes and (query.is_late or query.is_overtaken)):
             source.is_excluded = True
         self._note_progress(target)
@@ -313,7 +313,7 @@ class CatchUp:
         for peer, query in self._queries.items():
             if not query.is_late and query.asked_ns + timeout_ns <= now_ns:
                 query.is_late = self._sources[peer].is_slow = True
-                self._state.requeue_nodes(query.paths)
+                self._state.requeue_nodes(query.names)
         self._timeouts += 1
         if self._left_may_be_faulty:  # every source gets another chance
             self._next_target(newest, executed=executed)
@@ -330,7 +330,8 @@ class CatchUp:
         """Keep a query outstanding with each useful peer, each for other nodes, in equal shares.
 
         If the first peer were asked for all nodes that fit in a query, that peer could be a liar that answers slowly,
-        and nothing would be left to ask the other peers for.
+        and nothing would be left to ask the other peers for.  For the same reason a peer that would be idle is asked
+        for the nodes that other peers still owe.
         """
         target = self._target
         if target is None:
@@ -339,12 +340,16 @@ class CatchUp:
         prompt = [peer for peer in useful if not self._sources[peer].is_slow]
         able = prompt if len(prompt) > self._context.quorums.f else useful  # all prompt peers may be faulty
         idle = [peer for peer in able if (q := self._queries.get(peer)) is None or q.is_late]
-        missing = self._state.missing_nodes(self._context.parameters.transfer_nodes_max * len(idle))
-        for index, peer in enumerate(idle[: len(missing)]):
-            paths = tuple(missing[index :: len(idle)])
-            self._queries[peer] = StateQuery(paths, self._context.now_ns)
+        limit = self._context.parameters.transfer_nodes_max * len(idle)
+        missing = self._state.missing_nodes(limit)
+        if idle and not missing:
+            self._state.requeue_nodes([name for query in self._queries.values() for name in query.names])
+            missing = self._state.missing_nodes(limit)
+        for index, peer in enumerate(idle if missing else ()):
+            names = tuple(missing[index :: len(idle)] or missing)
+            self._queries[peer] = StateQuery(names, self._context.now_ns)
             self._sources[peer] = self._sources.pop(peer)  # last in turn now
-            self._context.send(peer, FetchState(target.seq, paths))
+            self._context.send(peer, FetchState(target.seq, names))
 
 
 class StateServer:
@@ -370,8 +375,8 @@ class StateServer:
         return self._answer(_BACKUP, message)
 
     def _answer(self, reader: int, message: FetchState) -> StateChunk:
-        paths = message.paths[: self._context.parameters.transfer_nodes_max]
-        nodes = self._state.read_nodes(message.seq, paths, self._context.parameters.transfer_bytes_max)
+        names = message.names[: self._context.parameters.transfer_nodes_max]
+        nodes = self._state.read_nodes(message.seq, names, self._context.parameters.transfer_bytes_max)
         if nodes:
             self._leases[reader] = (message.seq, self._context.now_ns + _SERVE_LEASE_NS)
         return StateChunk(message.seq, tuple(nodes or ()))

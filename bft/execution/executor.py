@@ -29,11 +29,8 @@ from bft.scheduling.cost import SMALL, Tenant
 from bft.state.system_records import SystemRecord
 
 _NOT_ADMITTED = Rejection.NOT_ADMITTED.encode()
-# Once so many keys have changed, they are hashed before the checkpoint, because otherwise the checkpoint would stall
-# every client.  Fewer keys wait for the checkpoint, as do keys of the latest batches, which may change again.
-_HASHED_TOGETHER = 4096
-_HASHED_EVERY = 8  # batches, at the most often
 _IDLE_NS = SECOND // 2  # so long after a batch, the primary proposes an empty batch if something is due
+_RECORDED_BYTES_MAX = 4 << 20  # of results that wait for the checkpoint, which must not stall the clients
 
 
 class BatchExecutor:
@@ -90,8 +87,11 @@ class BatchExecutor:
             if self.convictions.record(evidence, seq=seq, records=self.state.records)
         )
         self.state.finish_batch()
-        if seq % _HASHED_EVERY == 0 and seq % self._parameters.checkpoint_interval:
-            self.state.hash_cold(at_least=_HASHED_TOGETHER)
+        if self.sessions.recorded_bytes > _RECORDED_BYTES_MAX:
+            self._flush()
+            self.state.commit_records()
+            self.sessions.recorded_bytes = 0
+        self.state.hash_ahead(-seq % self._parameters.checkpoint_interval)
         return ExecutedBatch(tuple(executed), tuple(outcomes), tuple(surpluses), operations, convicted)
 
     def upgrade_in(self, request: Request) -> Upgrade | None:
@@ -133,10 +133,11 @@ class BatchExecutor:
     def checkpoint(self) -> Digest:
         """Root of the state after ``last_executed``, held for state transfer until released."""
         self._flush()
+        self.sessions.recorded_bytes = 0
         return self.state.checkpoint(self.last_executed)
 
     def root(self) -> Digest:
-        """Root of the state after ``last_executed``."""
+        """A hash of the state after ``last_executed``; right after a checkpoint, the root."""
         self._flush()
         return self.state.root()
 

@@ -1,10 +1,10 @@
 """The replicated state for the protocol core: execute, take checkpoints, send nodes, adopt another state."""
 
 import struct
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from hashlib import sha256
 from itertools import accumulate, islice
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from bft.governance.access_control import AccessControl
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
@@ -12,13 +12,16 @@ from bft.service import Context, Grants, OperationRefused, Poll, ReadContext, St
 from bft.service.grants import ROOT, shown
 from bft.service.results import encode_error, encode_ok
 from bft.service.state_machine import OPERATION_WORK_MAX, STORE_BYTES_MAX
+from bft.state.blocks import BlockStore
 from bft.state.keyspace import ReadView
+from bft.state.nodes import HASH_BYTES
 from bft.state.quotas import Limits, Usage
 from bft.state.scrub import Scrub
-from bft.state.store import Store, application_key, is_application_key
+from bft.state.snapshot import Snapshot
+from bft.state.store import Store, application_key, system_key
 from bft.state.system_records import SystemRecord, SystemRecords
-from bft.state.transfer import StateSync
-from bft.state.trie import MerkleTrie
+from bft.state.transfer import StateSync, answer_for
+from bft.state.working_tree import WorkingTree
 
 RESULT_BYTES_MAX: Final = 2 << 20
 _NEARLY_FULL_MAX: Final = 100
@@ -34,8 +37,8 @@ _RESTORED: Final = struct.Struct(">QQ")  # `Context.lost_revisions`
 _RESTORED_APART: Final = 10**9  # revisions, at least
 
 
-def restored_content(items: Iterable[tuple[bytes, bytes]], *, now_ns: int) -> dict[bytes, bytes]:
-    """Return the initial state of a cluster that is restored from a backup's items.
+def restored_state(backup: Snapshot, *, now_ns: int) -> Snapshot:
+    """Return the initial state of a cluster that is restored from a backup, in the backup's blocks.
 
     The state has the service's keys, and the system records that survive a restore (`SystemRecord`).  Raises ValueError
     for an unknown system record.
@@ -44,12 +47,16 @@ def restored_content(items: Iterable[tuple[bytes, bytes]], *, now_ns: int) -> di
     meaning, the new cluster begins to count at the present time in microseconds: no cluster executes a million
     operations a second, so neither the old cluster nor an earlier restored cluster ever got so far.
     """
-    content = {key: value for key, value in items if is_application_key(key) or SystemRecord.of(key).survives_restore}
-    position, versions = _read_position(content.get(SystemRecord.POSITION.trie_key()))
+    position, versions = _read_position(backup.get(SystemRecord.POSITION.tree_key()))
     last = max(now_ns // 1000, position.operations + _RESTORED_APART)
-    content[SystemRecord.POSITION.trie_key()] = _position_record(position._replace(operations=last, seq=0), versions)
-    content[SystemRecord.LOST_REVISIONS.trie_key()] = _RESTORED.pack(position.operations + 1, last + 1)
-    return content
+    system_keys = [leaf.keys[at] for leaf, places in backup.runs(system_key(b""), None) for at in places]
+    tree = WorkingTree(backup.blocks, backup)
+    for key in system_keys:
+        if not SystemRecord.of(key).survives_restore:
+            tree.delete(key)
+    tree.put(SystemRecord.POSITION.tree_key(), _position_record(position._replace(operations=last, seq=0), versions))
+    tree.put(SystemRecord.LOST_REVISIONS.tree_key(), _RESTORED.pack(position.operations + 1, last + 1))
+    return tree.snapshot()
 
 
 class _Position(NamedTuple):
@@ -74,25 +81,14 @@ def _read_position(record: bytes | None) -> tuple[_Position, Versions]:
     return _Position(operations, seq, time_ns), Versions(bft, service)
 
 
-class FetchedNodeStore(Protocol):
-    """Stores the nodes that a sync received, so that the sync can resume after a restart."""
-
-    def held(self) -> Iterator[tuple[bytes | None, bytes]]:
-        """Yield, in order, (None, root) for each target that was stored and (path, encoding) for each node."""
-        ...
-
-    def target(self, root: bytes) -> None: ...
-
-    def node(self, path: bytes, encoding: bytes) -> None: ...
-
-    def forget(self) -> None: ...
-
-
 class ReplicatedState:
     """A service, the service's store, the checkpoints that peers may still ask for, and at most one state transfer.
 
     Everything that can influence a later result is in the store, hence under the root.  So a replica that restarted, or
     adopted a peer's state, continues exactly as the other replicas do.
+
+    Every method that reads the state may raise StateDamage, also a method that raises nothing otherwise.  The object is
+    of no further use then.
     """
 
     def __init__(self, service: StateMachine) -> None:
@@ -113,11 +109,8 @@ class ReplicatedState:
         self._last_time_ns = 0
         self._due_ns: int | None = None
         self._due_is_stale = True
-        self._pinned: dict[int, MerkleTrie] = {}  # checkpoint by seq; bounded by `release_below`
         self._sync: tuple[int, StateSync] | None = None
-        self._suspect: MerkleTrie | None = None  # the damaged state, during a repair
-        self._fetched: FetchedNodeStore | None = None
-        self._unfinished: StateSync | None = None  # nodes of an earlier process, kept for the next sync
+        self._suspect: Snapshot | None = None  # the damaged state, during a repair
 
     # --- execution ------------------------------------------------------------------------------------------------
 
@@ -431,8 +424,8 @@ class ReplicatedState:
     def provable(self, key: bytes, *, client_name: str) -> bool:
         """Whether a client may have proofs about `key`, which may be any bytes.
 
-        A proof has hashes of other records, from which a short value can be guessed, and a proof of absence may have a
-        whole record.  So the client needs the right to read every key.
+        A proof has hashes of other records, from which a short value can be guessed, and a proof of absence has the
+        neighbouring keys.  So the client needs the right to read every key.
         """
         grants = self._access_control.of(client_name)
         if grants is not None and not grants.may("read", b"", None):
@@ -445,146 +438,166 @@ class ReplicatedState:
     # --- checkpoints ------------------------------------------------------------------------------------------------
 
     def checkpoint(self, seq: int) -> bytes:
-        """Return the root of the state now; the state stays readable as checkpoint `seq` until released."""
-        root = self.root()
-        self._pinned[seq] = self._store.trie
-        if self._unfinished is not None:  # a replica that executes needs no state transfer
-            self._forget_fetched()
-        return root
+        """Return the root of the state now; the state stays readable as checkpoint `seq` until released.
 
-    def hash_cold(self, *, at_least: int) -> None:
-        """Fold into the tree the changed keys that are unchanged since the last call, if `at_least` are."""
-        self._store.hash_cold(at_least)
+        Later roots depend on the call, so all replicas take the same checkpoints.
+        """
+        self._record_position()
+        self._store.pinned[seq] = snapshot = self._store.checkpoint()
+        return snapshot.root
+
+    def hash_ahead(self, batches_left: int) -> None:
+        """Do a batch's share of the work for the next checkpoint, which is `batches_left` batches away."""
+        self._store.hash_ahead(batches_left)
+        self.collect_garbage()
 
     def root(self) -> bytes:
-        """Return the root of the state now.  The root depends on the content alone, not on earlier calls."""
+        """Return a hash of the state now, which right after a checkpoint is its root.  Nothing depends on the call."""
+        self._record_position()
+        return self._store.digest()
+
+    def commit_records(self) -> None:
+        """Give the system records to the tree early.  As with `checkpoint`, all replicas call at the same points."""
+        self._record_position()
+        self._store.commit_system()
+
+    def _record_position(self) -> None:
         position = _Position(self._operations, self._last_seq, self._last_time_ns)
         self.records.put(SystemRecord.POSITION, _position_record(position, self.versions))
         if self.initial_store_bytes_max != STORE_BYTES_MAX:
             self.records.put(SystemRecord.INITIAL_STORE_LIMIT, self.initial_store_bytes_max.to_bytes(8))
-        return self._store.checkpoint()
 
     def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:
         """Forget the checkpoints before `seq`, except the checkpoints in `keep`."""
-        self._pinned = {held: trie for held, trie in self._pinned.items() if held >= seq or held in keep}
+        pinned = self._store.pinned
+        self._store.pinned = {held: snapshot for held, snapshot in pinned.items() if held >= seq or held in keep}
 
     def root_at(self, seq: int) -> bytes | None:
-        trie = self._pinned.get(seq)
-        return None if trie is None else trie.root
+        snapshot = self.snapshot_at(seq)
+        return None if snapshot is None else snapshot.root
 
-    def trie_at(self, seq: int) -> MerkleTrie | None:
-        """Return the held checkpoint `seq`, to prove keys against the checkpoint's root (`store.application_key`)."""
-        return self._pinned.get(seq)
+    def snapshot_at(self, seq: int) -> Snapshot | None:
+        """Return the held checkpoint `seq`, whose keys have prefixes (`bft.state.store`); readable until released."""
+        return self._store.pinned.get(seq)
 
-    def read_nodes(self, seq: int, paths: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
-        """Return (path, encoding) of nodes of checkpoint `seq`, in the order asked, up to about `bytes_max` in all.
+    def read_nodes(self, seq: int, names: Sequence[bytes], bytes_max: int) -> list[tuple[bytes, bytes]] | None:
+        """Return (name, block) for nodes of checkpoint `seq`, in the order asked, up to about `bytes_max` in all.
 
-        At least one node if any of `paths` exists; paths without a node are left out; None if the checkpoint is not
-        held.  A peer chooses `paths`, so a path may be any bytes.  The caller limits the number of paths.
+        At least one node if any of `names` exists; unknown names are left out; None if the checkpoint is not held.  A
+        peer chooses `names`, so a name may be any bytes.  The caller limits the number of names.
         """
-        trie = self._pinned.get(seq)
-        if trie is None:
+        snapshot = self.snapshot_at(seq)
+        if snapshot is None:
             return None
         nodes: list[tuple[bytes, bytes]] = []
         size = 0
-        for path in paths:
-            encoding = trie.read_node(path)
-            if encoding is None:
+        for name in names:
+            block = answer_for(snapshot, name)
+            if block is None:
                 continue
-            size += len(path) + len(encoding)
+            size += len(name) + len(block)
             if nodes and size > bytes_max:
                 break
-            nodes.append((path, encoding))
+            nodes.append((name, block))
         return nodes
 
-    def snapshot_items(self, seq: int) -> Iterator[tuple[bytes, bytes]]:
-        """Return the content of checkpoint `seq` for `restore`; KeyError if the checkpoint is not held.
+    def restore(self, seq: int, exported: Iterable[bytes]) -> bytes:
+        """Adopt the blocks of a `Snapshot.export` as checkpoint `seq`, and return the root for the caller to compare.
 
-        The iterator stays valid whatever is executed or released meanwhile.
+        Raises ValueError, and changes nothing, if the blocks are not of a snapshot.
         """
-        return self._pinned[seq].items()
+        snapshot = Snapshot.from_export(self._store.blocks, exported)
+        self._adopt(seq, snapshot)
+        return snapshot.root
 
-    def restore(self, seq: int, items: Iterable[tuple[bytes, bytes]]) -> bytes:
-        """Adopt the content of a snapshot as checkpoint `seq`, and return the root for the caller to compare.
+    # --- the blocks ---------------------------------------------------------------------------------------------------
 
-        Raises ValueError, and changes nothing, if `items` are not of a snapshot.
-        """
-        self._adopt(seq, MerkleTrie().update(dict(items)))
-        return self._store.trie.root
+    def keep_blocks_in(self, blocks: BlockStore) -> None:
+        """Use `blocks` instead of memory.  To be called before anything is executed, hashed or adopted."""
+        self._store.blocks.store = blocks
+
+    def save(self, seq: int) -> bytes:
+        """Return the name of the held checkpoint `seq`, for `open`.  The blocks are kept until the next `save`."""
+        self._store.saved = snapshot = self._store.pinned[seq]
+        return snapshot.name
+
+    def open(self, seq: int, name: bytes) -> bytes:
+        """Adopt a saved checkpoint, and return the root for the caller to compare.  Raises ValueError as `restore`."""
+        snapshot = Snapshot(self._store.blocks, name)
+        self._adopt(seq, snapshot)
+        self._store.saved = snapshot
+        return snapshot.root
+
+    def open_salvaged(self, seq: int, name: bytes) -> bytes | None:
+        """As `open`, after damaged blocks were dropped; None if the checkpoint lacks a block."""
+        return self.open(seq, name) if Snapshot(self._store.blocks, name).is_complete() else None
+
+    def require_intact(self) -> None:
+        """Raise again what interrupted a read or a write of the blocks, in case a caller has caught the error."""
+        if self._store.blocks.failure is not None:
+            raise self._store.blocks.failure
+
+    def collect_garbage(self) -> None:
+        """Delete some unused blocks."""
+        self._store.collect_garbage()
 
     def scrub(self) -> Scrub:
-        """Begin to look for values that were corrupted in memory since the last checkpoint was taken."""
+        """Begin to look for damaged blocks."""
         return self._store.scrub()
 
     # --- fetching another state ---------------------------------------------------------------------------------------
 
-    def keep_fetched(self, fetched: FetchedNodeStore) -> int:
-        """Store the nodes that syncs receive in `fetched`; return how many valid nodes an earlier process left there.
-
-        The next sync uses the valid nodes.  To be called once the state is recovered, before any sync.
-        """
-        self._fetched = fetched
-        sync: StateSync | None = None
-        nodes = 0
-        for path, content in fetched.held():
-            if path is None:
-                sync = StateSync(content, self._store.trie) if sync is None else sync.towards(content)
-            elif sync is not None:
-                nodes += sync.accept(path, content)
-        self._unfinished = sync
-        return nodes
+    @property
+    def is_syncing(self) -> bool:
+        return self._sync is not None
 
     def begin_sync(self, seq: int, root: bytes) -> None:
         """Start to fetch checkpoint `seq` with the certified `root`; the local state is unchanged meanwhile.
 
         During a sync the call changes the target and keeps the nodes that were received.
         """
-        earlier, self._unfinished = self._unfinished, None
-        if self._sync is not None:
-            earlier = self._sync[1]
-        sync = StateSync(root, self._store.trie) if earlier is None else earlier.towards(root)
+        store = self._store
+        store.blocks.keeps_all = True
+        sync = StateSync(root, store.blocks, store.latest) if self._sync is None else self._sync[1].towards(root)
         self._sync = seq, sync
-        if self._fetched is not None and self._suspect is None and not sync.complete:
-            self._fetched.target(root)
 
     def begin_repair(self, seq: int, root: bytes) -> bytes:
-        """As `begin_sync`, for a damaged local state; return the root of the state's actual content.
+        """As `begin_sync`, for a wrong local state; return the root of the local state, zeros without a state.
 
-        Hashes all values again, so that no damaged value is reused because of a stale hash: O(state).  Forgets the
-        checkpoints from `seq` on, because they may be damaged too.
+        Forgets the checkpoints from `seq` on, because they may be wrong too.
         """
-        self._forget_fetched()
-        held = self._pinned.get(seq, self._store.trie)
-        self._suspect = MerkleTrie().update(dict(held.items()))
-        self._pinned = {at: trie for at, trie in self._pinned.items() if at < seq}
-        self._sync = seq, StateSync(root, self._suspect)
-        return self._suspect.root
+        store = self._store
+        store.blocks.keeps_all = True
+        self._suspect = store.pinned.get(seq, store.latest)
+        store.pinned = {at: snapshot for at, snapshot in store.pinned.items() if at < seq}
+        self._sync = seq, StateSync(root, store.blocks)  # every local block is hashed before it is used again
+        return bytes(HASH_BYTES) if self._suspect is None else self._suspect.root
 
     def differences(self, limit: int) -> list[tuple[bytes, bytes | None, bytes | None]]:
-        """After a repair, return the first keys whose value was wrong, with SHA-256 of the wrong and the right value.
+        """Right after a repair, return the first keys whose value was wrong, with SHA-256 of the wrong and right value.
 
-        A second call returns nothing.
+        Returns nothing if there was no local state, and on a second call.
         """
-        suspect, self._suspect = self._suspect, None
-        if suspect is None:
+        suspect, self._suspect, repaired = self._suspect, None, self._store.latest
+        if suspect is None or repaired is None:
             return []
-        changes = islice(self._store.trie.changes_since(suspect), limit)
-        return [(key, _digest(suspect.get(key)), _digest(value)) for key, value in changes]
+        keys = {
+            *islice(repaired.keys_differing_in(suspect), limit),
+            *islice(suspect.keys_differing_in(repaired), limit),
+        }
+        return [(key, _digest(suspect.get(key)), _digest(repaired.get(key))) for key in sorted(keys)[:limit]]
 
     def missing_nodes(self, limit: int) -> list[bytes]:
-        """Return at most `limit` paths to ask peers for, each path only once unless requeued."""
+        """Return at most `limit` names to ask peers for, each name only once unless requeued."""
         return [] if self._sync is None else self._sync[1].missing(limit)
 
-    def accept_node(self, path: bytes, encoding: bytes) -> bool:
+    def accept_node(self, name: bytes, block: bytes) -> bool:
         """Take a node from a peer; False, and nothing changed, if the node's hash does not match the root."""
-        accepted = self._sync is not None and self._sync[1].accept(path, encoding)
-        if accepted and self._fetched is not None and self._suspect is None:  # a repair begins anew after a restart
-            self._fetched.node(path, encoding)
-        return accepted
+        return self._sync is not None and self._sync[1].accept(name, block)
 
-    def requeue_nodes(self, paths: Iterable[bytes]) -> None:
+    def requeue_nodes(self, names: Iterable[bytes]) -> None:
         if self._sync is not None:
-            self._sync[1].requeue(paths)
+            self._sync[1].requeue(names)
 
     def sync_complete(self) -> bool:
         return self._sync is not None and self._sync[1].complete
@@ -600,20 +613,14 @@ class ReplicatedState:
         seq, sync = self._sync
         self._adopt(seq, sync.result())
         self._sync = None
-        self._forget_fetched()
 
-    def _forget_fetched(self) -> None:
-        self._unfinished = None
-        if self._fetched is not None:
-            self._fetched.forget()
-
-    def _adopt(self, seq: int, trie: MerkleTrie) -> None:
-        record = trie.get(SystemRecord.POSITION.trie_key())
+    def _adopt(self, seq: int, snapshot: Snapshot) -> None:
+        record = snapshot.get(SystemRecord.POSITION.tree_key())
         position, versions = _read_position(record)
-        limit = trie.get(SystemRecord.INITIAL_STORE_LIMIT.trie_key())
-        restored = trie.get(SystemRecord.LOST_REVISIONS.trie_key())
-        access_control = trie.get(SystemRecord.ACCESS_CONTROL.trie_key())
-        self._store.load(trie)
+        limit = snapshot.get(SystemRecord.INITIAL_STORE_LIMIT.tree_key())
+        restored = snapshot.get(SystemRecord.LOST_REVISIONS.tree_key())
+        access_control = snapshot.get(SystemRecord.ACCESS_CONTROL.tree_key())
+        self._store.load(snapshot)
         self._enforce(AccessControl(access_control or b""))
         if limit is not None:
             self.initial_store_bytes_max = int.from_bytes(limit)
@@ -623,7 +630,7 @@ class ReplicatedState:
         self._operations, self._last_seq, self._last_time_ns = position
         self.versions, self._pending_versions = versions, None
         self._due_is_stale = True
-        self._pinned[seq] = trie
+        self._store.pinned[seq] = snapshot
         self._require_known_versions()
 
 

@@ -1,7 +1,8 @@
 """The client table: the requests that were executed, and their results (OSDI'99 §4.1).
 
 The table is part of the replicated state.  Every change happens while a batch executes, so all correct replicas have
-the same table, and ``flush`` writes the table under the state's Merkle root before each checkpoint.
+the same table, and ``flush`` writes the table under the state's Merkle root, at the latest before each checkpoint.
+Each cached result is a record of its own, and so is written only once.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from bft.protocol.parameters import Parameters
 from bft.state.system_records import SystemRecord, SystemRecords
 
 _OUTCOME_BYTES = 128  # the overhead that a cached outcome counts besides the results
+_RECORD_BYTES = 1024  # to write a record takes as long as to write so many more bytes
 
 
 @dataclass(slots=True)
@@ -34,6 +36,7 @@ class Session:
     last_used: int = 0  # position of the last executed request in the total order: the eviction order
     outcomes: dict[int, Outcome] = field(default_factory=dict)  # cached, by number; 0 is the registration
     outcome_bytes: int = 0
+    flushed: set[int] = field(default_factory=set, compare=False)  # the numbers whose outcomes have records
 
     def prefix_given(self, request: Request) -> int:
         """``contiguous`` after the request's ``acked``, because the client gives up every number up to there."""
@@ -82,9 +85,10 @@ class Sessions:
         self._of_client: dict[ClientKey, list[SessionId]] = {}
         # For each client that has a session: the highest nonces of the client's closed sessions, ascending.
         self._evicted: dict[ClientKey, tuple[int, ...]] = {}
-        self._dirty: dict[SessionId, None] = {}  # changed or evicted since the last flush
+        self._dirty: dict[SessionId, Session] = {}  # changed or evicted since the last flush
         self._dirty_clients: dict[ClientKey, None] = {}  # likewise, of `_evicted`
         self.outcome_bytes = 0  # cached results of all sessions
+        self.recorded_bytes = 0  # of all outcomes since the caller set 0: at least the work of the next flush
         self._outcome_bytes_of: Counter[str] = Counter()  # of each tenant that has any
 
     def __len__(self) -> int:
@@ -154,7 +158,7 @@ class Sessions:
                 return None
         session = Session(position, request.client, name, serial, is_administrator, nonce, last_used=position)
         self._insert(session)
-        self._dirty[session.id] = None
+        self._dirty[session.id] = session
         if evicted is not None:
             self._evict(evicted)
         return session
@@ -169,9 +173,9 @@ class Sessions:
         session.keep(number, outcome, most=limits.session_window, bytes_max=limits.session_reply_bytes_max)
         session.last_used = position
         self._by_id.move_to_end(session.id)
-        self._dirty[session.id] = None
+        self._dirty[session.id] = session
         self._count(session, session.outcome_bytes - before)
-        # By tenant and not by key: each checkpoint writes the results of the sessions in use anew, at nobody's cost.
+        self.recorded_bytes += _RECORD_BYTES + outcome.result_bytes
         self._forget_outcomes(session.name, most=limits.tenant_reply_bytes_max)
         excess = self.outcome_bytes - limits.reply_bytes_max
         if excess > 0:
@@ -196,9 +200,13 @@ class Sessions:
 
     def flush(self, records: SystemRecords) -> None:
         """Write the changes into the replicated state."""
-        for session_id in self._dirty:
-            session = self._by_id.get(session_id)
-            records.put(SystemRecord.SESSION, None if session is None else _encode(session), session_id.to_bytes(8))
+        for session in self._dirty.values():
+            suffix = session.id.to_bytes(8)
+            records.put(SystemRecord.SESSION, _encode(session) if session.id in self._by_id else None, suffix)
+            for number in session.flushed.symmetric_difference(session.outcomes):
+                record = _encode_outcome(session.outcomes[number]) if number in session.outcomes else None
+                records.put(SystemRecord.CACHED_OUTCOME, record, suffix + number.to_bytes(8))
+            session.flushed = set(session.outcomes)
         for client in self._dirty_clients:
             known = self._evicted.get(client)
             records.put(SystemRecord.EVICTED_SESSIONS, None if known is None else pack_strict(known), client)
@@ -212,10 +220,15 @@ class Sessions:
         self._of_tenant.clear()
         self._dirty.clear()
         self._dirty_clients.clear()
-        self.outcome_bytes = 0
+        self.outcome_bytes = self.recorded_bytes = 0
         self._outcome_bytes_of.clear()
-        sessions = [_decode(value) for _, value in records.items(SystemRecord.SESSION)]
-        for session in sorted(sessions, key=lambda s: s.last_used):
+        sessions = {suffix: _decode(value) for suffix, value in records.items(SystemRecord.SESSION)}
+        for suffix, value in records.items(SystemRecord.CACHED_OUTCOME):
+            session, number = sessions[suffix[:8]], int.from_bytes(suffix[8:])
+            session.outcomes[number] = outcome = _decode_outcome(session.client, value)
+            session.outcome_bytes += _size(outcome)
+            session.flushed.add(number)
+        for session in sorted(sessions.values(), key=lambda s: s.last_used):
             self._insert(session)
         self._evicted = {client: tuple(unpack(known)) for client, known in records.items(SystemRecord.EVICTED_SESSIONS)}
 
@@ -226,7 +239,7 @@ class Sessions:
         for session in [each for each in self._by_id.values() if each.name == tenant and each.outcomes]:
             self._count(session, -session.outcome_bytes)
             session.forget_all()
-            self._dirty[session.id] = None
+            self._dirty[session.id] = session
             if self._outcome_bytes_of[tenant] <= most:
                 return
 
@@ -251,8 +264,9 @@ class Sessions:
 
     def _evict(self, session: Session) -> None:
         del self._by_id[session.id]
-        self._dirty[session.id] = None
+        self._dirty[session.id] = session
         self._count(session, -session.outcome_bytes)
+        session.forget_all()
         client, keys = session.client, self._of_tenant[session.name]
         keys[client] -= 1
         if not keys[client]:
@@ -275,18 +289,14 @@ def _size(outcome: Outcome) -> int:
 
 
 def _encode(session: Session) -> bytes:
-    outcomes = [
-        [number, o.session, o.number, o.request_digest, o.seq, int(o.status), list(o.results)]
-        for number, o in sorted(session.outcomes.items())
-    ]
     s = session
     fields = [s.id, s.client, s.name, s.nonce, s.contiguous, bytes_of(s.window), s.last_used]
-    return pack_strict([*fields, outcomes, bytes_of(s.serial), s.is_administrator])
+    return pack_strict([*fields, bytes_of(s.serial), s.is_administrator])
 
 
 def _decode(value: bytes) -> Session:
-    session_id, client, name, nonce, contiguous, window, last_used, outcomes, serial, is_administrator = unpack(value)
-    session = Session(
+    session_id, client, name, nonce, contiguous, window, last_used, serial, is_administrator = unpack(value)
+    return Session(
         session_id,
         client,
         name,
@@ -297,11 +307,15 @@ def _decode(value: bytes) -> Session:
         int.from_bytes(window, "big"),
         last_used,
     )
-    for key, in_session, number, digest, seq, status, results in outcomes:
-        outcome = Outcome(client, in_session, number, digest, seq, ReplyStatus(status), tuple(results))
-        session.outcomes[key] = outcome
-        session.outcome_bytes += _size(outcome)
-    return session
+
+
+def _encode_outcome(o: Outcome) -> bytes:
+    return pack_strict([o.session, o.number, o.request_digest, o.seq, int(o.status), list(o.results)])
+
+
+def _decode_outcome(client: ClientKey, value: bytes) -> Outcome:
+    session, number, digest, seq, status, results = unpack(value)
+    return Outcome(client, session, number, digest, seq, ReplyStatus(status), tuple(results))
 
 
 def seq_position(seq: Seq, index: int) -> int:

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 from bft.service import ReadStore, ReadWriteStore
 
-SEGMENT_BYTES: Final = 4096
+SEGMENT_BYTES: Final = 8192
 ANSWER_BYTES_MAX: Final = 256 << 10  # of events in one answer; the events of a single revision may exceed the limit
 REVISION_BYTES_MAX: Final = 7 << 18  # of one operation's events; this and ANSWER_BYTES_MAX fit in a result
 REVISION_EVENTS_MAX: Final = 8192

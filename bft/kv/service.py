@@ -94,7 +94,7 @@ class KeyValue(StateMachine):
         edit.close()
         if edit.events:
             self._history.append(ctx.store, edit.events)
-            work += sum([len(previous) >> 1 for *_, previous in edit.events[:own] if previous is not None])
+            work += sum([max(0, len(old or b"") - len(new)) >> 1 for *_, new, old in edit.events[:own]])
         ctx.store.work = work  # the write that made an event paid for the rest of the record, and for the removal
 
     def due_ns(self, store: ReadStore) -> int | None:

@@ -64,6 +64,7 @@ _HEADER_BYTES: Final = _HEADER.size
 _EXPIRING_HEADER_BYTES: Final = _HEADER_BYTES + _END.size
 _QUEUED_BYTES: Final = 1 + _END.size  # before the queued key or lease
 _CHEAP_ENTRY_BYTES_MAX: Final = 4096  # to copy a larger entry into the history is work, which an operation is charged
+_PAID_MAX: Final = REVISION_BYTES_MAX // 4  # bytes of a new entry, whose request pays for the copy of the previous one
 _FIRST_LEASE: Final = _END.pack(OF_LEASE)
 
 Fields = tuple[int, int, int, bytes] | tuple[int, int, int, bytes, int]
@@ -120,7 +121,7 @@ def _read_clock(record: bytes | None) -> tuple[int, int]:
 def put_permanent(store: ReadWriteStore, revision: int, key: bytes, value: bytes) -> Change | None:
     """As `Edit.put`, if key and value are within bounds; return the event.
 
-    Does nothing, and returns None, if the key has a ttl or a lease, or a large value.
+    Does nothing, and returns None, if the key has a ttl or a lease, or a large value that the request does not pay for.
     """
     place = TABLE + key
     held = store.peek(place)
@@ -128,11 +129,11 @@ def put_permanent(store: ReadWriteStore, revision: int, key: bytes, value: bytes
         stored = _HEADER.pack(_PERMANENT, revision, revision, 1) + value
     else:
         kind, _, create_revision, version = _HEADER.unpack_from(held)
-        if kind != _PERMANENT or len(held) > _CHEAP_ENTRY_BYTES_MAX:
-            return None
         stored = _HEADER.pack(_PERMANENT, revision, create_revision, version + 1) + value
+        if kind != _PERMANENT or (len(held) > _CHEAP_ENTRY_BYTES_MAX and not len(held) <= len(stored) <= _PAID_MAX):
+            return None
     store.put(place, stored)
-    return revision, key, stored, held  # so small an entry fits into the event beside the largest value
+    return revision, key, stored, held  # both entries fit into the event
 
 
 def _check_bounds(key: bytes, value: bytes) -> None:

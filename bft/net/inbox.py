@@ -84,7 +84,7 @@ class Inbox:
         self._shares = shares or FairShare()
         self._replicas: deque[Sender] = deque()  # senders with frames, in serving order
         self._clients: deque[Sender] = deque()
-        self._clients_served_ns = 0  # when the clients' last part of a round ended, monotonic
+        self.clients_served_ns = 0  # when the clients' last part of a round ended, monotonic
         self.owed_ns = 0  # to the clients in this round: as long as other work kept their frames waiting
 
     def __len__(self) -> int:
@@ -181,7 +181,7 @@ class Inbox:
         """
         now_ns, cpu_ns = time.monotonic_ns(), time.thread_time_ns()
         ready_ns = [max(each.frames[0].arrived_ns, self._throttled_until_ns(each)) for each in self._clients]
-        self.owed_ns = max(0, now_ns - max(min(ready_ns, default=now_ns), self._clients_served_ns))
+        self.owed_ns = max(0, now_ns - max(min(ready_ns, default=now_ns), self.clients_served_ns))
         until_ns = now_ns + max(budget_ns, self.owed_ns)
         for _ in range(limit):
             source = next((each for each in self._clients if self._throttled_until_ns(each) <= now_ns), None)
@@ -193,7 +193,7 @@ class Inbox:
             finally:
                 began_ns, now_ns, cpu_ns = cpu_ns, time.monotonic_ns(), time.thread_time_ns()
                 self._shares.charge(source.name, cpu_ns - began_ns + READING_NS * len(frame.body), now_ns=now_ns)
-                self._clients_served_ns = now_ns
+                self.clients_served_ns = now_ns
 
     def _throttled_until_ns(self, source: Sender) -> int:
         return source.throttled_until_ns if source.replica is not None else self._shares.throttled_until_ns(source.name)

@@ -181,7 +181,7 @@ class Answers:
         """A proof of the key at the latest stable checkpoint; empty if there is no such state or the key is private."""
         name = _name(connection)
         stable = self._core.stable
-        state = self._state.trie_at(stable.seq) if stable.seq else None
+        state = self._state.snapshot_at(stable.seq) if stable.seq else None
         if state is None or state.root != stable.root or not self._state.provable(key, client_name=name):
             return b""
         return StateProof.of(self._cluster, stable, state, key).encode()

@@ -60,7 +60,6 @@ from bft.protocol.messages import (
     Refusal,
     Reply,
     Request,
-    Seq,
     StableCheckpoint,
 )
 from bft.service import StateMachine
@@ -166,6 +165,7 @@ class Node:
         self._schedule = Schedule(self._run_round)
         self._round = Round()  # the current round, or the next round
         self._local: list[Event] = []  # events that the node generates
+        self._after_start: list[Event] = []  # events that must precede every frame
         self._has_disk_space = False  # on the disk, as this round has seen
         self._repeated_bytes = 0  # in this round, of results that clients asked for again
         self._inbox = Inbox(self._schedule.wake, self.core.shares)
@@ -218,8 +218,14 @@ class Node:
         self.gate: Final = Gate(authenticator, self.clients, core.is_redundant, core.expects)
         fast_reads = cluster.parameters.fast_reads
         self._outgoing = Outgoing(self.data.wal, self.peers, self.clients, self._schedule.wake, fast_reads=fast_reads)
-        self._snapshots = SnapshotWriter(self.data.snapshots, self._on_snapshot_saved)
-        self._scrubber = Scrubber(self._state.scrub, lambda: self._post(StateDamaged()))
+        self._snapshots = SnapshotWriter(
+            self.data.snapshots,
+            self._state,
+            lambda seq: self._post(SnapshotSaved(seq)),
+            self._schedule.wake,
+            lambda: self.data.wal.bytes_written,
+        )
+        self._scrubber = Scrubber(self._state, self.data.snapshots)
         self._observations = Observations()
         self._spare_time = SpareTime()
         self._free_memory = FreeMemory()
@@ -242,14 +248,11 @@ class Node:
             observations=self._observations,
         )
         if recovered is None:
-            advance_epoch(
-                config.cluster.parameters.begins, core=self.core, state=self._state, snapshots=self._snapshots
-            )
-        else:
-            recover(config, self.data, recovered, core=self.core, state=self._state, snapshots=self._snapshots)
+            advance_epoch(config.cluster.parameters.begins, core=self.core, snapshots=self._snapshots)
+        elif not recover(config, self.data, recovered, core=self.core, state=self._state, snapshots=self._snapshots):
+            self._after_start.append(StateDamaged())
         if core.last_executed < cluster.parameters.begins.seq:  # an earlier epoch's state says who may see the status
             self.executor.admin_commands.load()
-        self._saved_seq = self._snapshots.saved_seq
         self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
         self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
         if self._state.initial_store_bytes_max != cluster.store_bytes_max:
@@ -274,10 +277,12 @@ class Node:
     async def run(self) -> None:
         """Serve until cancelled.
 
-        Raises StorageFailure or DataDirectoryError when the replica must stop, and NextEpoch when a new epoch begins.
+        Raises StorageFailure or DataDirectoryError when the replica must stop, StateDamage when the replica must start
+        anew, and NextEpoch when a new epoch begins.
         """
         now = self._now()
-        self._gather(self.core.step(self._start(), now))
+        for event in (self._start(), *self._after_start):
+            self._gather(self.core.step(event, now))
         self._submit()
         self._close_revoked()
         async with asyncio.TaskGroup() as tasks:
@@ -299,7 +304,6 @@ class Node:
         if not self._should_transfer_leadership():
             return
         self._post(TransferLeadership())
-        self._snapshots.hurry()
         until = time.monotonic() + _LEADERSHIP_TRANSFER_MAX_S
         while self._should_transfer_leadership() and time.monotonic() < until:  # noqa: ASYNC110 (the core and the connections change it)
             await asyncio.sleep(_LEADERSHIP_TRANSFER_POLL_S)
@@ -317,7 +321,6 @@ class Node:
         self.peers.close()
         self.clients.close()
         self.answers.watches.close()
-        await asyncio.to_thread(self._snapshots.close)  # a save may take long, and the connections are to close now
         self._outgoing.close()
         handoff = self._over.result().handoff if self._over.done() and not self._over.cancelled() else None
         if handoff is None:
@@ -335,8 +338,9 @@ class Node:
         """Handle frames, local events and timers; returns when the next round is due, as `Schedule` expects."""
         if self._outgoing.failure is not None:
             raise self._outgoing.failure
-        if self._outgoing.is_full:
-            return None  # `Outgoing` wakes the schedule
+        self._state.require_intact()  # the status reads the state between the rounds
+        if self._outgoing.is_full or self._snapshots.lags:
+            return None  # `Outgoing` or the end of the save wakes the schedule
         now = self._now()
         self._repeated_bytes = self.answers.took_ns = 0
         self._has_disk_space = False
@@ -364,7 +368,7 @@ class Node:
             self._advance_epoch()
         self.counters.rounds += 1
         if self._useless.worked(time.monotonic_ns() - now.monotonic_ns):
-            self._useless.charge(primary=self.core.primary)
+            self._useless.charge(primary=self.core.primary, clients_served_ns=self._inbox.clients_served_ns)
             self.core.shares.slowdown = self._useless.slowdown
         return self._next_due_ns()
 
@@ -443,6 +447,7 @@ class Node:
 
     def _submit(self) -> None:
         """End the round: the messages are sent once the round's records are on disk."""
+        self._state.require_intact()
         round_, self._round = self._round, Round()
         has_time = round_.entries and not self._inbox.has_frames()
         self._outgoing.submit(round_, spare_ns=self._spare_time.expected_ns() if has_time else 0)
@@ -470,9 +475,7 @@ class Node:
                     round_.executed.append(seq)
                     self._observations.note(effect, in_view=self.core.view)
                 case fx.SaveSnapshot(seq):
-                    # None if a later checkpoint of this round is stable already: then the later checkpoint is saved.
-                    if (state := self._state.trie_at(seq)) is not None:
-                        self._snapshots.want(seq, state)
+                    self._snapshots.want(seq)
                 case fx.TruncateWal(seq):
                     round_.truncated = seq
                 case _:
@@ -497,18 +500,13 @@ class Node:
         if not self.clients.is_connected(certificate.public_key.raw):
             self._post(ClientGone(certificate.public_key.raw, certificate.subject_identity.name))
 
-    def _on_snapshot_saved(self, seq: Seq) -> None:
-        self._saved_seq = max(self._saved_seq, seq)
-        self._post(SnapshotSaved(seq))
-
     # --- the next epoch
 
     def _advance_epoch(self) -> None:
         """Advance to the next epoch once the current epoch's last checkpoint is certified and on disk."""
-        self._snapshots.hurry()
         stable = self.core.stable
-        state = self._state.trie_at(stable.seq)
-        is_ready = self._saved_seq >= stable.seq >= self.core.last_executed and not self.core.repairing
+        state = self._state.snapshot_at(stable.seq)
+        is_ready = self._snapshots.saved_seq >= stable.seq >= self.core.last_executed and not self.core.repairing
         if is_ready and state is not None and not self._over.done():
             epochs = self._epochs.extended((make_epoch_proof(stable, state),))
             self.clients.tell_all(encode_frame(EpochProofs(epochs.since(self.config.cluster.epoch))))

@@ -1,6 +1,5 @@
 """Counts and logs the core's reports, for operators."""
 
-import hashlib
 import time
 from typing import Final
 
@@ -67,10 +66,9 @@ class Observations:
 
 
 def _described(difference: fx.Difference) -> dict[str, str]:
-    """A difference for the log: the key in the trie, and the hashes of both values."""
+    """A difference for the log: the key in the tree, and the hashes of both values."""
     return {
         "key": repr(difference.key),
-        "path": hashlib.sha256(difference.key).hexdigest()[:16],
         "local": "absent" if difference.ours is None else difference.ours.hex(),
         "certified": "absent" if difference.certified is None else difference.certified.hex(),
     }

@@ -1,11 +1,14 @@
 """The life of a replica's process, from reading the directory to the exit code."""
 
 import asyncio
+import faulthandler
 import gc
+import os
 import resource
 import signal
 import sys
 from collections.abc import Coroutine
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from shlex import quote
@@ -16,7 +19,7 @@ import uvloop
 
 from bft.config import ReplicaConfig, load_replica
 from bft.core.replica import Replica
-from bft.errors import BftError, ExitCode, Outdated
+from bft.errors import BftError, ExitCode, Outdated, StorageFailure
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import UnknownVersion
 from bft.node import logs as telemetry
@@ -26,7 +29,10 @@ from bft.node.monitoring_port import MonitoringServer
 from bft.node.node import EpochHandoff, NextEpoch, Node, ReplicaFactory, StateFactory
 from bft.node.non_member import NonMember, is_member
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
+from bft.state.blocks import StateDamage
 from bft.storage.directory import note_lost
+from bft.storage.snapshot import DAMAGE_REPORT, report_damage
+from bft.storage.wal import FileWal
 
 # The WAL's writer thread needs the interpreter after each system call.  With the default of 5 ms the thread would wait
 # that long twice for each commit while the protocol is busy.
@@ -57,17 +63,43 @@ def run(
     keep_large_blocks()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     collect_in_small_steps()
+    _report_crashes(config.data)
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(serve(config, make_replica=make_replica, make_state=make_state))
     except BftError as error:
         return _fail(error, directory)
+    except StateDamage as damage:
+        return _fail(_start_anew(config.data, damage), directory)
     except UnknownVersion as error:
         return _fail(_outdated(error), directory)
     except Exception:  # noqa: BLE001 (the top of the process: our own bug stops the replica, and is told in full)
         _log.critical("stopped by a bug", exc_info=True)
         return ExitCode.FAILED
     return ExitCode.OK
+
+
+def _report_crashes(data: Path) -> None:
+    """A damaged page or an unreadable sector may crash LMDB, so the start after a crash checks the whole state."""
+    with suppress(OSError):  # opening the data directory meets the same error, and reports it
+        data.mkdir(mode=0o700, exist_ok=True)
+        create = 0 if FileWal.exists(data) else os.O_CREAT  # data of another format stays untouched
+        report = os.open(data / DAMAGE_REPORT, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC | create, 0o600)
+        faulthandler.enable(report)
+
+
+def _start_anew(data: Path, damage: StateDamage) -> BftError:
+    """Replace the process by a new replica, which heals the state; returns only if the replica has to stop.
+
+    The damage interrupted the core somewhere, so the replica goes on as after a crash.
+    """
+    _log.error("the state on disk is damaged", damage=str(damage))
+    try:
+        if report_damage(data, damage):
+            os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 (this very program)
+    except OSError as error:
+        return StorageFailure.of_file(data, error)
+    return StorageFailure(f"{data}: the state is damaged again while it is healed ({damage}): replace the disk")
 
 
 def collect_in_small_steps() -> None:
@@ -88,7 +120,7 @@ async def serve(
 ) -> None:
     """Serve until SIGTERM or SIGINT, epoch after epoch.
 
-    Raises the BftError, or the bug, that stopped the replica.
+    Raises the BftError, the StateDamage or the bug that stopped the replica.
     """
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -182,7 +214,7 @@ def _cause(error: BaseException) -> BaseException:
     if not isinstance(error, BaseExceptionGroup):
         return error
     causes = [_cause(inner) for inner in error.exceptions]
-    return next((cause for cause in causes if isinstance(cause, BftError)), causes[0])
+    return next((cause for cause in causes if isinstance(cause, BftError | StateDamage)), causes[0])
 
 
 def _outdated(error: UnknownVersion) -> Outdated:

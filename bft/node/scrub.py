@@ -1,45 +1,39 @@
-"""Hashes the state in memory again in the background, to find silently corrupted values."""
+"""Hashes the state's blocks again in the background, to find silent damage."""
 
 import asyncio
-from collections.abc import Callable
+import time
 from typing import Final
 
-import structlog
+from bft.execution.replicated_state import ReplicatedState
+from bft.storage.snapshot import SnapshotStore
 
-from bft.state.scrub import Scrub
-
-_SLICE_BYTES: Final = 256 << 10  # about a millisecond, between two rounds of the protocol
-_SLICE_EVERY_S: Final = 0.05  # so at most about a fiftieth of one core, and 5 MB a second
+_SLICE_S: Final = 0.001  # between two rounds of the protocol; by the clock, because a block may come from the disk
+_PAUSE_FACTOR: Final = 50  # so the scrub takes a fiftieth of the replica's time
+_PAUSE_FACTOR_AFTER_GARBAGE: Final = 5  # a state transfer may have left a whole state behind
 _PASS_INTERVAL_S: Final = 60.0  # between passes
-_log = structlog.get_logger()
 
 
 class Scrubber:
-    """Checks the whole state again and again, and calls `on_damage` for each damage found."""
+    """Checks the whole state again and again.  The slices also collect garbage, which an idle replica would keep."""
 
-    def __init__(self, begin: Callable[[], Scrub], on_damage: Callable[[], None]) -> None:
-        self._begin = begin
-        self._on_damage = on_damage
+    def __init__(self, state: ReplicatedState, store: SnapshotStore | None) -> None:
+        self._state = state
+        self._store = store
         self.passes = 0  # completed
-        self.found = 0
 
     async def run(self) -> None:
-        """Scrub until cancelled."""
+        """Scrub until cancelled.  Raises StateDamage or StorageFailure."""
         while True:
             await asyncio.sleep(_PASS_INTERVAL_S)
-            scrub = self._begin()
+            if self._store is not None:
+                self._store.blocks.reread_part()
+            scrub = self._state.scrub()
             while not scrub.done:
-                damage = scrub.advance(_SLICE_BYTES)
-                if damage is not None:
-                    self.found += 1
-                    _log.error(
-                        "the state in memory is damaged",
-                        key=repr(damage.key),
-                        expected=damage.expected.hex(),
-                        found=damage.found.hex(),
-                    )
-                    self._on_damage()
-                    break
-                await asyncio.sleep(_SLICE_EVERY_S)
-            else:
-                self.passes += 1
+                began, unheld = time.monotonic(), scrub.unheld
+                self._state.collect_garbage()
+                scrub.advance(1)
+                while not scrub.done and time.monotonic() < began + _SLICE_S:
+                    scrub.advance(1)
+                factor = _PAUSE_FACTOR if scrub.unheld == unheld else _PAUSE_FACTOR_AFTER_GARBAGE
+                await asyncio.sleep(factor * (time.monotonic() - began))
+            self.passes += 1

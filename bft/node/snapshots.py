@@ -1,26 +1,21 @@
-"""Saves the state of stable checkpoints, in a separate thread, while the protocol goes on."""
+"""Saves the state of stable checkpoints while the protocol goes on."""
 
 import asyncio
 import contextlib
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 import structlog
 
-from bft.errors import StorageFailure
+from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq
-from bft.state.trie import MerkleTrie
 from bft.storage.disk_space import DiskFull
 from bft.storage.snapshot import SnapshotStore
 
-# After a save the writer is throttled for this many times the save's duration, and so needs at most a fifth of a core.
-# Meanwhile only the truncation of the WAL waits.
-_THROTTLE_FACTOR: Final = 4.0
-_RETRY_S: Final = 10.0  # after this time a full disk may have free space
-_SCRUB_EVERY_S: Final = 3600.0  # the saved state is read again, in at most a fiftieth of the time
-_SCRUB_SHARE: Final = 50.0
+_RETRY_S: Final = 2.0  # after this time a full disk may have free space
+_FETCHED_EVERY_S: Final = 1.0  # a crash loses the blocks that a state transfer received in this time
+_LAG_BYTES_MAX: Final = 64 << 20  # that the WAL may grow while a stable checkpoint is not durable
 _log = structlog.get_logger()
 
 
@@ -30,40 +25,50 @@ class SnapshotWriter:
     The writer saves certified states only, so recovery can start from any snapshot.
     """
 
-    def __init__(self, store: SnapshotStore | None, on_saved: Callable[[Seq], None]) -> None:
+    def __init__(
+        self,
+        store: SnapshotStore | None,
+        state: ReplicatedState,
+        on_saved: Callable[[Seq], None],
+        wake: Callable[[], None],
+        wal_bytes: Callable[[], int],
+    ) -> None:
+        """`wake` is called when a full disk ends a lag.  `wal_bytes` returns the bytes that the WAL has written."""
         self._store = store
+        self._state = state
         self._on_saved = on_saved
-        self._worker = ThreadPoolExecutor(1, thread_name_prefix="snapshot")
-        self._saved: MerkleTrie | None = None  # in the store; the next save writes the difference
-        self._saved_certificate: CheckpointCertificate = GENESIS
-        self.scrubs = 0  # of the saved state, completed
-        self.damaged = 0  # saved states that were damaged and rewritten
+        self._wake = wake
+        self._wal_bytes = wal_bytes
+        self.saved_seq: Seq = 0  # of the durable snapshot, or without a store of the latest checkpoint; 0: none
         self._certificate: CheckpointCertificate = GENESIS  # the latest known
-        self._wanted: dict[Seq, MerkleTrie] = {}  # from the latest certified on: at most a window's checkpoints
+        self._wanted: set[Seq] = set()  # from the latest certified on: at most a window's checkpoints
+        self._written: Seq | None = None  # the latest checkpoint that the store has, if that is not durable yet
+        self._wal_bytes_then = 0  # when the first checkpoint that is not durable went to the store
+        self._is_disk_full = False
         self._asked = asyncio.Event()
-        self._hurried = asyncio.Event()
 
-    def recovered(self, saved: MerkleTrie, certificate: CheckpointCertificate) -> None:
+    def recovered(self, certificate: CheckpointCertificate) -> None:
         """Note the state that was in the store at the start."""
-        self._saved = saved
-        self._saved_certificate = certificate
+        self.saved_seq = certificate.seq
         self._certificate = certificate
 
     @property
-    def saved_seq(self) -> Seq:
-        """The sequence number of the snapshot; 0 if there is no snapshot."""
-        return self._saved_certificate.seq
+    def lags(self) -> bool:
+        """Whether the replica has to wait for a save, so that the WAL stays bounded.
 
-    def hurry(self) -> None:
-        """Save quickly and stop throttling, because the replica waits for the next state to be on disk."""
-        self._hurried.set()
+        On a full disk the replica does not wait, because only further requests can free space.
+        """
+        if self._written is None or self._is_disk_full:
+            return False
+        return self._wal_bytes() - self._wal_bytes_then > _LAG_BYTES_MAX
 
-    def want(self, seq: Seq, state: MerkleTrie) -> None:
+    def want(self, seq: Seq) -> None:
         """Save the state at checkpoint `seq` soon after `seq` is stable, unless a later checkpoint overtakes `seq`."""
         if self._store is None:
+            self.saved_seq = max(self.saved_seq, seq)
             self._on_saved(seq)
             return
-        self._wanted[seq] = state
+        self._wanted.add(seq)
         self._advance()
 
     def certified(self, certificate: CheckpointCertificate) -> None:
@@ -73,71 +78,59 @@ class SnapshotWriter:
             self._advance()
 
     def _advance(self) -> None:
-        stable = self._certificate.seq
-        self._wanted = {seq: state for seq, state in self._wanted.items() if seq >= stable}
-        if stable in self._wanted:
-            self._asked.set()
+        stable = self._certificate
+        is_wanted = stable.seq in self._wanted
+        self._wanted = {seq for seq in self._wanted if seq > stable.seq}
+        if self._store is None or not is_wanted or self._state.root_at(stable.seq) != stable.root:
+            return
+        self._store.save(stable, self._state.save(stable.seq))
+        if self._written is None:
+            self._wal_bytes_then = self._wal_bytes()
+        self._written = stable.seq
+        self._asked.set()
 
     async def run(self) -> None:
-        """Save states and scrub the snapshot, until cancelled. Raises StorageFailure."""
-        scrub_at = time.monotonic() + _SCRUB_EVERY_S
-        while True:
-            # Not wait_for, which in Python 3.11 loses a cancellation that comes together with the event.
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(0.0, scrub_at - time.monotonic())):
-                    await self._asked.wait()
-            if time.monotonic() >= scrub_at:  # also when there is always a state to save
-                began = time.monotonic()
-                await self._scrub()
-                ended = time.monotonic()
-                scrub_at = ended + max(_SCRUB_EVERY_S, _SCRUB_SHARE * (ended - began))
-                continue
+        """Make the saved states durable, until cancelled. Raises StorageFailure or StateDamage."""
+        store = self._store
+        while store is not None:
+            await _wait(self._asked, _FETCHED_EVERY_S)
             self._asked.clear()
-            certificate = self._certificate
-            state = self._wanted.pop(certificate.seq, None)
-            if state is None or state.root != certificate.root:  # only the certified state is saved
+            seq, wal_bytes, began = self._written, self._wal_bytes(), time.monotonic()
+            if seq is None and not self._state.is_syncing:
                 continue
-            began = time.monotonic()
             try:
-                await asyncio.get_running_loop().run_in_executor(self._worker, self._save, certificate, state)
+                await _commit_all(store)
             except DiskFull as error:
                 _log.warning("no snapshot saved, and the WAL grows: delete data, or free disk space", error=str(error))
-                self._wanted.setdefault(certificate.seq, state)  # there may be no later one: an epoch can end here
-                asyncio.get_running_loop().call_later(_RETRY_S, self._advance)
+                self._is_disk_full = True
+                self._wake()
+                await asyncio.sleep(_RETRY_S)
                 continue
-            self._saved = state
-            self._saved_certificate = certificate
-            self._on_saved(certificate.seq)
-            took = time.monotonic() - began
-            _log.debug("snapshot saved", seq=certificate.seq, seconds=round(took, 3))
-            with contextlib.suppress(TimeoutError):  # as above
-                async with asyncio.timeout(took * _THROTTLE_FACTOR):
-                    await self._hurried.wait()
+            self._is_disk_full = False
+            if seq is None:
+                continue
+            self._wal_bytes_then = wal_bytes
+            if not self._asked.is_set():
+                self._written = None
+            self.saved_seq = seq
+            store.on_durable()
+            self._on_saved(seq)
+            _log.debug("snapshot saved", seq=seq, seconds=round(time.monotonic() - began, 3))
 
-    async def _scrub(self) -> None:
-        """Read the snapshot from the disk, and rewrite a damaged snapshot from memory."""
-        store, saved, certificate = self._store, self._saved, self._saved_certificate
-        if store is None or saved is None:
-            return
-        loop = asyncio.get_running_loop()
-        damage = await loop.run_in_executor(self._worker, store.verify)
-        self.scrubs += 1
-        if damage is None:
-            return
-        self.damaged += 1
-        _log.error("the snapshot on disk is damaged: rewriting it", path=str(store.path), damage=damage)
-        await loop.run_in_executor(self._worker, store.replace_damaged, certificate, saved)
-        damage = await loop.run_in_executor(self._worker, store.verify)
-        if damage is not None:
-            raise StorageFailure(f"{store.path}: damaged again as soon as it was written ({damage}): replace the disk")
-        _log.warning("snapshot rewritten", seq=certificate.seq)
 
-    def close(self) -> None:
-        """Wait for a save to end."""
-        if self._store is not None:
-            self._store.interrupt()
-        self._worker.shutdown(wait=True)
+async def _commit_all(store: SnapshotStore) -> None:
+    """Return once all writes so far are durable."""
+    blocks = store.blocks
+    enough = blocks.commits_until_saved
+    while blocks.commits < enough and (commit := blocks.begin_commit()) is not None:
+        with contextlib.suppress(Exception):  # `end_commit` raises the failure, in our words
+            await asyncio.shield(asyncio.wrap_future(commit))
+        if blocks.is_under_way(commit):  # otherwise a write has ended the commit meanwhile
+            blocks.end_commit()
 
-    def _save(self, certificate: CheckpointCertificate, state: MerkleTrie) -> None:
-        if self._store is not None:
-            self._store.save(certificate, state, since=self._saved, defer_sweep=self._hurried.is_set())
+
+async def _wait(event: asyncio.Event, timeout_s: float) -> None:
+    """Not wait_for, which in Python 3.11 loses a cancellation that comes together with the event."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()

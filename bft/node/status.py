@@ -74,12 +74,7 @@ class StatusReport:
             "last_executed": core.last_executed,
             "stable_checkpoint": {"seq": core.stable.seq, "root": core.stable.root.hex()},
             "snapshot_seq": self.snapshots.saved_seq,
-            "scrubs": {
-                "memory": self.scrubber.passes,
-                "memory_damaged": self.scrubber.found,
-                "snapshot": self.snapshots.scrubs,
-                "snapshot_damaged": self.snapshots.damaged,
-            },
+            "scrubs": self.scrubber.passes,
             "state_root": core.state_root.hex(),
             "store": {"bytes": state.store_bytes, "bytes_max": state.store_bytes_max},
             "quotas": self._quotas(),

@@ -14,6 +14,7 @@ from bft.protocol.messages import ReplicaId
 
 _CHARGED_EVERY_NS: Final = 10_000_000
 _SLOWDOWN_MAX: Final = 8
+_IDLE_NS: Final = 2_000_000_000
 
 
 class UselessFrames:
@@ -30,8 +31,13 @@ class UselessFrames:
         self._worked_ns += took_ns
         return self._worked_ns >= _CHARGED_EVERY_NS
 
-    def charge(self, *, primary: ReplicaId) -> None:
-        """Charge the peers, except the primary, which must not be throttled."""
+    def charge(self, *, primary: ReplicaId, clients_served_ns: int) -> None:
+        """Charge the peers, except the primary, which must not be throttled.
+
+        The shares protect the clients, who were last served at `clients_served_ns` (monotonic).  Without clients a peer
+        need not share with the other peers, and so fetches a state sooner.
+        """
+        senders = 1 if time.monotonic_ns() > clients_served_ns + _IDLE_NS else len(self._peers)
         cpu_ns = time.process_time_ns()
         had_ns = min(cpu_ns - self._cpu_ns, self._worked_ns)
         self.slowdown += (min(self._worked_ns / max(had_ns, 1), _SLOWDOWN_MAX) - self.slowdown) / 8
@@ -39,5 +45,5 @@ class UselessFrames:
             useless_ns, size = peer.demanded_ns - peer.charged_ns, peer.demanded_bytes
             peer.charged_ns, peer.demanded_bytes = peer.demanded_ns, 0
             if (useless_ns or size) and peer.replica != primary:
-                peer.charge(useless_ns * had_ns // self._worked_ns, size=size, senders=len(self._peers))
+                peer.charge(useless_ns * had_ns // self._worked_ns, size=size, senders=senders)
         self._worked_ns, self._cpu_ns = 0, cpu_ns

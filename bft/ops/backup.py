@@ -11,14 +11,15 @@ from bft.client.admin import StateReader
 from bft.client.identity import identity_directory, load_identity
 from bft.config import ClusterConfig
 from bft.errors import ConfigurationError, EnvironmentFailure, Outdated
-from bft.execution.replicated_state import restored_content
+from bft.execution.replicated_state import restored_state
 from bft.kv import encode_status
 from bft.ops.progress import TransferProgress, ignore
 from bft.ops.provisioning import Genesis, Plan, create_cluster
 from bft.proofs.epochs import Epochs, load_epochs
 from bft.service.loader import KEY_VALUE
-from bft.state.trie import MerkleTrie
+from bft.state.system_records import SystemRecord
 from bft.storage import backup as files
+from bft.storage.block_file import scratch_blocks
 from bft_crypto.certificates import Role
 
 
@@ -44,10 +45,11 @@ def take_backup(
     if out.exists():
         raise EnvironmentFailure(f"{out} exists and is never overwritten: name another file")
     due = asyncio.run(_advance_to_checkpoint(directory, config, identity)) if fresh else 0
-    reader = StateReader(config, who, files.open_certificate, progress)
-    certificate, state = asyncio.run(reader.read(at_least=due))
-    proven = files.open_certificate(certificate, config)
-    size = files.write(out, certificate, state.items())
+    with scratch_blocks(out.absolute().parent) as blocks:
+        reader = StateReader(config, who, files.open_certificate, progress, blocks)
+        certificate, state = asyncio.run(reader.read(at_least=due))
+        proven = files.open_certificate(certificate, config)
+        size = files.write(out, certificate, state.export())
     return SavedBackup(config.cluster, proven.seq, proven.root, size)
 
 
@@ -67,14 +69,16 @@ def restore_backup(
     """
     config = epochs.current
     found, retired = verify_backup(file, epochs)
-    try:
-        content = restored_content(found.state.items(), now_ns=time.time_ns())
-    except ValueError as error:
-        raise Outdated(f"{file}: {error}: restore the backup with the bft that made it") from error
-    root = MerkleTrie().update(content).root
     plan = replace(plan, service=config.service, store_bytes_max=config.store_bytes_max)
-    made = create_cluster(directory, plan, Genesis(root, content, config.service_options, config.parameters))
-    return made, found.certificate.seq, root, retired
+    with scratch_blocks(next(each for each in directory.absolute().parents if each.is_dir())) as blocks:
+        try:
+            state = restored_state(found.load(blocks), now_ns=time.time_ns())
+        except ValueError as error:
+            raise Outdated(f"{file}: {error}: restore the backup with the bft that made it") from error
+        administrators = state.get(SystemRecord.ADMINISTRATORS.tree_key()) or b""
+        genesis = Genesis(state.root, state.export(), administrators, config.service_options, config.parameters)
+        made = create_cluster(directory, plan, genesis)
+    return made, found.certificate.seq, state.root, retired
 
 
 async def _advance_to_checkpoint(cluster: Path, config: ClusterConfig, identity: str) -> int:

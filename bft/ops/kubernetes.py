@@ -139,7 +139,7 @@ def _stateful_set(
         "ports": [{"name": port, "containerPort": number} for port, number in ports.items()],
         "startupProbe": alive | {"failureThreshold": 180},  # a replica does not answer while loading data
         "livenessProbe": alive | {"timeoutSeconds": 10, "failureThreshold": 6},
-        "resources": {"requests": {"cpu": "500m", "memory": "512Mi"}, "limits": {"memory": "2Gi"}},
+        "resources": {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"memory": "6Gi"}},
         "securityContext": restricted,
         "volumeMounts": [files, volume],
     }

@@ -5,7 +5,7 @@ import secrets
 import shutil
 import tempfile
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from glob import escape
 from pathlib import Path
@@ -22,7 +22,6 @@ from bft.protocol.parameters import ORIGIN, Parameters
 from bft.service import OperationRefused
 from bft.service.loader import KEY_VALUE, ServiceNotFound, load_service, parts_of
 from bft.service.state_machine import STORE_BYTES_MAX
-from bft.state.system_records import SystemRecord
 from bft.storage.backup import write_genesis
 from bft.storage.directory import begin
 from bft.storage.files import sync_directory, sync_tree
@@ -67,7 +66,8 @@ class Genesis:
     """The state that a new cluster begins with, and the settings that the service needs."""
 
     root: bytes
-    content: Mapping[bytes, bytes]
+    blocks: Iterable[bytes]  # of `Snapshot.export`; read once
+    administrators: bytes  # the state's record; empty if there is none
     options: Mapping[str, Option]
     parameters: Parameters  # of the old cluster; n does not count
 
@@ -96,11 +96,7 @@ def create_cluster(directory: Path, plan: Plan, genesis: Genesis | None = None) 
 
 def _administrators_of(genesis: Genesis | None) -> Administrators:
     """The administrators that decide together in the genesis state."""
-    return (
-        CA_DECIDES
-        if genesis is None
-        else Administrators(genesis.content.get(SystemRecord.ADMINISTRATORS.trie_key(), b""))
-    )
+    return CA_DECIDES if genesis is None else Administrators(genesis.administrators)
 
 
 def _add_administrators(staging: Path, authority: CertificateAuthority, plan: Plan) -> Administrators:
@@ -263,8 +259,11 @@ def _write_replicas(
         (replica_dir / "replica.crt").write_bytes(certificate)
         (replica_dir / "replica.toml").write_text(dump_replica(entry.id, **_listen_settings(entry, plan)))
         begin(replica_dir)
-        if genesis is not None:
-            write_genesis(replica_dir / "genesis", genesis.content.items())
+    if genesis is not None:
+        first, *others = [replica_directory(directory, entry.id) / "genesis" for entry in config.replicas]
+        write_genesis(first, genesis.blocks)
+        for other in others:
+            shutil.copy(first, other)
     return config
 
 

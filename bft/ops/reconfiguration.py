@@ -8,6 +8,7 @@ import dataclasses
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from shlex import quote
 from typing import Final, NamedTuple
@@ -29,7 +30,10 @@ from bft.ops.progress import Report, TransferProgress, ignore
 from bft.ops.provisioning import PORTS_APART, create_atomically
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, ReplicaChange, load_epochs
 from bft.protocol.messages import RequestKind
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
 from bft.storage.backup import open_certificate, write_genesis
+from bft.storage.block_file import scratch_blocks
 from bft.storage.directory import begin
 from bft_crypto.ca import host_name
 from bft_crypto.files import locked
@@ -218,7 +222,6 @@ class _Members:
         key = PrivateKey.generate()
         entry = dataclasses.replace(place, public_key=key.public.raw)
         certificate = self._registry.authority.issue_replica(entry.id, key.public, [entry.peer.host])
-        state = await self._recent_state()
         listen = site.listen or entry.peer.host
         settings: dict[str, str | int | bool] = {
             "joins": True,
@@ -227,7 +230,7 @@ class _Members:
             "listen_admin": str(Address("127.0.0.1", entry.admin.port)),
         }
 
-        def write(staging: Path) -> None:
+        def write(state: Snapshot | None, staging: Path) -> None:
             for name in (CLUSTER_FILE, CA_FILE):
                 shutil.copyfile(self._directory / name, staging / name)
             key.save(staging / "replica.key")
@@ -237,19 +240,20 @@ class _Members:
             begin(staging)
             self._epochs.save(staging / "data" / KNOWN_EPOCHS)
             if state is not None:
-                write_genesis(staging / "genesis", state)
+                write_genesis(staging / "genesis", state.export())
 
-        create_atomically(replica_dir, write)
+        with scratch_blocks(self._directory) as blocks:
+            create_atomically(replica_dir, partial(write, await self._recent_state(blocks)))
 
-    async def _recent_state(self) -> list[tuple[bytes, bytes]] | None:
+    async def _recent_state(self, blocks: Blocks) -> Snapshot | None:
         """The state of the latest checkpoint; None without a checkpoint or without permission to read the state."""
         cluster = self._client.cluster
         who = load_identity(identity_directory(self._directory, self._identity), cluster)
         try:
-            _, state = await StateReader(cluster, who, open_certificate, self._progress).read()
+            _, state = await StateReader(cluster, who, open_certificate, self._progress, blocks).read()
         except NoQuorum:
             return None
-        return [*state.items()]
+        return state
 
     async def _run(self, replica_dir: Path, entry: ReplicaEntry) -> None:
         """Start the new replica if the replica's host is this machine, and wait until the replica answers."""

@@ -10,13 +10,12 @@ from bft.errors import VerificationFailed
 from bft.messagepack import pack
 from bft.proofs.envelope import FILE_BYTES_MAX, SIGNATURE_BYTES, blobs, flat_items, statement_in
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, Digest, ReplicaId, Seq
-from bft.state.trie import DEPTH_MAX, Leaf, MerkleProof, decode_node, verify_proof
+from bft.state.merkle_proof import PROOF_PARTS_MAX, verify_proof
 from bft_crypto.signatures import verify
 
 SignedCheckpoints: TypeAlias = tuple[tuple[bytes, bytes], ...]  # payload and signature, ascending by replica
 
 _SIGNERS_MAX: Final = 1 << 12
-_NODES_MAX: Final = DEPTH_MAX + 1
 
 
 def signed_checkpoints(certificate: CheckpointCertificate) -> SignedCheckpoints:
@@ -52,11 +51,10 @@ def verify_certificate(
 
 def proven_value(root: Digest, key: bytes, nodes: tuple[bytes, ...]) -> bytes | None:
     """The value of the key in the state with `root`.  Raises VerificationFailed if the nodes are no proof."""
-    last = decode_node(nodes[-1]) if nodes else None
-    value = last.value if isinstance(last, Leaf) and last.key == key else None
-    if not verify_proof(root, key, value, MerkleProof(nodes)):
-        raise VerificationFailed("the nodes do not lead from the certified root to the key")
-    return value
+    try:
+        return verify_proof(root, key, nodes)
+    except ValueError as error:
+        raise VerificationFailed("the nodes do not lead from the certified root to the key") from error
 
 
 def encode_checkpoints(checkpoints: SignedCheckpoints) -> bytes:
@@ -71,7 +69,7 @@ def decode_checkpoints(encoded: object) -> SignedCheckpoints:
 
 def decode_nodes(encoded: object) -> tuple[bytes, ...]:
     """Raises InvalidMessage."""
-    return blobs(encoded, "nodes", at_least=0, at_most=_NODES_MAX)
+    return blobs(encoded, "nodes", at_least=0, at_most=PROOF_PARTS_MAX)
 
 
 def _decode_checkpoint(raw: bytes) -> tuple[bytes, bytes]:

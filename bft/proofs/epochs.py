@@ -34,8 +34,9 @@ from bft.proofs.certified_state import (
 from bft.proofs.envelope import Kind, blobs, flat_items, save_whole, statement_in
 from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, Seq, View
 from bft.protocol.parameters import Beginning
+from bft.state.merkle_proof import prove
+from bft.state.snapshot import Snapshot
 from bft.state.system_records import SystemRecord
-from bft.state.trie import MerkleTrie
 from bft_crypto.ca_commands import COMMAND_SIZE, CaCommand, digest_in, verify_command
 from bft_crypto.certificates import InvalidCertificate, authority_of_pem, read_authority
 from bft_crypto.digests import tagged
@@ -51,7 +52,7 @@ _PROOFS_MAX: Final = 1 << 16
 _KIND: Final = Kind("list of epochs", "bft-epochs", b"bft-epochs-v1")
 _TAG: Final = b"bft-change-v1"
 _ADDRESS_BYTES_MAX: Final = 300
-_RECORD: Final = SystemRecord.NEXT_EPOCH.trie_key()
+_RECORD: Final = SystemRecord.NEXT_EPOCH.tree_key()
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,9 +130,9 @@ def verify_change_command(command: bytes, config: ClusterConfig, ca_public: byte
     return change
 
 
-def make_epoch_proof(certificate: CheckpointCertificate, state: MerkleTrie) -> bytes:
+def make_epoch_proof(certificate: CheckpointCertificate, state: Snapshot) -> bytes:
     """The epoch-change proof, from the last checkpoint of the epoch that ends."""
-    return pack((encode_checkpoints(signed_checkpoints(certificate)), pack(state.prove(_RECORD).nodes)))
+    return pack((encode_checkpoints(signed_checkpoints(certificate)), pack(prove(state, _RECORD))))
 
 
 def certificate_in(proof: bytes, config: ClusterConfig) -> CheckpointCertificate:

@@ -1,7 +1,7 @@
 """Proofs that a stable checkpoint holds a certain value under a key, or none.
 
-A proof has the checkpoint's certificate and the nodes of the state's Merkle tree from the certified root to the key and
-to the agreed time, which tells the value's age.  docs/receipts.md has the file format.
+A proof has the checkpoint's certificate and two proofs under the certified root (`bft.state.merkle_proof`): of the key,
+and of the agreed time, which tells the value's age.  docs/receipts.md has the file format.
 """
 
 from dataclasses import dataclass
@@ -24,12 +24,13 @@ from bft.proofs.certified_state import (
 from bft.proofs.envelope import FILE_BYTES_MAX, Kind, flat_items, save_whole
 from bft.proofs.epochs import Epochs, keys_of
 from bft.protocol.messages import CheckpointCertificate, ReplicaId, Seq
+from bft.state.merkle_proof import prove
+from bft.state.snapshot import Snapshot
 from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
-from bft.state.trie import MerkleTrie
 
 _TIME_BYTES: Final = 8
-_CLOCK: Final = SystemRecord.WALL_CLOCK.trie_key()  # the time of the last batch
+_CLOCK: Final = SystemRecord.WALL_CLOCK.tree_key()  # the time of the last batch
 _KIND: Final = Kind("proof", "bft-proof", b"bft-proof-v1")
 _BEGINNING: Final = _KIND.wrap(b"")[: 1 + 1 + len(_KIND.magic)]  # one byte each for array and text, then the text
 
@@ -61,19 +62,19 @@ class StateProof:
     epoch: int
     key: bytes
     checkpoints: SignedCheckpoints
-    nodes: tuple[bytes, ...]  # from the root to the key's place
-    clock: tuple[bytes, ...]  # from the root to that time
+    nodes: tuple[bytes, ...]  # prove the key's value, or its absence
+    clock: tuple[bytes, ...]  # prove the agreed time
 
     @classmethod
-    def of(cls, config: ClusterConfig, certificate: CheckpointCertificate, state: MerkleTrie, key: bytes) -> Self:
+    def of(cls, config: ClusterConfig, certificate: CheckpointCertificate, state: Snapshot, key: bytes) -> Self:
         """Make the proof, as a replica does.  `state` is the certified checkpoint's."""
         return cls(
             config.cluster,
             config.epoch,
             key,
             signed_checkpoints(certificate),
-            state.prove(application_key(key)).nodes,
-            state.prove(_CLOCK).nodes,
+            prove(state, application_key(key)),
+            prove(state, _CLOCK),
         )
 
     # --- from and to bytes

@@ -333,14 +333,14 @@ class FetchState(Struct, frozen=True, gc=False):
     """Asks for nodes of the Merkle tree of the state at stable checkpoint ``seq``."""
 
     seq: Seq
-    paths: tuple[bytes, ...]  # nibbles, one a byte, from the root
+    names: tuple[bytes, ...]  # as the parents have them; empty for the top node
 
 
 class StateChunk(Struct, frozen=True, gc=False):
     """Answers ``FetchState``; the hash in the parent proves each node. Empty: the checkpoint is no longer held."""
 
     seq: Seq
-    nodes: tuple[tuple[bytes, bytes], ...]  # (path, node encoding)
+    nodes: tuple[tuple[bytes, bytes], ...]  # (name, block)
 
 
 class QueryStable(Struct, frozen=True, gc=False):

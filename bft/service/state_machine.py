@@ -15,7 +15,7 @@ from bft.service.grants import Grants
 
 NO_QUERIES: Final = "no_queries"
 OPERATION_WORK_MAX: Final = 32 << 20  # of one operation or query; see `ReadStore`
-STORE_BYTES_MAX: Final = 1 << 30  # of a service's data, unless cluster.toml or an administrator says otherwise
+STORE_BYTES_MAX: Final = 2 << 30  # of a service's data, unless cluster.toml or an administrator says otherwise
 
 
 class ReadStore(Protocol):
@@ -28,7 +28,7 @@ class ReadStore(Protocol):
     def get(self, key: bytes) -> bytes | None: ...
 
     def peek(self, key: bytes) -> bytes | None:
-        """As `get`, but the value's length costs nothing: for a caller that looks at the first few bytes only."""
+        """As `get`, but the value's length costs a quarter, in whole 8 KiB: for a caller that looks at a few bytes."""
         ...
 
     def charge(self, work: int) -> None:
@@ -132,9 +132,9 @@ class StateMachine(ABC):
     def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
         """Execute several consecutive operations from `start` on in one call, for speed; return the results.
 
-        Returns none by default; then `apply` executes the operation at `start`.  Results and state must be the same as
-        if `apply` executed the operations in turn, with revisions from `ctx.revision` on.  No operation that is
-        executed here may be refused or do much work.
+        Returns none by default; then `apply` executes the operation at `start`.  Results, keys and values must be the
+        same as if `apply` executed the operations in turn, with revisions from `ctx.revision` on.  No operation that is
+        executed here may be refused or do much work.  The root depends on which operations are executed together.
         """
         return []
 
@@ -172,8 +172,8 @@ class StateMachine(ABC):
     def provable(self, key: bytes) -> bool:
         """Whether every client may have the stored value of `key`, with a proof; by default no client may.
 
-        A proof that nothing is stored under `key` may show another record, the neighbour in the Merkle tree.  So return
-        True only if all clients of the cluster may read everything.  While access control is enabled, a client that may
-        not read all keys gets no proof anyway.
+        A proof has hashes of other records, and a proof that nothing is stored under `key` shows the neighbouring keys.
+        So return True only if all clients of the cluster may read everything.  While access control is enabled, a
+        client that may not read all keys gets no proof anyway.
         """
         return False

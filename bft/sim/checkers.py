@@ -268,6 +268,8 @@ class Checker(Observer):
         self.amnesia.on_restart(host)
         if self.amnesia.starts_over(host.id):
             self._recoverable[host.id] = self._durable[host.id] = 0
+        if host.state.damaged and not core.last_executed:  # the snapshot lacks a block, so the WAL reaches nowhere
+            self._recoverable[host.id] = 0
         # Batches that committed after the last batch of an epoch are in the WAL, too, and are never executed.
         if core.last_executed < self._recoverable[host.id] and not core.is_over:
             wanted = self._recoverable[host.id]

@@ -23,7 +23,15 @@ from bft.core.effects import (
 )
 from bft.protocol.messages import CheckpointCertificate, Seq
 from bft.protocol.parameters import ORIGIN, Beginning
-from bft.state.trie import MerkleTrie
+from bft.state.blocks import MemoryBlockStore
+
+
+@dataclass(frozen=True, slots=True)
+class SavedState:
+    """A snapshot's name, and all blocks that the replica had when the snapshot was taken."""
+
+    name: bytes
+    blocks: MemoryBlockStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +39,7 @@ class DiskCopy:
     """The contents of a disk at some time."""
 
     records: tuple[Record, ...]
-    snapshots: dict[Seq, MerkleTrie]
+    snapshots: dict[Seq, SavedState]
     lost: bool
 
 
@@ -41,14 +49,14 @@ class Disk:
     A snapshot is durable when `save_snapshot` is called; the caller delays that call.
     """
 
-    def __init__(self, begins: Beginning = ORIGIN, snapshots: Mapping[Seq, MerkleTrie] | None = None) -> None:
+    def __init__(self, begins: Beginning = ORIGIN, snapshots: Mapping[Seq, SavedState] | None = None) -> None:
         """`begins`: the epoch; `snapshots`: of earlier epochs, or of the epoch's beginning."""
         self._begins = begins
         self.appended = 0  # records ever appended
         self.synced = 0  # how many of the appended records are durable
         self._durable: list[Record] = []
         self._tail: list[Record] = []  # the records [synced, appended)
-        self._snapshots: dict[Seq, MerkleTrie] = dict(snapshots or {})
+        self._snapshots: dict[Seq, SavedState] = dict(snapshots or {})
         self._lost = False
 
     def append(self, record: Record) -> None:
@@ -63,8 +71,8 @@ class Disk:
         self._durable += records
         return records
 
-    def save_snapshot(self, seq: Seq, trie: MerkleTrie) -> None:
-        self._snapshots[seq] = trie
+    def save_snapshot(self, seq: Seq, state: SavedState) -> None:
+        self._snapshots[seq] = state
 
     def crash(self, chance: random.Random) -> list[Record]:
         """Lose the records that are not durable, except for a random prefix; returns the prefix."""
@@ -76,10 +84,10 @@ class Disk:
     def truncate(self, seq: Seq) -> None:
         """Drop the records that the snapshot at `seq` and its certificate cover; keep views and evidence."""
         self._durable = [record for record in self._durable if _outlives(record, seq)]
-        self._snapshots = {saved: trie for saved, trie in self._snapshots.items() if saved >= seq}
+        self._snapshots = {saved: state for saved, state in self._snapshots.items() if saved >= seq}
 
     @property
-    def snapshots(self) -> Mapping[Seq, MerkleTrie]:
+    def snapshots(self) -> Mapping[Seq, SavedState]:
         """The saved snapshots, by checkpoint."""
         return self._snapshots
 
@@ -105,7 +113,7 @@ class Disk:
         self._durable, self._snapshots, self._lost = list(copy.records), dict(copy.snapshots), copy.lost
         return lost
 
-    def recover(self) -> tuple[list[Record], CheckpointCertificate, MerkleTrie | None]:
+    def recover(self) -> tuple[list[Record], CheckpointCertificate, SavedState | None]:
         """The durable records, and the newest snapshot that a durable certificate proves (None: the empty state)."""
         best = CheckpointCertificate((), self._begins if self._begins.seq in self._snapshots else ORIGIN)
         for record in self._durable:

@@ -47,17 +47,18 @@ from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.replica import ByzantineReplica
 from bft.sim.clock import Clock
 from bft.sim.conspiracy import Conspiracy
-from bft.sim.disk import Disk
+from bft.sim.disk import Disk, SavedState
 from bft.sim.network import Address
 from bft.sim.observed_state import ObservedState
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
 from bft.sim.symbolic import Registry, SymbolicAdmission, SymbolicSigner, symbolic_name
 from bft.state.system_records import SystemRecord
-from bft.state.trie import MerkleTrie
 
 _INBOX_MAX = 20_000  # of a paused process; more is dropped, as full socket buffers would
 _OPERATION_NS = 10_000  # to execute an operation, where execution takes time
+_SCRUB_CHANCE = 0.03  # of a slice of the scrub, after a step with effects
+_SCRUB_BYTES_MAX = 512 << 10  # of a slice
 
 
 class Observer(ABC):
@@ -151,6 +152,7 @@ class Host:
         if behaviour is not None:
             conspiracy.join(replica, self._signer)
         self._behaviour_random = random.Random(f"behaviour {scheduler.random.random()}")
+        self._scrub_random = random.Random(f"scrub {options.seed} {address}")
         self._inbox: deque[Event] = deque()
         self.core: Replica | None = None
         self._boot()
@@ -163,7 +165,9 @@ class Host:
 
     def _boot(self) -> Replica:
         self.clock = self._new_clock()
-        self.state = ObservedState(self._options.store_bytes_max, old_code=self.old_code)
+        self.state = ObservedState(
+            self._options.store_bytes_max, old_code=self.old_code, has_ballast=self._options.ballast
+        )
         if self._administrators:
             self.state.records.put(SystemRecord.ADMINISTRATORS, self._administrators)
         self._releases: deque[_Release] = deque()
@@ -219,22 +223,23 @@ class Host:
         self._observer.on_crash(self)
         self.core = None
 
-    def restart(self) -> None:
-        """A new process recovers from the disk."""
+    def restart(self, *, is_damaged: bool = False) -> None:
+        """A new process recovers from the disk; if that `is_damaged`, after a salvage."""
         if self.core is not None or self.stopped:
             return
         core = self._boot()
-        records, certificate, trie = self.disk.recover()
+        records, certificate, saved = self.disk.recover()
         try:
-            if trie is not None:
-                self.state.restore(certificate.seq, trie.items())
-            core.recover(records, certificate)
+            is_lost = saved is not None and not self.state.open_saved(certificate.seq, saved, is_damaged=is_damaged)
+            core.recover(records, certificate, is_lost=is_lost)
         except (InvariantViolated, UnknownVersion) as error:
             self._on_core_exception(error)
             return
         self._observer.on_restart(self)
         continues, self._continues = self._continues, False
         self._step(Start() if continues else Start(nonce=self.incarnation + 1, amnesiac=self.disk.amnesiac))
+        if is_lost:
+            self._step(StateDamaged())
 
     def transfer_leadership(self) -> None:
         """The process will stop soon, as planned."""
@@ -274,9 +279,13 @@ class Host:
         return 0 < self.core.stable.seq <= self.core.last_executed
 
     def damage(self, chance: random.Random) -> None:
-        """Change a value of the state; the replica detects the damage before executing anything more."""
+        """Lose a block on disk or change a value, in turn; the replica notices before executing anything more."""
         self._take_round()
-        self.state.damage(chance)
+        if self.executor.last_executed % 2 and self.disk.recover()[2] is not None:
+            self.crash()
+            self.restart(is_damaged=True)
+            return
+        self.state.corrupt(chance)
         self._step(StateDamaged())
 
     # --- input ----------------------------------------------------------------------------------------------------
@@ -434,6 +443,8 @@ class Host:
         if self._queries and self.core is not None:
             self._answer_queries(self.core)
         self._sync()
+        if self._scrub_random.random() < _SCRUB_CHANCE:
+            self.state.scrub_slice(self._scrub_random.randint(1, _SCRUB_BYTES_MAX))
 
     def _take_time(self, executed: list[Executed]) -> None:
         size, self.state.work = self.state.work + sum([each.batch.size for each in executed]), 0
@@ -462,15 +473,15 @@ class Host:
         return now_ns - arrivals_ns[peers - 1] if len(arrivals_ns) >= peers else 0
 
     def _save_snapshot(self, seq: Seq) -> None:
-        trie = self.state.trie_at(seq)
-        if trie is None:
+        saved = self.state.saved_at(seq)
+        if saved is None:
             return  # the same step went on to a later checkpoint and released this checkpoint
         delay = int(self._scheduler.random.random() * 2 * self._options.snapshot_ns)
-        self._scheduler.after(delay, self._snapshot_saved, self.incarnation, seq, trie)
+        self._scheduler.after(delay, self._snapshot_saved, self.incarnation, seq, saved)
 
-    def _snapshot_saved(self, incarnation: int, seq: Seq, trie: MerkleTrie) -> None:
+    def _snapshot_saved(self, incarnation: int, seq: Seq, saved: SavedState) -> None:
         if incarnation == self.incarnation:
-            self.disk.save_snapshot(seq, trie)
+            self.disk.save_snapshot(seq, saved)
             self._handle(SnapshotSaved(seq))
 
     def _sync(self) -> None:

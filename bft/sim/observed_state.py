@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import random
+import sys
 from collections.abc import Sequence
 
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import FIRST, Versions
 from bft.kv import KeyValue
 from bft.protocol.messages import Seq
+from bft.service import StateMachine
 from bft.service.results import encode_ok
+from bft.sim import ballast
+from bft.sim.disk import SavedState
 from bft.sim.symbolic import Padded
+from bft.state.blocks import MemoryBlockStore
+from bft.state.scrub import Scrub
 
 UPGRADED = Versions(1, 2)  # the versions after a simulated upgrade
 _DONE = encode_ok(b"")
@@ -25,13 +31,24 @@ class _NextKeyValue(KeyValue):
 class ObservedState(ReplicatedState):
     """The replicated state; keeps the executed operations until the checker has read them."""
 
-    def __init__(self, store_bytes_max: int, *, old_code: bool = False) -> None:
-        super().__init__(KeyValue() if old_code else _NextKeyValue())
+    def __init__(self, store_bytes_max: int, *, old_code: bool, has_ballast: bool) -> None:
+        service: StateMachine = KeyValue() if old_code else _NextKeyValue()
+        service.uncounted += (ballast.PREFIX,)  # so that the clients' keys alone fill the store
+        super().__init__(service)
+        self._has_ballast = has_ballast
+        self._scrub: Scrub | None = None
+        self._blocks = MemoryBlockStore()
+        self.keep_blocks_in(self._blocks)
         self.initial_store_bytes_max = store_bytes_max
         self.set_initial_versions(FIRST)
         self.applied: list[tuple[Seq, int, bytes, bytes]] = []  # (seq, time, client, operation)
         self.work = 0  # of the executed operations, until the host has taken the time for the work
         self.damaged = False  # in this life of the replica
+
+    def pass_time(self, *, seq: int, time_ns: int) -> None:
+        super().pass_time(seq=seq, time_ns=time_ns)
+        if self._has_ballast:
+            ballast.change(self._store.application, seq)
 
     def apply_all(
         self,
@@ -64,12 +81,35 @@ class ObservedState(ReplicatedState):
         self.applied += [(seq, time_ns, client, operation) for operation in operations[: len(results)]]
         return results, work
 
-    def damage(self, chance: random.Random) -> None:
-        """Corrupt a value, in every checkpoint held."""
+    def scrub_slice(self, bytes_max: int) -> None:
+        """Continue the scrub and collect garbage, as `bft.node.scrub` does.  Raises StateDamage."""
+        if self._scrub is None or self._scrub.done:
+            self._scrub = self.scrub()
+        self._scrub.advance(bytes_max)
+        self.collect_garbage()
+
+    def saved_at(self, seq: Seq) -> SavedState | None:
+        """The disk's content after a save of checkpoint `seq`; None if the checkpoint is not held."""
+        return None if self.root_at(seq) is None else SavedState(self.save(seq), self._blocks.copy())
+
+    def open_saved(self, seq: Seq, saved: SavedState, *, is_damaged: bool) -> bool:
+        """Begin with the disk's content, which lacks a block if the disk `is_damaged`; False if the state is lost."""
+        self._blocks = saved.blocks.copy()
+        self.keep_blocks_in(self._blocks)
+        if not is_damaged:
+            self.open(seq, saved.name)
+            return True
         self.damaged = True
-        self.root()
-        key, value = chance.choice(list(self._store.trie.items()))
-        wrong = {key: value + b"?"}
-        self._pinned = {seq: trie.update(wrong) for seq, trie in self._pinned.items()}
-        self._store.load(self._store.trie.update(wrong))
-        self._enforce(self._access_control)
+        names = self._blocks.names(b"", sys.maxsize)
+        self._blocks.delete(names[seq % len(names)])
+        return self.open_salvaged(seq, saved.name) is not None
+
+    def corrupt(self, chance: random.Random) -> None:
+        """Corrupt a value of the service, or add a key if the service has none, in every checkpoint held."""
+        self.damaged = True
+        store = self._store.application
+        store.begin()
+        key, value = chance.choice(list(store.range()) or [(b"?", b"")])
+        store.put(key, value + b"?")
+        store.commit()
+        self._store.pinned = dict.fromkeys(self._store.pinned, self._store.checkpoint())

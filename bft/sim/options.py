@@ -103,6 +103,7 @@ class SimOptions:
     view_change_timeout_ns: int = 800 * MS
     limits: tuple[tuple[str, Any], ...] = ()  # other fields of `Parameters`
     store_bytes_max: int = STORE_BYTES_MAX
+    ballast: bool = False  # each batch also changes long keys and values, so that the tree has several levels
     changes: int = 0  # of a replica, one after the other while the clients' requests go on; each begins an epoch
     access_control: bool = False  # clients change access rights, and so get each other refused
     old_code: tuple[int, ...] = ()  # replicas that know version 1 alone until some time; then the cluster upgrades
@@ -130,7 +131,7 @@ class SimOptions:
     clock_steps: int = 0
     lost_disks: int = 0  # each strikes only while fewer than f replicas are faulty otherwise
     rollbacks: int = 0  # likewise: an older copy of the disk is put in place
-    damages: int = 0  # corruptions of the state in memory; at one replica at a time, once per incarnation
+    damages: int = 0  # wrong values, and blocks lost on disk; at one replica at a time, once per incarnation
     crash_stop: tuple[int, ...] = ()  # replicas that stop for good, at some time of the fault phase
     cut_off: tuple[tuple[int, int, int], ...] = ()  # (replica, from, until): isolated in both directions
     byzantine: tuple[tuple[int, str], ...] = ()  # (replica, behaviour), active to the end
@@ -248,6 +249,7 @@ class SimOptions:
             session_requests=tables.choice((3, 10, 30)),
             limits=_draw_limits(tables, clients + len(hostile_clients)) if tables.random() < 0.7 else (),
             store_bytes_max=store.choice((600, 1700, 2300)) if store.random() < 0.3 else STORE_BYTES_MAX,
+            ballast=store.random() < 0.4,
             twins=(twin,) if twins else (),
             rounds=draw_rounds(apart, instances=n + 1, phase_ns=6 * SECOND) if twins else (),
         )

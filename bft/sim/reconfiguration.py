@@ -10,9 +10,9 @@ from bft.core.quorum import Quorums
 from bft.protocol.messages import ReplicaId, Seq
 from bft.protocol.parameters import Beginning
 from bft.sim.byzantine import draw
+from bft.sim.disk import SavedState
 from bft.sim.hosts import Host
 from bft.sim.options import SimOptions
-from bft.state.trie import MerkleTrie
 
 _N = (4, 7)  # replicas, between which a cluster grows and shrinks
 
@@ -46,7 +46,7 @@ def following(options: SimOptions, changed: ReplicaId, n: int, begins: Beginning
 
 def inherited(
     hosts: Sequence[Host], changed: ReplicaId, n: int, last_seq: Seq, chance: random.Random
-) -> list[dict[Seq, MerkleTrie]]:
+) -> list[dict[Seq, SavedState]]:
     """The saved states of each replica of the next epoch.
 
     A new replica has no state, and neither has a replica that was faulty.  Some replicas may have been away when the
@@ -54,14 +54,14 @@ def inherited(
     """
     quorums = Quorums.of(len(hosts))
     away = chance.randint(0, quorums.n - quorums.quorum)
-    states: list[dict[Seq, MerkleTrie]] = []
+    states: list[dict[Seq, SavedState]] = []
     for replica in range(n):
         if replica == changed or replica >= len(hosts) or not hosts[replica].correct:
             states.append({})
         elif away:
             away -= 1
-            states.append({seq: trie for seq, trie in hosts[replica].disk.snapshots.items() if seq < last_seq})
+            states.append({seq: saved for seq, saved in hosts[replica].disk.snapshots.items() if seq < last_seq})
         else:
-            last = hosts[replica].state.trie_at(last_seq)
+            last = hosts[replica].state.saved_at(last_seq)
             states.append({} if last is None else {last_seq: last})
     return states

@@ -34,7 +34,7 @@ from bft.sim.checkers import Checker
 from bft.sim.clients import ByzantineClient, SimulatedClient
 from bft.sim.clock import Clock
 from bft.sim.conspiracy import Conspiracy
-from bft.sim.disk import Disk
+from bft.sim.disk import Disk, SavedState
 from bft.sim.faults import Faults
 from bft.sim.hosts import Carrier, Host
 from bft.sim.keyed import KeyedRegistry
@@ -48,7 +48,7 @@ from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.symbolic import Registry, SymbolicAuthority
 from bft.sim.trace import Trace
 from bft.sim.violation import Violation
-from bft.state.trie import MerkleTrie
+from bft.state.blocks import StateDamage
 
 _SETTLED_EVERY_NS = 100 * MS
 
@@ -180,7 +180,7 @@ class Simulation(Carrier):
             return self._run()
         except Violation as violation:
             raise self._labelled(violation) from violation.__cause__
-        except Exception as error:  # an exception out of a core is a finding like any other
+        except (Exception, StateDamage) as error:  # an exception out of a core is a finding like any other
             raise self._labelled(self._violation(f"{type(error).__name__}: {error}")) from error
 
     def _violation(self, what: str) -> Violation:
@@ -270,7 +270,7 @@ class Simulation(Carrier):
             raise self._violation(f"the epoch ended at {sorted(seq for seq, _ in found)}, or in different states")
         return found.pop()
 
-    def advance_epoch(self, states: Sequence[dict[Seq, MerkleTrie]]) -> Run:
+    def advance_epoch(self, states: Sequence[dict[Seq, SavedState]]) -> Run:
         """Run an epoch that follows another epoch, whose replicas left `states`."""
         begins = self.options.parameters.begins
         if self._before is not None:

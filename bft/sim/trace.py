@@ -166,7 +166,7 @@ _WORDS: dict[type, Callable[[Any], str]] = {
     Batches: lambda m: f"batches {[c.seq for c in m.batches]}",
     Bodies: lambda m: f"bodies {[_short(b.digest) for b in m.batches]}",
     FetchBodies: lambda m: f"fetch-bodies {[_short(d) for d in m.digests]}",
-    FetchState: lambda m: f"fetch-state seq={m.seq} paths={len(m.paths)}",
+    FetchState: lambda m: f"fetch-state seq={m.seq} names={len(m.names)}",
     StateChunk: lambda m: f"state-chunk seq={m.seq} nodes={len(m.nodes)}",
     Status: repr,
     FetchBatches: repr,

@@ -1,48 +1,69 @@
-"""The scrub: hashes a whole state again, slice by slice, to find a silently corrupted value."""
+"""The scrub: looks at every block, slice by slice, to find damage before an operation or a peer needs the block.
 
-from collections.abc import Callable
-from dataclasses import dataclass
-from hashlib import sha256
+The scrub also deletes the blocks that no snapshot holds, which a crash or a state transfer has left behind.
+"""
+
+from collections.abc import Callable, Sequence
 from typing import Final
 
-from bft.state.trie import Leaf, MerkleTrie, Node
+from bft.state.blocks import Blocks
+from bft.state.nodes import is_sound, name_of, names_in
+from bft.state.snapshot import Snapshot
 
-_NODE_BYTES: Final = 512  # a visit to a node takes as long as hashing so many bytes
-
-
-@dataclass(frozen=True, slots=True)
-class Damage:
-    """A node that does not match its hash, or a value in use that differs from the value in the tree."""
-
-    key: bytes | None  # None: an inner node
-    expected: bytes  # hash of the node
-    found: bytes
+_NAMES_AT_A_TIME: Final = 64
+_VISIT_BYTES: Final = 16 << 10  # a visit to a block takes as long as hashing so many bytes
 
 
 class Scrub:
-    """A pass over a snapshot of the tree; `in_use` returns the value in use for a leaf."""
+    """One pass over the blocks up to the latest snapshot's generation.
 
-    def __init__(self, trie: MerkleTrie, in_use: Callable[[Leaf], bytes | None]) -> None:
-        self._in_use: Final = in_use
-        self._stack: list[Node] = [] if trie.top is None else [trie.top]
+    The state may change between the slices; the pass keeps no snapshot from release.
+    """
 
-    @property
-    def done(self) -> bool:
-        return not self._stack
+    def __init__(self, blocks: Blocks, snapshots: Callable[[], Sequence[Snapshot]]) -> None:
+        """`snapshots` returns the snapshots that are in use at the moment, the working tree's latest first."""
+        self._blocks: Final = blocks
+        self._snapshots: Final = snapshots
+        self._end: Final = _end_of(snapshots())
+        self._ahead: list[bytes] = []  # the next names, the first last
+        self._reached = b""
+        self.unheld = 0  # blocks that were found to be in no snapshot
+        self.done = False
 
-    def advance(self, bytes_max: int) -> Damage | None:
-        """Hash about `bytes_max` more, at least one node; return the first damage found."""
+    def advance(self, bytes_max: int) -> None:
+        """Hash about `bytes_max` more, at least one block.  Raises StateDamage."""
+        snapshots = self._snapshots()
+        end = min(self._end, _end_of(snapshots))  # later blocks are the working tree's
         left = bytes_max
-        while self._stack and left > 0:
-            node = self._stack.pop()
-            encoding = node.encoding()
-            left -= len(encoding) + _NODE_BYTES
-            found = sha256(encoding).digest()
-            key = node.key if isinstance(node, Leaf) else None
-            if found != node.hash:
-                return Damage(key, node.hash, found)
-            if not isinstance(node, Leaf):
-                self._stack.extend(node.children)
-            elif (value := self._in_use(node)) != node.value:
-                return Damage(key, node.hash, b"" if value is None else Leaf(node.key, value).hash)
-        return None
+        while left > 0:
+            self._ahead = self._ahead or self._blocks.store.names(self._reached, _NAMES_AT_A_TIME)[::-1]
+            if not self._ahead or self._ahead[-1] >= end:
+                self._require([snapshot.name for snapshot in snapshots])
+                self.done = True
+                return
+            self._reached = self._ahead.pop()
+            left -= _VISIT_BYTES + self._check(self._reached, snapshots)
+
+    def _check(self, name: bytes, snapshots: Sequence[Snapshot]) -> int:
+        """Check a block and that the blocks below are there; return the cost in bytes.
+
+        A block that is gone is missed by the block above, so a deleted block raises no alarm.
+        """
+        block = self._blocks.store.get(name)
+        if block is None:
+            return 0
+        if not is_sound(name, block):
+            self._blocks.report_damage(name, "does not match its hash")
+        if any(snapshot.holds(name, block) for snapshot in snapshots):
+            return len(block) + self._require(names_in(block))
+        self.unheld += 1
+        self._blocks.delete(name)
+        return len(block)
+
+    def _require(self, names: list[bytes]) -> int:
+        return sum([len(self._blocks.read(name)) for name in names])
+
+
+def _end_of(snapshots: Sequence[Snapshot]) -> bytes:
+    """Sorts after the names of all blocks of the first snapshot, and before the names of later generations."""
+    return name_of(snapshots[0].generation + 1, b"") if snapshots else b""

@@ -1,79 +1,115 @@
-"""The replicated working state: application keys, system keys, and the Merkle root over both."""
+"""The replicated working state: application keys, system keys, their Merkle root, and the snapshots that are kept."""
 
 import sys
+from hashlib import sha256
 from typing import Final
 
 from bft.service import OPERATION_WORK_MAX
+from bft.state.blocks import Blocks
+from bft.state.garbage import GarbageCollector
 from bft.state.keyspace import KeySpace
+from bft.state.nodes import GENERATION_BYTES, record_outline
 from bft.state.scrub import Scrub
-from bft.state.trie import Leaf, MerkleTrie
+from bft.state.snapshot import Snapshot
+from bft.state.working_tree import WorkingTree
 
 _APPLICATION_PREFIX: Final = b"a"
 _SYSTEM_PREFIX: Final = b"s"
+# A changed node waits as long as it can, because the node may change again.  But the checkpoint must not stall the
+# clients, so only as many nodes wait as the remaining batches can hash at this rate.
+_HASHED_A_BATCH: Final = 256
 
 
 def application_key(key: bytes) -> bytes:
-    """Return the key in the trie, for proofs, of a service's `key`."""
+    """Return the key in the tree, for proofs, of a service's `key`."""
     return _APPLICATION_PREFIX + key
 
 
-def is_application_key(key: bytes) -> bool:
-    """Whether a key of the trie is the service's."""
-    return key.startswith(_APPLICATION_PREFIX)
-
-
 def system_key(key: bytes) -> bytes:
-    """Return the key in the trie of the framework's record `key`."""
+    """Return the key in the tree of the framework's record `key`."""
     return _SYSTEM_PREFIX + key
 
 
 class Store:
-    """Two key spaces under one root.
+    """Two key spaces in one Merkle tree.
 
     A service gets `application` alone, and that key space puts a prefix before every key.  So no key that a service or
     a client chooses reaches a record of the framework in `system`.
+
+    The tree gets the service's writes after each operation, and the system records at agreed points.  So the root
+    does not depend on the order of the writes within an operation, or on when the framework writes a record.
+
+    The snapshots `latest`, `pinned` and `saved` stay readable.  Any other snapshot may lose blocks at any time.
     """
 
     def __init__(self, uncounted: tuple[bytes, ...] = ()) -> None:
-        self.application: Final = KeySpace(_APPLICATION_PREFIX, work_max=OPERATION_WORK_MAX, uncounted=uncounted)
-        self.system: Final = KeySpace(_SYSTEM_PREFIX, work_max=sys.maxsize)
-        self._trie = MerkleTrie()
+        self.blocks: Final = Blocks()
+        self.latest: Snapshot | None = None  # the working tree's last snapshot
+        self.pinned: dict[int, Snapshot] = {}  # checkpoints by sequence number
+        self.saved: Snapshot | None = None  # the snapshot that the next start would find
+        self._outlines: dict[bytes, tuple[bytes | None, bytes]] = {}  # so that `digest` hashes a value only once
+        self._garbage: Final = GarbageCollector(self.blocks)
+        self._tree = WorkingTree(self.blocks, None, self._garbage.on_drop)
+        self.application: Final = KeySpace(
+            _APPLICATION_PREFIX, self._tree, work_max=OPERATION_WORK_MAX, uncounted=uncounted
+        )
+        self.system: Final = KeySpace(_SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)
 
-    @property
-    def trie(self) -> MerkleTrie:
-        """The state as of the last checkpoint, perhaps with a part of the later changes."""
-        return self._trie
+    # --- hashing
 
-    def hash_cold(self, at_least: int) -> None:
-        """Fold the keys into the trie that have not changed since the last call, if there are `at_least` such keys."""
-        self._trie = self._trie.update(self.application.take_cold_changes(at_least))
+    def hash_ahead(self, batches_left: int) -> None:
+        """Hash the changes that cannot wait for the checkpoint, which is `batches_left` batches away."""
+        self._tree.store_nodes(_HASHED_A_BATCH * (batches_left + 1))
 
-    def checkpoint(self) -> bytes:
-        """Fold the changes since the last checkpoint into the trie and return the root; costs O(changed keys)."""
-        self._trie = self._trie.update(self.application.take_changes() | self.system.take_changes())
-        return self._trie.root
+    def commit_system(self) -> None:
+        """Give the system records to the tree.  Later roots depend on the call, as on `checkpoint`."""
+        self.system.commit()
+        self._outlines.clear()
 
-    def load(self, trie: MerkleTrie) -> None:
-        """Replace everything by the content of `trie`; ValueError, and nothing changed, if a key has no space."""
-        application: list[tuple[bytes, bytes]] = []
-        system: list[tuple[bytes, bytes]] = []
-        spaces = {_APPLICATION_PREFIX: application, _SYSTEM_PREFIX: system}
-        for key, value in trie.items():
-            items = spaces.get(key[:1])
-            if items is None:
-                raise ValueError("a key belongs to no key space")
-            items.append((key, value))
-        self.application.load(application)
-        self.system.load(system)
-        self._trie = trie
+    def checkpoint(self) -> Snapshot:
+        """Return the state as a snapshot.  Later roots depend on the call, so all replicas call at the same points."""
+        self.commit_system()
+        self.latest = self._tree.snapshot()
+        return self.latest
+
+    def digest(self) -> bytes:
+        """Return a hash of the whole state: right after a checkpoint, the root.  Nothing depends on the call."""
+        digest = self._tree.top_name()[GENERATION_BYTES:]
+        for key, value in self.system.changes():
+            if key not in self._outlines or self._outlines[key][0] is not value:
+                self._outlines[key] = value, key if value is None else record_outline(key, value)
+            digest = sha256(digest + self._outlines[key][1]).digest()
+        return digest
+
+    # --- another state
+
+    def load(self, snapshot: Snapshot) -> None:
+        """Replace everything by `snapshot`; ValueError, and nothing changed, if a key has no space."""
+        spaces = (self.application, self.system)
+        if sum([space.count_in(snapshot) for space in spaces]) != snapshot.usage().keys:
+            raise ValueError("a key belongs to no key space")
+        self.latest = snapshot
+        # The blocks of later generations are the working tree's from now on.
+        self.pinned = {seq: each for seq, each in self.pinned.items() if each.generation <= snapshot.generation}
+        self.blocks.keeps_all = False
+        self.blocks.clear_cache()
+        self._garbage.clear()
+        self._tree = WorkingTree(self.blocks, snapshot, self._garbage.on_drop)
+        for space in spaces:
+            space.load(self._tree)
+
+    # --- upkeep
+
+    def collect_garbage(self) -> None:
+        """Delete some blocks that no snapshot in use holds."""
+        self._garbage.collect({snapshot.generation for snapshot in self._kept()})
 
     def scrub(self) -> Scrub:
-        """Begin a pass over the state as of the last checkpoint, together with the values that `get` returns."""
-        spaces = {_APPLICATION_PREFIX: self.application, _SYSTEM_PREFIX: self.system}
+        """Begin a pass over all blocks.  The cache is emptied, so that no value lives long in memory unchecked."""
+        self.blocks.clear_cache()
+        return Scrub(self.blocks, self._kept)
 
-        def in_use(leaf: Leaf) -> bytes | None:
-            if self._trie.leaf(leaf.key) is not leaf:  # written since; the next pass checks the key
-                return leaf.value
-            return spaces[leaf.key[:1]].settled(leaf.key, leaf.value)
-
-        return Scrub(self._trie, in_use)
+    def _kept(self) -> list[Snapshot]:
+        """The snapshots that stay readable, `latest` first."""
+        snapshots = (self.latest, *self.pinned.values(), self.saved)
+        return list({each.name: each for each in snapshots if each is not None}.values())

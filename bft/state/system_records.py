@@ -25,6 +25,7 @@ class SystemRecord(Enum):
     WALL_CLOCK = b"clock", _KEPT
     AGREED_CLOCK = b"agreed-clock", _KEPT
     SESSION = b"session/", _DROPPED  # a session's id is a position in the old cluster's history
+    CACHED_OUTCOME = b"outcome/", _DROPPED  # of a session's request
     EVICTED_SESSIONS = b"evicted/", _DROPPED
     CONVICTION = b"evidence/", _DROPPED  # the new cluster has other replicas
 
@@ -40,17 +41,17 @@ class SystemRecord(Enum):
         self.prefix: Final = prefix
         self.survives_restore: Final = survives_restore
 
-    def trie_key(self, suffix: bytes = b"") -> bytes:
-        """The record's key in the Merkle trie, as proofs and snapshots show the key."""
+    def tree_key(self, suffix: bytes = b"") -> bytes:
+        """The record's key in the Merkle tree, as proofs and snapshots show the key."""
         return system_key(self.prefix + suffix)
 
     @classmethod
-    def of(cls, trie_key: bytes) -> "SystemRecord":
-        """The kind of the record under a key of the trie.  Raises ValueError if the table has no row for the key."""
+    def of(cls, tree_key: bytes) -> "SystemRecord":
+        """The kind of the record under a key of the tree.  Raises ValueError if the table has no row for the key."""
         for kind in cls:
-            if trie_key == kind.trie_key() or (kind.prefix.endswith(b"/") and trie_key.startswith(kind.trie_key())):
+            if tree_key == kind.tree_key() or (kind.prefix.endswith(b"/") and tree_key.startswith(kind.tree_key())):
                 return kind
-        raise ValueError(f"no system record has the key {trie_key[:64].hex()}")
+        raise ValueError(f"no system record has the key {tree_key[:64].hex()}")
 
 
 class SystemRecords:

@@ -1,205 +1,121 @@
-"""The receiving side of state transfer: builds the trie of a certified root, node by verified node."""
+"""State transfer: the answers of a source, and the receiver, which stores the verified blocks of a certified tree."""
 
 from collections.abc import Iterable
-from hashlib import sha256
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final
 
-from bft.state.trie import (
-    DEPTH_MAX,
-    EMPTY_ROOT,
-    Inner,
-    InnerShape,
-    Leaf,
-    MerkleTrie,
-    Node,
-    decode_node,
-    nibbles_of,
-    path_of,
-)
+from bft.state.blocks import Blocks
+from bft.state.nodes import NAME_BYTES, generation_of, hash_of, is_sound, names_in
+from bft.state.snapshot import Snapshot, top_name_of
 
-Path: TypeAlias = bytes  # one nibble a byte, at most 64
-
-_UNFINISHED_KEPT: Final = 2  # earlier, unfinished syncs that a sync searches for subtrees
+TOP: Final = b""  # stands for the name of the top block, of which the receiver knows only the hash
+_SEARCHED_BYTES_MAX: Final = 16 << 20  # of the receiver's own blocks, for each query to a source: about 20 ms
+_VISIT_BYTES: Final = 12 << 10  # a visit to a block takes as long as hashing so many bytes
 
 
-class _Partial:
-    """An inner node, received and verified, of which some subtrees are still missing."""
-
-    __slots__ = ("absent", "bitmap", "hash", "nibble", "parent", "slots")
-
-    def __init__(self, shape: InnerShape, want: "_Want") -> None:
-        self.hash: Final = want.hash
-        self.bitmap: Final = shape.bitmap
-        self.slots: list[_Known | None] = [None] * 16
-        self.absent = 0  # how many children are not complete yet
-        self.parent: Final = want.parent
-        self.nibble: Final = want.nibble
-
-
-_Known: TypeAlias = Leaf | Inner | _Partial
-
-
-class _Want(NamedTuple):
-    """A node that is needed: the hash, the place in the parent, and the nodes at the same path in older states."""
-
-    hash: bytes
-    older: tuple[_Known, ...]
-    parent: _Partial | None
-    nibble: int
+def answer_for(snapshot: Snapshot, name: bytes) -> bytes | None:
+    """Return the block that a source sends for `name`, which may be any bytes; None if the source has none."""
+    if name == TOP:
+        return snapshot.blocks.read(snapshot.name)
+    if len(name) != NAME_BYTES or generation_of(name) > snapshot.generation:
+        return None
+    return snapshot.blocks.store.get(name)
 
 
 class StateSync:
-    """Fetches the state behind `root`, reusing every subtree that an older trie has at the same path.
+    """Fetches the snapshot with `root` into `blocks`, from the top down.  No block may be deleted meanwhile.
 
-    A quorum certified `root`, so the nodes that hash to `root` are the nodes of correct replicas.  A hostile source can
-    withhold nodes or send wrong nodes, which `accept` refuses, but cannot change the result.  The checks of shape
-    (depth, a leaf under its path, no lone leaf below an inner node) fail only if correct replicas certified a malformed
-    trie.
+    A quorum certified `root`, so the blocks that hash to `root` are the blocks of correct replicas.  A hostile source
+    can withhold blocks or send wrong blocks, which `accept` refuses, but cannot change the result, and nothing
+    unverified reaches the store.
 
-    Memory is bounded by the certified state: only a verified node can name a path that is wanted.  The newest paths are
-    asked for first, so that at most 16 paths a level are open for each request in flight.
+    A block that the store has is not fetched, be it from an earlier state, an earlier target or before a restart.  The
+    blocks below such a block are still looked for, unless the snapshot `older` holds the block.  The newest names come
+    first, so memory holds only the children of a few open nodes for each name that is asked for.
     """
 
-    def __init__(self, root: bytes, older: MerkleTrie) -> None:
-        self._start(root, () if older.top is None else (older.top,))
-
-    def _start(self, root: bytes, older: tuple[_Known, ...]) -> None:
-        self._older = older
-        self._wanted: dict[Path, _Want] = {}  # to be asked for; disjoint from `_outstanding`
-        self._outstanding: dict[Path, _Want] = {}  # handed out by `missing`
+    def __init__(self, root: bytes, blocks: Blocks, older: Snapshot | None = None) -> None:
+        self._root: Final = root
+        self._blocks: Final = blocks
+        self._older: Final = older
+        self._top = older.name if older is not None and older.root == root else None
+        self._unsearched: Final[list[bytes]] = []  # names that are needed, and that the store may have
+        self._wanted: Final[dict[bytes, None]] = {} if self._top else {TOP: None}  # names to be asked for
+        self._outstanding: Final[set[bytes]] = set()  # handed out by `missing`
+        self._search_bytes = 0  # left until the next call of `missing`
         self._received = 0
-        self._partial: _Partial | None = None  # the top node while incomplete
-        self._result: MerkleTrie | None = None
-        if root == EMPTY_ROOT:
-            self._result = MerkleTrie()
-        elif (same := _complete_with(root, older)) is not None:
-            self._result = MerkleTrie(same)
-        else:
-            self._wanted[b""] = _Want(root, older, None, 0)
 
     def towards(self, root: bytes) -> "StateSync":
-        """Return a sync to another, usually newer, root that reuses all nodes reused or received so far.
+        """Return a sync to another, usually newer, root.
 
-        For the same root the present sync continues, and asks again for the nodes that did not arrive.
+        For the same root the present sync continues, and asks again for the blocks that did not arrive.
         """
-        if self._partial is not None and self._partial.hash == root:
-            self.requeue(tuple(self._outstanding))
-            return self
-        known: list[_Known] = [node for node in self._older if isinstance(node, _Partial)]
-        top = self._result.top if self._result is not None else self._partial
-        if top is not None:
-            known.append(top)
-        complete = [node for node in self._older if not isinstance(node, _Partial)]
-        successor = StateSync.__new__(StateSync)
-        successor._start(root, (*complete[-1:], *known[-_UNFINISHED_KEPT:]))  # noqa: SLF001 (the same class)
-        return successor
+        if root != self._root:
+            return StateSync(root, self._blocks, self._older)
+        self.requeue(sorted(self._outstanding))
+        return self
 
     @property
     def complete(self) -> bool:
-        return self._result is not None
+        return not (self._unsearched or self._wanted or self._outstanding)
 
     @property
     def progress(self) -> tuple[int, int]:
-        """Nodes received, and nodes known to be missing."""
-        return self._received, len(self._wanted) + len(self._outstanding)
+        """Blocks received, and blocks known to be needed."""
+        return self._received, len(self._unsearched) + len(self._wanted) + len(self._outstanding)
 
-    def result(self) -> MerkleTrie:
-        """Return the trie of the root. Raises RuntimeError until the sync is `complete`."""
-        if self._result is None:
+    def result(self) -> Snapshot:
+        """Return the snapshot of the root.  Raises RuntimeError until the sync is `complete`."""
+        if self._top is None or not self.complete:
             raise RuntimeError("the state is not complete yet")
-        return self._result
+        return Snapshot(self._blocks, self._top)
 
-    def missing(self, limit: int) -> list[Path]:
-        """Return at most `limit` paths to ask for; each counts as outstanding until accepted or requeued."""
-        paths: list[Path] = []
-        while self._wanted and len(paths) < limit:
-            path, want = self._wanted.popitem()
-            self._outstanding[path] = want
-            paths.append(path)
-        return paths
+    def missing(self, limit: int) -> list[bytes]:
+        """Return at most `limit` names to ask for; each counts as outstanding until accepted or requeued.
 
-    def requeue(self, paths: Iterable[Path]) -> None:
-        """Ask for `paths` again, after a timeout or a bad answer; ignores paths that are not outstanding."""
-        for path in paths:
-            want = self._outstanding.pop(path, None)
-            if want is not None:
-                self._wanted[path] = want
-
-    def accept(self, path: Path, encoding: bytes) -> bool:
-        """Take a node; False, and nothing changed, unless the node is wanted, well-formed and has the expected hash.
-
-        A late answer, to a path that was requeued, is taken too.
+        The search in the store goes on in slices, one for each answer.  So while only the search is left, one block is
+        asked for all the same.
         """
-        want = self._outstanding.get(path) or self._wanted.get(path)
-        if want is None or sha256(encoding).digest() != want.hash:
-            return False
-        node = decode_node(encoding)
-        if isinstance(node, Leaf):
-            alone = want.parent is not None and want.parent.bitmap.bit_count() == 1
-            if alone or path_of(node.key)[: len(path)] != path:
-                return False
-            self._settle(path)
-            self._attach(want.parent, want.nibble, node)
-            return True
-        return node is not None and len(path) < DEPTH_MAX and self._accept_inner(path, node, want)
+        self._search_bytes = _SEARCHED_BYTES_MAX
+        if self._unsearched and not self._wanted:
+            self._wanted[self._unsearched.pop()] = None
+        names = [self._wanted.popitem()[0] for _ in range(min(limit, len(self._wanted)))]
+        self._outstanding.update(names)
+        return names
 
-    def _accept_inner(self, path: Path, shape: InnerShape, want: _Want) -> bool:
-        partial = _Partial(shape, want)
-        wanted: list[tuple[Path, _Want]] = []
-        for nibble, child_hash in zip(nibbles_of(shape.bitmap), shape.hashes, strict=True):
-            older = tuple(child for node in want.older if (child := _child_of(node, nibble, len(path))) is not None)
-            same = _complete_with(child_hash, older)
-            if same is None:
-                wanted.append((path + bytes((nibble,)), _Want(child_hash, older, partial, nibble)))
-            partial.slots[nibble] = same
-        if len(shape.hashes) == 1 and isinstance(partial.slots[nibbles_of(shape.bitmap)[0]], Leaf):
+    def requeue(self, names: Iterable[bytes]) -> None:
+        """Ask for `names` again, after a timeout or a bad answer; ignores names that are not outstanding."""
+        for name in names:
+            if name in self._outstanding:
+                self._outstanding.remove(name)
+                self._wanted[name] = None
+
+    def accept(self, name: bytes, block: bytes) -> bool:
+        """Take a source's answer; False, and nothing changed, unless the block is wanted and has the right hash.
+
+        A late answer, to a name that was requeued, is taken too.
+        """
+        if name not in self._outstanding and name not in self._wanted:
             return False
-        self._settle(path)
-        partial.absent = len(wanted)
-        self._wanted.update(reversed(wanted))
-        if not wanted:
-            self._attach(want.parent, want.nibble, _finished(partial))
-        elif want.parent is None:
-            self._partial = partial
-        else:
-            want.parent.slots[want.nibble] = partial
+        if not (hash_of(block) == self._root if name == TOP else is_sound(name, block)):
+            return False
+        self._outstanding.discard(name)
+        self._wanted.pop(name, None)
+        self._received += 1
+        if name == TOP:
+            name = self._top = top_name_of(block)
+        self._blocks.write(name, block)
+        self._unsearched.extend(names_in(block))
+        self._search()
         return True
 
-    def _settle(self, path: Path) -> None:
-        self._outstanding.pop(path, None)
-        self._wanted.pop(path, None)
-        self._received += 1
-
-    def _attach(self, parent: _Partial | None, nibble: int, node: Node) -> None:
-        """Attach a complete subtree to the parent, and likewise every ancestor that becomes complete."""
-        while parent is not None:
-            parent.slots[nibble] = node
-            parent.absent -= 1
-            if parent.absent:
-                return
-            node, nibble, parent = _finished(parent), parent.nibble, parent.parent
-        self._partial = None
-        self._result = MerkleTrie(node)
-
-
-def _finished(partial: _Partial) -> Inner:
-    return Inner(partial.bitmap, tuple(node for node in partial.slots if isinstance(node, Leaf | Inner)))
-
-
-def _complete_with(node_hash: bytes, older: tuple[_Known, ...]) -> Node | None:
-    """Return the complete subtree of `node_hash` among `older`; an equal hash at an equal path is an equal subtree."""
-    for node in older:
-        if node.hash == node_hash and not isinstance(node, _Partial):
-            return node
-    return None
-
-
-def _child_of(node: _Known, nibble: int, depth: int) -> _Known | None:
-    """Return the child `nibble` of `node`, a node at `depth` of an older state.
-
-    A leaf is its own child, because a leaf moves a level down, unchanged, when a key with the same path so far is
-    added.
-    """
-    if isinstance(node, Leaf):
-        return node if path_of(node.key)[depth] == nibble else None
-    return node.slots[nibble] if isinstance(node, _Partial) else node.child(nibble)
+    def _search(self) -> None:
+        """Look for needed blocks in the store."""
+        while self._unsearched and self._search_bytes > 0:
+            name = self._unsearched.pop()
+            block = self._blocks.store.get(name)
+            if block is None or not is_sound(name, block):
+                self._wanted[name] = None
+                continue
+            self._search_bytes -= _VISIT_BYTES + len(block)
+            if self._older is None or not self._older.holds(name, block):
+                self._unsearched.extend(names_in(block))

@@ -2,7 +2,7 @@
 
     header   "bft-back", u32 format version, u32 length of the certificate, the certificate: the body of the frame
              STABLE-CHECKPOINT; empty in the genesis file of a restored cluster, whose root cluster.toml names
-    item     u32 length of the key, u32 length of the value, key, value; sorted by path in the tree
+    blocks   each with u32 length, in the order of `Snapshot.export`
     end      u32 0xFFFFFFFF, u32 CRC of all preceding bytes
 
 Integers are big endian.  The checksum finds accidental damage.  The Merkle root proves the content.
@@ -12,6 +12,7 @@ import errno
 import os
 import struct
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -23,26 +24,37 @@ from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import DataDirectoryError, EnvironmentFailure, InvalidMessage, VerificationFailed
 from bft.protocol.messages import CheckpointCertificate, StableCheckpoint
-from bft.state.trie import MerkleTrie
+from bft.state.blocks import Blocks
+from bft.state.nodes import GENERATION_BYTES, decode_node
+from bft.state.snapshot import Snapshot, named_blocks
 from bft.storage.files import sync_directory
 from bft.storage.wal_format import other_format
 
-FORMAT_VERSION: Final = 2
+FORMAT_VERSION: Final = 3
 _MAGIC: Final = b"bft-back"
 _HEADER: Final = struct.Struct(">8sII")
-_ITEM: Final = struct.Struct(">II")
+_NUMBER_BYTES: Final = 4
 _END: Final = 0xFFFFFFFF
 _CHUNK: Final = 256 << 10
 _NO_LINKS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP})  # FAT, exFAT and some network shares: no hard links
-_ITEM_BYTES_MAX: Final = 1 << 30  # of a key or a value: no state has such
+_BLOCK_BYTES_MAX: Final = 1 << 26  # no state has such a block
 
 
 @dataclass(frozen=True, slots=True)
 class Backup:
     """A verified backup."""
 
+    path: Path
     certificate: CheckpointCertificate
-    state: MerkleTrie
+    count: int  # of the records
+
+    def load(self, blocks: Blocks) -> Snapshot:
+        """Read the file again, into `blocks`.  Raises VerificationFailed if the file has changed."""
+        with self.path.open("rb") as file, suppress(ValueError):
+            snapshot = Snapshot.from_export(blocks, _Reader(file, self.path).blocks())
+            if snapshot.root == self.certificate.root:
+                return snapshot
+        raise VerificationFailed(f"{self.path}: the file has changed since it was verified")
 
 
 def open_certificate(body: bytes, config: ClusterConfig) -> CheckpointCertificate:
@@ -59,13 +71,13 @@ def open_certificate(body: bytes, config: ClusterConfig) -> CheckpointCertificat
     return message.certificate
 
 
-def write(path: Path, certificate: bytes, items: Iterable[tuple[bytes, bytes]]) -> int:
+def write(path: Path, certificate: bytes, blocks: Iterable[bytes]) -> int:
     """Write a backup atomically and durably; returns the size.  Raises OSError, also if `path` exists."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
     try:
         with temporary.open("xb") as file:
             os.fchmod(file.fileno(), 0o600)
-            size = _write(file, certificate, items)
+            size = _write(file, certificate, blocks)
             file.flush()
             os.fsync(file.fileno())
         _rename_exclusively(temporary, path)
@@ -91,27 +103,34 @@ def verify(path: Path, config: ClusterConfig) -> Backup:
     with path.open("rb") as file:
         reader = _Reader(file, path)
         certificate = open_certificate(reader.certificate, config)
-        state = MerkleTrie().update(dict(reader.items()))
-    if state.root != certificate.root:
-        raise VerificationFailed(
-            f"{path}: its content has root {state.root.hex()[:16]}, the certificate says {certificate.root.hex()[:16]}"
-        )
-    return Backup(certificate, state)
+        named = named_blocks(reader.blocks())
+        try:
+            name, top = next(named)
+            if (root := name[GENERATION_BYTES:]) != certificate.root:
+                raise VerificationFailed(
+                    f"{path}: its content has root {root.hex()[:16]}, "
+                    f"the certificate says {certificate.root.hex()[:16]}"
+                )
+            for _ in named:
+                pass
+        except ValueError as error:
+            raise VerificationFailed(f"{path}: the file is damaged: {error}") from error
+    return Backup(path, certificate, decode_node(top).count)
 
 
-def write_genesis(path: Path, items: Iterable[tuple[bytes, bytes]]) -> None:
+def write_genesis(path: Path, blocks: Iterable[bytes]) -> None:
     """Write the first state of a restored cluster."""
-    write(path, b"", items)
+    write(path, b"", blocks)
 
 
-def read_genesis(path: Path) -> dict[bytes, bytes]:
+def read_genesis(path: Path) -> Iterator[bytes]:
     """Read the first state of a restored cluster.  The caller compares the state's root with cluster.toml.
 
     Raises DataDirectoryError, or EnvironmentFailure if the file cannot be read.
     """
     try:
         with path.open("rb") as file:
-            return dict(_Reader(file, path).items())
+            yield from _Reader(file, path).blocks()
     except OSError as error:
         raise EnvironmentFailure(
             f"{path}: {error.strerror}: the replica needs this file, because cluster.toml names a genesis_root"
@@ -120,19 +139,18 @@ def read_genesis(path: Path) -> dict[bytes, bytes]:
         raise DataDirectoryError(str(error)) from error
 
 
-def _write(file: BinaryIO, certificate: bytes, items: Iterable[tuple[bytes, bytes]]) -> int:
+def _write(file: BinaryIO, certificate: bytes, blocks: Iterable[bytes]) -> int:
     checksum, size = 0, 0
     buffer = bytearray(_HEADER.pack(_MAGIC, FORMAT_VERSION, len(certificate)) + certificate)
-    for key, value in items:
-        buffer += _ITEM.pack(len(key), len(value))
-        buffer += key
-        buffer += value
+    for block in blocks:
+        buffer += len(block).to_bytes(_NUMBER_BYTES)
+        buffer += block
         if len(buffer) >= _CHUNK:
             checksum = crc32(buffer, checksum)
             size += file.write(buffer)
             buffer.clear()
-    checksum = crc32(buffer, checksum)
-    return size + file.write(bytes(buffer) + _ITEM.pack(_END, checksum))
+    buffer += _END.to_bytes(_NUMBER_BYTES)
+    return size + file.write(buffer + crc32(buffer, checksum).to_bytes(_NUMBER_BYTES))
 
 
 class _Reader:
@@ -149,18 +167,14 @@ class _Reader:
             raise VerificationFailed(other_format(path, version, FORMAT_VERSION))
         self.certificate = self._take(length)
 
-    def items(self) -> Iterator[tuple[bytes, bytes]]:
-        while True:
-            before = self._checksum
-            key_length, value_length = _ITEM.unpack(self._take(_ITEM.size))
-            if key_length == _END:
-                if value_length != before or self._file.read(1):
-                    raise VerificationFailed(f"{self._path}: the file is damaged: its checksum does not match")
-                return
-            yield self._take(key_length), self._take(value_length)
+    def blocks(self) -> Iterator[bytes]:
+        while (length := int.from_bytes(self._take(_NUMBER_BYTES))) != _END:
+            yield self._take(length)
+        if self._checksum.to_bytes(_NUMBER_BYTES) != self._take(_NUMBER_BYTES) or self._file.read(1):
+            raise VerificationFailed(f"{self._path}: the file is damaged: its checksum does not match")
 
     def _take(self, length: int) -> bytes:
-        if length > _ITEM_BYTES_MAX or len(data := self._file.read(length)) != length:
+        if length > _BLOCK_BYTES_MAX or len(data := self._file.read(length)) != length:
             raise VerificationFailed(f"{self._path}: the file is damaged: it ends too early")
         self._checksum = crc32(data, self._checksum)
         return data

@@ -12,7 +12,7 @@ directory says so, durably and before any other write, until a record in the WAL
 import asyncio
 import fcntl
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,13 +25,11 @@ from bft.config import Durability
 from bft.config.replica import FIRST_START
 from bft.core.effects import Record
 from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
-from bft.protocol.messages import GENESIS as GENESIS_CERTIFICATE
-from bft.protocol.messages import CheckpointCertificate, Seq
+from bft.protocol.messages import Seq
 from bft.storage.disk_space import DiskSpace
-from bft.storage.fetched import FetchedNodes
 from bft.storage.files import remove, rename, sync_directory, touch
 from bft.storage.records import RecordEncoder, RecordType, WalEntry, decode_records, epoch_begins, of_epoch, retained
-from bft.storage.snapshot import SnapshotStore
+from bft.storage.snapshot import Saved, SnapshotStore, salvage_if_reported
 from bft.storage.wal import SEGMENT_BYTES, FileWal, MemoryWal, Wal
 from bft.storage.wal_format import Identity
 
@@ -115,18 +113,8 @@ class Recovered:
     """The replica's condition at the last stop."""
 
     records: Sequence[Record]  # in the order of writing
-    certificate: CheckpointCertificate  # of the state in `items`
-    items: Iterable[tuple[bytes, bytes]] | None  # to be read once; None: nothing was saved yet
-    path: Path | None  # of the saved state
+    saved: Saved | None  # None: nothing was saved yet
     amnesiac: bool = False  # the replica lost its signed statements
-
-    def check_root(self, root: bytes) -> None:
-        """Raises DataDirectoryError unless the restored state has the certified root."""
-        if self.items is not None and root != self.certificate.root:
-            raise DataDirectoryError(
-                f"{self.path}: the saved state is damaged: its root is {root.hex()[:16]}, certified is "
-                f"{self.certificate.root.hex()[:16]}: run `bft replica repair` to discard it and rejoin from the others"
-            )
 
 
 class DataDirectory:
@@ -138,7 +126,6 @@ class DataDirectory:
         lock: DirectoryLock,
         wal: Wal,
         snapshots: SnapshotStore | None,
-        fetched: FetchedNodes | None = None,
         records: Sequence[Record] = (),
     ) -> None:
         self._encoder = RecordEncoder(records)
@@ -146,7 +133,6 @@ class DataDirectory:
         self._lock = lock
         self.wal = wal
         self.snapshots = snapshots  # None with `durability = "memory"`
-        self.fetched = fetched  # likewise
 
     def encode(self, record: Record) -> WalEntry:
         """The entry to append to `wal` next."""
@@ -162,7 +148,7 @@ class DataDirectory:
         self._encoder = RecordEncoder()
         self.wal.append((epoch_begins(limits.parameters.begins.seq),)).add_done_callback(_ignore)
         if self.snapshots is not None:
-            self.snapshots.enter_epoch(limits)
+            self.snapshots.limits = limits
 
     @property
     def is_short_of_space(self) -> bool:
@@ -220,7 +206,7 @@ class DataDirectory:
                     'cast; set durability to "fsync" or "os"'
                 )
             _consume(marker)
-            return cls(path, lock, MemoryWal(), None), Recovered((), GENESIS_CERTIFICATE, None, None, lost)
+            return cls(path, lock, MemoryWal(), None), Recovered((), None, lost)
         disk_space = DiskSpace(path)
         if disk_space.free_bytes < _NEXT_SEGMENTS_BYTES and disk_space.use_reserve():
             _log.warning(
@@ -234,32 +220,28 @@ class DataDirectory:
             wal.append((epoch_begins(begins_after),)).add_done_callback(_ignore)  # precedes all statements
             entries = ()
         _consume(marker)
+        if (damage := salvage_if_reported(path)) is not None:
+            _log.warning("the state's sound blocks were copied to a new file", damage=damage)
         snapshots = SnapshotStore(path, identity, limits, sync=sync)
         disk_space.keep_reserve()
         if any(entry.type in (RecordType.AMNESIA, RecordType.SIGNING_RESUMED) for entry in entries):
             remove(path / LOST)
         amnesiac = (path / LOST).exists()
         saved = snapshots.load()
-        if saved is None or saved.certificate.seq < wal.truncated:
-            if wal.truncated:
-                raise DataDirectoryError(
-                    f"{path}: the saved state of {wal.truncated} or later is lost: run `bft replica repair` to rejoin "
-                    "from the others"
-                )
-            records = decode_records(entries, limits, truncated=0)
-            genesis = Recovered(records, GENESIS_CERTIFICATE, None, None, amnesiac)
-            return cls(path, lock, wal, snapshots, FetchedNodes(path), records), genesis
-        certificate = saved.certificate
-        kept = retained([(entry.type, entry.seq) for entry in entries], certificate.seq)
-        records = decode_records([entries[i] for i in kept], limits, truncated=certificate.seq)
-        recovered = Recovered(records, certificate, saved.items, snapshots.path, amnesiac)
-        return cls(path, lock, wal, snapshots, FetchedNodes(path), records), recovered
+        seq = 0 if saved is None else saved.certificate.seq
+        if seq < wal.truncated:
+            raise DataDirectoryError(
+                f"{path}: the saved state of {wal.truncated} or later is lost: run `bft replica repair` to rejoin "
+                "from the others"
+            )
+        if saved is not None:
+            entries = [entries[i] for i in retained([(entry.type, entry.seq) for entry in entries], seq)]
+        records = decode_records(entries, limits, truncated=seq)
+        return cls(path, lock, wal, snapshots, records), Recovered(records, saved, amnesiac)
 
     async def close(self) -> None:
         """Write the entries that wait, and unlock."""
         await self.wal.close()
         if self.snapshots is not None:
-            self.snapshots.close()
-        if self.fetched is not None:
-            self.fetched.close()
+            await asyncio.to_thread(self.snapshots.close)  # may take long, and the connections are to close now
         self._lock.release()

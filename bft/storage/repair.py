@@ -5,17 +5,23 @@ again as after the loss of the disk.
 """
 
 import shutil
+import sys
+from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from bft.codec import Limits
 from bft.errors import DataDirectoryError, EnvironmentFailure, ForeignDataError, StorageFailure
-from bft.state.trie import MerkleTrie
+from bft.state.blocks import Blocks, StateDamage
+from bft.state.scrub import Scrub
+from bft.state.snapshot import Snapshot
 from bft.storage import wal_segments as segments
+from bft.storage.block_file import DATA_FILE
 from bft.storage.directory import LOCK
 from bft.storage.files import sync_directory
 from bft.storage.records import decode_records, of_epoch
-from bft.storage.snapshot import STATE, SnapshotStore
+from bft.storage.salvage import Reading, read_all
+from bft.storage.snapshot import STATE, Saved, SnapshotStore
 from bft.storage.wal import FileWal
 from bft.storage.wal_format import Identity
 
@@ -93,19 +99,27 @@ def discard(aside: Path) -> None:
 
 
 def _read_state(directory: Path, identity: Identity, limits: Limits, truncated: int) -> str:
-    store = SnapshotStore(directory, identity, limits) if (directory / STATE).exists() else None
-    saved = None if store is None else store.load()
-    try:
-        if saved is None or saved.certificate.seq < truncated:
-            if truncated:
-                raise DataDirectoryError(f"{directory / STATE}: the state of {truncated} or later is lost")
-            return "none was saved yet"
-        root = MerkleTrie().update(dict(saved.items)).root
-        if root != saved.certificate.root:
+    state = directory / STATE
+    seq = 0
+    if (state / DATA_FILE).exists():
+        if read_all(state) is Reading.DAMAGED:  # first, because a damaged page could end this process
             raise DataDirectoryError(
-                f"{directory / STATE}: its root is {root.hex()[:16]}, certified is {saved.certificate.root.hex()[:16]}"
+                f"{state}: the saved state is damaged: its head or a block is not what was written"
             )
-        return f"checkpoint {saved.certificate.seq}, with the certified root"
-    finally:
-        if store is not None:
-            store.close()
+        with closing(SnapshotStore(directory, identity, limits)) as store:
+            if (saved := store.load()) is not None:
+                _check_blocks(store, saved)
+                seq = saved.certificate.seq
+    if seq < truncated:
+        raise DataDirectoryError(f"{state}: the state of {truncated} or later is lost")
+    return f"checkpoint {seq}, with the certified root" if seq else "none was saved yet"
+
+
+def _check_blocks(store: SnapshotStore, saved: Saved) -> None:
+    blocks = Blocks(store.blocks)
+    blocks.keeps_all = True
+    snapshot = Snapshot(blocks, saved.name)
+    try:
+        Scrub(blocks, lambda: [snapshot]).advance(sys.maxsize)
+    except StateDamage as damage:
+        raise DataDirectoryError(f"{store.path}: the saved state is damaged: {damage}") from damage

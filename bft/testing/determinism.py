@@ -137,11 +137,12 @@ def _run(name: str, operations: Sequence[bytes], roles: Sequence[str], restart_e
     importlib.import_module(parts_of(name)[0])  # once: each incarnation below begins with the freshly imported module
     length = restart_every or max(len(operations), 1)
     trail: list[Any] = []
-    result, state = b"", None
+    result, blocks, records = b"", None, []
     for first in range(0, len(operations), length):
-        steps, result, state = _in_a_process(name, operations[first : first + length], roles, first, state)
+        some = operations[first : first + length]
+        steps, result, blocks, records = _in_a_process(name, some, roles, first, blocks)
         trail += steps
-    return [result, state or []] if items else trail
+    return [result, records] if items else trail
 
 
 def _in_a_process(*task: Any) -> Any:
@@ -161,11 +162,11 @@ def _in_a_process(*task: Any) -> Any:
 
 def _run_incarnation(
     name: str, operations: Sequence[bytes], roles: Sequence[str], first: int, held: list[Any] | None
-) -> tuple[list[Any], bytes, Any]:
-    """Run a replica from start to stop, with nothing but the store's content; return trail, last result and state."""
+) -> tuple[list[Any], bytes, list[bytes], list[Any]]:
+    """Run a replica from start to stop, with nothing but the store's blocks; return trail, result, blocks, records."""
     state = ReplicatedState(load_service(name))
     if held is not None:
-        state.restore(first, held)
+        state.restore(0, held)
     else:
         for role in roles:
             for client in range(_CLIENTS):
@@ -182,10 +183,11 @@ def _run_incarnation(
             seq=seq,
             time_ns=_EPOCH_NS + seq * 10**9,
         )
-        trail.append((sha256(result).digest(), state.root()))
-    end = first + len(operations)
-    state.checkpoint(end)
-    return trail, result, list(state.snapshot_items(end))
+        trail.append((sha256(result).digest(), state.checkpoint(0)))  # any operation may be the last before a restart
+    snapshot = state.snapshot_at(0)
+    if snapshot is None:
+        return trail, result, [], []
+    return trail, result, list(snapshot.export()), list(snapshot.items())
 
 
 def main() -> None:

@@ -30,10 +30,12 @@ from bft.protocol.messages import (
 from bft.sim.behaviours.base import MS, Behaviour
 from bft.sim.behaviours.context import BehaviourContext
 from bft.sim.behaviours.replica import ByzantineReplica
+from bft.state.transfer import TOP
 from bft_crypto.keys import PrivateKey
 from tests.attacks.table import VICTIM
 
 QUESTIONS: Final = 20  # of a greedy backup, each time
+NAMES: Final = 17  # in one question; a source answers a repeated name each time
 ASKS_EVERY_NS: Final = 2 * MS
 PROPOSES_EVERY_NS: Final = 20 * MS
 DECOYS: Final = 15
@@ -64,8 +66,7 @@ class GreedyBackup(Switched):
             return effects
         self.wake_ns = context.now_ns + ASKS_EVERY_NS
         known = max(0, context.stable - context.parameters.checkpoint_interval)
-        paths = (b"", *(bytes((nibble,)) for nibble in range(16)))
-        question = FetchState(context.stable, paths) if self._state else FetchBatches(known)
+        question = FetchState(context.stable, (TOP,) * NAMES) if self._state else FetchBatches(known)
         return [*effects, *[Broadcast(question)] * QUESTIONS]
 
 

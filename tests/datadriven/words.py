@@ -200,7 +200,7 @@ class Words:
             case StableCheckpoint():
                 return f"stable-checkpoint seq={message.certificate.seq}"
             case FetchState():
-                return f"fetch-state seq={message.seq} paths={len(message.paths)}"
+                return f"fetch-state seq={message.seq} names={len(message.names)}"
             case StateChunk():
                 return f"state-chunk seq={message.seq} nodes={len(message.nodes)}"
             case QueryStable():

@@ -11,6 +11,7 @@ from bft.errors import ExitCode
 from bft.kv import stored_key
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
+from bft.state.blocks import Blocks
 from bft.storage.backup import verify
 from tests.e2e.harness import Cluster, make, stop
 
@@ -72,7 +73,7 @@ def test_a_fresh_backup_has_every_write_before_it(cluster: Cluster, tmp_path: Pa
     for number in range(3):  # wherever in the interval the last write is
         cluster.bft("kv", "put", "last", str(number), "--cluster", cluster.directory)
         cluster.bft("backup", cluster.directory, "--out", out, "--fresh")
-        held = verify(out, load_cluster(cluster.directory)).state.items()
+        held = verify(out, load_cluster(cluster.directory)).load(Blocks()).items()
         assert any(stored_key(b"last") in key and value.endswith(b"%d" % number) for key, value in held)
         out.unlink()
 
@@ -107,4 +108,5 @@ def test_a_replica_with_another_genesis_does_not_start(cluster: Cluster, tmp_pat
     genesis = again.replica(0) / "genesis"
     genesis.write_bytes(genesis.read_bytes()[:-9] + b"\0" * 9)
     said = again.bft("replica", "run", again.replica(0), code=ExitCode.DATA_DIRECTORY)
-    assert "damaged" in said
+    (line,) = said.splitlines()
+    assert "damaged" in line

@@ -15,9 +15,12 @@ from bft.client import ClientSettings
 from bft.config import load_cluster
 from bft.ops import launcher
 from tests.e2e.harness import Cluster, kill, load, wait_until
+from tests.unit.storage.test_snapshot import flip_last_byte_of
 
 pytestmark = pytest.mark.e2e
 MISSED = 1_500  # operations; the window below is passed many times
+KEYS = 6_000
+LONG = bytes(600)  # so each key is a block of its own in a state transfer
 LARGE = bytes(100_000)
 WRITERS, WRITES = 3, 800  # of large values
 AWAY = int(os.environ.get("AWAY_OPERATIONS", "400000"))  # operations that are missed in the slow test
@@ -139,20 +142,46 @@ async def test_who_missed_a_million_operations_comes_back_and_nobody_kept_them(c
 
 
 async def test_a_replica_that_is_killed_while_it_fetches_the_state_goes_on_where_it_was(cluster: Cluster) -> None:
-    configure(cluster, transfer_nodes_max=2)
+    configure(cluster, transfer_nodes_max=1)
     cluster.up()
-    async with bft.connect(cluster.directory) as client, load(client) as seen:
-        await seen.grows(by=50)
+    async with bft.connect(cluster.directory, settings=BUNDLES) as client:
         kill(cluster, 3)
-        await seen.grows(by=MISSED)
+        for first in range(0, KEYS, 100):
+            await asyncio.gather(*(client.put(b"%d" % key, LONG) for key in range(first, first + 100)))
     cluster.up("--replica", "3")
-    await asyncio.to_thread(wait_until, lambda: fetched(cluster, 3) > 200)
+    await asyncio.to_thread(wait_until, lambda: fetched(cluster, 3) > KEYS // 2)
+    for peer in range(3):  # until the replica has saved what it has received
+        os.kill(cluster.pid(peer), signal.SIGSTOP)
+    file = cluster.replica(3) / "data" / "state" / "data.mdb"
+    await asyncio.to_thread(wait_until, lambda: file.stat().st_size > KEYS // 3 * len(LONG))
     kill(cluster, 3)
+    for peer in range(3):
+        os.kill(cluster.pid(peer), signal.SIGCONT)
     cluster.up("--replica", "3")
     await asyncio.to_thread(wait_until, lambda: caught_up(cluster, 3))
-    said = {line["event"]: line for line in log_of(cluster, 3)}
-    assert said["state transfer resumed after the restart"]["nodes_received"] > 100
-    assert said["state received"]["bytes_per_s"] > 0
+    received = [line for line in log_of(cluster, 3) if line["event"] == "state received"][-1]
+    assert 0 < received["nodes_received"] < KEYS
+    assert received["bytes_per_s"] > 0
+
+
+@pytest.mark.parametrize("how", ["a read meets it", "the process crashes"])
+async def test_a_replica_whose_state_is_damaged_on_disk_heals_without_an_operator(cluster: Cluster, how: str) -> None:
+    configure(cluster)
+    cluster.up()
+    async with bft.connect(cluster.directory) as client:
+        await client.put(b"key", LONG)
+        async with load(client) as seen:
+            await seen.grows(by=300)
+        await asyncio.to_thread(wait_until, lambda: status(cluster, 3)["snapshot_seq"] > 0)
+        os.kill(cluster.pid(3), signal.SIGKILL if how == "a read meets it" else signal.SIGSEGV)
+        await asyncio.to_thread(wait_until, lambda: launcher.find(cluster.replica(3)) is None)
+        flip_last_byte_of(cluster.replica(3) / "data", b"kkey\x01")
+        cluster.up("--replica", "3")
+        pid = cluster.pid(3)
+        await client.put(b"key", b"other")
+        await asyncio.to_thread(wait_until, lambda: "state repaired" in [line["event"] for line in log_of(cluster, 3)])
+        await asyncio.to_thread(wait_until, lambda: caught_up(cluster, 3))
+    assert cluster.pid(3) == pid
 
 
 def fetched(cluster: Cluster, replica: int) -> int:

@@ -18,7 +18,6 @@ from bft.service.results import encode_ok
 from bft.sim.history import Action, CasAction, DeleteAction, GetAction, Operation, PutAction, RangeAction
 from bft.sim.linearizability import check
 from bft.state.store import application_key
-from bft.state.trie import MerkleTrie
 from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     add_client,
@@ -29,6 +28,7 @@ from tests.integration.harness import (
     until_all_executed,
 )
 from tests.recorder import Recorder
+from tests.restored import snapshot_of
 
 QUICK: dict[str, Any] = {"request_timeout_ns": 500_000_000, "view_change_timeout_ns": 500_000_000}
 KEYS = [b"a", b"b"]
@@ -235,7 +235,7 @@ async def test_a_replica_that_proves_nothing_true_is_passed_over(tmp_path, monke
         await client.put(b"a", b"1")
         while min(node.core.stable.seq for node in nodes) < 4:
             await client.put(b"b", b"2")
-        liar, state = nodes[0], MerkleTrie().update({application_key(b"ka"): b"lie"})
+        liar, state = nodes[0], snapshot_of({application_key(b"ka"): b"lie"})
         lie = StateProof.of(liar.config.cluster, liar.core.stable, state, b"ka").encode()
         lies = Mock(return_value=lie)
         monkeypatch.setattr(liar.answers, "_proof", lies)

@@ -21,10 +21,10 @@ from bft.node.run import serve
 from bft.proofs.epochs import Epochs, ReplicaChange, make_epoch_proof
 from bft.protocol.messages import Checkpoint, Request, RequestKind, StableCheckpoint
 from bft.storage.directory import LOST
-from bft.storage.snapshot import SnapshotStore
 from bft_crypto.ca import CertificateAuthority
 from tests.integration.harness import Filtered, RawClient, make_cluster, replica_config, running
 from tests.integration.test_node import until
+from tests.unit.storage.test_snapshot import before_each_commit
 
 
 def tell_only_replica_0(effects: list[Effect], _: Instant) -> list[Effect]:
@@ -55,13 +55,8 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
 
     The peers dropped the state, so no copy was left.
     """
-    may_save, save = threading.Event(), SnapshotStore.save
-
-    def save_later(store: SnapshotStore, *state, **since) -> None:
-        may_save.wait()
-        save(store, *state, **since)
-
-    monkeypatch.setattr(SnapshotStore, "save", save_later)
+    may_save = threading.Event()
+    before_each_commit(monkeypatch, may_save.wait)
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     make_replica = partial(Filtered, tell_only_replica_0)
     nodes = [Node(replica_config(tmp_path, replica), make_replica=make_replica) for replica in range(4)]
@@ -74,7 +69,7 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
         kind = RequestKind.CHANGE_REPLICA
         await client.submit(Request(client.key.public.raw, client.session, 1, 0, kind, (operation,)))
         await until(lambda: all(node.core.is_over for node in nodes) and nodes[0].core.stable.seq == 4)
-    state = nodes[0]._state.trie_at(4)
+    state = nodes[0]._state.snapshot_at(4)
     assert state is not None
     for node in nodes:
         node._follow(pack((make_epoch_proof(nodes[0].core.stable, state),)))

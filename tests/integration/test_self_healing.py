@@ -1,16 +1,18 @@
 """A replica whose state diverges logs the fact, fetches the certified state, and does not retry for ever."""
 
 import asyncio
-import re
 
 import pytest
 import structlog
 
 from bft.errors import DivergedError
 from bft.kv import KeyValue, encode_get, encode_put, stored_key
-from bft.node import Node, scrub, snapshots
+from bft.node import Node, scrub
+from bft.state.blocks import StateDamage
 from bft.state.store import application_key
+from bft.storage.snapshot import report_damage
 from tests.integration.harness import RawClient, make_cluster, replica_config, running, running_cluster
+from tests.unit.storage.test_snapshot import flip_last_byte_of
 
 TIMEOUT_S = 30
 INTERVAL = 4
@@ -60,25 +62,6 @@ async def test_a_state_that_diverged_once_is_named_repaired_and_served_again(tmp
         await until(lambda: agree(nodes))
 
 
-async def test_a_value_that_changed_in_memory_is_found_by_the_scrub_and_repaired(tmp_path, monkeypatch):
-    monkeypatch.setattr(scrub, "_PASS_INTERVAL_S", 0.1)
-    cluster = make_cluster(tmp_path, checkpoint_interval=INTERVAL, window=2 * INTERVAL)
-    async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
-        await client.register()
-        await fill(client, 2 * INTERVAL)
-        await until(lambda: agree(nodes) and all(node.status()["scrubs"]["memory"] for node in nodes))
-        assert [node.status()["scrubs"]["memory_damaged"] for node in nodes] == [0] * 4
-        held = nodes[2]._state._store.application
-        key = application_key(stored_key(b"k3"))
-        sound = held._data[key]
-        held._data[key] = sound[:-1] + bytes([sound[-1] ^ 1])
-        await until(lambda: nodes[2].counters.divergences == 1 and not nodes[2].core.repairing)
-        assert held._data[key] == sound
-        assert nodes[2].status()["scrubs"]["memory_damaged"] == 1
-        await fill(client, 2 * INTERVAL)
-        await until(lambda: agree(nodes))
-
-
 async def test_a_replica_that_goes_wrong_again_stops_and_says_so(tmp_path, monkeypatch):
     cluster = make_cluster(tmp_path, checkpoint_interval=INTERVAL, window=2 * INTERVAL)
     async with (
@@ -114,37 +97,45 @@ async def test_a_replica_that_goes_wrong_again_stops_and_says_so(tmp_path, monke
         assert (await client.call(encode_get(b"k1")))[0].endswith(b"v1")
 
 
-async def test_a_bit_that_flips_in_the_saved_state_on_disk_is_found_and_written_anew(tmp_path, monkeypatch):
-    monkeypatch.setattr(snapshots, "_SCRUB_EVERY_S", 0.2)
-    monkeypatch.setattr(snapshots, "_SCRUB_SHARE", 0.0)
+@pytest.mark.parametrize("text", [b"found by nobody else", b"kkey"], ids=["in a value", "in a key"])
+async def test_a_bit_that_flips_on_disk_is_found_by_the_scrub_and_healed_from_the_peers(tmp_path, monkeypatch, text):
+    monkeypatch.setattr(scrub, "_PASS_INTERVAL_S", 0.1)
     cluster = make_cluster(tmp_path, checkpoint_interval=INTERVAL, window=2 * INTERVAL)
-    value = b"found by nobody else" * 3
-    async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
+    config, value = replica_config(tmp_path, 3), b"found by nobody else" * 30
+    async with running_cluster(tmp_path, 3) as nodes, RawClient(tmp_path, cluster) as client:
+        node = Node(config)
+        node.bind()
+        serving = asyncio.ensure_future(node.run())
         await client.register()
         await client.call(encode_put(b"key", value))
         await fill(client, 3 * INTERVAL)
-        await until(
-            lambda: (
-                agree(nodes)
-                and nodes[2].status()["snapshot_seq"] >= INTERVAL
-                and nodes[2].status()["scrubs"]["snapshot"] > 1
-            )
-        )
-        assert [node.status()["scrubs"]["snapshot_damaged"] for node in nodes] == [0] * 4
-        file = replica_config(tmp_path, 2).data / "state" / "data.mdb"
-        with structlog.testing.capture_logs() as said:
-            content = file.read_bytes()
-            with file.open("r+b") as disk:
-                for found in re.finditer(value, content):
-                    disk.seek(found.end() - 1)
-                    disk.write(b"D")
-            await until(lambda: any(line["event"] == "snapshot rewritten" for line in said))
-        assert nodes[2].status()["scrubs"]["snapshot_damaged"] == 1
-        await fill(client, 3 * INTERVAL)
-        await until(lambda: agree(nodes))
+        await until(lambda: node.status()["snapshot_seq"] >= 3 * INTERVAL and node.status()["scrubs"] > 1)
+        flip_last_byte_of(config.data, text)
+        with pytest.raises(BaseExceptionGroup) as caught:
+            await asyncio.wait_for(serving, TIMEOUT_S)
+        await node.close()
+        assert caught.group_contains(StateDamage)
+        assert report_damage(config.data, StateDamage("found"))
+        async with running(config) as healed:
+            assert not healed.core.readable
+            await fill(client, 2 * INTERVAL)
+            await until(lambda: agree([*nodes, healed]) and healed.status()["snapshot_seq"] > 3 * INTERVAL)
+            assert healed._state.query(encode_get(b"key"), client=b"", client_name="test").endswith(value)
+            assert not healed.core.is_amnesiac
+            assert [each.core.evidence for each in nodes] == [[]] * 3
+
+
+async def test_replicas_whose_states_were_all_salvaged_for_nothing_go_on_by_themselves(tmp_path):
+    """A crash of all replicas, by one bug, has each of them check its state."""
+    cluster = make_cluster(tmp_path, checkpoint_interval=INTERVAL, window=2 * INTERVAL)
+    async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
+        await client.register()
+        await fill(client, 2 * INTERVAL + 1)
+        await until(lambda: agree(nodes) and all(node.status()["snapshot_seq"] for node in nodes))
         session, number = client.session, client.number
+    for replica in range(4):
+        report_damage(replica_config(tmp_path, replica).data, StateDamage("Segmentation fault"))
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         client.session, client.number = session, number
-        await client.call(encode_put(b"more", b"1"))
-        await until(lambda: agree(nodes))
-        assert (await client.call(encode_get(b"key")))[0].endswith(value)
+        assert (await client.call(encode_get(b"k8")))[0].endswith(b"v8")
+        assert [node.counters.divergences for node in nodes] == [0] * 4

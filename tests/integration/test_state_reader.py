@@ -29,7 +29,7 @@ async def filled(tmp_path, cluster, nodes):
     async with RawClient(tmp_path, cluster) as client:
         await client.register()
         for number in range(40):
-            await client.call(encode_put(b"k%d" % number, b"v"))
+            await client.call(encode_put(b"k%d" % number, bytes(600)))  # a block for each value
     await until(lambda: {node.core.stable.seq for node in nodes} == {40})
 
 
@@ -45,10 +45,10 @@ async def test_sources_that_lie_or_are_silent_are_left_and_what_they_sent_truly_
         served = nodes[0]._state.read_nodes
         calls = []
 
-        def lie(seq, paths, bytes_max):
+        def lie(seq, names, bytes_max):
             calls.append(seq)
-            true = served(seq, paths, bytes_max) or []
-            return true if len(calls) < 3 else [(path, node + b"x") for path, node in true]
+            true = served(seq, names, bytes_max) or []
+            return true if len(calls) < 3 else [(name, block + b"x") for name, block in true]
 
         monkeypatch.setattr(nodes[0]._state, "read_nodes", lie)
         monkeypatch.setattr(nodes[1]._state, "read_nodes", lambda *_: None)
@@ -67,9 +67,9 @@ async def test_a_source_that_drips_does_not_make_a_backup_last_for_ever(tmp_path
         await filled(tmp_path, cluster, nodes)
         served = nodes[0]._state.read_nodes
 
-        def drip(seq, paths, bytes_max):
+        def drip(seq, names, bytes_max):
             time.sleep(0.05)
-            return served(seq, paths[:1], bytes_max)
+            return served(seq, names[:1], bytes_max)
 
         monkeypatch.setattr(nodes[0]._state, "read_nodes", drip)
         monkeypatch.setattr(state_reader, "_TIME_SLICE_S", 0.5)

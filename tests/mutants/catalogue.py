@@ -51,6 +51,16 @@ _KEY_SPACE = "bft/state/keyspace.py"
 _GRANTS = "bft/service/grants.py"
 _QUOTAS = "bft/state/quotas.py"
 _PERMISSIONS = "bft/kv/permissions.py"
+_BLOCKS = "bft/state/blocks.py"
+_WORKING_TREE = "bft/state/working_tree.py"
+_SNAPSHOT = "bft/state/snapshot.py"
+_MERKLE_PROOF = "bft/state/merkle_proof.py"
+_GARBAGE = "bft/state/garbage.py"
+_SCRUB = "bft/state/scrub.py"
+_STATE_SYNC = "bft/state/transfer.py"
+_STORE = "bft/state/store.py"
+_BLOCK_FILE = "bft/storage/block_file.py"
+_SNAPSHOT_WRITER = "bft/node/snapshots.py"
 
 MUTANTS = (
     Mutant("a quorum is f + 1", _QUORUM, "quorum=(n + f + 2) // 2", "quorum=f + 1"),
@@ -368,8 +378,8 @@ MUTANTS = (
     Mutant(
         "state nodes are believed",
         "bft/execution/replicated_state.py",
-        "accepted = self._sync is not None and self._sync[1].accept(path, encoding)",
-        "accepted = self._sync is not None and (self._sync[1].accept(path, encoding) or True)",
+        "return self._sync is not None and self._sync[1].accept(name, block)",
+        "return self._sync is not None and (self._sync[1].accept(name, block) or True)",
     ),
     Mutant(
         "statements that no handler uses convict nobody",
@@ -760,13 +770,13 @@ MUTANTS = (
     Mutant(
         "sessions are loaded in the order of their names",
         _SESSIONS,
-        "for session in sorted(sessions, key=lambda s: s.last_used):",
-        "for session in sorted(sessions, key=lambda s: s.id):",
+        "for session in sorted(sessions.values(), key=lambda s: s.last_used):",
+        "for session in sorted(sessions.values(), key=lambda s: s.id):",
     ),
     Mutant(
         "forgotten results stay in the state",
         _SESSIONS,
-        "            session.forget_all()\n            self._dirty[session.id] = None",
+        "            session.forget_all()\n            self._dirty[session.id] = session",
         "            session.forget_all()",
     ),
     Mutant(
@@ -784,7 +794,7 @@ MUTANTS = (
     Mutant(
         "an evicted session stays in the state",
         _SESSIONS,
-        "        del self._by_id[session.id]\n        self._dirty[session.id] = None",
+        "        del self._by_id[session.id]\n        self._dirty[session.id] = session",
         "        del self._by_id[session.id]",
     ),
     Mutant("a session's window is lost over a restart", _SESSIONS, 'int.from_bytes(window, "big"),', "0,"),
@@ -1347,4 +1357,76 @@ MUTANTS = (
         "charge(estimate, sent_ns)",
         "charge(estimate, now_ns)",
     ),
+    Mutant("state: a node is never split", _WORKING_TREE, "        if grown or is_new:\n", "        if False:\n"),
+    Mutant(
+        "state: a split may leave one entry",
+        _WORKING_TREE,
+        "len(node.keys) - _PART_ENTRIES_MIN), None)",
+        "len(node.keys) - 1), None)",
+    ),
+    Mutant(
+        "state: a changed node keeps its generation", _WORKING_TREE, "        node.generation = self.generation\n", ""
+    ),
+    Mutant(
+        "state: an operation's writes reach the tree in any order",
+        _KEY_SPACE,
+        "sorted(self._changed.items())",
+        "list(self._changed.items())",
+    ),
+    Mutant("state: a proof may have any value", _MERKLE_PROOF, " and sha256(rest[0]).digest() == first.value_hash", ""),
+    Mutant("state: any two keys prove absence between them", _MERKLE_PROOF, " and _are_neighbours(first, second)", ""),
+    Mutant(
+        "state: any keys of neighbouring subtrees are neighbours",
+        _MERKLE_PROOF,
+        " and _is_last(left.places[depth + 1 :])",
+        "",
+    ),
+    Mutant(
+        "state: a neighbour is shown as absent",
+        _MERKLE_PROOF,
+        "first.key < key < second.key",
+        "first.key < key <= second.key",
+    ),
+    Mutant(
+        "state: garbage does not wait for an older snapshot",
+        _GARBAGE,
+        "at + NAME_BYTES], older)",
+        "at + NAME_BYTES], -1)",
+    ),
+    Mutant(
+        "state: the saved snapshot loses its blocks",
+        _STORE,
+        "*self.pinned.values(), self.saved)",
+        "*self.pinned.values())",
+    ),
+    Mutant("state: the scrub deletes the working tree's blocks", _SCRUB, " or self._ahead[-1] >= end", ""),
+    Mutant("state: the scrub misses a lost block", _SCRUB, " + self._require(names_in(block))", ""),
+    Mutant("state: blocks are deleted during a state transfer", _BLOCKS, "if not self.keeps_all:", "if True:"),
+    Mutant("state: a fetched block is not hashed", _STATE_SYNC, "else is_sound(name, block))", "else True)"),
+    Mutant(
+        "state: a stored block vouches for the blocks below",
+        _STATE_SYNC,
+        "if self._older is None or not self._older.holds(name, block):",
+        "if False:",
+    ),
+    Mutant("state: an export may end early", _SNAPSHOT, "if ahead != []:", "if ahead is None:"),
+    Mutant(
+        "state: a row's checksum is not compared",
+        _BLOCK_FILE,
+        "return content if row[-_CRC_BYTES:] == _crc_of(name, content) else None",
+        "return content",
+    ),
+    Mutant(
+        "state: writes do not wait for a slow disk",
+        _BLOCK_FILE,
+        "if self._waiting_bytes >= self._commit_bytes:",
+        "if False:",
+    ),
+    Mutant(
+        "state: the replica does not wait for a snapshot that lags",
+        _SNAPSHOT_WRITER,
+        "self._wal_bytes() - self._wal_bytes_then > _LAG_BYTES_MAX",
+        "False",
+    ),
+    Mutant("state: the replica waits for a snapshot on a full disk", _SNAPSHOT_WRITER, " or self._is_disk_full:", ":"),
 )

@@ -63,6 +63,8 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
+from bft.state.nodes import NAME_BYTES
+from bft.state.transfer import TOP
 from bft_crypto.certificates import Role
 
 N = 4
@@ -73,7 +75,7 @@ edges = st.sampled_from([0, 1, 127, 128, 255, 256, 2**16 - 1, 2**16, 2**32 - 1, 
 numbers = edges | st.integers(0, 2**64 - 1)
 replicas = st.integers(0, N - 1)
 digests = st.binary(min_size=32, max_size=32)
-nibbles = st.lists(st.integers(0, 15), max_size=64).map(bytes)
+block_names = st.just(TOP) | st.binary(min_size=NAME_BYTES, max_size=NAME_BYTES)
 
 
 def some(items, most=3, least=0):
@@ -161,8 +163,8 @@ FRAMES = {
     "fetch-bodies": st.builds(FetchBodies, some(digests, least=1)),
     "bodies": st.builds(Bodies, some(batches)),
     "stable-checkpoint": st.builds(StableCheckpoint, stables),
-    "fetch-state": st.builds(FetchState, numbers, some(nibbles, least=1)),
-    "state-chunk": st.builds(StateChunk, numbers, some(st.tuples(nibbles, st.binary(max_size=300)))),
+    "fetch-state": st.builds(FetchState, numbers, some(block_names, least=1)),
+    "state-chunk": st.builds(StateChunk, numbers, some(st.tuples(block_names, st.binary(max_size=300)))),
     "query-stable": st.builds(QueryStable, numbers, numbers, numbers),
     "reply-stable": st.builds(
         ReplyStable,

@@ -11,6 +11,7 @@ from bft import kv
 from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range
 from bft.service import CLOCK_ERROR_NS
 from bft.service.results import Error, Ok
+from tests.checkpoints import blocks_at
 from tests.unit.kv.kv_client import SECOND, Client
 
 HISTORY = 150
@@ -133,7 +134,7 @@ class KeyValueMachine(RuleBasedStateMachine):
     def start(self) -> None:
         options = {"history_revisions": HISTORY}
         self.client = Client(**options)
-        self.twin = Client(**options)  # executes the same, checkpoints after each operation, is restarted
+        self.twin = Client(**options)  # executes the same, hashes after each operation, is restarted
         self.model = Model()
 
     def ask(self, operation: bytes) -> Ok | Error:
@@ -144,8 +145,7 @@ class KeyValueMachine(RuleBasedStateMachine):
         if due_ns is not None and due_ns <= self.client.time_ns:  # the removal had a revision of its own
             self.model.revision += 1
         assert self.twin.call(operation) == answer
-        self.twin.state.checkpoint(self.twin.seq)
-        self.twin.state.release_below(self.twin.seq)
+        self.twin.state.root()
         return answer
 
     def value(self, operation: bytes) -> bytes:
@@ -284,13 +284,20 @@ class KeyValueMachine(RuleBasedStateMachine):
         assert isinstance(self.ask(b"nonsense"), Error)
 
     @rule()
+    def checkpoint(self) -> None:
+        for each in (self.client, self.twin):
+            each.state.checkpoint(each.seq)
+        self.twin.state.release_below(self.twin.seq)
+        self.twin.state.collect_garbage()
+
+    @rule()
     def restart(self) -> None:
         """The twin restarts from a checkpoint with nothing but the state."""
-        self.twin.state.checkpoint(self.twin.seq)
-        items = list(self.twin.state.snapshot_items(self.twin.seq))
+        self.checkpoint()
+        blocks = blocks_at(self.twin.state, self.twin.seq)
         again = Client(**self.twin.options)
         again.seq, again.time_ns = self.twin.seq, self.twin.time_ns
-        again.state.restore(again.seq, items)
+        again.state.restore(again.seq, blocks)
         self.twin = again
 
     @invariant()
@@ -308,7 +315,7 @@ class KeyValueMachine(RuleBasedStateMachine):
         assert len({event.revision for event in kept}) >= min(HISTORY, len(wanted))
 
     @invariant()
-    def the_root_depends_on_the_content_alone(self) -> None:
+    def the_root_depends_on_the_operations_and_checkpoints_alone(self) -> None:
         assert self.client.state.root() == self.twin.state.root()
 
 

@@ -1,127 +1,132 @@
-"""The store and its trie against a plain dictionary, under whatever order of operations hypothesis finds."""
-
-from collections.abc import Iterator
+"""The store and its tree against a plain dictionary, under whatever order of operations hypothesis finds."""
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from bft.state.keyspace import KeySpace
-from bft.state.transfer import StateSync
-from bft.state.trie import Inner, Leaf, MerkleTrie, Node, path_of, verify_proof
+from bft.state.blocks import Blocks
+from bft.state.merkle_proof import prove, verify_proof
+from bft.state.snapshot import Snapshot
+from bft.state.store import Store
+from bft.state.transfer import StateSync, answer_for
+from bft.state.working_tree import WorkingTree
+from tests.unit.state.trees import LONG, changed, check_structure, copy_of, snapshot_of, write
 
-# Few enough keys to collide often; some share several nibbles of their paths.
-KEYS = st.integers(0, 400).map(lambda i: b"%d" % i)
-VALUES = st.binary(max_size=3)
-CONTENTS = st.dictionaries(KEYS, VALUES, max_size=120)
+Changes = dict[bytes, bytes | None]
 
-
-def nodes_of(trie: MerkleTrie) -> Iterator[tuple[bytes, Node]]:
-    pending = [] if trie.top is None else [(b"", trie.top)]
-    while pending:
-        path, node = pending.pop()
-        yield path, node
-        if isinstance(node, Inner):
-            children = [(nibble, node.child(nibble)) for nibble in range(16)]
-            pending += [(path + bytes([nibble]), child) for nibble, child in children if child is not None]
+# Few enough keys to collide often.  Some keys are prefixes of others, and long keys make a tree of several levels.
+PREFIXES = st.sampled_from([b"", b"\x00" * 700, b"\xff" * 4094])
+NUMBERS = st.integers(0, 99)
+KEYS = st.builds(lambda prefix, number: prefix + b"%d" % number, PREFIXES, NUMBERS)
+VALUES = st.binary(max_size=3) | st.sampled_from([bytes(512), bytes(513), LONG])
 
 
-@given(CONTENTS, st.randoms(use_true_random=False), st.integers(1, 30))
-def test_the_root_does_not_depend_on_the_order_of_updates(content, rng, step):
-    items = list(content.items())
-    rng.shuffle(items)
-    trie = MerkleTrie()
-    for i in range(0, len(items), step):
-        trie = trie.update(dict(items[i : i + step]))
-    assert trie.root == MerkleTrie().update(content).root
+@st.composite
+def runs(draw: st.DrawFn) -> Changes:
+    """One value, or None, for a run of keys, in ascending or descending order."""
+    prefix, value, first, last = draw(PREFIXES), draw(VALUES | st.none()), draw(NUMBERS), draw(NUMBERS)
+    return {prefix + b"%d" % number: value for number in range(first, last, 1 if first < last else -1)}
 
 
-@given(CONTENTS, CONTENTS)
-def test_the_root_does_not_depend_on_earlier_content(content, other):
-    trie = MerkleTrie().update(other)
-    trie = trie.update({key: content.get(key) for key in sorted(other.keys() | content.keys())})
-    assert trie.root == MerkleTrie().update(content).root
-    assert dict(trie.items()) == content
+HISTORIES = st.lists(runs(), max_size=6)
 
 
-@given(CONTENTS, CONTENTS, st.booleans())
-def test_the_changes_between_two_states_turn_one_into_the_other_and_are_no_more(old, new, related):
-    new = old | new if related else new
-    before = MerkleTrie().update(old)
-    changes = list(MerkleTrie().update(new).changes_since(before))
-    assert before.update(dict(changes)).root == MerkleTrie().update(new).root
-    assert sorted(key for key, _ in changes) == sorted(k for k in old.keys() | new.keys() if old.get(k) != new.get(k))
+def applied(content: dict[bytes, bytes], changes: Changes) -> dict[bytes, bytes]:
+    return {key: value for key, value in (content | changes).items() if value is not None}
 
 
-@given(CONTENTS, CONTENTS)
-def test_different_contents_have_different_roots(content, other):
-    same = MerkleTrie().update(content).root == MerkleTrie().update(other).root
-    assert same == (content == other)
+def after(history: list[Changes], base: Snapshot | None = None) -> Snapshot:
+    snapshot = base or snapshot_of({})
+    for changes in history:
+        snapshot = changed(snapshot, changes)
+    return snapshot
 
 
-@given(CONTENTS, st.lists(KEYS, max_size=60))
-def test_the_shape_is_canonical(content, removed):
-    """A leaf at its shortest unique path, an inner node exactly where two or more leaves are."""
-    trie = MerkleTrie().update(content).update(dict.fromkeys(removed))
-    leaves = [path_of(key) for key in content if key not in removed]
-    seen = 0
-    for path, node in nodes_of(trie):
-        under = sum(leaf[: len(path)] == path for leaf in leaves)
-        if isinstance(node, Leaf):
-            assert path_of(node.key)[: len(path)] == path
-            assert under == 1
-            seen += 1
-        else:
-            assert under >= 2
-    assert seen == len(leaves)
+@given(st.lists(st.tuples(runs(), st.integers(0, 30), st.booleans()), max_size=8), KEYS, KEYS)
+def test_a_working_tree_reads_as_a_dictionary_down_to_the_last_key(steps, one_key, other_key):
+    tree, (low, high) = WorkingTree(Blocks()), sorted((one_key, other_key))
+    model: dict[bytes, bytes] = {}
+    for changes, unstored, takes_snapshot in steps:
+        write(tree, changes)
+        tree.store_nodes(unstored)
+        model = applied(model, changes)
+        inside = sorted(key for key in model if low <= key < high)
+        assert list(tree.items()) == sorted(model.items())
+        assert tree.get(low) == model.get(low)
+        assert [key for key, _ in tree.items(low, high)] == inside
+        assert [leaf.keys[at] for leaf, run in tree.runs(low, high, reverse=True) for at in run] == inside[::-1]
+        assert tree.usage(low, high) == (sum(len(key) + len(model[key]) for key in inside), len(inside))
+        if takes_snapshot:
+            check_structure(tree.snapshot())
+    write(tree, dict.fromkeys(model))
+    assert len(list(tree.snapshot().export())) == 1
+    assert list(tree.items()) == []
 
 
-@given(CONTENTS, KEYS, VALUES)
-def test_a_proof_shows_the_content_and_nothing_else(content, key, claimed):
-    trie = MerkleTrie().update(content)
-    proof = trie.prove(key)
-    assert verify_proof(trie.root, key, content.get(key), proof)
-    assert verify_proof(trie.root, key, claimed, proof) == (content.get(key) == claimed)
-    assert verify_proof(trie.root, key, None, proof) == (key not in content)
+@given(st.lists(st.tuples(runs(), runs(), st.integers(0, 30)), max_size=4))
+def test_the_root_depends_on_writes_and_snapshots_and_not_on_stored_nodes_caches_or_restarts(steps):
+    steady, disturbed = WorkingTree(Blocks()), WorkingTree(Blocks())
+    for first, second, unstored in steps:
+        for changes in (first, second):
+            write(steady, changes)
+            write(disturbed, changes)
+            disturbed.store_nodes(unstored)
+            disturbed.blocks.clear_cache()
+        copy = copy_of(disturbed.snapshot())
+        assert copy.name == steady.snapshot().name
+        disturbed = WorkingTree(copy.blocks, copy)
 
 
-@given(CONTENTS, CONTENTS, st.randoms(use_true_random=False))
-def test_a_sync_from_any_older_state_with_a_lying_source_yields_the_certified_state(old, new, rng):
-    older, source = MerkleTrie().update(old), MerkleTrie().update(new)
-    sync = StateSync(source.root, older)
-    everything = [source.read_node(path) for path, _ in nodes_of(source)]
-    for _ in range(10_000):
-        if sync.complete:
-            break
-        for path in sync.missing(rng.randrange(1, 9)):
-            right = source.read_node(path)
-            assert right is not None
-            match rng.randrange(4):
-                case 0:
-                    lie = rng.choice(everything) or b""
-                    assert sync.accept(path, lie) == (lie == right)
-                case 1:
-                    sync.accept(path, rng.randbytes(rng.randrange(80)))
-                case 2:
-                    assert sync.accept(path, right)
-            sync.requeue([path])
-    assert sync.result().root == source.root
-    assert dict(sync.result().items()) == new
+@given(HISTORIES, HISTORIES, st.booleans())
+def test_two_states_differ_in_the_keys_that_are_reported_and_then_in_their_roots(old, new, related):
+    before = after(old)
+    later = after(new, before if related else None)
+    content, other = dict(later.items()), dict(before.items())
+    assert list(later.keys_differing_in(before)) == [key for key in content if other.get(key) != content[key]]
+    assert content == other or later.root != before.root
 
 
-@given(CONTENTS, CONTENTS, CONTENTS, st.integers(0, 60))
-def test_a_sync_whose_target_moves_yields_the_last_one(old, first, second, served):
-    sources = [MerkleTrie().update(first), MerkleTrie().update(second)]
-    sync = StateSync(sources[0].root, MerkleTrie().update(old))
+@given(HISTORIES, KEYS, KEYS)
+def test_a_proof_shows_the_content_and_nothing_else(history, key, other):
+    snapshot = after(history)
+    proof = prove(snapshot, key)
+    assert verify_proof(snapshot.root, key, proof) == snapshot.get(key)
+    try:
+        shown = verify_proof(snapshot.root, other, proof)
+    except ValueError:
+        return
+    assert shown == snapshot.get(other)
+
+
+@given(HISTORIES, HISTORIES, st.booleans(), st.randoms(use_true_random=True))
+def test_a_sync_from_any_older_state_with_a_lying_source_yields_the_certified_state(old, new, related, rng):
+    older = after(old)
+    source = after(new, copy_of(older) if related else None)
+    sync = StateSync(source.root, older.blocks, older)
+    everything = list(source.export())
+    while names := sync.missing(rng.randrange(1, 9)):
+        for name in names:
+            right = answer_for(source, name)
+            block = rng.choice((right, rng.choice(everything), rng.randbytes(rng.randrange(80))))
+            assert sync.accept(name, block) == (block == right)
+        sync.requeue(names)
+    assert list(sync.result().export()) == everything
+
+
+@given(HISTORIES, HISTORIES, runs(), st.integers(0, 30))
+def test_a_sync_whose_target_moves_yields_the_last_target(old, new, changes, served):
+    older, first = after(old), after(new)
+    second = changed(first, changes)
+    sync = StateSync(first.root, older.blocks, older)
     for _ in range(served):
-        for path in sync.missing(1):
-            assert sync.accept(path, sources[0].read_node(path) or b"")
-    sync = sync.towards(sources[1].root)
-    while paths := sync.missing(5):
-        for path in paths:
-            assert sync.accept(path, sources[1].read_node(path) or b"")
-    assert dict(sync.result().items()) == second
+        for name in sync.missing(1):
+            assert sync.accept(name, answer_for(first, name) or b"")
+    sync = sync.towards(second.root)
+    while names := sync.missing(5):
+        for name in names:
+            assert sync.accept(name, answer_for(second, name) or b"")
+    assert list(sync.result().export()) == list(second.export())
 
 
 FEW_KEYS = st.integers(0, 15).map(lambda i: b"%d" % i)  # so that operations meet on the same key
@@ -132,10 +137,10 @@ class KeySpaceAgainstDict(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.space = KeySpace(b"a", work_max=1 << 62)
+        self.store = Store()
+        self.space = self.store.application
         self.model: dict[bytes, bytes] = {}
         self.before: dict[bytes, bytes] | None = None  # the content that a rollback restores; None: no operation open
-        self.trie = MerkleTrie()
 
     @precondition(lambda self: self.before is None)
     @rule()
@@ -171,6 +176,7 @@ class KeySpaceAgainstDict(RuleBasedStateMachine):
     @rule(key=FEW_KEYS, value=st.none() | VALUES)
     def set(self, key: bytes, value: bytes | None) -> None:
         self.space.set(key, value)
+        self.space.commit()
         self.model.pop(key, None)
         if value is not None:
             self.model[key] = value
@@ -184,13 +190,14 @@ class KeySpaceAgainstDict(RuleBasedStateMachine):
     @precondition(lambda self: self.before is None)
     @rule()
     def checkpoint(self) -> None:
-        self.trie = self.trie.update(self.space.take_changes())
-        assert self.trie.root == MerkleTrie().update({b"a" + key: value for key, value in self.model.items()}).root
+        content = {b"a" + key: value for key, value in self.model.items()}
+        assert dict(self.store.checkpoint().items()) == content
 
     @invariant()
     def every_key_reads_as_in_the_model(self) -> None:
+        self.space.work = 0
         assert all(self.space.get(key) == value for key, value in self.model.items())
-        assert len(self.space._data) == len(self.model)
+        assert dict(self.space.range()) == self.model
 
 
 KeySpaceAgainstDict.TestCase.settings = settings(stateful_step_count=60)

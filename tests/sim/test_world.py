@@ -11,13 +11,13 @@ from bft.core.ordering import Ordering
 from bft.core.replica import Replica
 from bft.protocol.messages import GENESIS, Checkpoint, CheckpointCertificate, ViewChange
 from bft.sim.clock import Clock
-from bft.sim.disk import Disk
+from bft.sim.disk import Disk, SavedState
 from bft.sim.network import Network
 from bft.sim.options import Family, SimOptions
 from bft.sim.scheduler import MS, SECOND, Scheduler
 from bft.sim.simulation import simulate
 from bft.sim.symbolic import Registry, SymbolicSigner
-from bft.state.trie import MerkleTrie
+from bft.state.blocks import MemoryBlockStore
 
 
 def stable(seq):
@@ -44,12 +44,12 @@ def test_recovery_takes_the_newest_snapshot_that_a_certificate_proves():
     for record in (stable(4), stable(8)):
         disk.append(record)
     disk.sync(2)
-    tries = {seq: MerkleTrie().update({b"seq": bytes([seq])}) for seq in (4, 12)}
-    for seq, trie in tries.items():
-        disk.save_snapshot(seq, trie)
+    states = {seq: SavedState(bytes([seq]), MemoryBlockStore()) for seq in (4, 12)}
+    for seq, state in states.items():
+        disk.save_snapshot(seq, state)
     _, certificate, newest = disk.recover()
     assert certificate.seq == 4
-    assert newest is tries[4]
+    assert newest is states[4]
 
 
 def test_truncation_keeps_views_and_what_is_above():

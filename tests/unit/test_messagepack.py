@@ -14,7 +14,6 @@ from bft.messagepack import (
     unpack,
     unpack_bounded,
     unpack_flat,
-    unpack_stream,
 )
 
 READERS: dict[str, Callable[[bytes], object]] = {
@@ -79,8 +78,3 @@ def test_a_flat_array_is_read_with_and_without_the_compiled_part_of_msgpack(monk
 
 def test_the_length_of_an_array_is_read_without_its_items():
     assert array_length(b"\xdd\xff\xff\xff\xff") == 2**32 - 1
-
-
-def test_a_value_of_a_stream_may_span_chunks():
-    data = pack((b"key", b"value")) * 2
-    assert list(unpack_stream([data[:3], data[3:]], array_max=2)) == [(b"key", b"value")] * 2

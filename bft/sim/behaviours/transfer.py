@@ -57,7 +57,7 @@ class WrongTransfer(_Source):
             case Bodies():
                 return Bodies(tuple(_other(batch) for batch in answer.batches))
             case StateChunk():
-                return replace(answer, nodes=tuple((path, wrong(node)) for path, node in answer.nodes))
+                return replace(answer, nodes=tuple((name, wrong(node)) for name, node in answer.nodes))
 
 
 class StalledTransfer(_Source):

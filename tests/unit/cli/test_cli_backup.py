@@ -8,17 +8,17 @@ from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, StableCheckpoint
 from bft.state.store import application_key
-from bft.state.trie import MerkleTrie
 from bft.storage import backup
 from bft_crypto.keys import PrivateKey
+from tests.restored import snapshot_of
 
 
 def write_backup(cluster: Path, out: Path) -> None:
-    state = MerkleTrie().update({application_key(b"k"): b"v"})
+    state = snapshot_of({application_key(b"k"): b"v"})
     domain = load_cluster(cluster).domain
     signers = [KeySigner(PrivateKey.load(cluster / f"replica-{i}" / "replica.key"), domain) for i in range(3)]
     votes = tuple(signer.sign(Checkpoint(128, state.root, i)) for i, signer in enumerate(signers))
-    backup.write(out, encode_body(StableCheckpoint(CheckpointCertificate(votes)))[1], state.items())
+    backup.write(out, encode_body(StableCheckpoint(CheckpointCertificate(votes)))[1], state.export())
 
 
 def test_a_backup_is_verified_and_restored_with_the_public_keys_alone(bft, cluster, tmp_path):

@@ -15,9 +15,9 @@ from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import BatchResult, Checkpoint, CheckpointCertificate
 from bft.service.results import encode_error, encode_ok
 from bft.state.store import application_key, system_key
-from bft.state.trie import MerkleTrie
 from bft_crypto import merkle
 from bft_crypto.keys import PrivateKey
+from tests.restored import snapshot_of
 from tests.unit.client.world import KEY, outcome_of, signed_request
 
 
@@ -113,7 +113,7 @@ def write_proof(cluster: Path, key: bytes, *, signers: tuple[int, ...] = (0, 1, 
     config = load_cluster(cluster)
     stored = bytes([1]) + bytes(24) + b"hello"
     held = {application_key(kv.stored_key(b"greeting")): stored, system_key(b"clock"): (10**18).to_bytes(8, "big")}
-    state = MerkleTrie().update(held)
+    state = snapshot_of(held)
     keys = [PrivateKey.load(cluster / f"replica-{replica}" / "replica.key") for replica in signers]
     checkpoints = [
         KeySigner(key, config.domain).sign(Checkpoint(128, state.root, replica))

@@ -17,7 +17,7 @@ from bft.config import Durability, load_replica
 from bft.core import effects as fx
 from bft.errors import ExitCode
 from bft.protocol import messages as m
-from bft.state.trie import MerkleTrie
+from bft.state.blocks import Blocks
 from bft.storage import snapshot, wal_format
 from bft.storage import wal_segments as segments
 from bft.storage.directory import LOCK, DataDirectory
@@ -26,10 +26,12 @@ from bft.storage.wal import FileWal
 from bft.storage.wal_format import PAGE, Identity
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
+from tests.restored import snapshot_of
 
 SEGMENT_BYTES: Final = 16 * PAGE
 VALUE: Final = b"a value that is easily found" * 20
-STATE: Final = MerkleTrie().update({b"sk%d" % number: VALUE for number in range(100)})
+CONTENT: Final = {b"sk%d" % number: VALUE for number in range(100)}
+STATE: Final = snapshot_of(CONTENT)
 SIGNER: Final = KeySigner(PrivateKey(bytes(31) + b"\1"), Domain("c", 0))
 SAVED_AT: Final = 8
 
@@ -53,7 +55,7 @@ def write(replica_dir: Path, identity: Identity | None = None) -> None:
             replica_dir / "data", replica_dir / "first-start", identity, Durability.FSYNC, limits
         )
         assert data.snapshots is not None
-        data.snapshots.save(certificate, STATE, since=None)
+        data.snapshots.save(certificate, snapshot_of(CONTENT, Blocks(data.snapshots.blocks)).name)
         await data.close()
 
     asyncio.run(write_all())
@@ -102,23 +104,26 @@ def in_a_segment_header(replica_dir: Path) -> None:
 
 
 def in_the_saved_state(replica_dir: Path) -> None:
-    """Every copy of the item: LMDB leaves old bytes in the free part of a split page."""
+    """Every copy of the record: LMDB leaves old bytes in the free part of a split page."""
     file = replica_dir / "data" / "state" / "data.mdb"
     for found in re.finditer(b"sk7" + VALUE, file.read_bytes()):
         flip(file, found.end() - 1)
 
 
 def in_the_head_of_the_saved_state(replica_dir: Path) -> None:
-    with lmdb.open(str(replica_dir / "data" / "state"), max_dbs=2, lock=False) as env:
-        heads = env.open_db(b"head")
-        with env.begin(write=True) as transaction:
-            head = bytearray(transaction.get(b"head", db=heads) or b"")
-            head[20] ^= 1
-            transaction.put(b"head", bytes(head), db=heads)
+    with lmdb.open(str(replica_dir / "data" / "state"), lock=False) as env, env.begin(write=True) as transaction:
+        head = bytearray(transaction.get(b"head") or b"")
+        head[20] ^= 1
+        transaction.put(b"head", bytes(head))
 
 
 def a_segment_that_is_gone(replica_dir: Path) -> None:
     segments.numbered(replica_dir / "data", segments.SEGMENT)[1][1].unlink()
+
+
+def test_repair_finds_a_damaged_block_that_a_start_would_not_read(bft: Callable[..., Any], replica_dir: Path) -> None:
+    in_the_saved_state(replica_dir)
+    assert "state: damaged: " in bft("replica", "repair", replica_dir).out
 
 
 @pytest.mark.parametrize(
@@ -128,8 +133,7 @@ def a_segment_that_is_gone(replica_dir: Path) -> None:
         (in_a_record_header, "wal", f"damaged at byte {2 * PAGE}"),
         (in_a_group_header, "wal", f"damaged at byte {2 * PAGE}"),
         (in_a_segment_header, "wal", "damaged at byte 0"),
-        (in_the_saved_state, "state", "its root is"),
-        (in_the_head_of_the_saved_state, "state", "the checksum of its head does not match"),
+        (in_the_head_of_the_saved_state, "state", "is not what was written"),
         (a_segment_that_is_gone, "wal", "missing"),
     ],
 )

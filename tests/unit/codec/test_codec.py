@@ -55,6 +55,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.protocol.parameters import Parameters
+from bft.state.nodes import NAME_BYTES
 from bft_crypto.certificates import Role
 
 N = 4
@@ -344,11 +345,11 @@ class TestCounts:
     def test_digests_asked_for(self):
         self.check(lambda count: FetchBodies((D,) * count), PARAMETERS.window)
 
-    def test_paths_asked_for(self):
-        self.check(lambda count: FetchState(1, (b"\x0f",) * count), PARAMETERS.transfer_nodes_max)
+    def test_names_asked_for(self):
+        self.check(lambda count: FetchState(1, (bytes(NAME_BYTES),) * count), PARAMETERS.transfer_nodes_max)
 
     def test_nodes_of_an_answer(self):
-        self.check(lambda count: StateChunk(1, ((b"\x0f", b"node"),) * count), PARAMETERS.transfer_nodes_max)
+        self.check(lambda count: StateChunk(1, ((bytes(NAME_BYTES), b"node"),) * count), PARAMETERS.transfer_nodes_max)
 
     def test_votes_returned_to_who_asks(self):
         vote = signed(Commit(1, 2, D, 1))
@@ -360,11 +361,10 @@ class TestCounts:
         change = signed(ViewChange(9, CheckpointCertificate(()), (), 1))
         self.check(lambda count: ReplyStable(1, 2, CheckpointCertificate(()), (), (change,) * count), 1)
 
-    def test_nibbles_of_a_path(self):
-        self.check(lambda count: FetchState(1, (b"\x0f" * count,)), 64)
-
-    def test_values_of_a_nibble(self):
-        self.check(lambda value: FetchState(1, (bytes((value,)),)), 15)
+    @pytest.mark.parametrize("most", [0, NAME_BYTES])
+    def test_bytes_of_a_name(self, most):
+        self.check(lambda count: FetchState(1, (bytes(count),)), most)
+        self.check(lambda count: StateChunk(1, ((bytes(count), b"node"),)), most)
 
     def test_letters_of_a_reason(self):
         self.check(lambda count: Refusal(1, 2, "x" * count), 256)

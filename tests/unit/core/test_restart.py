@@ -4,6 +4,7 @@ from bft.core import effects
 from bft.core.events import ClientRequest, SnapshotSaved, Start
 from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, Prepare, Proposal, StableCheckpoint, ViewChange
+from tests.checkpoints import blocks_at
 from tests.paper.stage import TENANT, Stage, sent
 
 
@@ -40,7 +41,7 @@ def test_a_primary_that_recovers_from_a_snapshot_alone_proposes_behind_it() -> N
     for seq in range(1, 5):
         primary.commit_batch(seq)
     (root,) = [c.root for c in sent(primary.effects, Checkpoint)]
-    saved = list(state_of(primary).snapshot_items(4))
+    saved = blocks_at(state_of(primary), 4)
     primary.replica = primary._new_replica()
     state_of(primary).restore(4, saved)
     votes = tuple(primary.checkpoint(r, seq=4, root=root) for r in (0, 2, 3))

@@ -25,11 +25,11 @@ from tests.unit.core.requests import operation, register
 
 @pytest.fixture
 def donor() -> Stage:
-    """Replica 2 after four batches: a state of some hundred nodes."""
+    """Replica 2 after four batches: a state of some hundred blocks."""
     stage = Stage(n=4, me=2)
     stage.order(1, register())
     for seq in range(2, 5):
-        stage.order(seq, operation(seq, *[encode_put(b"%d-%d" % (seq, i), b"v") for i in range(100)]))
+        stage.order(seq, operation(seq, *[encode_put(b"%d-%d" % (seq, i), bytes(600)) for i in range(100)]))
     return stage
 
 
@@ -57,10 +57,26 @@ def test_a_peer_that_sends_node_after_node_does_not_keep_a_laggard_from_asking_t
             if isinstance(e, effects.Send) and e.to == 3 and isinstance(e.message, FetchState)
         ]
         if to_liar:
-            (whole,) = sent(donor.receive(1, FetchState(4, to_liar[-1].paths)), StateChunk)
+            (whole,) = sent(donor.receive(1, FetchState(4, to_liar[-1].names)), StateChunk)
             new = laggard.receive(3, StateChunk(4, whole.nodes[:1]))
             peers += asked(new)
     assert peers.count(0) > 1 or peers.count(2) > 1
+
+
+def test_all_peers_are_asked_while_a_single_node_is_missing(donor: Stage) -> None:
+    laggard = Stage(n=4, me=1)
+    laggard.receive(3, StableCheckpoint(certificate(donor)))
+    assert sorted(asked(laggard.wait(1 * SECOND))) == [0, 2, 3]
+
+
+def test_a_peer_that_would_be_idle_is_asked_for_the_nodes_that_slow_peers_owe(donor: Stage) -> None:
+    laggard = Stage(n=4, me=1)
+    happened = laggard.receive(3, StableCheckpoint(certificate(donor))) + laggard.wait(1 * SECOND)
+    while 0 in asked(happened):  # the other peers never answer
+        (query,) = [e.message for e in happened if asked([e]) == [0]]
+        (answer,) = sent(donor.receive(1, query), StateChunk)
+        happened = laggard.receive(0, answer)
+    assert laggard.replica.last_executed == 4
 
 
 def test_a_laggard_goes_for_a_newer_checkpoint_though_a_liar_still_serves_the_old_one(
@@ -84,7 +100,7 @@ def test_a_laggard_goes_for_a_newer_checkpoint_though_a_liar_still_serves_the_ol
             if isinstance(e, effects.Send) and e.to == 3 and isinstance(e.message, FetchState)
         ]
         if to_liar:
-            (whole,) = sent(donor.receive(1, FetchState(4, to_liar[-1].paths)), StateChunk)
+            (whole,) = sent(donor.receive(1, FetchState(4, to_liar[-1].names)), StateChunk)
             targets += [m.seq for m in sent(laggard.receive(3, StateChunk(4, whole.nodes[:1])), FetchState)]
     assert 8 in targets
 
@@ -128,7 +144,7 @@ def test_a_late_answer_to_an_earlier_question_does_not_count_against_its_sender(
     laggard = Stage(n=4, me=1)
     laggard.receive(3, StableCheckpoint(certificate(donor)))
     happened = laggard.wait(1 * SECOND)
-    (root,) = [m for m in sent(happened, FetchState) if m.paths == (b"",)]
+    root, *_ = [m for m in sent(happened, FetchState) if m.names == (b"",)]
     (answer,) = sent(donor.receive(1, FetchState(4, (b"",))), StateChunk)
     questions = [e for e in happened if isinstance(e, effects.Send) and e.message == root]
     happened = laggard.receive(questions[0].to, answer)
@@ -176,7 +192,7 @@ def test_a_copy_of_an_answer_does_not_count_as_the_answer_to_the_next_question(d
     """Found by seed 15, n = 7: a peer that had answered every question was taken for a liar."""
     laggard = Stage(n=4, me=1)
     happened = laggard.receive(3, StableCheckpoint(certificate(donor))) + laggard.wait(1 * SECOND)
-    (first,) = [e for e in happened if isinstance(e, effects.Send) and isinstance(e.message, FetchState)]
+    first, *_ = [e for e in happened if isinstance(e, effects.Send) and isinstance(e.message, FetchState)]
     (answer,) = sent(donor.receive(1, first.message), StateChunk)
     happened = laggard.receive(first.to, answer)
     (second,) = [e for e in happened if isinstance(e, effects.Send) and e.to == first.to]

@@ -20,6 +20,7 @@ from tests.unit.core.requests import operation, register
 
 LAGGARD = 1
 NEVER = 10**18
+LONG = bytes(600)  # a value with a block of its own
 
 
 class Donor(Stage):
@@ -49,7 +50,7 @@ class Donor(Stage):
         return chunk
 
     def _put(self, seq: int, keys: int) -> None:
-        self.order(seq, operation(seq, *[encode_put(b"%d-%d" % (seq, i), b"v") for i in range(keys)]))
+        self.order(seq, operation(seq, *[encode_put(b"%d-%d" % (seq, i), LONG) for i in range(keys)]))
 
     def _certify(self) -> None:
         own = sent(self.effects, Checkpoint)[-1]

@@ -114,3 +114,26 @@ def test_a_replay_is_no_surplus() -> None:
     assert dict(first.surpluses)[symbolic_name(ADA)] >= SMALL
     assert again.outcomes[0].results == first.outcomes[0].results
     assert not again.surpluses
+
+
+def after_long_results(*, asks_for_roots: bool) -> Replica:
+    """Twelve results of half a megabyte, which their clients do not acknowledge."""
+    replica = Replica()
+    for number in range(1, 5):
+        for client in CLIENTS:
+            replica.execute(call(client, number, b"long result"))
+            if asks_for_roots:
+                replica.executor.root()
+    return replica
+
+
+def test_a_checkpoint_writes_only_the_cached_results_that_are_recent(monkeypatch) -> None:
+    executor, written = after_long_results(asks_for_roots=False).executor, []
+    monkeypatch.setattr(executor.state._store.blocks, "write", lambda _, block: written.append(len(block)))
+    executor.checkpoint()
+    assert 0 < sum(written) // SMALL <= 4
+
+
+def test_when_cached_results_are_written_does_not_depend_on_questions_for_the_root() -> None:
+    first, second = (after_long_results(asks_for_roots=asks).executor.checkpoint() for asks in (False, True))
+    assert first == second

@@ -38,6 +38,7 @@ NAMES = ("admin", "ada", "bob", "eve")
 KEYS = {name: PrivateKey(name.encode().ljust(32)) for name in NAMES}
 REPLICA = KeySigner(PrivateKey(b"replica".ljust(32)), DOMAIN)
 BIG = b"v" * (1 << 20)
+CHECKPOINT_INTERVAL = 8
 
 
 class Authority:
@@ -69,12 +70,12 @@ class Script:
         self.state = ReplicatedState(kv.KeyValue(history_revisions=300))
         limits = Parameters(
             n=4,
-            checkpoint_interval=8,
+            checkpoint_interval=CHECKPOINT_INTERVAL,
             window=16,
             session_window=16,
             sessions_max=6,
             sessions_per_client_max=2,
-            result_bytes_max=4 << 10,
+            result_bytes_max=16 << 10,
             batch_cost_max=1 << 20,
             session_reply_bytes_max=16 << 10,
         )
@@ -113,6 +114,8 @@ class Script:
             for outcome in outcomes:
                 if outcome.client == KEYS[name].public.raw and outcome.session == 0 and outcome.status == 0:
                     self.sessions[name] = int.from_bytes(outcome.results[0], "big")
+        if seq % CHECKPOINT_INTERVAL == 0:
+            self.execution.checkpoint()
         told = sha256(b"".join([outcome.leaf for outcome in outcomes])).hex()[:16]
         return f"{seq} {subject}: {self.execution.root().hex()[:16]} {told}"
 

@@ -14,12 +14,18 @@ from bft.execution.replicated_state import RESULT_BYTES_MAX, ReplicatedState
 from bft.kv import KeyValue, encode_put
 from bft.service import Context, OperationRefused, ReadContext, StateMachine
 from bft.service.results import Error, Ok, decode_result, encode_error, encode_ok
+from bft.state.blocks import StateDamage
 from bft.state.keyspace import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from bft.state.merkle_proof import prove, verify_proof
+from bft.state.nodes import is_record, names_in
 from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
-from bft.state.trie import verify_proof
+from bft.state.transfer import TOP
+from tests.checkpoints import blocks_at, content_at
+from tests.restored import snapshot_of
 
 CLIENT = b"\x07" * 32
+LONG = b"long" * 200  # a value with a block of its own
 INTERNAL = Error("internal", "the service failed: the log of a replica says where")
 
 
@@ -75,12 +81,12 @@ def transfer(source: ReplicatedState, target: ReplicatedState, seq: int) -> None
     root = source.root_at(seq)
     assert root is not None
     target.begin_sync(seq, root)
-    while paths := target.missing_nodes(50):
-        nodes = source.read_nodes(seq, paths, 4096)
+    while names := target.missing_nodes(50):
+        nodes = source.read_nodes(seq, names, 4096)
         assert nodes
-        for path, encoding in nodes:
-            assert target.accept_node(path, encoding)
-        target.requeue_nodes(paths)
+        for name, block in nodes:
+            assert target.accept_node(name, block)
+        target.requeue_nodes(names)
     assert target.sync_complete()
     target.finish_sync()
 
@@ -225,7 +231,7 @@ def test_a_result_that_is_too_large_rolls_back(bench):
 def test_a_raising_operation_leaves_every_value_as_it_was(bench, error):
     for i in range(20):
         bench.put(b"key-%d" % i, b"old")
-    before = dict(bench.state.snapshot_items(0)) if bench.state.checkpoint(0) else {}
+    before = content_at(bench.state, 0) if bench.state.checkpoint(0) else {}
 
     def fail(ctx):
         ctx.store.put(b"key-1", b"new")
@@ -240,7 +246,7 @@ def test_a_raising_operation_leaves_every_value_as_it_was(bench, error):
 
     bench.run(fail, seq=20)
     bench.state.checkpoint(1)
-    after = dict(bench.state.snapshot_items(1))
+    after = content_at(bench.state, 1)
     assert {k: v for k, v in after.items() if k[:1] == b"a"} == {k: v for k, v in before.items() if k[:1] == b"a"}
 
 
@@ -357,7 +363,8 @@ def test_keys_that_come_and_go_are_not_remembered_when_nobody_asks_for_a_range(b
         bench.run(lambda ctx, i=i: b"%d" % ctx.store.delete(b"%d" % i))
     bench.state.checkpoint(1)
     space = bench.state._store.application
-    assert (len(space._stale), len(space._dirty), len(space._data)) == (0, 0, 0)
+    assert (len(space._ordered), len(space._changed), space.size) == (0, 0, 0)
+    assert len(bench.state._store.blocks.store.names(b"", 10)) == 1
 
 
 # --- system records -------------------------------------------------------------------------------
@@ -384,11 +391,11 @@ def test_an_unbounded_range_of_the_application_ends_before_the_system_records(be
 
 
 def test_system_records_are_part_of_the_root(bench):
-    before = bench.state.checkpoint(1)
-    bench.state.records.put(SystemRecord.SESSION, b"x", b"session")
-    changed = bench.state.checkpoint(2)
-    bench.state.records.put(SystemRecord.SESSION, None, b"session")
-    assert changed != before == bench.state.checkpoint(3)
+    changed, undone = Bench().state, Bench().state
+    for state in (changed, undone):
+        state.records.put(SystemRecord.SESSION, b"x", b"session")
+    undone.records.put(SystemRecord.SESSION, None, b"session")
+    assert changed.checkpoint(1) != bench.state.checkpoint(1) == undone.checkpoint(1)
 
 
 # --- checkpoints ----------------------------------------------------------------------------------
@@ -400,7 +407,7 @@ def test_a_checkpoint_stays_as_it_was_until_released(bench):
     bench.put(b"k", b"2")
     bench.state.checkpoint(20)
     assert bench.state.root_at(10) == root
-    assert dict(bench.state.snapshot_items(10))[application_key(b"k")] == b"1"
+    assert content_at(bench.state, 10)[application_key(b"k")] == b"1"
     bench.state.release_below(20)
     assert bench.state.root_at(10) is None
     assert bench.state.root_at(20) is not None
@@ -414,16 +421,18 @@ def test_a_release_spares_the_checkpoints_to_keep(bench):
 
 
 def test_nodes_of_a_checkpoint_that_is_not_held_cannot_be_read(bench):
-    assert bench.state.read_nodes(10, [b""], 1000) is None
+    assert bench.state.read_nodes(10, [TOP], 1000) is None
 
 
 def test_reading_nodes_honours_the_limit_but_yields_at_least_one(bench):
     for i in range(50):
-        bench.put(b"key-%d" % i, b"v")
+        bench.put(b"key-%d" % i, bytes(200))
     bench.state.checkpoint(10)
-    paths = [b"\xff", b"", b"\x01", b"\x02", b"\x00" * 99]
-    assert [path for path, _ in bench.state.read_nodes(10, paths, 1) or []] == [b""]
-    assert [path for path, _ in bench.state.read_nodes(10, paths, 10_000) or []] == [b"", b"\x01", b"\x02"]
+    ((_, top),) = bench.state.read_nodes(10, [TOP], 1)
+    first, second, *_ = names_in(top)
+    names = [b"\xff", TOP, first, bytes(len(first)), second, b"\x00" * 99]
+    assert [name for name, _ in bench.state.read_nodes(10, names, 1)] == [TOP]
+    assert [name for name, _ in bench.state.read_nodes(10, names, 10_000)] == [TOP, first, second]
     assert bench.state.read_nodes(10, [b"\xff"], 1000) == []
 
 
@@ -431,8 +440,8 @@ def test_a_key_is_provable_against_a_checkpoint(bench):
     bench.put(b"k", b"v")
     bench.put(b"l", b"w")
     root = bench.state.checkpoint(10)
-    proof = bench.state.trie_at(10).prove(application_key(b"k"))
-    assert verify_proof(root, application_key(b"k"), b"v", proof)
+    proof = prove(bench.state.snapshot_at(10), application_key(b"k"))
+    assert verify_proof(root, application_key(b"k"), proof) == b"v"
 
 
 def test_a_snapshot_restores_the_same_state(bench):
@@ -442,7 +451,7 @@ def test_a_snapshot_restores_the_same_state(bench):
     root = bench.state.checkpoint(10)
     other = Bench()
     other.put(b"left over", b"v")
-    assert other.state.restore(10, bench.state.snapshot_items(10)) == root == other.state.root_at(10)
+    assert other.state.restore(10, blocks_at(bench.state, 10)) == root == other.state.root_at(10)
     assert other.state.records.get(SystemRecord.SESSION, b"session") == b"x"
     assert other.ask(lambda ctx: b"".join(k for k, _ in ctx.store.range(limit=2))) == Ok(b"key-0key-1")
 
@@ -450,7 +459,7 @@ def test_a_snapshot_restores_the_same_state(bench):
 def test_a_snapshot_with_a_key_of_no_space_is_refused_and_changes_nothing(bench):
     bench.put(b"k", b"v")
     with pytest.raises(ValueError, match="no key space"):
-        bench.state.restore(10, [(b"zkey", b"v")])
+        bench.state.restore(10, snapshot_of({b"zkey": b"v"}).export())
     assert bench.ask(lambda ctx: ctx.store.get(b"k")) == Ok(b"v")
     assert bench.state.root_at(10) is None
 
@@ -468,7 +477,7 @@ def test_a_replica_that_adopted_a_state_goes_on_exactly_as_the_others(bench, how
     if how == "transfer":
         transfer(bench.state, late.state, 10)
     else:
-        late.state.restore(10, bench.state.snapshot_items(10))
+        late.state.restore(10, blocks_at(bench.state, 10))
     for replica in (bench, late):
         replica.ask(lambda ctx: b"%d %d" % (ctx.seq, ctx.time_ns))
         replica.run(lambda ctx: ctx.store.put(b"r", b"%d" % ctx.revision) or b"", seq=11)
@@ -494,21 +503,72 @@ def test_an_incomplete_state_is_not_adopted(bench):
         late.state.finish_sync()
 
 
-def test_a_repair_finds_and_mends_a_value_that_changed_by_itself(bench):
-    """The tree still has the hash of the old value."""
+def test_a_repair_names_and_mends_the_wrong_value(bench):
+    diverged = Bench()
     for i in range(20):
         bench.put(b"%d" % i, b"v")
-    root = bench.state.checkpoint(10)
-    damaged = Bench()
-    transfer(bench.state, damaged.state, 10)
+        diverged.put(b"%d" % i, b"w" if i == 7 else b"v")
+    root, wrong = bench.state.checkpoint(10), diverged.state.checkpoint(10)
     key = application_key(b"7")
-    held = damaged.state.trie_at(10)
-    assert held is not None
-    object.__setattr__(held.leaf(key), "value", b"w")
-    assert damaged.state.begin_repair(10, root) != root
-    transfer(bench.state, damaged.state, 10)
-    assert damaged.state.differences(9) == [(key, sha256(b"w").digest(), sha256(b"v").digest())]
-    assert dict(damaged.state.snapshot_items(10))[key] == b"v"
+    assert diverged.state.begin_repair(10, root) == wrong
+    transfer(bench.state, diverged.state, 10)
+    assert diverged.state.differences(9) == [(key, sha256(b"w").digest(), sha256(b"v").digest())]
+    assert diverged.ask(lambda ctx: ctx.store.get(b"7")) == Ok(b"v")
+
+
+def test_a_repair_replaces_a_block_that_changed_before_its_checksum_was_made(bench):
+    diverged = Bench()
+    bench.put(b"k", LONG)
+    diverged.put(b"k", LONG)
+    root = bench.state.checkpoint(10)
+    assert diverged.state.checkpoint(10) == root
+    blocks = diverged.state._store.blocks
+    (record,) = [name for name in blocks.store.names(b"", 10) if is_record(blocks.read(name))]
+    blocks.write(record, blocks.read(record)[:-1] + b"?")
+    diverged.state.begin_repair(10, root)
+    transfer(bench.state, diverged.state, 10)
+    assert diverged.ask(lambda ctx: ctx.store.get(b"k")) == Ok(LONG)
+
+
+@pytest.mark.parametrize("way", ["run", "ask"])
+def test_damage_is_no_result_of_an_operation_or_a_query(bench, way):
+    bench.put(b"k", LONG)
+    bench.state.checkpoint(10)
+    bench.state.scrub()  # empties the caches
+    blocks = bench.state._store.blocks.store
+    (record,) = [name for name in blocks.names(b"", 10) if is_record(blocks.get(name))]
+    blocks.delete(record)
+    with pytest.raises(StateDamage):
+        getattr(bench, way)(lambda ctx: ctx.store.get(b"k"))
+    with pytest.raises(StateDamage):
+        bench.state.require_intact()
+
+
+def test_a_state_whose_changes_could_not_be_written_is_not_intact(bench, monkeypatch):
+    def fail(*_: bytes) -> None:
+        raise OSError("the disk failed")
+
+    bench.put(b"k", LONG)
+    bench.state.require_intact()
+    monkeypatch.setattr(bench.state._store.blocks.store, "put", fail)
+    for call in (bench.state.root, bench.state.require_intact):
+        with pytest.raises(OSError, match="the disk failed"):
+            call()
+
+
+def test_the_blocks_that_a_sync_has_received_are_no_garbage(bench):
+    for i in range(300):
+        bench.put(b"key-%d" % i, LONG)
+    late = Bench()
+    late.state.checkpoint(0)
+    late.state.begin_sync(10, bench.state.checkpoint(10))
+    while not late.state.sync_complete():
+        for name, block in bench.state.read_nodes(10, late.state.missing_nodes(50), 1 << 20):
+            late.state.accept_node(name, block)
+        late.state.scrub().advance(1 << 30)
+        late.state.collect_garbage()
+    late.state.finish_sync()
+    assert blocks_at(late.state, 10) == blocks_at(bench.state, 10)
 
 
 def test_no_checkpoint_of_a_state_under_repair_is_given_to_others(bench):
@@ -524,8 +584,8 @@ def test_a_sync_that_gets_a_newer_target_adopts_that(bench):
         bench.put(b"key-%d" % i, b"v")
     late = Bench()
     late.state.begin_sync(10, bench.state.checkpoint(10))
-    for path, encoding in bench.state.read_nodes(10, late.state.missing_nodes(5), 1 << 20):
-        late.state.accept_node(path, encoding)
+    for name, block in bench.state.read_nodes(10, late.state.missing_nodes(5), 1 << 20):
+        late.state.accept_node(name, block)
     bench.put(b"key-3", b"changed")
     bench.state.checkpoint(20)
     transfer(bench.state, late.state, 20)
@@ -547,7 +607,7 @@ for seq in range(1, 400):
     results.append(state.apply(operation, client=bytes(32), client_name="ada", seq=seq, time_ns=seq))
     if seq % 50 == 0:
         results.append(state.checkpoint(seq))
-        results += [key + value for key, value in state.snapshot_items(seq)]
+        results += state.snapshot_at(seq).export()
 print(b"".join(results).hex())
 """
 
@@ -568,34 +628,51 @@ def test_the_same_history_gives_the_same_bytes_under_every_hash_seed():
     assert len(outputs.pop()) > 10_000
 
 
-def test_few_large_values_do_not_all_wait_for_the_checkpoint():
+# --- hashing ahead --------------------------------------------------------------------------------
+
+
+def written_blocks(state: ReplicatedState, monkeypatch) -> list[bytes]:
+    """The blocks that the state writes from now on."""
+    store, written = state._store.blocks.store, []
+    put = store.put
+
+    def recording_put(name: bytes, block: bytes) -> None:
+        written.append(block)
+        put(name, block)
+
+    monkeypatch.setattr(store, "put", recording_put)
+    return written
+
+
+def test_few_large_values_do_not_all_wait_for_the_checkpoint(monkeypatch):
     """128 of 900 kB made every client wait six times as long at each checkpoint."""
     state = ReplicatedState(KeyValue())
-    before = state.root()
     for number in range(20):
         state.apply(encode_put(b"%d" % number, bytes(1 << 20)), client=b"", client_name="", seq=1, time_ns=1)
-        if number == 0:
-            state.hash_cold(at_least=2048)
-            state.hash_cold(at_least=2048)
-            assert state._store.trie.root == before
-    state.hash_cold(at_least=2048)
-    state.hash_cold(at_least=2048)
-    assert state._store.trie.root != before
-
-
-def test_a_key_that_changes_all_the_time_is_hashed_once_a_checkpoint():
-    state = ReplicatedState(KeyValue())
-    for number in range(5):
-        state.apply(encode_put(b"often", b"%d" % number), client=b"", client_name="", seq=1, time_ns=1)
-        if number == 0:
-            state.apply(encode_put(b"once", b""), client=b"", client_name="", seq=1, time_ns=1)
-        state.hash_cold(at_least=1)
-    hashed = state._store.trie
-    assert hashed.get(application_key(b"konce")) is not None
-    assert hashed.get(application_key(b"koften")) is None
-    assert state.root() == _root_of_the_same_content(state)
-
-
-def _root_of_the_same_content(state: ReplicatedState) -> bytes:
+        state.hash_ahead(20 - number)
+    written = written_blocks(state, monkeypatch)
     state.checkpoint(1)
-    return ReplicatedState(KeyValue()).restore(1, state.snapshot_items(1))
+    assert 0 < sum(map(len, written)) < 1 << 20
+
+
+def test_a_checkpoint_has_few_nodes_left_to_hash_and_the_root_that_it_would_have_had(monkeypatch):
+    state, late = ReplicatedState(KeyValue()), ReplicatedState(KeyValue())
+    for batch in range(1, 32):
+        for number in range(200):
+            for each in (state, late):
+                operation = encode_put(b"%d/%d" % (batch, number), bytes(400))
+                each.apply(operation, client=b"", client_name="", seq=batch, time_ns=batch)
+        state.hash_ahead(31 - batch)
+    written, written_late = written_blocks(state, monkeypatch), written_blocks(late, monkeypatch)
+    assert state.checkpoint(31) == late.checkpoint(31)
+    assert len(written) < 300
+    assert len(written_late) > 600
+
+
+def test_few_keys_that_change_all_the_time_wait_for_the_checkpoint(bench, monkeypatch):
+    written = written_blocks(bench.state, monkeypatch)
+    for batch in range(1, 32):
+        for number in range(200):
+            bench.put(b"%d" % number, b"%d" % batch)
+        bench.state.hash_ahead(33 - batch)
+    assert not written

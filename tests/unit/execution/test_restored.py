@@ -3,8 +3,8 @@
 import pytest
 
 from bft import kv
-from bft.execution.replicated_state import restored_content
 from bft.service.results import Error
+from tests.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 
 NOW_NS = 1_800_000_000 * SECOND
@@ -12,13 +12,8 @@ NOW_NS = 1_800_000_000 * SECOND
 
 def restored(client: Client, *, now_ns: int = NOW_NS) -> Client:
     client.state.checkpoint(client.seq)
-    content = restored_content(client.state.snapshot_items(client.seq), now_ns=now_ns)
-    return begun_with(content)
-
-
-def begun_with(content: dict[bytes, bytes]) -> Client:
     following = Client()
-    following.state.restore(0, content.items())
+    following.state.restore(0, restored_blocks(blocks_at(client.state, client.seq), now_ns=now_ns))
     return following
 
 

@@ -325,8 +325,8 @@ def test_the_record_of_a_session_fits_into_an_answer_of_state_transfer() -> None
         sessions.record(session, number, outcome, acked=0, position=(number + 1) << 16)
     state = ReplicatedState(KeyValue())
     sessions.flush(state.records)
-    ((_, record),) = state.records.items(SystemRecord.SESSION)
-    assert len(record) < Limits.of(parameters).peer[MessageType.STATE_CHUNK]
+    records = [*state.records.items(SystemRecord.SESSION), *state.records.items(SystemRecord.CACHED_OUTCOME)]
+    assert max(len(record) for _, record in records) < Limits.of(parameters).peer[MessageType.STATE_CHUNK]
 
 
 def test_a_loaded_table_evicts_the_least_recently_used_session_and_not_the_oldest() -> None:

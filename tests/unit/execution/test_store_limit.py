@@ -5,11 +5,12 @@ from typing import Any
 import pytest
 
 from bft import kv
-from bft.execution.replicated_state import ReplicatedState, restored_content
+from bft.execution.replicated_state import ReplicatedState
 from bft.governance.access_control import STORE_LIMIT_MAX, encode_access_command
 from bft.service.results import Error, Ok, decode_result
 from bft.service.state_machine import STORE_BYTES_MAX
 from bft.state.system_records import SystemRecord
+from tests.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 
 NO_SPACE = Error("no_space", "the store is full: delete something, or have an administrator raise its limit")
@@ -89,7 +90,7 @@ def test_a_replica_that_is_configured_otherwise_follows_the_agreed_limit(full):
     full.state.checkpoint(1)
     other = ReplicatedState(kv.KeyValue())
     other.initial_store_bytes_max = 7 * agreed
-    assert other.restore(1, full.state.snapshot_items(1)) == full.state.root_at(1)
+    assert other.restore(1, blocks_at(full.state, 1)) == full.state.root_at(1)
     assert other.store_bytes_max == agreed
     assert other.store_bytes == full.state.store_bytes
 
@@ -100,7 +101,7 @@ def test_a_replica_that_restarts_before_the_first_operation_has_the_configured_l
     state.initial_store_bytes_max = restarted.initial_store_bytes_max = 5000
     state.records.put(SystemRecord.SESSION, b"of a client that has only registered", b"session")
     state.checkpoint(1)
-    restarted.restore(1, state.snapshot_items(1))
+    restarted.restore(1, blocks_at(state, 1))
     assert restarted.store_bytes_max == 5000
 
 
@@ -148,17 +149,17 @@ def test_an_absurd_limit_is_refused_and_changes_nothing(full, operands):
 def test_the_limit_that_was_set_goes_with_the_state(full, limit, way):
     set_limit(full, limit)
     full.state.checkpoint(1)
-    content = dict(full.state.snapshot_items(1))
+    blocks = blocks_at(full.state, 1)
     other = ReplicatedState(kv.KeyValue())
     other.initial_store_bytes_max = 7
-    other.restore(1, (restored_content(content.items(), now_ns=0) if way == "restore" else content).items())
+    other.restore(1, restored_blocks(blocks, now_ns=0) if way == "restore" else blocks)
     assert other.store_bytes_max == limit
 
 
 def test_a_replica_that_goes_back_to_a_checkpoint_before_the_command_has_the_limit_of_that_checkpoint(full):
     before = full.state.store_bytes_max
     full.state.checkpoint(1)
-    content = list(full.state.snapshot_items(1))
+    blocks = blocks_at(full.state, 1)
     set_limit(full, 1 << 20)
-    full.state.restore(1, content)
+    full.state.restore(1, blocks)
     assert full.state.store_bytes_max == before

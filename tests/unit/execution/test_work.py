@@ -14,7 +14,9 @@ from bft.kv import KeyValue
 from bft.protocol.parameters import Parameters
 from bft.service import OPERATION_WORK_MAX, Context, StateMachine
 from bft.service.results import Error, Ok, decode_result
+from bft.state.store import application_key
 from bft.state.system_records import SystemRecord
+from tests.checkpoints import content_at
 from tests.unit.execution.test_recorded_execution import Script
 
 REQUEST_BYTES_MAX = Parameters(n=4).request_bytes_max
@@ -182,7 +184,8 @@ def test_an_operation_of_any_service_that_does_too_much_is_refused_and_changes_n
     replica = Replica(Service(ENDLESS[name]))
     results = replica.execute([b""])
     assert decode_result(results[0]) == Error("too_much_work", "one operation reads or writes too much: divide it")
-    assert replica.state._store.application._data == {}
+    replica.state.checkpoint(1)
+    assert not any(key.startswith(application_key(b"")) for key in content_at(replica.state, 1))
 
 
 def test_after_an_operation_that_did_too_much_the_rest_of_its_request_is_left_to_be_sent_again():

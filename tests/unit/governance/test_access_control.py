@@ -14,7 +14,7 @@ import msgpack
 import pytest
 
 from bft.execution.executor import BatchExecutor
-from bft.execution.replicated_state import ReplicatedState, restored_content
+from bft.execution.replicated_state import ReplicatedState
 from bft.governance.access_control import AccessControl, encode_access_command
 from bft.kv import (
     Compare,
@@ -50,6 +50,7 @@ from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, InvalidCertificate, der_of_pem, verify_certificate
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
+from tests.checkpoints import blocks_at, restored_blocks
 
 CLUSTER = "test-0badcafe"
 DAY_NS = 86_400 * 10**9
@@ -140,7 +141,7 @@ class Cluster:
         """Another replica gets the state of the first one, and executes what comes."""
         root, seq = self._execution.checkpoint(), self._execution.last_executed
         state = ReplicatedState(service)
-        assert state.restore(seq, self.state.snapshot_items(seq)) == root
+        assert state.restore(seq, blocks_at(self.state, seq)) == root
         self._later = state, BatchExecutor(Parameters(n=4), self._admission, state)
         self._later[1].adopt(seq)
 
@@ -171,12 +172,12 @@ class Cluster:
             assert question(self._later[0], {"client_name": name}) == answer
         return answer if isinstance(answer, bool) else isinstance(decode_result(answer), Ok)
 
-    def checkpoint(self) -> dict[bytes, bytes]:
-        """The state at `CHECKPOINT`."""
+    def checkpoint(self) -> list[bytes]:
+        """The blocks of the state at `CHECKPOINT`."""
         while self._execution.last_executed < CHECKPOINT:
             self.order("nobody", b"")
         self._execution.checkpoint()
-        return dict(self.state.snapshot_items(CHECKPOINT))
+        return blocks_at(self.state, CHECKPOINT)
 
 
 @pytest.fixture(scope="module")
@@ -281,13 +282,13 @@ def test_each_way_to_the_data_is_open_to_those_with_the_right_alone(
             cluster.call("admin", encode_lease_revoke(lease))
         for operation in (encode_lease_grant(LEASE, 60), encode_put(b"order/leased", b"", lease=LEASE), PUT):
             assert isinstance(cluster.call("admin", operation), Ok)
-    before = dict(asked.state._store.application._data)
+    before = dict(asked.state._store.application.range())
     kind = RequestKind.AUDIT if way == "audit trail" else RequestKind.APPLICATION
     result = asked.call(name, ORDERED.get(way, b"open"), kind=kind)
     assert isinstance(result, Ok) == (way in ALLOWED[name]), result
     if isinstance(result, Error):
         assert result.code == ("UNKNOWN_SESSION" if name in ("barred", "expired") else "permission_denied")
-        assert asked.state._store.application._data == before
+        assert dict(asked.state._store.application.range()) == before
 
 
 def test_a_watch_that_waits_ends_when_its_right_is_taken(authority: CertificateAuthority) -> None:
@@ -378,11 +379,11 @@ def test_what_touches_everybody_takes_the_right_on_everything(cluster: Cluster) 
 @pytest.mark.parametrize("way", ["restart or state transfer", "restore"])
 def test_rights_outlive_the_replicas(authority: CertificateAuthority, way: str) -> None:
     old = with_rights(authority, KeyValue())
-    content = old.checkpoint()
+    blocks = old.checkpoint()
     if way == "restore":
-        content = restored_content(content.items(), now_ns=old.now_ns)
+        blocks = restored_blocks(blocks, now_ns=old.now_ns)
     state = ReplicatedState(KeyValue())
-    state.restore(CHECKPOINT, content.items())
+    state.restore(CHECKPOINT, blocks)
     new = Cluster(authority, KeyValue(), state)
     assert isinstance(new.call("owner", encode_put(MINE, b"v")), Ok)
     assert isinstance(new.call("reader", encode_put(MINE, b"v")), Error)

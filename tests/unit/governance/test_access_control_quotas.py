@@ -8,6 +8,7 @@ from bft import kv
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.access_control import encode_access_command
 from bft.service.results import Error, Ok, decode_result
+from tests.checkpoints import blocks_at
 from tests.unit.kv.kv_client import SECOND, Client
 
 KEY_COSTS = 512 + 2 + 25  # beside key and value: memory, the prefixes of space and table, the entry's header
@@ -104,6 +105,6 @@ def test_the_usage_is_what_a_replica_counts_that_fetches_the_state(seed):
     present = len(client.range().items)
     client.state.checkpoint(client.seq)
     other = ReplicatedState(kv.KeyValue())
-    other.restore(client.seq, client.state.snapshot_items(client.seq))
+    other.restore(client.seq, blocks_at(client.state, client.seq))
     assert other.quotas == client.state.quotas
     assert other.quotas[0][1].keys == present

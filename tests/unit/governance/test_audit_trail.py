@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bft.execution.replicated_state import ReplicatedState, restored_content
+from bft.execution.replicated_state import ReplicatedState
 from bft.governance import audit_trail
 from bft.governance.versions import Versions
 from bft.kv import KeyValue
@@ -15,6 +15,7 @@ from bft.service.results import Ok
 from bft.state.system_records import SystemRecord
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate
+from tests.checkpoints import restored_blocks
 from tests.unit.governance.test_access_control import CHECKPOINT, Cluster, code
 
 
@@ -104,11 +105,11 @@ def test_the_oldest_lines_go_when_the_trail_is_full_and_leave_nothing_in_the_sta
 @pytest.mark.parametrize("way", ["restart or state transfer", "restore"])
 def test_the_trail_goes_on_where_it_was(cluster, tmp_path, way):
     cluster.change("admin", "add-role", "before")
-    content = cluster.checkpoint()
+    blocks = cluster.checkpoint()
     if way == "restore":
-        content = restored_content(content.items(), now_ns=cluster.now_ns)
+        blocks = restored_blocks(blocks, now_ns=cluster.now_ns)
     state = ReplicatedState(KeyValue())
-    state.restore(CHECKPOINT, content.items())
+    state.restore(CHECKPOINT, blocks)
     again = Cluster(CertificateAuthority.load(tmp_path), KeyValue(), state)
     again.change("admin", "add-role", "after")
     assert [text for _, text in words(again)] == ["add the role before", "add the role after"]

@@ -10,7 +10,7 @@ import pytest
 
 from bft.core.ports import Upgrade
 from bft.execution.executor import BatchExecutor
-from bft.execution.replicated_state import ReplicatedState, restored_content
+from bft.execution.replicated_state import ReplicatedState
 from bft.governance import ports
 from bft.governance.access_control import AccessControl, encode_access_command
 from bft.governance.administrators import Administrators, decode, encode_admission
@@ -36,6 +36,7 @@ from bft.sim.symbolic import (
 )
 from bft.state.system_records import SystemRecord
 from bft_crypto.digests import sha256
+from tests.checkpoints import blocks_at, restored_blocks
 
 BEGIN_NS = 10**18
 DAY_NS = 86_400 * 10**9
@@ -65,15 +66,15 @@ class Cluster:
     With threshold 0 the CA decides alone.
     """
 
-    def __init__(self, content: dict[bytes, bytes] | None = None, threshold: int = 2) -> None:
+    def __init__(self, blocks: list[bytes] | None = None, threshold: int = 2) -> None:
         self.state = ReplicatedState(KeyValue())
-        if content is not None:
-            self.state.restore(0, content.items())
+        if blocks is not None:
+            self.state.restore(0, blocks)
         elif threshold:
             deciding = Administrators.of(threshold, {name: key_of(name) for name in DECIDING})
             self.state.records.put(SystemRecord.ADMINISTRATORS, deciding.record)
         self._execution = BatchExecutor(Parameters(n=4), StolenKey(), self.state)
-        if content is not None:
+        if blocks is not None:
             self._execution.adopt(0)
         self.now_ns = BEGIN_NS
         self.sessions: dict[str, int] = {}
@@ -135,7 +136,7 @@ class Cluster:
         root = self._execution.checkpoint()
         seq = self._execution.last_executed
         other = Cluster()
-        assert other.state.restore(seq, self.state.snapshot_items(seq)) == root
+        assert other.state.restore(seq, blocks_at(self.state, seq)) == root
         other._execution.adopt(seq)
         other.now_ns, other.sessions, other._numbers = self.now_ns, dict(self.sessions), self._numbers.copy()
         return other
@@ -369,7 +370,7 @@ def test_a_restored_cluster_keeps_administrators_and_proposals(cluster: Cluster)
     cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "alice", key_of("alice"), False))
     made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
     cluster.restarted()  # takes a checkpoint
-    after = Cluster(restored_content(cluster.state.snapshot_items(cluster._execution.last_executed), now_ns=BEGIN_NS))
+    after = Cluster(restored_blocks(blocks_at(cluster.state, cluster._execution.last_executed), now_ns=BEGIN_NS))
     after.now_ns = cluster.now_ns
     assert after.register("alice", is_administrator=False)
     assert not after.register("mallory", is_administrator=False)

@@ -18,13 +18,13 @@ from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import BatchResult, Request, RequestKind, StableCheckpoint
 from bft.service.results import encode_ok
 from bft.state.system_records import SystemRecord
-from bft.state.trie import MerkleTrie
 from bft.storage import backup
 from bft_crypto import merkle
+from tests.restored import snapshot_of
 from tests.unit.client.world import KEY, SESSION, outcome_of
 from tests.unit.proofs.test_epochs import World
 
-STATE = MerkleTrie().update({SystemRecord.WALL_CLOCK.trie_key(): bytes(8)})
+STATE = snapshot_of({SystemRecord.WALL_CLOCK.tree_key(): bytes(8)})
 
 
 class Forger:
@@ -36,7 +36,7 @@ class Forger:
         for replica, end in ((1, 128), (0, 256)):
             config = self.epochs.current
             command = self.world.order(config, ReplicaChange(replica, self.world.newcomer(replica), 2))
-            state = MerkleTrie().update({SystemRecord.NEXT_EPOCH.trie_key(): end.to_bytes(8) + command})
+            state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): end.to_bytes(8) + command})
             proof = make_epoch_proof(self.world.certificate(config, state.root, 3, end), state)
             self.epochs = self.epochs.extended((proof,))
         self.epochs.save(directory / "cluster.epochs")
@@ -66,7 +66,7 @@ class Forger:
 
     def backup(self, epoch: int, seq: int) -> list[str]:
         certificate = self.world.certificate(self.epochs.configs[epoch], STATE.root, 3, seq)
-        backup.write(self.file, encode_body(StableCheckpoint(certificate))[1], STATE.items())
+        backup.write(self.file, encode_body(StableCheckpoint(certificate))[1], STATE.export())
         return ["backup", "verify"]
 
     def restore(self, epoch: int, seq: int) -> list[str]:

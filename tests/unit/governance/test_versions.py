@@ -4,7 +4,7 @@ import pytest
 
 from bft.core.effects import Executed, Rejection, Send
 from bft.core.events import ClientRequest
-from bft.execution.replicated_state import ReplicatedState, restored_content
+from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
 from bft.protocol.messages import (
     Authenticated,
@@ -21,6 +21,7 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import SECOND
 from bft.service import Context, StateMachine
 from bft.service.results import Error, Ok, decode_result
+from tests.checkpoints import blocks_at, restored_blocks
 from tests.paper.stage import TENANT, Stage, rejections, sent
 from tests.unit.core.requests import SESSION, operation, outcomes, register
 
@@ -141,13 +142,13 @@ def test_every_way_to_take_over_a_state_takes_over_its_versions(versions: Versio
     stage.order(2, operation(1))
     state = state_of(stage)
     root = state.checkpoint(8)
-    content = dict(state.snapshot_items(8))
-    for items in (content, restored_content(content.items(), now_ns=1)):
+    blocks = blocks_at(state, 8)
+    for adopted in (blocks, restored_blocks(blocks, now_ns=1)):
         other = ReplicatedState(Teller())
-        other.restore(8, items.items())
+        other.restore(8, adopted)
         assert other.versions == versions
     other = ReplicatedState(Teller())
-    assert other.restore(8, content.items()) == root == other.root()
+    assert other.restore(8, blocks) == root == other.root()
 
 
 def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() -> None:
@@ -155,7 +156,7 @@ def test_code_that_does_not_know_the_version_of_a_state_does_not_take_it_over() 
     ahead.versions = BEYOND
     ahead.checkpoint(8)
     with pytest.raises(UnknownVersion):
-        ReplicatedState(Teller()).restore(8, ahead.snapshot_items(8))
+        ReplicatedState(Teller()).restore(8, blocks_at(ahead, 8))
 
 
 def test_a_backup_that_is_behind_votes_for_a_known_upgrade_before_it_knows_the_administrators_session() -> None:

@@ -6,6 +6,7 @@ import pytest
 from bft import kv
 from bft.service.results import Error
 from bft.state.store import application_key
+from tests.checkpoints import content_at
 from tests.unit.kv.kv_client import Client
 
 
@@ -230,7 +231,7 @@ def test_a_value_over_the_limit_is_refused(client):
 def test_a_stored_entry_can_be_read_from_a_proven_value(client):
     revision = client.put(b"k", b"value")
     client.state.checkpoint(1)
-    stored = dict(client.state.snapshot_items(1))[application_key(kv.stored_key(b"k"))]
+    stored = content_at(client.state, 1)[application_key(kv.stored_key(b"k"))]
     assert kv.decode_entry(stored) == kv.Entry(b"value", revision, revision, 1)
 
 

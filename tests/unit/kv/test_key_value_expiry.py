@@ -5,6 +5,7 @@ import pytest
 from bft import kv
 from bft.kv.table import EXPIRE_MAX
 from bft.service import CLOCK_ERROR_NS
+from tests.checkpoints import content_at
 from tests.unit.kv.kv_client import SECOND, Client
 
 
@@ -144,7 +145,7 @@ def test_where_nothing_expires_any_more_no_clock_is_kept(client):
     client.put(b"k", b"v", 1)
     client.delete(b"k")
     client.state.checkpoint(2)
-    kinds = [{key[1:2] for key, _ in client.state.snapshot_items(seq) if key[:1] == b"a"} for seq in (1, 2)]
+    kinds = [{key[1:2] for key in content_at(client.state, seq) if key[:1] == b"a"} for seq in (1, 2)]
     assert kinds[0] == kinds[1] == {b"k", b"t"}
 
 

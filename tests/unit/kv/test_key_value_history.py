@@ -8,6 +8,7 @@ from bft.kv import EventKind, Put
 from bft.kv.history import REVISION_EVENTS_MAX
 from bft.kv.table import EXPIRE_MAX
 from bft.service.results import Ok, decode_result
+from tests.checkpoints import content_at
 from tests.unit.kv.kv_client import Client
 
 
@@ -64,7 +65,7 @@ def test_a_bounded_number_of_revisions_is_kept_and_what_is_older_is_said_to_be_g
     assert isinstance(answer, Ok)
     assert kv.decode_events(answer.value) == status.oldest
     client.state.checkpoint(1)
-    assert sum(key[1:2] == b"h" for key, _ in client.state.snapshot_items(1)) < 20
+    assert sum(key[1:2] == b"h" for key in content_at(client.state, 1)) < 20
 
 
 def test_a_bounded_number_of_bytes_is_kept():

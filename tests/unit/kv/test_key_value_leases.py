@@ -7,6 +7,7 @@ from bft.kv import EventKind
 from bft.kv.table import EXPIRE_MAX
 from bft.kv.types import TTL_NS_MAX
 from bft.service.results import Ok
+from tests.checkpoints import content_at
 from tests.unit.kv.kv_client import SECOND, Client
 
 
@@ -181,4 +182,4 @@ def test_where_no_lease_is_left_nothing_of_it_is_stored():
     client.pass_time(6)
     client.get(b"a")
     client.state.checkpoint(1)
-    assert {key[1:2] for key, _ in client.state.snapshot_items(1) if key[:1] == b"a"} == {b"t"}
+    assert {key[1:2] for key in content_at(client.state, 1) if key[:1] == b"a"} == {b"t"}

@@ -1,5 +1,7 @@
 """The content of the data directory becomes the state, or the replica says why not."""
 
+from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -7,32 +9,58 @@ from typing import Any
 import pytest
 
 from bft.errors import DataDirectoryError, ForeignDataError
+from bft.execution.replicated_state import ReplicatedState
+from bft.kv import KeyValue
 from bft.node.recovery import recover
-from bft.state.trie import MerkleTrie
+from bft.state.store import application_key
+from bft.state.system_records import SystemRecord
+from bft.storage import backup
 from bft.storage.directory import Recovered
+from tests.restored import snapshot_of
+from tests.unit.storage.test_snapshot import certificate, opened, write
 
-ITEMS = {b"key": b"value"}
 
-
-def recover_with(root: bytes) -> None:
-    """As a version to which these items are no state."""
-
-    def restore(*_: object) -> bytes:
-        raise ValueError("the position record is malformed")
-
-    certificate: Any = SimpleNamespace(seq=4, root=root)
+def recover_from(directory: Path, content: dict[bytes, bytes], *, certified: dict[bytes, bytes]) -> None:
     config: Any = SimpleNamespace(cluster=SimpleNamespace(genesis_root=None))
-    state: Any = SimpleNamespace(restore=restore)
     unused: Any = None
-    recovered = Recovered((), certificate, iter(ITEMS.items()), Path("state"))
-    recover(config, unused, recovered, core=unused, state=state, snapshots=unused)
+    with closing(opened(directory)) as store:
+        write(store, certificate(4, certified), content)
+        data: Any = SimpleNamespace(snapshots=store)
+        state = ReplicatedState(KeyValue())
+        recover(config, data, Recovered((), store.load()), core=unused, state=state, snapshots=unused)
 
 
-def test_a_sound_state_that_this_version_cannot_read_is_not_called_damaged():
+def test_a_sound_state_that_this_version_cannot_read_is_not_called_damaged(tmp_path):
+    content = {SystemRecord.POSITION.tree_key(): b"of another version"}
     with pytest.raises(ForeignDataError, match="run the version that wrote it"):
-        recover_with(MerkleTrie().update(ITEMS).root)
+        recover_from(tmp_path, content, certified=content)
 
 
-def test_a_state_without_the_certified_root_is_damaged():
-    with pytest.raises(DataDirectoryError, match="the saved state is damaged"):
-        recover_with(bytes(32))
+def test_a_state_without_the_certified_root_is_damaged(tmp_path):
+    with pytest.raises(DataDirectoryError, match=r"damaged: its certificate is of another state.*bft replica repair"):
+        recover_from(tmp_path, {b"akey": b"value"}, certified={})
+
+
+GENESIS = snapshot_of({application_key(b"%d" % number): bytes(300) for number in range(50)})
+
+
+@pytest.mark.parametrize(
+    ("change", "says"),
+    [
+        (lambda blocks: [*blocks[:-1], blocks[-1] + b"x"], "is damaged: a block does not match its hash"),
+        (lambda blocks: blocks[:-1], "is damaged: blocks are missing"),
+        (lambda _: [], "is damaged: blocks are missing"),
+        (lambda blocks: [b"\xc1", *blocks[1:]], "is damaged: "),
+        (lambda blocks: blocks[-1:], "not the state whose genesis_root"),
+    ],
+    ids=["a changed block", "a missing block", "no block", "a top block that is no node", "another state"],
+)
+def test_a_wrong_genesis_file_is_one_line_that_says_what_to_do(
+    tmp_path: Path, change: Callable[[list[bytes]], list[bytes]], says: str
+) -> None:
+    config: Any = SimpleNamespace(cluster=SimpleNamespace(genesis_root=GENESIS.root), genesis=tmp_path / "genesis")
+    backup.write_genesis(config.genesis, change(list(GENESIS.export())))
+    data: Any = SimpleNamespace(snapshots=None)
+    unused: Any = None
+    with pytest.raises(DataDirectoryError, match=rf"\A{config.genesis}: .*{says}.*: copy it again\Z"):
+        recover(config, data, Recovered((), None), core=unused, state=ReplicatedState(KeyValue()), snapshots=unused)

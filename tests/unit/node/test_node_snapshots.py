@@ -2,130 +2,136 @@
 
 import asyncio
 import threading
-from types import SimpleNamespace
-from typing import cast
+from contextlib import closing
 
+import lmdb
+import pytest
+
+from bft.execution.replicated_state import ReplicatedState
+from bft.kv import KeyValue, encode_put
 from bft.node import snapshots
 from bft.node.snapshots import SnapshotWriter
-from bft.protocol.messages import GENESIS, CheckpointCertificate, Seq
-from bft.state.trie import MerkleTrie
-from bft.storage.disk_space import DiskFull
+from bft.protocol import messages as m
+from bft.storage import block_file
+from bft.storage.disk_space import DiskSpace
 from bft.storage.snapshot import SnapshotStore
-from tests.paper.stage import Stage
+from tests.unit.storage.test_snapshot import SIGNER, before_each_commit, opened
+
+
+class Bench:
+    """A writer whose disk can be stopped, or be full."""
+
+    def __init__(self, store: SnapshotStore) -> None:
+        self.store = store
+        self.state = ReplicatedState(KeyValue())
+        self.state.keep_blocks_in(store.blocks)
+        self.saved: asyncio.Queue[m.Seq] = asyncio.Queue()
+        self.woken = asyncio.Event()
+        self.wal_bytes = 0
+        self.disk = threading.Event()
+        self.disk.set()
+        self.is_full = False
+        self.writer = SnapshotWriter(store, self.state, self.saved.put_nowait, self.woken.set, lambda: self.wal_bytes)
+
+    def stable(self, seq: m.Seq, *, root: bytes | None = None) -> None:
+        self.state.apply(encode_put(b"%d" % seq, b"v" * 999), client=b"", client_name="", seq=seq, time_ns=seq)
+        own = self.state.checkpoint(seq)
+        self.writer.want(seq)
+        votes = tuple(SIGNER.sign(m.Checkpoint(seq, root or own, replica)) for replica in range(3))
+        self.writer.certified(m.CheckpointCertificate(votes))
+
+
+@pytest.fixture
+async def bench(tmp_path, monkeypatch):
+    def slow_or_full():
+        made.disk.wait()
+        if made.is_full:
+            raise lmdb.Error("Input/output error")
+
+    before_each_commit(monkeypatch, slow_or_full)
+    monkeypatch.setattr(DiskSpace, "is_full", property(lambda _: made.is_full))
+    monkeypatch.setattr(snapshots, "_RETRY_S", 0.01)
+    with closing(opened(tmp_path)) as store:
+        made = Bench(store)
+        running = asyncio.ensure_future(made.writer.run())
+        yield made
+        made.disk.set()
+        running.cancel()
 
 
 async def test_it_ends_when_it_is_cancelled_in_the_very_moment_in_which_it_is_asked_to_save(tmp_path):
     """`asyncio.wait_for` of Python 3.11 swallowed this cancellation, and the replica never stopped."""
-    store = cast("SnapshotStore", object())  # nothing of it is used: the state asked for is none that is certified
-    writer = SnapshotWriter(store, lambda seq: None)
-    running = asyncio.ensure_future(writer.run())
-    await asyncio.sleep(0)
-    await asyncio.sleep(0)
-    writer.want(GENESIS.seq, MerkleTrie())
-    running.cancel()
-    done, _ = await asyncio.wait([running], timeout=5)
-    assert done == {running}
-    assert running.cancelled()
+    with closing(opened(tmp_path)) as store:
+        bench = Bench(store)
+        running = asyncio.ensure_future(bench.writer.run())
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        bench.stable(4)
+        running.cancel()
+        await asyncio.wait([running], timeout=5)
+        assert running.cancelled()
 
 
-def certified(seq: Seq, root: bytes) -> CheckpointCertificate:
-    stage = Stage(n=4, me=1)
-    return CheckpointCertificate(tuple(stage.checkpoint(replica, seq=seq, root=root) for replica in (0, 2, 3)))
-
-
-async def test_a_checkpoint_is_saved_only_when_it_is_durable():
+async def test_a_checkpoint_is_saved_only_when_it_is_durable(bench):
     """`on_saved` truncates the WAL: if called too early, a crash leaves neither the WAL nor the snapshot."""
-    disk, told = threading.Event(), asyncio.Event()
-    store = cast("SnapshotStore", SimpleNamespace(save=lambda *_, **__: disk.wait(), interrupt=lambda: None))
-    writer = SnapshotWriter(store, lambda _: told.set())
-    state = MerkleTrie().update({b"ak": b"v"})
-    running = asyncio.ensure_future(writer.run())
-    try:
-        writer.want(4, state)
-        writer.certified(certified(4, state.root))
-        await asyncio.sleep(0.05)
-        assert not told.is_set()
-        disk.set()
-        await asyncio.wait_for(told.wait(), 60)
-    finally:
-        disk.set()
-        running.cancel()
-        writer.close()
+    bench.disk.clear()
+    bench.stable(4)
+    await asyncio.sleep(0.05)
+    assert bench.saved.empty()
+    bench.disk.set()
+    assert await bench.saved.get() == 4
 
 
-async def test_a_state_that_is_not_the_certified_one_does_not_take_the_place_of_a_good_one():
-    saved: list[Seq] = []
-    told = asyncio.Event()
-    store = SimpleNamespace(save=lambda certificate, _, **__: saved.append(certificate.seq), interrupt=lambda: None)
-    writer = SnapshotWriter(cast("SnapshotStore", store), lambda seq: told.set() if seq == 8 else None)
-    state = MerkleTrie().update({b"ak": b"v"})
-    running = asyncio.ensure_future(writer.run())
-    try:
-        writer.want(4, state)
-        writer.certified(certified(4, bytes(32)))
-        await asyncio.sleep(0.01)
-        writer.want(8, state)
-        writer.certified(certified(8, state.root))
-        await asyncio.wait_for(told.wait(), 60)
-        assert saved == [8]
-    finally:
-        running.cancel()
-        writer.close()
+async def test_a_commit_that_began_before_a_checkpoint_was_stable_does_not_make_it_saved(bench):
+    bench.store.blocks.put(b"earlier", b"")
+    bench.store.blocks.begin_commit()
+    bench.stable(4)
+    await bench.saved.get()
+    assert bench.store.blocks.has_row(block_file.HEAD)
 
 
-async def test_a_state_that_met_a_full_disk_is_saved_when_space_is_free(monkeypatch):
+async def test_a_state_that_is_not_the_certified_one_does_not_take_the_place_of_a_good_one(bench):
+    bench.stable(4, root=bytes(32))
+    assert bench.store.load() is None
+    bench.stable(8)
+    assert await bench.saved.get() == 8
+
+
+async def test_the_saved_state_keeps_its_blocks_after_its_checkpoint_is_released(bench):
+    bench.stable(4)
+    root = bench.state.root_at(4)
+    bench.stable(8, root=bytes(32))
+    bench.state.release_below(8)
+    bench.state.collect_garbage()
+    again = ReplicatedState(KeyValue())
+    again.keep_blocks_in(bench.store.blocks)
+    assert again.open_salvaged(4, bench.store.load().name) == root
+
+
+async def test_a_state_that_met_a_full_disk_is_saved_when_space_is_free(bench):
     """The last one of an epoch has no later one, so the replica waited for ever."""
-    monkeypatch.setattr(snapshots, "_RETRY_S", 0.0)
-    told = asyncio.Event()
-    failures = iter([DiskFull("full")])
-
-    def save(*_: object, **__: object) -> None:
-        if failure := next(failures, None):
-            raise failure
-
-    store = cast("SnapshotStore", SimpleNamespace(save=save, interrupt=lambda: None))
-    writer = SnapshotWriter(store, lambda _: told.set())
-    state = MerkleTrie().update({b"ak": b"v"})
-    running = asyncio.ensure_future(writer.run())
-    try:
-        writer.want(4, state)
-        writer.certified(certified(4, state.root))
-        await asyncio.wait_for(told.wait(), 60)
-    finally:
-        running.cancel()
-        writer.close()
+    bench.is_full = True
+    bench.stable(4)
+    await bench.woken.wait()
+    bench.is_full = False
+    assert await bench.saved.get() == 4
 
 
-async def test_what_is_saved_is_read_again_although_there_is_always_a_newer_state_to_save(monkeypatch):
-    """A busy replica never scrubbed the disk: a bad page was found only at a restart."""
-    monkeypatch.setattr(snapshots, "_SCRUB_EVERY_S", 0.05)
-    read = asyncio.Event()
-    loop = asyncio.get_running_loop()
+async def test_a_replica_waits_when_its_wal_has_grown_much_beyond_a_checkpoint_that_is_not_durable(bench):
+    bench.wal_bytes = 1 << 40
+    bench.disk.clear()
+    bench.stable(4)
+    lags = [bench.writer.lags]
+    bench.wal_bytes += 1 << 30
+    lags.append(bench.writer.lags)
+    bench.disk.set()
+    await bench.saved.get()
+    assert [*lags, bench.writer.lags] == [False, True, False]
 
-    class Store:
-        def save(self, *_: object, **__: object) -> None: ...
 
-        def verify(self) -> None:
-            loop.call_soon_threadsafe(read.set)
-
-        def interrupt(self) -> None: ...
-
-    class Certificate:
-        root = MerkleTrie().root
-
-        def __init__(self, seq: Seq) -> None:
-            self.seq = seq
-
-    def ask_for_next(seq: Seq) -> None:
-        writer.want(seq + 1, MerkleTrie())
-        writer.certified(cast("CheckpointCertificate", Certificate(seq + 1)))
-
-    writer = SnapshotWriter(cast("SnapshotStore", Store()), ask_for_next)
-    ask_for_next(GENESIS.seq)
-    running = asyncio.ensure_future(writer.run())
-    try:
-        await asyncio.wait_for(read.wait(), 60)
-    finally:
-        running.cancel()
-        await asyncio.wait([running])
-        writer.close()
+async def test_a_replica_does_not_wait_for_a_full_disk_because_only_deletes_free_space(bench):
+    bench.is_full = True
+    bench.stable(4)
+    bench.wal_bytes += 1 << 30
+    await bench.woken.wait()
+    assert not bench.writer.lags

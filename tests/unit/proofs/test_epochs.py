@@ -13,11 +13,11 @@ from bft.governance.reconfiguration import SEQ
 from bft.proofs.epochs import Epochs, ReplicaChange, make_epoch_proof
 from bft.protocol.messages import Checkpoint, CheckpointCertificate
 from bft.state.system_records import SystemRecord
-from bft.state.trie import MerkleTrie
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.ca_commands import CaCommand, sign_command
 from bft_crypto.keys import PrivateKey
 from tests.integration.harness import make_cluster
+from tests.restored import snapshot_of
 
 LATER = 1 << 62
 SEQUENCE = 128
@@ -52,8 +52,8 @@ class World:
     def proof(
         self, config: ClusterConfig, order: bytes, *, signers: int | None = None, ends_at: int = SEQUENCE
     ) -> bytes:
-        state = MerkleTrie().update(
-            {SystemRecord.NEXT_EPOCH.trie_key(): SEQ.pack(ends_at) + order} | {b"%d" % i: b"x" for i in range(50)}
+        state = snapshot_of(
+            {SystemRecord.NEXT_EPOCH.tree_key(): SEQ.pack(ends_at) + order} | {b"%d" % i: b"x" for i in range(50)}
         )
         quorum = Quorums.of(len(config.replicas)).quorum
         return make_epoch_proof(self.certificate(config, state.root, quorum if signers is None else signers), state)

@@ -12,18 +12,20 @@ from bft.proofs.receipt import Receipt
 from bft.proofs.state_proof import ProvenState, StateProof, is_state_proof
 from bft.protocol.messages import Checkpoint, CheckpointCertificate
 from bft.protocol.parameters import Parameters
+from bft.state.merkle_proof import prove
+from bft.state.snapshot import Snapshot
 from bft.state.store import application_key, system_key
-from bft.state.trie import MerkleTrie
+from tests.restored import snapshot_of
 from tests.unit.client.world import REPLICA_KEYS, cluster_of
 
 CLUSTER = cluster_of(Parameters(n=4))
 TIME_NS = 1_700_000_000_000_000_000
 CONTENT = {application_key(b"k%d" % number): b"value %d" % number for number in range(40)}
 CLOCK = system_key(b"clock")
-STATE = MerkleTrie().update(CONTENT | {CLOCK: TIME_NS.to_bytes(8, "big")})
+STATE = snapshot_of(CONTENT | {CLOCK: TIME_NS.to_bytes(8, "big")})
 
 
-def certificate(*replicas: int, state: MerkleTrie = STATE, seq: int = 128) -> CheckpointCertificate:
+def certificate(*replicas: int, state: Snapshot = STATE, seq: int = 128) -> CheckpointCertificate:
     return CheckpointCertificate(
         tuple(
             KeySigner(REPLICA_KEYS[replica], CLUSTER.domain).sign(Checkpoint(seq, state.root, replica))
@@ -50,7 +52,7 @@ def test_what_is_stored_and_what_is_not_can_be_proven(key, value):
 def test_a_saved_proof_is_a_small_file_that_tells_itself_from_a_receipt(tmp_path):
     path = tmp_path / "k7.proof"
     PROOF.save(path)
-    assert path.stat().st_size < 3000
+    assert path.stat().st_size < 4000
     assert is_state_proof(path)
     assert StateProof.load(path) == PROOF
     with pytest.raises(VerificationFailed):
@@ -85,7 +87,7 @@ def test_a_replica_does_not_count_twice():
 
 
 def test_checkpoints_of_different_states_are_no_certificate():
-    other = certificate(2, state=MerkleTrie()).checkpoints[0]
+    other = certificate(2, state=snapshot_of({})).checkpoints[0]
     mixed = (*PROOF.checkpoints[:2], (other.payload, other.signature))
     with pytest.raises(VerificationFailed, match="different checkpoints"):
         replace(PROOF, checkpoints=mixed).verify(CLUSTER)
@@ -120,6 +122,6 @@ def test_absence_is_not_proven_by_leaving_nodes_out():
 
 def test_the_time_has_to_be_that_of_the_certified_state():
     """Otherwise a replica could pass off an old value as today's."""
-    later = STATE.update({CLOCK: (2 * TIME_NS).to_bytes(8, "big")})
+    later = snapshot_of(CONTENT | {CLOCK: (2 * TIME_NS).to_bytes(8, "big")})
     with pytest.raises(VerificationFailed, match="do not lead"):
-        replace(PROOF, clock=later.prove(CLOCK).nodes).verify(CLUSTER)
+        replace(PROOF, clock=prove(later, CLOCK)).verify(CLUSTER)

@@ -1,67 +1,141 @@
-"""The scrub finds what changed by itself, and nothing else."""
+"""The scrub finds blocks that changed or were lost, and deletes only blocks that no snapshot holds."""
 
 import pytest
 
+from bft.state.blocks import StateDamage
+from bft.state.nodes import decode_node, encode_node
+from bft.state.scrub import Scrub
 from bft.state.store import Store, application_key
-from bft.state.trie import Inner
-
-KEY = application_key(b"k7")
+from tests.unit.state.trees import (
+    KINDS,
+    LONG,
+    content_of,
+    copy_of,
+    key,
+    names_of_kind,
+    operate,
+    reachable,
+    snapshot_of,
+    stored,
+)
 
 
 @pytest.fixture
 def store():
     store = Store()
-    for i in range(100):
-        store.application.set(b"k%d" % i, b"value")
+    operate(store, content_of(100))
     store.checkpoint()
     return store
 
 
-def passed(scrub, bytes_max=1000):
+def slices_of(scrub: Scrub, bytes_max: int = 1000) -> int:
+    slices = 0
     while not scrub.done:
-        if (damage := scrub.advance(bytes_max)) is not None:
-            return damage
-    return None
-
-
-def test_a_sound_state_passes_also_while_it_is_written(store):
-    scrub = store.scrub()
-    for i in range(100, 150):
-        assert scrub.advance(1000) is None
-        store.application.set(b"k%d" % (i - 60), b"new")
-        if i % 10 == 0:
-            store.checkpoint()
-    assert passed(scrub) is None
+        scrub.advance(bytes_max)
+        slices += 1
+    return slices
 
 
 def test_a_slice_is_bounded_and_always_gets_on(store):
+    assert slices_of(store.scrub(), 1) == len(stored(store.blocks)) + 1
+
+
+def test_a_pass_ends_without_alarm_although_more_blocks_are_written_and_deleted_than_it_visits(store):
     scrub = store.scrub()
-    slices = 0
-    while not scrub.done:
+    for i in range(len(stored(store.blocks)) + 1):
         scrub.advance(1)
-        slices += 1
-    assert slices > 100
+        operate(store, {key(2 * i): LONG, key(1000 + i): LONG})
+        store.checkpoint()
+        store.collect_garbage()
+    assert scrub.done
+    assert store.latest.is_complete()
 
 
-def test_a_flipped_value_in_the_tree_is_found(store):
-    leaf = store.trie.leaf(KEY)
-    object.__setattr__(leaf, "value", b"valuf")
-    damage = passed(store.scrub())
-    assert damage.key == KEY
-    assert damage.expected == leaf.hash != damage.found
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_block_that_changed_before_the_checksum_was_made_is_found(store, kind):
+    name = names_of_kind(store.latest, kind)[0]
+    block = store.blocks.read(name)
+    if kind == "record":
+        block = block[:-1] + b"?"
+    else:
+        node = decode_node(block)
+        node.sizes[0] += 1
+        block = encode_node(node)[1]
+    store.blocks.store.put(name, block)
+    with pytest.raises(StateDamage, match=f"{name.hex()} does not match its hash"):
+        slices_of(store.scrub())
 
 
-def test_a_flipped_working_value_is_found(store):
-    store.application._data[KEY] = b"valuf"
-    assert passed(store.scrub()).key == KEY
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_pass_does_not_end_without_alarm_after_a_key_has_changed(store, kind):
+    name = names_of_kind(store.latest, kind)[0]
+    store.blocks.store.put(name, store.blocks.read(name).replace(b"kk", b"kK", 1))
+    with pytest.raises(StateDamage):
+        slices_of(store.scrub())
 
 
-def test_a_lost_working_value_is_found(store):
-    del store.application._data[KEY]
-    assert passed(store.scrub()).found == b""
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("at", [0, -1])
+def test_a_lost_block_is_found(store, kind, at):
+    lost = names_of_kind(store.latest, kind)[at]
+    store.blocks.store.delete(lost)
+    with pytest.raises(StateDamage, match=f"{lost.hex()} is missing"):
+        slices_of(store.scrub())
 
 
-def test_a_flipped_hash_of_an_inner_node_is_found(store):
-    inner = next(child for child in store.trie.top.children if isinstance(child, Inner))
-    object.__setattr__(inner, "hash", bytes(32))
-    assert passed(store.scrub()).key is None
+def test_the_loss_of_all_blocks_is_found(store):
+    for name in stored(store.blocks):
+        store.blocks.store.delete(name)
+    with pytest.raises(StateDamage, match="is missing"):
+        slices_of(store.scrub())
+
+
+def test_a_value_that_changed_in_the_cache_is_not_read_after_the_next_pass_has_begun(store):
+    leaf, places = next(store.latest.runs(application_key(key(2)), None))
+    leaf.values[places[0]] = b"changed"
+    store.scrub()
+    assert store.application.get(key(2)) == b"value-1;"
+
+
+def test_a_pass_deletes_the_blocks_that_no_kept_snapshot_holds(store):
+    snapshots = []
+    for i in range(4):
+        operate(store, {key(10 * i): LONG, key(100): b"%d" % i})
+        snapshots.append(store.checkpoint())
+    store.saved, store.pinned = snapshots[0], {2: snapshots[2]}
+    before, kept = stored(store.blocks), reachable(snapshots[0], *snapshots[2:])
+    slices_of(scrub := store.scrub())
+    assert stored(store.blocks) == kept
+    assert scrub.unheld == len(before - kept) > 0
+
+
+def test_a_pass_deletes_no_block_of_the_working_tree(store):
+    operate(store, {key(i): LONG for i in range(50)})
+    store.digest()
+    slices_of(store.scrub())
+    assert store.checkpoint().is_complete()
+
+
+def test_a_pass_deletes_no_block_of_a_working_tree_that_has_no_snapshot_yet():
+    store = Store()
+    operate(store, content_of(20))
+    slices_of(store.scrub())
+    assert store.checkpoint().is_complete()
+
+
+def test_a_pass_deletes_no_block_of_the_working_tree_after_an_older_state_was_adopted(store):
+    older = store.latest
+    operate(store, {key(0): None})
+    store.checkpoint()
+    scrub = store.scrub()
+    store.load(older)
+    operate(store, {key(1): LONG})
+    slices_of(scrub)
+    assert store.checkpoint().is_complete()
+
+
+def test_a_pass_deletes_nothing_during_a_state_transfer(store):
+    store.blocks.keeps_all = True
+    fetched = copy_of(snapshot_of(content_of(30)), store.blocks)
+    slices_of(store.scrub())
+    assert fetched.is_complete()

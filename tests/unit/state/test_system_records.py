@@ -4,9 +4,9 @@ from itertools import permutations
 
 import pytest
 
-from bft.execution.replicated_state import restored_content
 from bft.state.store import Store, system_key
 from bft.state.system_records import SystemRecord, SystemRecords
+from tests.restored import restored_content
 
 WRITTEN_ANEW = (SystemRecord.POSITION, SystemRecord.LOST_REVISIONS)
 
@@ -26,7 +26,7 @@ def test_the_records_of_one_kind_come_in_order_and_without_those_of_other_kinds(
 
 @pytest.mark.parametrize("kind", [kind for kind in SystemRecord if kind not in WRITTEN_ANEW])
 def test_a_restore_keeps_a_record_if_and_only_if_the_table_says_so(kind):
-    key = kind.trie_key(b"7" if kind.prefix.endswith(b"/") else b"")
+    key = kind.tree_key(b"7" if kind.prefix.endswith(b"/") else b"")
     assert (key in restored_content([(key, b"value")], now_ns=0)) is kind.survives_restore
 
 

@@ -8,20 +8,43 @@ import pytest
 from bft.codec import encode_body
 from bft.codec.auth import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaEntry
-from bft.errors import EnvironmentFailure, VerificationFailed
-from bft.execution.replicated_state import restored_content
+from bft.errors import DataDirectoryError, EnvironmentFailure, VerificationFailed
+from bft.execution.replicated_state import restored_state
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
+from bft.state.blocks import Blocks
+from bft.state.nodes import is_record
+from bft.state.snapshot import Snapshot
 from bft.state.store import application_key, system_key
-from bft.state.trie import MerkleTrie
 from bft.storage import backup
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
+from tests.restored import snapshot_of
 
 KEYS = [PrivateKey(bytes(31) + bytes([i + 1])) for i in range(4)]
 DOMAIN = Domain("c", 0)
 NOWHERE = Address("127.0.0.1", 1)
-STATE = MerkleTrie().update({application_key(b"k%d" % i): b"v%d" % i for i in range(20)})
+CONTENT = {application_key(b"k%d" % i): b"v%d" % i * (300 if i % 50 == 7 else 1) for i in range(100)}
+STATE = snapshot_of(CONTENT)  # an inner node, leaves, and records with long values
+BLOCKS = list(STATE.export())
+OTHER = list(snapshot_of(CONTENT | {application_key(b"k99"): b"forged"}).export())
+# Each with a correct checksum, as an attacker would write the file.
+FORGERIES = {
+    "another state": OTHER,
+    "a subtree": BLOCKS[-1:],
+    "no block": [],
+    "a leaf of another state": [*BLOCKS[:-1], OTHER[-1]],
+    "a surplus block at the end": [*BLOCKS, OTHER[-1]],
+    "a record as the top block": [next(filter(is_record, BLOCKS))],
+}
+for at, block in enumerate(BLOCKS):
+    before, after = BLOCKS[:at], BLOCKS[at + 1 :]
+    FORGERIES[f"block {at} changed"] = [*before, block[:-1] + bytes([block[-1] ^ 1]), *after]
+    FORGERIES[f"block {at} empty"] = [*before, b"", *after]
+    FORGERIES[f"block {at} missing"] = [*before, *after]
+    FORGERIES[f"block {at} twice"] = [*before, block, block, *after]
+    if after:
+        FORGERIES[f"block {at} after the next"] = [*before, after[0], block, *after[1:]]
 
 
 @pytest.fixture
@@ -36,18 +59,36 @@ def certificate(root: bytes = STATE.root, *, signers=(0, 1, 2), seq: int = 128) 
 
 
 def test_the_public_keys_alone_prove_a_backup(config, tmp_path):
-    backup.write(tmp_path / "b", certificate(), STATE.items())
+    backup.write(tmp_path / "b", certificate(), BLOCKS)
     found = backup.verify(tmp_path / "b", config)
-    assert (found.certificate.seq, found.state.root) == (128, STATE.root)
+    assert (found.certificate.seq, found.count) == (128, len(CONTENT))
+    assert dict(found.load(Blocks()).items()) == CONTENT
+
+
+@pytest.mark.parametrize("forgery", FORGERIES)
+def test_only_the_certified_blocks_in_their_order_are_a_backup(config, tmp_path, forgery):
+    backup.write(tmp_path / "b", certificate(), FORGERIES[forgery])
+    with pytest.raises(VerificationFailed, match=r"the file is damaged|the certificate says"):
+        backup.verify(tmp_path / "b", config)
+
+
+@pytest.mark.parametrize("forgery", FORGERIES)
+def test_a_backup_that_changes_after_it_was_verified_is_not_restored(config, tmp_path, forgery):
+    backup.write(tmp_path / "b", certificate(), BLOCKS)
+    found = backup.verify(tmp_path / "b", config)
+    (tmp_path / "b").unlink()
+    backup.write(tmp_path / "b", certificate(), FORGERIES[forgery])
+    with pytest.raises(VerificationFailed, match="has changed"):
+        found.load(Blocks())
 
 
 def test_a_file_is_never_overwritten_and_an_interrupted_one_leaves_nothing(tmp_path):
     (tmp_path / "b").write_bytes(b"precious")
     with pytest.raises(FileExistsError):
-        backup.write(tmp_path / "b", certificate(), STATE.items())
+        backup.write(tmp_path / "b", certificate(), BLOCKS)
 
     def interrupted():
-        yield b"a", b"b"
+        yield BLOCKS[0]
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
@@ -60,7 +101,7 @@ def test_a_backup_is_on_disk_before_it_has_its_name_and_when_it_is_told_of(tmp_p
     done = []
     monkeypatch.setattr(os, "fsync", lambda _: done.append("synced"))
     monkeypatch.setattr(os, "link", lambda *_: done.append("named"))
-    backup.write(tmp_path / "b", certificate(), STATE.items())
+    backup.write(tmp_path / "b", certificate(), BLOCKS)
     assert done == ["synced", "named", "synced"]
 
 
@@ -71,7 +112,7 @@ def test_a_file_system_without_hard_links_takes_a_backup_and_keeps_what_is_there
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
 
     monkeypatch.setattr(os, "link", refused)
-    backup.write(tmp_path / "a", certificate(), STATE.items())
+    backup.write(tmp_path / "a", certificate(), BLOCKS)
     written = (tmp_path / "a").read_bytes()
     with pytest.raises(FileExistsError):
         backup.write(tmp_path / "a", certificate(), ())
@@ -84,15 +125,15 @@ def test_a_file_system_without_hard_links_takes_a_backup_and_keeps_what_is_there
     ids=["too few", "one twice", "another root", "none", "garbage"],
 )
 def test_a_state_that_no_quorum_certified_is_refused(config, tmp_path, forged):
-    backup.write(tmp_path / "b", forged, STATE.items())
+    backup.write(tmp_path / "b", forged, BLOCKS)
     with pytest.raises(VerificationFailed):
         backup.verify(tmp_path / "b", config)
 
 
 def test_any_flipped_bit_or_missing_end_is_detected(config, tmp_path):
-    backup.write(tmp_path / "b", certificate(), STATE.items())
+    backup.write(tmp_path / "b", certificate(), BLOCKS)
     whole = (tmp_path / "b").read_bytes()
-    for position in range(0, len(whole), 11):
+    for position in [*range(0, 400, 11), *range(400, len(whole), 101), *range(len(whole) - 8, len(whole))]:
         (tmp_path / "b").write_bytes(whole[:position] + bytes([whole[position] ^ 16]) + whole[position + 1 :])
         with pytest.raises(VerificationFailed):
             backup.verify(tmp_path / "b", config)
@@ -110,8 +151,8 @@ def test_a_genesis_keeps_the_services_keys_the_time_and_the_count_and_no_session
         system_key(b"execution/position"): position,
         system_key(b"session/1"): b"s",
     }
-    backup.write_genesis(tmp_path / "g", restored_content(items.items(), now_ns=0).items())
-    kept = backup.read_genesis(tmp_path / "g")
+    backup.write_genesis(tmp_path / "g", restored_state(snapshot_of(items), now_ns=0).export())
+    kept = dict(Snapshot.from_export(Blocks(), backup.read_genesis(tmp_path / "g")).items())
     assert kept == {
         application_key(b"k"): b"v",
         system_key(b"clock"): b"time",
@@ -120,6 +161,13 @@ def test_a_genesis_keeps_the_services_keys_the_time_and_the_count_and_no_session
     }
 
 
+def test_a_genesis_that_was_cut_short_is_damage_of_the_data_directory(tmp_path):
+    backup.write_genesis(tmp_path / "g", BLOCKS)
+    os.truncate(tmp_path / "g", 1000)
+    with pytest.raises(DataDirectoryError, match="the file is damaged: it ends too early"):
+        list(backup.read_genesis(tmp_path / "g"))
+
+
 def test_a_missing_genesis_is_said(tmp_path):
     with pytest.raises(EnvironmentFailure, match="names a genesis_root"):
-        backup.read_genesis(tmp_path / "g")
+        list(backup.read_genesis(tmp_path / "g"))

@@ -4,7 +4,6 @@ import errno
 import os
 import shutil
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -18,7 +17,7 @@ from bft.core import effects as fx
 from bft.errors import DataDirectoryError, EnvironmentFailure, StorageFailure
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
-from bft.state.trie import MerkleTrie
+from bft.state.nodes import name_of
 from bft.storage import wal_segments as segments
 from bft.storage.directory import LOST, DataDirectory, DirectoryLock, begin
 from bft.storage.records import encode_record, retained
@@ -33,9 +32,8 @@ from tests.unit.storage.test_records import accepted_in
 LIMITS = Limits.of(Parameters(n=4))
 OURS = Identity("c", 0)
 SIGNER = KeySigner(PrivateKey(bytes(31) + b"\1"), Domain("c", 0))
-ITEMS = [(b"key", b"value")]
-STATE = MerkleTrie().update(dict(ITEMS))
-ROOT = STATE.root
+ROOT = bytes(range(32))
+TOP = name_of(1, ROOT)
 
 
 def open_directory(path, durability=Durability.FSYNC):
@@ -60,20 +58,19 @@ async def write(path, *records, saved: m.CheckpointCertificate | None = None):
     data, _ = open_directory(path)
     await data.wal.append([encode_record(record) for record in records])
     if saved is not None:
-        data.snapshots.save(saved, STATE, since=None)
+        data.snapshots.save(saved, TOP)
     await data.close()
 
 
 async def recovered(path):
     data, found = open_directory(path)
-    items = None if found.items is None else list(found.items)
     await data.close()
-    return replace(found, items=items)
+    return found
 
 
 async def test_a_new_replica_starts_from_genesis_and_consumes_the_marker(path):
     found = await recovered(path)
-    assert (found.records, found.certificate, found.items) == ([], m.GENESIS, None)
+    assert (found.records, found.saved) == ([], None)
     assert not (path.parent / FIRST_START).exists()
 
 
@@ -245,7 +242,7 @@ async def test_batches_that_were_accepted_again_survive_truncations_and_restarts
             for again in range(max(1, seq - 4), seq + 1):
                 await data.wal.append([data.encode(record) for record in accepted_in(seq % 3, seq=again)])
             if seq % 4 == 0:
-                data.snapshots.save(stable(seq - 4), STATE, since=None)
+                data.snapshots.save(stable(seq - 4), TOP)
                 data.truncate(seq - 4)
         await data.close()
         last = restart * 16 + 16
@@ -261,8 +258,7 @@ async def test_batches_that_were_accepted_again_survive_truncations_and_restarts
 async def test_recovery_starts_from_the_saved_state_with_the_certificate_that_was_saved_with_it(path):
     await write(path, commit(1), commit(5), saved=stable(4))
     found = await recovered(path)
-    assert found.certificate == stable(4)
-    assert found.items == ITEMS
+    assert (found.saved.certificate, found.saved.name) == (stable(4), TOP)
     assert found.records == [commit(5)]
 
 
@@ -270,17 +266,9 @@ async def test_recovery_starts_from_the_saved_state_with_the_certificate_that_wa
 async def test_the_saved_state_is_synced_if_the_wal_is(path, durability, syncs):
     """The WAL drops the records that the state covers.  Only LMDB sees the state's syncs."""
     data, _ = open_directory(path, durability)
-    flags = data.snapshots._env.flags()
+    flags = data.snapshots.blocks._env.flags()
     await data.close()
     assert (data.wal._sync, flags["sync"], flags["metasync"]) == (syncs, syncs, syncs)
-
-
-async def test_a_restored_state_with_another_root_is_refused(path):
-    await write(path, saved=stable(4))
-    found = await recovered(path)
-    found.check_root(ROOT)
-    with pytest.raises(DataDirectoryError, match=r"damaged: its root is 0000000000000000.*bft replica repair"):
-        found.check_root(bytes(32))
 
 
 @pytest.mark.parametrize("saved", [None, stable(4)])
@@ -288,7 +276,7 @@ async def test_a_truncated_wal_without_its_snapshot_is_refused(path, saved):
     """Also with an older snapshot: the batches in between are lost."""
     if saved is not None:
         snapshots = SnapshotStore(path, OURS, LIMITS)
-        snapshots.save(saved, STATE, since=None)
+        snapshots.save(saved, TOP)
         snapshots.close()
     wal, _ = FileWal.open(path, OURS, retained, segment_bytes=8 * PAGE)
     await wal.append([encode_record(fx.Stable(stable(8)))])

@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from bft.state.trie import MerkleTrie
+from bft.state.blocks import StateDamage
 from bft.storage.directory import begin
 from bft.storage.disk_space import RESERVE, RESERVE_BYTES, DiskFull, DiskSpace
 from bft.storage.records import WalEntry, encode_record
+from bft.storage.snapshot import report_damage, salvage_if_reported
 from tests.unit.storage.test_directory import commit, open_directory
-from tests.unit.storage.test_snapshot import certificate, content, flip_last_byte_of, opened, save
+from tests.unit.storage.test_snapshot import content, flip_last_byte_of, opened, save, snapshot_in
 
 MEGABYTE = 1 << 20
 
@@ -34,8 +35,8 @@ def fill(disk: Path, *, but: int) -> Path:
     return filler
 
 
-def values(count: int) -> MerkleTrie:
-    return MerkleTrie().update({b"%d" % number: bytes([number]) * MEGABYTE for number in range(count)})
+def values(count: int) -> dict[bytes, bytes]:
+    return {b"%d" % number: bytes([number]) * MEGABYTE for number in range(count)}
 
 
 async def test_a_replica_starts_on_a_full_disk_and_writes_a_thousand_batches(disk):
@@ -61,40 +62,57 @@ async def test_a_disk_without_space_to_save_the_entries_of_the_wal_is_short_of_s
     await data.close()
 
 
-def test_a_state_that_does_not_fit_leaves_the_one_before_it_and_takes_no_space(disk):
+def test_a_state_that_does_not_fit_takes_no_space_and_is_saved_when_space_is_free(disk):
     with closing(opened(disk)) as store:
         save(store, 4, values(4))
         filler = fill(disk, but=3 * MEGABYTE)
         with pytest.raises(DiskFull):
-            save(store, 8, values(40), since=values(4))
-        assert content(store)[1] == dict(values(4).items())
+            save(store, 8, values(25))
+        assert content(store) == (8, values(25))  # from memory
         assert DiskSpace(disk).free_bytes + RESERVE_BYTES * (disk / RESERVE).exists() > 2 * MEGABYTE + RESERVE_BYTES
         filler.unlink()
-        save(store, 12, values(12), since=values(4))
-        assert content(store)[1] == dict(values(12).items())
+        store.blocks.flush()
+    with closing(opened(disk)) as again:
+        assert content(again) == (8, values(25))
 
 
 def test_deletes_are_saved_on_a_full_disk_and_give_it_space(disk):
     with closing(opened(disk)) as store:
         save(store, 4, values(15))
         fill(disk, but=0)
-        save(store, 8, values(1), since=values(15))
-        assert content(store)[1] == dict(values(1).items())
+        save(store, 8, values(1))
+        _, smaller = snapshot_in(store)
+        for name in store.blocks.names(b"", 1 << 30):
+            if not smaller.holds(name, smaller.blocks.read(name)):
+                store.blocks.delete(name)
+        save(store, 12, values(1))
         assert (disk / "state" / "data.mdb").stat().st_size < 2 * MEGABYTE
         assert DiskSpace(disk).free_bytes > 10 * MEGABYTE
     with closing(opened(disk)) as again:
-        assert content(again)[1] == dict(values(1).items())
+        assert content(again) == (12, values(1))
 
 
-def test_a_damaged_state_is_replaced_on_a_full_disk(disk):
-    state = values(25)
+def test_a_salvage_on_a_full_disk_keeps_the_head_and_makes_space_for_the_rest(disk):
     with closing(opened(disk)) as store:
-        save(store, 4, state)
-        flip_last_byte_of(disk, b"7" + bytes([7]) * 8)
-        fill(disk, but=0)
-        assert store.verify() is not None
-        store.replace_damaged(certificate(4, state), state)
-        assert content(store)[1] == dict(state.items())
+        save(store, 4, values(25))
+    flip_last_byte_of(disk, b"7" + bytes([7]) * 8)
+    fill(disk, but=0)
+    report_damage(disk, StateDamage("found"))
+    salvage_if_reported(disk)
+    with closing(opened(disk)) as again:
+        assert snapshot_in(again)[0] == 4
+        save(again, 8, values(20))
+
+
+def test_a_salvage_on_a_full_disk_keeps_a_sound_file(disk):
+    """One bug may crash all replicas, and then no peer has what a part of a copy lacks."""
+    with closing(opened(disk)) as store:
+        save(store, 4, values(25))
+    fill(disk, but=0)
+    report_damage(disk, StateDamage("Segmentation fault"))
+    salvage_if_reported(disk)
+    with closing(opened(disk)) as again:
+        assert content(again) == (4, values(25))
 
 
 def test_the_reserve_takes_space_and_gives_it_back(disk):

@@ -1,0 +1,33 @@
+"""Ballast: records that no client sees, and that give a simulated state the shape of a large state.
+
+The clients' short keys fill only a few leaves.  The ballast's keys are so long that a node holds eight, so a hundred
+keys make a tree of three levels.  Each batch writes or deletes some neighbouring keys, so nodes split and disappear.
+"""
+
+import random
+from typing import Final
+
+from bft.state.keyspace import KeySpace
+
+PREFIX: Final = b"~"  # of no key of the service
+_PADDING: Final = bytes(480)  # before the number, so that the keys in inner nodes are long too
+_KEYS: Final = 120
+_NEIGHBOURS_MAX: Final = 10
+_DELETION_CHANCE: Final = 0.2
+_VALUES: Final = (b"", b"short", b"long" * 150, b"longer" * 150)  # few, so that a dropped block may come back
+
+
+def change(store: KeySpace, seq: int) -> None:
+    """Make the writes of batch `seq`, which are the same at every replica.  The first batch writes all keys."""
+    chance = random.Random(seq)
+    first = chance.randrange(_KEYS)
+    numbers = range(_KEYS) if seq == 1 else range(first, first + chance.randint(1, _NEIGHBOURS_MAX))
+    is_deletion = seq > 1 and chance.random() < _DELETION_CHANCE
+    store.begin()
+    for number in numbers:
+        key = PREFIX + _PADDING + bytes((number % _KEYS,))
+        if is_deletion:
+            store.delete(key)
+        else:
+            store.put(key, chance.choice(_VALUES))
+    store.commit()

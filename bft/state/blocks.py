@@ -1,0 +1,145 @@
+"""Blocks: the immutable byte strings that the Merkle tree consists of.
+
+A block's name contains the block's hash, so a name never gets another meaning.  A change writes new blocks, and states
+share the blocks that they have in common.
+"""
+
+from collections import OrderedDict
+from itertools import islice
+from typing import Any, Final, NoReturn, Protocol
+
+from sortedcontainers import SortedDict
+
+from bft.state.nodes import Node, decode_node
+
+_CACHE_BYTES_MAX: Final = 32 << 20
+_DECODED_NODE_BYTES: Final = 800  # of memory that a decoded node takes besides its block's length
+_DECODED_ENTRY_BYTES: Final = 180  # likewise, for each key
+
+
+class StateDamage(BaseException):
+    """A block that the state needs is missing or has changed.
+
+    Not an Exception, because no handler for a service's bugs may turn damage into the result of an operation.
+    """
+
+
+class BlockStore(Protocol):
+    """Keeps blocks: LMDB in a replica, a map in the simulator.
+
+    A crash may lose the latest writes, but never a write without all later writes.
+    """
+
+    def get(self, name: bytes) -> bytes | None:
+        """The bytes that were put; None if the block is absent or damaged.  Worse damage raises StateDamage."""
+        ...
+
+    def put(self, name: bytes, content: bytes) -> None: ...
+
+    def delete(self, name: bytes) -> None: ...
+
+    def names(self, after: bytes, limit: int) -> list[bytes]:
+        """The next names in order, none at the end.  The list may be behind the latest writes."""
+        ...
+
+
+class MemoryBlockStore:
+    """A `BlockStore` without a disk."""
+
+    def __init__(self) -> None:
+        self._blocks: Any = SortedDict()
+
+    def get(self, name: bytes) -> bytes | None:
+        content: bytes | None = self._blocks.get(name)
+        return content
+
+    def put(self, name: bytes, content: bytes) -> None:
+        self._blocks[name] = content
+
+    def delete(self, name: bytes) -> None:
+        self._blocks.pop(name, None)
+
+    def names(self, after: bytes, limit: int) -> list[bytes]:
+        return list(islice(self._blocks.irange(after, inclusive=(False, True)), limit))
+
+    def copy(self) -> "MemoryBlockStore":
+        """The blocks as a disk would keep them if the process ended now."""
+        other = MemoryBlockStore()
+        other._blocks = self._blocks.copy()
+        return other
+
+
+class Blocks:
+    """The blocks of all states of one replica, with a bounded cache of the nodes that were read last."""
+
+    def __init__(self, store: BlockStore | None = None) -> None:
+        self.store: BlockStore = MemoryBlockStore() if store is None else store
+        self.failure: BaseException | None = None  # what first interrupted a read or a change
+        self.keeps_all = False  # nothing is deleted, because a state is being put together from any blocks
+        self._cache: Final[OrderedDict[bytes, tuple[Node, int]]] = OrderedDict()  # with the bytes of memory
+        self._cached_bytes = 0
+
+    def read(self, name: bytes) -> bytes:
+        """A block that a state refers to.  Raises StateDamage."""
+        try:
+            block = self.store.get(name)
+        except BaseException as error:  # of this replica's disk: no handler may turn the error into a result
+            self.failure = self.failure or error
+            raise
+        if block is None:
+            self.report_damage(name, "is missing or does not match its checksum")
+        return block
+
+    def node(self, name: bytes) -> Node:
+        """A node that a state refers to, which the caller must not change.  Raises StateDamage."""
+        cache = self._cache
+        if (cached := cache.get(name)) is not None:
+            cache.move_to_end(name)
+            return cached[0]
+        block = self.read(name)
+        node = self._decoded(name, block)
+        memory_bytes = len(block) + _DECODED_NODE_BYTES + _DECODED_ENTRY_BYTES * len(node.keys)
+        cache[name] = node, memory_bytes
+        self._cached_bytes += memory_bytes
+        while self._cached_bytes > _CACHE_BYTES_MAX:
+            self._cached_bytes -= cache.popitem(last=False)[1][1]
+        return node
+
+    def take_node(self, name: bytes) -> Node:
+        """As `node`, for a caller that changes the node."""
+        if name not in self._cache:
+            return self._decoded(name, self.read(name))
+        node, memory_bytes = self._cache.pop(name)
+        self._cached_bytes -= memory_bytes
+        return node
+
+    def _decoded(self, name: bytes, block: bytes) -> Node:
+        try:
+            return decode_node(block)
+        except ValueError:  # changed in memory, before the checksum was made
+            self.report_damage(name, "is no node")
+
+    def write(self, name: bytes, block: bytes) -> None:
+        try:
+            self.store.put(name, block)
+        except BaseException as error:  # of the disk: a change is half made, whatever the caller makes of the error
+            self.failure = self.failure or error
+            raise
+
+    def delete(self, name: bytes) -> None:
+        try:
+            if not self.keeps_all:
+                self.store.delete(name)
+        except BaseException as error:  # as in `write`
+            self.failure = self.failure or error
+            raise
+
+    def report_damage(self, name: bytes, finding: str) -> NoReturn:
+        """Raise StateDamage, and remember the damage for the caller's callers."""
+        damage = StateDamage(f"block {name.hex()} {finding}")
+        self.failure = self.failure or damage
+        raise damage
+
+    def clear_cache(self) -> None:
+        self._cache.clear()
+        self._cached_bytes = 0

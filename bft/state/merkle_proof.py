@@ -1,0 +1,103 @@
+"""Proofs that a snapshot has a certain value under a key, or none.
+
+A *path* is the outlines (`bft.state.nodes`) of the blocks from the top to a record.  A proof is
+
+    of a value     the path to the key's record, and the value
+    of absence     the paths to the records before and after the key, as far as such records exist
+
+So a proof shows no other value.  A proof of absence shows the two neighbouring keys.
+"""
+
+from hashlib import sha256
+from itertools import islice
+from typing import Final, NamedTuple
+
+from bft.state.nodes import HASH_BYTES, INNER, LEAF, NAME_BYTES, RECORD, outline_of, record_outline
+from bft.state.snapshot import Snapshot
+from bft.state.tree import child_for
+
+_HEIGHT_MAX: Final = 32  # after 2^64 insertions
+PROOF_PARTS_MAX: Final = 2 * (_HEIGHT_MAX + 2)
+_LINK_BYTES: Final = {LEAF: HASH_BYTES, INNER: NAME_BYTES}
+
+
+class _Path(NamedTuple):
+    """A verified path."""
+
+    key: bytes
+    value_hash: bytes
+    places: list[tuple[int, int]]  # in each node, from the top: how many links are before and after the path's link
+
+
+def prove(snapshot: Snapshot, key: bytes) -> tuple[bytes, ...]:
+    """Return the proof that `key` has the value that `get` returns, absence included.  Raises StateDamage."""
+    value = snapshot.get(key)
+    if value is not None:
+        return (*_path_to(snapshot, key), value)
+    sides = (snapshot.runs(b"", key, reverse=True), snapshot.runs(key, None))
+    neighbours = [each for runs in sides for each in islice((leaf.keys[at[0]] for leaf, at in runs if at), 1)]
+    if not neighbours:
+        return (outline_of(snapshot.blocks.read(snapshot.name)),)
+    return tuple([outline for neighbour in neighbours for outline in _path_to(snapshot, neighbour)])
+
+
+def _path_to(snapshot: Snapshot, key: bytes) -> list[bytes]:
+    outlines, name = [], snapshot.name
+    while True:
+        outlines.append(outline_of(snapshot.blocks.read(name)))
+        node = snapshot.blocks.node(name)
+        if not node.height:
+            return [*outlines, record_outline(key, snapshot.value_at(node, node.keys.index(key)))]
+        name = node.links[child_for(node, key)]
+
+
+def verify_proof(root: bytes, key: bytes, proof: tuple[bytes, ...]) -> bytes | None:
+    """Return the value of `key` in the snapshot with `root`; None if the key is absent.
+
+    Raises ValueError unless the proof shows that.  The proof may be any bytes.  A quorum has certified `root`, so the
+    keys are in order.
+    """
+    if len(proof) == 1 and proof[0][:-HASH_BYTES] == LEAF and sha256(proof[0]).digest() == root:
+        return None  # the snapshot is empty
+    first, rest = _read_path(root, proof)
+    if first.key == key:
+        if len(rest) == 1 and sha256(rest[0]).digest() == first.value_hash:
+            return rest[0]
+    elif not rest:
+        if _is_first(first.places) if key < first.key else _is_last(first.places):
+            return None
+    else:
+        second, rest = _read_path(root, rest)
+        if not rest and first.key < key < second.key and _are_neighbours(first, second):
+            return None
+    raise ValueError("the proof is about other keys or another value")
+
+
+def _read_path(root: bytes, parts: tuple[bytes, ...]) -> tuple[_Path, tuple[bytes, ...]]:
+    """Verify the path at the beginning of `parts`; return the path and the remaining parts.  Raises ValueError."""
+    hashes, places = [root], []
+    for depth, outline in enumerate(parts):
+        at = hashes.index(sha256(outline).digest())
+        places.append((at, len(hashes) - 1 - at))
+        kind, shown = outline[:1], outline[1:-HASH_BYTES]
+        if kind == RECORD:
+            return _Path(shown, outline[-HASH_BYTES:], places), parts[depth + 1 :]
+        width = _LINK_BYTES.get(kind, len(outline) + 1)
+        hashes = [shown[end - HASH_BYTES : end] for end in range(width, len(shown) + 1, width)]
+    raise ValueError("the proof reaches no record")
+
+
+def _is_first(places: list[tuple[int, int]]) -> bool:
+    return not any(before for before, _ in places)
+
+
+def _is_last(places: list[tuple[int, int]]) -> bool:
+    return not any(after for _, after in places)
+
+
+def _are_neighbours(left: _Path, right: _Path) -> bool:
+    """Whether the paths part at neighbouring links, and stay side by side from there on."""
+    for depth, ((at, _), (other_at, _)) in enumerate(zip(left.places, right.places, strict=False)):
+        if at != other_at:
+            return at + 1 == other_at and _is_last(left.places[depth + 1 :]) and _is_first(right.places[depth + 1 :])
+    return False

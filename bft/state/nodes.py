@@ -1,0 +1,155 @@
+"""The blocks of the Merkle B+ tree, as they are stored, hashed and sent.
+
+A block has a part that proofs *show* and a part that proofs *hide*.  Integers are big endian.
+
+    block     u32 length of the shown part, the shown part, the hidden part
+    outline   the shown part, SHA-256 of the hidden part
+    hash      SHA-256 of the outline
+    name      u64 generation, hash
+
+                 shown                             hidden
+    record       0x00, key                         value
+    leaf         0x01, hash of each record         MessagePack: generation, 0, keys, sizes, values, []
+    inner node   0x02, name of each child          MessagePack: generation, height, keys, sizes, [], counts
+
+A leaf holds its short values.  Only a record with a long value is a block of its own, and the leaf holds that block's
+generation in place of the value.  A block's *generation* is the number of the first snapshot that has the block.
+
+Everything here is under the root, so a change is a change of the execution's version.
+"""
+
+from functools import lru_cache
+from hashlib import sha256
+from struct import Struct as Layout
+from typing import Annotated, Any, Final, TypeAlias
+
+from msgspec import Meta, Struct
+
+from bft.messagepack import pack, typed_reader
+
+HASH_BYTES: Final = 32
+GENERATION_BYTES: Final = 8
+NAME_BYTES: Final = GENERATION_BYTES + HASH_BYTES
+RECORD: Final = b"\x00"
+LEAF: Final = b"\x01"
+INNER: Final = b"\x02"
+_LENGTH_BYTES: Final = 4
+_Generation: TypeAlias = Annotated[int, Meta(ge=0)]
+_read_hidden: Final = typed_reader(
+    tuple[_Generation, int, list[bytes], list[int], list[bytes | _Generation], list[int]]
+)
+
+
+class Node(Struct, eq=False, gc=False):
+    """A leaf or an inner node, decoded.  Each list has one item for each record or child, or is empty."""
+
+    generation: int
+    height: int  # 0: a leaf
+    keys: list[bytes]  # ascending; in an inner node a prefix of the child's first key, above all keys before
+    sizes: list[int]  # bytes of keys and values
+    values: list[Any]  # of a leaf: a short value, or the generation of the record's block
+    counts: list[int]  # of an inner node: the records below each child
+    links: list[Any]  # the records' hashes or the children's names; `WorkingTree` has other things here meanwhile
+
+    @property
+    def count(self) -> int:
+        """The number of records below the node."""
+        return sum(self.counts) if self.height else len(self.keys)
+
+
+# --- names
+
+
+def name_of(generation: int, block_hash: bytes) -> bytes:
+    """Names sort by generation, so new blocks lie together in the store."""
+    return generation.to_bytes(GENERATION_BYTES) + block_hash
+
+
+def generation_of(name: bytes) -> int:
+    """The generation in a block's name."""
+    return int.from_bytes(name[:GENERATION_BYTES])
+
+
+# --- writing
+
+
+def record_outline(key: bytes, value: bytes) -> bytes:
+    """The outline of a record, with a short or a long value."""
+    return RECORD + key + sha256(value).digest()
+
+
+def encode_record(key: bytes, value: bytes) -> bytes:
+    """The block of a record with a long value."""
+    return b"".join(((1 + len(key)).to_bytes(_LENGTH_BYTES), RECORD, key, value))
+
+
+def encode_node(node: Node) -> tuple[bytes, bytes]:
+    """The name and the block of a node whose links are all hashes or names."""
+    shown = (INNER if node.height else LEAF) + b"".join(node.links)
+    hidden = pack((node.generation, node.height, node.keys, node.sizes, node.values, node.counts))
+    name = name_of(node.generation, sha256(shown + sha256(hidden).digest()).digest())
+    return name, b"".join((len(shown).to_bytes(_LENGTH_BYTES), shown, hidden))
+
+
+# --- reading
+
+
+def outline_of(block: bytes) -> bytes:
+    """The outline of a block, which may be any bytes."""
+    end = _end_of_shown(block)
+    return block[_LENGTH_BYTES:end] + sha256(memoryview(block)[end:]).digest()
+
+
+def hash_of(block: bytes) -> bytes:
+    """The hash of a block, which may be any bytes."""
+    return sha256(outline_of(block)).digest()
+
+
+def is_sound(name: bytes, block: bytes) -> bool:
+    """Whether a block has the hash in its name; both may be any bytes."""
+    return name[GENERATION_BYTES:] == hash_of(block)
+
+
+def is_record(block: bytes) -> bool:
+    """Whether a block is a record and no node."""
+    return block[_LENGTH_BYTES : _LENGTH_BYTES + 1] == RECORD
+
+
+def record_key(block: bytes) -> bytes:
+    """The key in a record's block."""
+    return block[_LENGTH_BYTES + 1 : _end_of_shown(block)]
+
+
+def record_value(block: bytes) -> bytes:
+    """The value in a record's block."""
+    return block[_end_of_shown(block) :]
+
+
+def decode_node(block: bytes) -> Node:
+    """Decode a leaf or an inner node.  Raises ValueError."""
+    end = _end_of_shown(block)
+    generation, height, keys, sizes, values, counts = _read_hidden(block[end:])
+    width = NAME_BYTES if height else HASH_BYTES
+    if end != _LENGTH_BYTES + 1 + width * len(keys):
+        raise ValueError("a node has more or fewer links than keys")
+    links = list(_links_layout(width, len(keys)).unpack_from(block, _LENGTH_BYTES + 1))
+    return Node(generation, height, keys, sizes, values, counts, links)
+
+
+def names_in(block: bytes) -> list[bytes]:
+    """The names of the blocks that a block refers to, in key order.  Raises ValueError."""
+    if is_record(block):
+        return []
+    node = decode_node(block)
+    if node.height:
+        return node.links
+    return [name_of(value, link) for value, link in zip(node.values, node.links, strict=True) if type(value) is int]
+
+
+def _end_of_shown(block: bytes) -> int:
+    return _LENGTH_BYTES + int.from_bytes(block[:_LENGTH_BYTES])
+
+
+@lru_cache(maxsize=256)
+def _links_layout(width: int, count: int) -> Layout:
+    return Layout(f"{width}s" * count)

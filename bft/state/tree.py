@@ -1,0 +1,81 @@
+"""Reads a Merkle B+ tree: an ordered map of byte keys to byte values, in blocks (`bft.state.nodes`)."""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from typing import Final
+
+from bft.state.blocks import Blocks
+from bft.state.nodes import Node, name_of, record_value
+from bft.state.quotas import Usage
+
+
+def child_for(node: Node, key: bytes) -> int:
+    """The place of the child of an inner node below which `key` is, or would be."""
+    return bisect_right(node.keys, key, 1) - 1
+
+
+class Tree:
+    """The reads that a snapshot and the working tree have in common.  Every method may raise StateDamage.
+
+    An iterator is valid until the working tree changes.  A range is low <= key < high, where None is no limit.
+    """
+
+    def __init__(self, blocks: Blocks, top: bytes | Node) -> None:
+        self.blocks: Final = blocks
+        self._top = top  # a link: the name of a block, or a node that has changed and has no name yet
+
+    def get(self, key: bytes) -> bytes | None:
+        leaf = self._leaf_for(key)
+        at = bisect_left(leaf.keys, key)
+        return self.value_at(leaf, at) if at < len(leaf.keys) and leaf.keys[at] == key else None
+
+    def value_at(self, leaf: Node, at: int) -> bytes:
+        value: bytes | int = leaf.values[at]
+        return value if isinstance(value, bytes) else record_value(self.blocks.read(name_of(value, leaf.links[at])))
+
+    def items(self, low: bytes = b"", high: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
+        """Yield key and value of each record in a range, in order."""
+        for leaf, places in self.runs(low, high):
+            for at in places:
+                yield leaf.keys[at], self.value_at(leaf, at)
+
+    def runs(self, low: bytes, high: bytes | None, *, reverse: bool = False) -> Iterator[tuple[Node, range]]:
+        """Yield the leaves of a range in order, each with the places of its records in the range."""
+        return self._runs(self._top, low, high, -1 if reverse else 1)
+
+    def usage(self, low: bytes = b"", high: bytes | None = None) -> Usage:
+        """Count the records in a range and the bytes of their keys and values, by reading two paths."""
+        before, until = self._usage_before(low), self._usage_before(high)
+        return Usage(until.bytes - before.bytes, until.keys - before.keys)
+
+    def _node(self, link: bytes | Node) -> Node:
+        return link if isinstance(link, Node) else self.blocks.node(link)
+
+    def _leaf_for(self, key: bytes) -> Node:
+        link = self._top
+        while True:  # without calls, because every read and write comes here
+            node = self.blocks.node(link) if isinstance(link, bytes) else link
+            if not node.height:
+                return node
+            link = node.links[bisect_right(node.keys, key, 1) - 1]
+
+    def _runs(self, link: bytes | Node, low: bytes, high: bytes | None, step: int) -> Iterator[tuple[Node, range]]:
+        node = self._node(link)
+        end = len(node.keys) if high is None else bisect_left(node.keys, high)
+        if not node.height:
+            yield node, range(bisect_left(node.keys, low), end)[::step]
+            return
+        for child in node.links[child_for(node, low) : end][::step]:
+            yield from self._runs(child, low, high, step)
+
+    def _usage_before(self, key: bytes | None) -> Usage:
+        size = count = 0
+        node = self._node(self._top)
+        if key is None:
+            return Usage(sum(node.sizes), node.count)
+        while node.height:
+            at = child_for(node, key)
+            size, count = size + sum(node.sizes[:at]), count + sum(node.counts[:at])
+            node = self._node(node.links[at])
+        at = bisect_left(node.keys, key)
+        return Usage(size + sum(node.sizes[:at]), count + at)

@@ -1,0 +1,245 @@
+"""Changes a Merkle B+ tree by copy-on-write, so that earlier snapshots stay as they are.
+
+The tree's shape, and so the root, is a function of the sequence of writes and snapshots.  That sequence is the same at
+all replicas.  When a node is hashed and stored has no influence.
+
+A node that outgrows a page of the disk is split.  Nodes are never merged, and an empty node is removed.  The height
+still stays logarithmic in the number of insertions, whatever keys a client chooses (Sen and Tarjan, "Deletion without
+rebalancing in multiway search trees", TODS'14), because each part of a split has at least four entries.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections import OrderedDict
+from collections.abc import Callable
+from hashlib import sha256
+from typing import Final
+
+from bft.state.blocks import Blocks
+from bft.state.nodes import Node, encode_node, encode_record, generation_of, name_of, record_outline
+from bft.state.snapshot import Snapshot
+from bft.state.tree import Tree, child_for
+
+# These decide the shape, so a change is a change of the execution's version.
+_SHORT_VALUE_BYTES_MAX: Final = 512
+_NODE_BYTES_MAX: Final = 4000  # with headers and checksum, one page of LMDB
+_RECORD_BYTES: Final = 40  # that a record takes in a leaf, besides key and short value
+_CHILD_BYTES: Final = 50  # that a child takes in an inner node, besides the key
+_PART_ENTRIES_MIN: Final = 4
+
+CHANGED_NODES_MAX: Final = 4096  # in memory
+_HOT_KEYS_MAX: Final = 16_384  # in memory
+
+
+class WorkingTree(Tree):
+    """The latest snapshot with all later writes.  After StateDamage or a storage error the tree is of no further use.
+
+    A *changed* node is in memory only, and so are its ancestors.  The parent links to the node itself.  In a changed
+    leaf, the link of a new short value is None.
+
+    A *hot* key has a short value in a changed leaf.  Another value of the same length changes neither the shape nor any
+    generation, so such a value waits in a map until the leaf is stored, and the key is read and written without a path.
+    """
+
+    def __init__(
+        self, blocks: Blocks, base: Snapshot | None = None, on_drop: Callable[[bytes, int], None] = lambda *_: None
+    ) -> None:
+        """Begin with `base`, otherwise empty.  `on_drop` gets each block that the tree loses, and the generation."""
+        self.generation = 1 if base is None else base.generation + 1  # of the next snapshot
+        top = Node(self.generation, 0, [], [], [], [], []) if base is None else base.name
+        super().__init__(blocks, top)
+        self._on_drop: Final = on_drop
+        # Each changed node with its parent; the node that has been unchanged for longest comes first.
+        self._changed: Final[OrderedDict[Node, Node | None]] = OrderedDict({top: None} if isinstance(top, Node) else {})
+
+        self._hot: Final[dict[bytes, bytes]] = {}
+
+    # --- reads
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._hot.get(key) or super().get(key)
+
+    def value_at(self, leaf: Node, at: int) -> bytes:
+        return self._hot.get(leaf.keys[at]) or super().value_at(leaf, at)
+
+    # --- writes
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """Set the value of a key; the value that the key has already changes nothing."""
+        hot = self._hot
+        if key in hot:
+            if len(hot[key]) == len(value):
+                hot[key] = value
+                return
+            del hot[key]
+        leaf = self._leaf_for(key)
+        at = bisect_left(leaf.keys, key)
+        is_new = at == len(leaf.keys) or leaf.keys[at] != key
+        link = sha256(record_outline(key, value)).digest() if len(value) > _SHORT_VALUE_BYTES_MAX else None
+        if not is_new and (leaf.values[at] == value or (link is not None and leaf.links[at] == link)):
+            return
+        is_cold = leaf.generation != self.generation
+        if leaf not in self._changed:
+            leaf = self._open_path(key)
+        if is_new:
+            leaf.keys.insert(at, key)
+            leaf.sizes.insert(at, 0)
+            leaf.values.insert(at, b"")
+            leaf.links.insert(at, None)
+        elif type(leaf.values[at]) is int:
+            self._on_drop(name_of(leaf.values[at], leaf.links[at]), self.generation)
+        if link is not None:
+            self.blocks.write(name_of(self.generation, link), encode_record(key, value))
+        grown = len(key) + len(value) - leaf.sizes[at]
+        leaf.sizes[at] += grown
+        leaf.values[at], leaf.links[at] = value if link is None else self.generation, link
+        self._note_change(leaf, key, grown, is_new)
+        if grown or is_new:
+            self._split_if_large(leaf, at)
+        if (
+            is_cold
+        ):  # most leaves of a large tree do not change again soon, and a node that waits leaves the CPU's cache
+            self._store_node(leaf)
+        elif link is None and not (grown or is_new) and len(hot) < _HOT_KEYS_MAX:
+            hot[key] = value
+        if len(self._changed) > CHANGED_NODES_MAX:
+            self.store_nodes(CHANGED_NODES_MAX)
+
+    def delete(self, key: bytes) -> None:
+        """Remove a key, if the key exists."""
+        self._hot.pop(key, None)
+        leaf = self._leaf_for(key)
+        at = bisect_left(leaf.keys, key)
+        if at == len(leaf.keys) or leaf.keys[at] != key:
+            return
+        node = self._open_path(key)
+        if type(node.values[at]) is int:
+            self._on_drop(name_of(node.values[at], node.links[at]), self.generation)
+        self._note_change(node, key, -node.sizes[at], -1)
+        _remove_entries(node, slice(at, at + 1))
+        while not node.keys and (parent := self._changed[node]) is not None:
+            del self._changed[node]
+            node, at = parent, child_for(parent, key)
+            _remove_entries(node, slice(at, at + 1))
+        if at == 0 and node.keys:
+            self._shorten_separators(node, key)
+        while (top := self._node(self._top)).height and len(top.keys) == 1:
+            del self._changed[top]
+            child = self._top = top.links[0] if isinstance(top.links[0], Node) else self._open(top.links[0], None)
+            self._changed[child] = None
+        self.store_nodes(CHANGED_NODES_MAX)
+
+    def _open_path(self, key: bytes) -> Node:
+        """Make all nodes from the top to the leaf for `key` changed nodes, and return the leaf."""
+        node = self._top = self._top if isinstance(self._top, Node) else self._open(self._top, None)
+        while node.height:
+            at = bisect_right(node.keys, key, 1) - 1
+            if type(node.links[at]) is bytes:
+                node.links[at] = self._open(node.links[at], node)
+            node = node.links[at]
+        return node
+
+    def _open(self, name: bytes, parent: Node | None) -> Node:
+        node = self.blocks.take_node(name)
+        node.generation = self.generation
+        self._changed[node] = parent
+        self._on_drop(name, self.generation)
+        return node
+
+    def _note_change(self, node: Node, key: bytes, grown: int, added: int) -> None:
+        """A record of a leaf has `grown` bytes more, and the leaf has `added` records more: tell the ancestors."""
+        changed = self._changed
+        changed.move_to_end(node)
+        while (parent := changed[node]) is not None:
+            if grown or added:
+                at = child_for(parent, key)
+                parent.sizes[at] += grown
+                parent.counts[at] += added
+                parent.keys[at] = min(parent.keys[at], key)
+            changed.move_to_end(node := parent)
+
+    def _shorten_separators(self, node: Node, deleted: bytes) -> None:
+        """A node has lost its first key: make the separators before the node prefixes of the next key.
+
+        Otherwise deleted keys would stay as separators, and take space that no limit counts.
+        """
+        first, at = node.keys[0], 0
+        while at == 0 and (parent := self._changed[node]) is not None:
+            node, at = parent, child_for(parent, deleted)
+            if not first.startswith(node.keys[at]):
+                node.keys[at] = _separator(node.keys[at], first)
+
+    def _split_if_large(self, node: Node, at: int) -> None:
+        """Split after the entry `at`, but not before the middle.  So keys that come in order leave full nodes."""
+        if len(node.keys) < 2 * _PART_ENTRIES_MIN or _bytes_of(node) <= _NODE_BYTES_MAX:
+            return
+        moved = slice(min(max(at + 1, len(node.keys) // 2), len(node.keys) - _PART_ENTRIES_MIN), None)
+        entries = (node.keys[moved], node.sizes[moved], node.values[moved], node.counts[moved], node.links[moved])
+        right = Node(self.generation, node.height, *entries)
+        _remove_entries(node, moved)
+        self._changed.update({child: right for child in right.links if isinstance(child, Node)})
+        parent = self._changed[node]
+        if parent is None:
+            parent = self._top = Node(self.generation, node.height + 1, [b""], [0], [], [0], [node])
+            self._changed[parent], self._changed[node] = None, parent
+        self._changed[right] = parent
+        at = child_for(parent, node.keys[0])
+        parent.keys.insert(at + 1, right.keys[0] if node.height else _separator(node.keys[-1], right.keys[0]))
+        parent.links.insert(at + 1, right)
+        parent.sizes[at : at + 1] = sum(node.sizes), sum(right.sizes)
+        parent.counts[at : at + 1] = node.count, right.count
+        self._split_if_large(parent, at + 1)
+        self._split_if_large(node, 0)
+        self._split_if_large(right, 0)
+
+    # --- hashing
+
+    def store_nodes(self, left: int) -> None:
+        """Hash and store the nodes that have been unchanged for longest, until at most `left` changed nodes remain."""
+        while len(self._changed) > left:
+            self._store_node(next(iter(self._changed)))
+
+    def top_name(self) -> bytes:
+        """Hash and store all changed nodes, and return the name of the top node."""
+        return self._store_node(self._top) if isinstance(self._top, Node) else self._top
+
+    def snapshot(self) -> Snapshot:
+        """Return the tree as it is now.  If anything has changed since the last snapshot, a new generation begins."""
+        name = self.top_name()
+        self.generation = generation_of(name) + 1
+        return Snapshot(self.blocks, name)
+
+    def _store_node(self, node: Node) -> bytes:
+        links = node.links
+        for at, link in enumerate(links):
+            if link is None:
+                value = node.values[at] = self._hot.pop(node.keys[at], node.values[at])
+                links[at] = sha256(record_outline(node.keys[at], value)).digest()
+            elif type(link) is Node:
+                self._store_node(link)
+        name, block = encode_node(node)
+        self.blocks.write(name, block)
+        parent = self._changed.pop(node)
+        if parent is None:
+            self._top = name
+        else:
+            parent.links[child_for(parent, node.keys[0])] = name
+        return name
+
+
+def _remove_entries(node: Node, places: slice) -> None:
+    del node.keys[places], node.sizes[places], node.values[places], node.counts[places], node.links[places]
+
+
+def _bytes_of(node: Node) -> int:
+    """About the length of the node's block."""
+    keys = sum(map(len, node.keys))
+    if node.height:
+        return keys + _CHILD_BYTES * len(node.keys)
+    return keys + _RECORD_BYTES * len(node.keys) + sum([len(value) for value in node.values if type(value) is bytes])
+
+
+def _separator(left: bytes, right: bytes) -> bytes:
+    """The shortest prefix of `right` that is greater than `left`, which is less than `right`."""
+    length = min(len(left), len(right))
+    differing_bits = (int.from_bytes(left[:length]) ^ int.from_bytes(right[:length])).bit_length()
+    return right[: length - (differing_bits + 7) // 8 + 1]

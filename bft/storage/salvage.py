@@ -1,0 +1,96 @@
+"""Reads every row of a damaged block file, and copies the sound blocks to a new file.
+
+LMDB trusts its pages, so a damaged page may end the process that reads the page.  Therefore another process reads: this
+module, run with the file's directory and, to make a copy, the copy's directory.
+"""
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import IntEnum
+from pathlib import Path
+from typing import Final
+
+import lmdb
+
+from bft.errors import EnvironmentFailure
+from bft.state.nodes import is_sound
+from bft.storage.block_file import DATA_FILE, HEAD, BlockFile, checked
+from bft.storage.disk_space import DiskFull, DiskSpace
+
+_CRASHES: Final = (-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGABRT, -signal.SIGFPE)
+_COMMIT_BYTES: Final = 8 << 20  # of the copy: a crash loses no more
+
+
+class Reading(IntEnum):
+    """How a reading ended; the exit code of the process."""
+
+    SOUND = 0
+    DAMAGED = 3
+    NO_SPACE = 4  # for the whole copy
+
+
+def read_all(source: Path, copy: Path | None = None) -> Reading:
+    """Read all rows in `source` and, with `copy`, write the sound rows there durably.
+
+    Raises OSError or EnvironmentFailure if something other than the file's bytes or a full disk hinders the reading.
+    """
+    (source / DATA_FILE).open("rb").close()  # says why, if LMDB could not
+    command = [sys.executable, "-P", "-m", __name__, *[str(path) for path in (source, copy) if path is not None]]
+    # The child gets the parent's module path: not every installation is where Python looks by default.
+    modules = {"PYTHONPATH": os.pathsep.join(sys.path)}
+    done = subprocess.run(command, capture_output=True, text=True, env=os.environ | modules, check=False)  # noqa: S603
+    if done.returncode in _CRASHES:
+        return Reading.DAMAGED
+    if done.returncode not in set(Reading):
+        reason = done.stderr.strip().rpartition("\n")[2] or f"exit code {done.returncode}"
+        raise EnvironmentFailure(f"{source}: could not be read ({reason}): remove the cause, then try again")
+    return Reading(done.returncode)
+
+
+def _rows(source: Path) -> Iterator[tuple[bytes, bytes | None]]:
+    """Yield the head and then each block's name and content; the content is None where something is damaged.
+
+    A page that LMDB cannot follow ends a scan, so a second scan comes from the other end.
+    """
+    size = (source / DATA_FILE).stat().st_size
+    try:
+        env = lmdb.open(str(source), map_size=max(size, 1 << 20), readonly=True, lock=False)
+        if (head := env.begin().get(HEAD)) is not None:
+            yield HEAD, checked(HEAD, head)
+    except (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError):
+        yield HEAD, None
+        return
+    for is_forward in (True, False):
+        with suppress(lmdb.Error), env.begin() as transaction:
+            cursor = transaction.cursor()
+            for name, row in cursor.iternext() if is_forward else cursor.iterprev():
+                content = checked(name, row)
+                if name != HEAD:
+                    yield name, content if content is not None and is_sound(name, content) else None
+            return
+        yield b"", None
+
+
+def _main(source: Path, copy: Path | None = None) -> Reading:
+    file = None if copy is None else BlockFile(copy, DiskSpace(copy.parent), sync=True, commit_bytes=_COMMIT_BYTES)
+    is_whole = True
+    try:
+        for name, content in _rows(source):
+            is_whole = is_whole and content is not None
+            if file is not None and content is not None:
+                file.put(name, content)
+                if name == HEAD:
+                    file.flush()
+        if file is not None:
+            file.flush()
+    except DiskFull:
+        return Reading.NO_SPACE
+    return Reading.SOUND if is_whole else Reading.DAMAGED
+
+
+if __name__ == "__main__":
+    sys.exit(_main(*map(Path, sys.argv[1:])))

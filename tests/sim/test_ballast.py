@@ -1,0 +1,29 @@
+"""With ballast a simulated state is a real tree, which the replicas transfer and scrub."""
+
+import pytest
+
+from bft.sim.options import SimOptions
+from bft.sim.scheduler import SECOND
+from bft.sim.simulation import Simulation, scenario
+from bft.sim.violation import Violation
+from bft.state.nodes import decode_node, is_record
+from bft.state.snapshot import Snapshot
+
+pytestmark = pytest.mark.sim
+
+
+def test_a_replica_that_was_cut_off_fetches_a_tree_of_three_levels_with_long_values():
+    simulation = Simulation(SimOptions(seed=1, ballast=True, requests=30, cut_off=((3, 0, 6 * SECOND),)))
+    run = simulation.run()
+    snapshot = simulation.hosts[3].state._store.latest
+    assert run.transfers
+    assert snapshot is not None
+    blocks = list(snapshot.export())
+    assert decode_node(blocks[0]).height >= 2
+    assert sum(map(is_record, blocks)) > simulation.options.parameters.transfer_nodes_max
+
+
+def test_a_scrub_that_deletes_blocks_in_use_is_a_violation(monkeypatch):
+    monkeypatch.setattr(Snapshot, "holds", lambda *_: False)
+    with pytest.raises(Violation, match="StateDamage"):
+        scenario(1, ballast=True)

@@ -1,0 +1,67 @@
+"""The cache of nodes, and failures that are not forgotten."""
+
+import pytest
+
+from bft.state import blocks as blocks_module
+from bft.state.blocks import Blocks, MemoryBlockStore, StateDamage
+from tests.unit.state.trees import CountingStore, content_of, names_of_kind, snapshot_of
+
+
+def test_a_missing_block_is_damage_that_no_handler_of_exceptions_catches_and_that_is_remembered():
+    blocks = Blocks()
+    with pytest.raises(StateDamage, match="abcd is missing") as raised:
+        blocks.read(b"\xab\xcd")
+    assert not isinstance(raised.value, Exception)
+    assert blocks.failure is raised.value
+
+
+def test_a_failed_write_is_remembered():
+    class Failing(MemoryBlockStore):
+        def put(self, name: bytes, content: bytes) -> None:
+            raise OSError("failed")
+
+    blocks = Blocks(Failing())
+    with pytest.raises(OSError, match="failed") as raised:
+        blocks.write(b"name", b"block")
+    assert blocks.failure is raised.value
+
+
+def test_a_full_cache_evicts_the_node_that_was_read_longest_ago(monkeypatch):
+    monkeypatch.setattr(blocks_module, "_CACHE_BYTES_MAX", 30_000)
+    blocks = Blocks(counted := CountingStore())
+    hot, *others = names_of_kind(snapshot_of(content_of(100), blocks), "leaf")
+    blocks.clear_cache()
+    counted.reads = 0
+    for name in others * 2:
+        blocks.node(hot)
+        blocks.node(name)
+    assert counted.reads == 1 + 2 * len(others)
+
+
+def test_a_node_that_was_taken_for_a_change_is_not_read_from_the_cache_again():
+    snapshot = snapshot_of({b"k": b"value"})
+    snapshot.blocks.node(snapshot.name)
+    snapshot.blocks.take_node(snapshot.name).keys.clear()
+    assert snapshot.blocks.node(snapshot.name).keys == [b"k"]
+
+
+def test_the_store_in_memory_lists_the_next_names_in_order():
+    store = MemoryBlockStore()
+    for name in (b"d", b"a", b"c", b"b"):
+        store.put(name, b"")
+    assert (store.names(b"a", 2), store.names(b"d", 2)) == ([b"b", b"c"], [])
+
+
+def test_a_failed_read_is_remembered(monkeypatch):
+    blocks = Blocks()
+    monkeypatch.setattr(blocks.store, "get", lambda _: 1 // 0)
+    with pytest.raises(ZeroDivisionError) as raised:
+        blocks.read(b"name")
+    assert blocks.failure is raised.value
+
+
+def test_a_block_that_is_no_node_where_a_node_is_due_is_damage():
+    blocks = Blocks()
+    blocks.write(b"name", b"changed before the checksum was made")
+    with pytest.raises(StateDamage, match="is no node"):
+        blocks.node(b"name")

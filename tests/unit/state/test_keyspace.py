@@ -1,0 +1,125 @@
+"""A key space: writes that wait in front of the tree, and the work that an operation is charged."""
+
+import pytest
+
+from bft.service import OperationRefused
+from bft.state.keyspace import KEY_BYTES_MAX, VALUE_BYTES_MAX, KeySpace
+from bft.state.store import Store
+from tests.unit.state.trees import LONG, content_of, copy_of, key, operate
+
+
+@pytest.fixture
+def space():
+    """An open operation on the keys b, d, f and h."""
+    store = Store()
+    operate(store, dict.fromkeys((b"b", b"d", b"f", b"h"), b"old"))
+    store.application.begin()
+    return store.application
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_range_shows_the_writes_of_the_open_operation(space, reverse):
+    space.put(b"e", b"new")
+    space.put(b"z", b"new")
+    list(space.range())
+    space.put(b"a", b"new")
+    space.put(b"d", b"new")
+    space.delete(b"f")
+    expected = [(b"a", b"new"), (b"b", b"old"), (b"d", b"new"), (b"e", b"new"), (b"h", b"old")]
+    assert list(space.range(b"a", b"z", reverse=reverse)) == sorted(expected, reverse=reverse)
+
+
+def test_a_deleted_key_does_not_count_for_the_limit_of_a_range(space):
+    space.delete(b"b")
+    assert [each for each, _ in space.range(limit=2)] == [b"d", b"f"]
+
+
+def test_a_running_range_shows_changed_values_and_skips_deleted_and_new_keys(space):
+    records = space.range()
+    assert next(records) == (b"b", b"old")
+    space.put(b"c", b"new")
+    space.delete(b"d")
+    space.put(b"f", b"new")
+    assert list(records) == [(b"f", b"new"), (b"h", b"old")]
+
+
+def test_an_operation_can_delete_a_range_of_many_leaves_while_reading_the_range():
+    store = Store()
+    operate(store, content_of(100))
+    space = store.application
+    space.begin()
+    assert [each for each, _ in space.range() if space.delete(each)] == list(content_of(100))
+    space.commit()
+    assert (list(space.range()), space.size) == ([], 0)
+
+
+def test_a_rollback_restores_content_and_size(space):
+    before = list(space.range()), space.size
+    space.put(b"a", LONG)
+    space.put(b"b", b"new")
+    space.delete(b"d")
+    list(space.range())
+    space.rollback()
+    assert (list(space.range()), space.size) == before
+
+
+def test_a_read_after_a_commit_sees_the_committed_value(space):
+    space.put(b"b", space.get(b"b") + b"er")
+    space.commit()
+    assert space.get(b"b") == b"older"
+
+
+def test_nothing_is_written_outside_an_operation(space):
+    space.commit()
+    with pytest.raises(RuntimeError, match="during `apply` only"):
+        space.put(b"k", b"")
+    with pytest.raises(RuntimeError, match="during `apply` only"):
+        space.delete(b"b")
+
+
+@pytest.mark.parametrize(("key_bytes", "value_bytes"), [(0, 0), (KEY_BYTES_MAX + 1, 0), (1, VALUE_BYTES_MAX + 1)])
+def test_a_key_or_value_outside_the_limits_is_refused(space, key_bytes, value_bytes):
+    with pytest.raises(OperationRefused, match=r"a (key|value) is"):
+        space.put(bytes(key_bytes), bytes(value_bytes))
+
+
+def test_a_range_is_charged_for_the_deleted_keys_that_it_skips(space):
+    def work_of_range(end: bytes) -> int:
+        space.work = 0
+        assert list(space.range(end=end)) == []
+        work: int = space.work
+        return work
+
+    for each in (b"b", b"d", b"f", b"h"):
+        space.delete(each)
+    assert work_of_range(b"z") > work_of_range(b"c") > work_of_range(b"a")
+
+
+def test_an_operation_is_refused_at_the_call_that_exceeds_the_work(space):
+    space.get(b"b")
+    space.work_max = 2 * space.work
+    space.get(b"b")
+    with pytest.raises(OperationRefused, match="too much"):
+        space.get(b"b")
+
+
+def test_the_work_does_not_depend_on_caches_on_stored_nodes_or_on_the_shape_of_the_tree():
+    def work_in(space: KeySpace) -> int:
+        space.begin()
+        space.get(key(10))
+        space.peek(key(20))
+        space.put(key(20), b"new")
+        space.delete(key(30))
+        list(space.range(key(5), key(90)))
+        space.rollback()
+        return space.work
+
+    store, restarted, other_shape = Store(), Store(), Store()
+    content = content_of(100) | {key(20): bytes(20_000)}
+    operate(store, content)
+    unstored = work_in(store.application)
+    restarted.load(copy_of(store.checkpoint(), restarted.blocks))
+    store.application.get(key(10))
+    for each in reversed(content):
+        operate(other_shape, {each: content[each]})
+    assert {work_in(each.application) for each in (store, restarted, other_shape)} == {unstored}

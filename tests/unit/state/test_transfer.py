@@ -1,0 +1,243 @@
+"""State transfer against honest, lying and stopping sources."""
+
+from collections.abc import Callable
+
+import pytest
+
+from bft.state import transfer
+from bft.state.blocks import Blocks
+from bft.state.snapshot import Snapshot
+from bft.state.transfer import TOP, StateSync, answer_for
+from tests.unit.state.trees import (
+    KINDS,
+    CountingStore,
+    changed,
+    content_of,
+    copy_of,
+    height_of,
+    key,
+    names_of_kind,
+    reachable,
+    snapshot_of,
+    stored,
+)
+
+
+@pytest.fixture
+def source():
+    return snapshot_of(content_of(200))
+
+
+def answer(source: Snapshot, name: bytes) -> bytes:
+    block = answer_for(source, name)
+    assert block is not None
+    return block
+
+
+def serve(sync: StateSync, source: Snapshot, limit: int) -> list[bytes]:
+    """Answer one query; the names that were asked for."""
+    names = sync.missing(limit)
+    assert all(sync.accept(name, answer(source, name)) for name in names)
+    return names
+
+
+def fetch_all(sync: StateSync, source: Snapshot) -> list[bytes]:
+    """Answer until the sync has the source's snapshot; the names that were asked for."""
+    asked = []
+    while names := serve(sync, source, 7):
+        asked += names
+    assert sync.result().name == source.name
+    assert list(sync.result().export()) == list(source.export())
+    return asked
+
+
+def after_top(source: Snapshot, blocks: Blocks | None = None) -> StateSync:
+    sync = StateSync(source.root, blocks or Blocks())
+    serve(sync, source, 1)
+    return sync
+
+
+# --- the source
+
+
+@pytest.mark.parametrize("name", [b"head", b"\x00", bytes(40), b"\xff" * 40, b"\x01" * 5000])
+def test_a_source_has_no_answer_and_no_damage_for_a_name_of_no_block(source, name):
+    source.blocks.store.put(b"head", b"no block")
+    assert answer_for(source, name) is None
+    assert source.blocks.failure is None
+
+
+def test_a_source_sends_no_block_that_is_newer_than_the_snapshot(source):
+    assert answer_for(source, changed(source, {key(0): b"later"}).name) is None
+
+
+# --- what is fetched
+
+
+@pytest.mark.parametrize("count", [0, 1, 200])
+def test_an_empty_replica_fetches_each_block_once(count):
+    source = snapshot_of(content_of(count))
+    sync = StateSync(source.root, Blocks())
+    asked = fetch_all(sync, source)
+    assert len(asked) == len(reachable(source))
+    assert sync.progress == (len(asked), 0)
+
+
+def test_the_state_that_a_replica_has_needs_no_block(source):
+    older = copy_of(source)
+    assert fetch_all(StateSync(source.root, older.blocks, older), source) == []
+
+
+def test_a_sync_fetches_only_the_blocks_that_differ_and_does_not_search_the_shared_subtrees(source):
+    older = copy_of(source, Blocks(counted := CountingStore()))
+    newer = changed(source, {key(2): b"changed", key(4): None})
+    sync, counted.reads = StateSync(newer.root, older.blocks, older), 0
+    while serve(sync, newer, 7):
+        pass
+    assert sync.progress == (len(reachable(newer) - reachable(source)), 0)
+    assert counted.reads < len(reachable(source)) / 3
+    assert sync.result().is_complete()
+
+
+@pytest.mark.parametrize("kind", KINDS[1:])
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_a_block_that_is_missing_or_changed_below_a_stored_parent_is_fetched_and_no_other(source, kind, is_changed):
+    blocks, name = copy_of(source).blocks, names_of_kind(source, kind)[0]
+    blocks.store.delete(name)
+    if is_changed:
+        blocks.store.put(name, source.blocks.read(name) + b"?")
+    assert fetch_all(StateSync(source.root, blocks), source) == [TOP, name]
+
+
+def test_a_sync_after_a_restart_fetches_no_stored_block_again_but_the_top(source):
+    sync = after_top(source, blocks := Blocks())
+    for _ in range(10):
+        serve(sync, source, 5)
+    lacking = reachable(source) - stored(blocks)
+    assert sorted(fetch_all(StateSync(source.root, blocks), source)) == sorted({TOP, *lacking})
+
+
+def test_the_result_of_an_incomplete_sync_is_refused(source):
+    for sync in (StateSync(source.root, Blocks()), after_top(source)):
+        sync.missing(100)
+        with pytest.raises(RuntimeError, match="not complete"):
+            sync.result()
+
+
+# --- a hostile source
+
+
+@pytest.mark.parametrize(
+    "lie",
+    [
+        lambda block: block[:-1],
+        lambda block: block + b"\x00",
+        lambda block: block[:3] + bytes([block[3] ^ 1]) + block[4:],
+        lambda block: block[:9] + bytes([block[9] ^ 1]) + block[10:],
+        lambda block: b"",
+        lambda block: b"\xff" * 512,
+    ],
+)
+def test_a_lie_about_any_block_is_refused_and_changes_nothing(lie: Callable[[bytes], bytes]):
+    source = snapshot_of(content_of(40))
+    sync = StateSync(source.root, blocks := Blocks())
+    while names := sync.missing(1):
+        before = sync.progress, stored(blocks)
+        assert not sync.accept(names[0], lie(answer(source, names[0])))
+        assert (sync.progress, stored(blocks)) == before
+        assert sync.accept(names[0], answer(source, names[0]))
+    assert sync.complete
+
+
+def test_the_block_of_another_name_is_refused(source):
+    sync = after_top(source)
+    first, second = sync.missing(2)
+    assert not sync.accept(first, answer(source, second))
+    assert not StateSync(source.root, Blocks()).accept(TOP, answer(source, second))
+
+
+def test_a_sound_block_that_is_not_wanted_is_refused(source):
+    sync = after_top(source, blocks := Blocks())
+    foreign = snapshot_of({b"k": b"value"})
+    assert not sync.accept(foreign.name, answer(foreign, TOP))
+    assert stored(blocks) == {source.name}
+
+
+def test_a_block_is_accepted_once(source):
+    sync = after_top(source)
+    (name,) = serve(sync, source, 1)
+    progress = sync.progress
+    assert not sync.accept(TOP, answer(source, TOP))
+    assert not sync.accept(name, answer(source, name))
+    assert sync.progress == progress
+
+
+# --- a source that does not answer
+
+
+def test_a_name_is_handed_out_once_until_it_is_requeued(source):
+    sync = StateSync(source.root, Blocks())
+    assert sync.missing(5) == [TOP]
+    assert sync.missing(5) == []
+    sync.requeue([TOP])
+    assert sync.missing(5) == [TOP]
+
+
+def test_requeueing_names_that_are_not_outstanding_does_nothing(source):
+    sync = after_top(source)
+    progress = sync.progress
+    sync.requeue([TOP, source.name, b"\xff"])
+    assert sync.progress == progress
+
+
+def test_an_answer_after_its_requeue_is_accepted_and_not_asked_for_again(source):
+    sync = StateSync(source.root, Blocks())
+    sync.requeue(sync.missing(1))
+    assert sync.accept(TOP, answer(source, TOP))
+    assert TOP not in sync.missing(100)
+
+
+# --- another target
+
+
+def test_a_sync_whose_root_changes_again_and_again_fetches_no_block_twice(source):
+    older = snapshot_of({b"other": b"state"})
+    sync, asked = StateSync(source.root, older.blocks, older), []
+    for i in range(10):
+        for _ in range(4):
+            asked += serve(sync, source, 3)
+        source = changed(source, {key(40 * i): b"changed"})
+        sync = sync.towards(source.root)
+    below_tops = [name for name in asked + fetch_all(sync, source) if name != TOP]
+    assert len(below_tops) == len(set(below_tops))
+
+
+def test_a_sync_that_begins_again_and_again_for_the_same_root_completes(source):
+    """On a slow link every answer comes after a new beginning."""
+    sync = StateSync(source.root, Blocks())
+    for _ in reachable(source):
+        name, *_ = sync.missing(2)  # the second name is never answered
+        assert sync.accept(name, answer(source, name))
+        sync = sync.towards(source.root)
+    assert sync.complete
+
+
+# --- bounds
+
+
+def test_the_names_in_memory_are_those_of_a_few_paths():
+    source = snapshot_of(content_of(1000))
+    sync, widest = StateSync(source.root, Blocks()), 0
+    while serve(sync, source, 2):
+        widest = max(widest, sync.progress[1])
+    assert widest <= 2 * 7 * (height_of(source) + 1)
+
+
+def test_the_search_in_the_own_blocks_is_bounded_for_each_query_and_still_completes(source, monkeypatch):
+    monkeypatch.setattr(transfer, "_SEARCHED_BYTES_MAX", 10 * transfer._VISIT_BYTES)
+    sync = StateSync(source.root, copy_of(source, Blocks(counted := CountingStore())).blocks)
+    while serve(sync, source, 7):
+        assert counted.reads <= 10
+        counted.reads = 0
+    assert sync.complete
+    assert sync.progress[0] < len(reachable(source)) / 5

@@ -1,0 +1,246 @@
+"""Writes to the tree: content, shape, cost, and what the root depends on."""
+
+import math
+import random
+from collections.abc import Callable
+
+import pytest
+
+from bft.state import working_tree
+from bft.state.blocks import Blocks
+from bft.state.nodes import is_record
+from bft.state.snapshot import Snapshot
+from bft.state.working_tree import WorkingTree
+from tests.seeds import some_of
+from tests.unit.state.trees import (
+    LONG,
+    CountingStore,
+    changed,
+    check_structure,
+    content_of,
+    copy_of,
+    height_of,
+    key,
+    names_of_kind,
+    reachable,
+    snapshot_of,
+    write,
+)
+
+
+def random_changes(chance: random.Random) -> dict[bytes, bytes | None]:
+    """Changes of a few keys, or of a run of keys that spans subtrees."""
+    start = chance.randrange(150)
+    numbers = chance.choice((chance.sample(range(200), 20), range(start, start + 60)))
+    deleted = chance.choice((0, 0.3, 1))
+    values = (b"", b"1", b"2", bytes(512), bytes(513), LONG)
+    return {key(number): None if chance.random() < deleted else chance.choice(values) for number in numbers}
+
+
+# --- content
+
+
+@pytest.mark.parametrize("seed", some_of(6))
+def test_every_snapshot_is_well_formed_and_keeps_its_content_through_later_writes(seed):
+    chance, tree = random.Random(seed), WorkingTree(Blocks())
+    model: dict[bytes, bytes] = {}
+    taken = []
+    for _ in range(25):
+        write(tree, changes := random_changes(chance))
+        model = {each: value for each, value in (model | changes).items() if value is not None}
+        assert list(tree.items()) == sorted(model.items())
+        taken.append((tree.snapshot(), model))
+    for snapshot, content in taken:
+        check_structure(snapshot)
+        assert dict(snapshot.items()) == content
+
+
+@pytest.mark.parametrize("step", [1, -1, 37])
+def test_a_tree_shrinks_to_one_empty_leaf_and_grows_again(step):
+    tree = WorkingTree(Blocks())
+    write(tree, content_of(100))
+    for i in range(100):
+        tree.delete(key(2 * (i * step % 100)))
+        if i % 7 == 0:
+            check_structure(tree.snapshot())
+    empty = tree.snapshot()
+    assert (reachable(empty), empty.usage()) == ({empty.name}, (0, 0))
+    write(tree, content_of(100))
+    assert dict(tree.snapshot().items()) == content_of(100)
+
+
+# --- shape
+
+ORDERS: dict[str, Callable[[int], list[int]]] = {
+    "ascending": lambda count: list(range(count)),
+    "descending": lambda count: list(range(count))[::-1],
+    "inwards": lambda count: sorted(range(count), key=lambda i: min(i, count - i)),
+    "outwards": lambda count: sorted(range(count), key=lambda i: abs(i - count // 2)),
+    "random": lambda count: random.Random(0).sample(range(count), count),
+}
+
+
+@pytest.mark.parametrize("order", ORDERS)
+def test_the_longest_keys_in_any_order_leave_a_low_tree_of_bounded_nodes(order):
+    snapshot = snapshot_of({bytes(4090) + b"%06d" % i: bytes(512) for i in ORDERS[order](400)})
+    check_structure(snapshot)
+    assert height_of(snapshot) < math.log(400, 4)
+    assert max(map(len, snapshot.export())) < 8 * (4096 + 512)
+
+
+@pytest.mark.parametrize("order", ORDERS)
+def test_each_part_of_a_split_has_at_least_four_entries(order):
+    """The bound on the height rests on this."""
+    snapshot = snapshot_of({key(i): b"" for i in ORDERS[order](200)})
+    assert min(len(snapshot.blocks.node(name).keys) for name in reachable(snapshot) - {snapshot.name}) >= 4
+
+
+def test_a_client_that_deletes_what_it_inserted_cannot_make_the_tree_high():
+    tree = WorkingTree(Blocks())
+    for i in range(1000):
+        tree.put(key(i), b"")
+        if i >= 8 and i % 50:
+            tree.delete(key(i - 8))
+    assert height_of(tree.snapshot()) < math.log(1000, 4)
+
+
+@pytest.mark.parametrize("order", ORDERS)
+def test_a_node_of_short_keys_fits_a_page(order):
+    snapshot = snapshot_of({b"%08d" % i: bytes(i % 7 * 80) for i in ORDERS[order](1500)})
+    assert height_of(snapshot) >= 2
+    assert max(map(len, snapshot.export())) <= 4096 - 64
+
+
+def test_values_that_grow_split_their_leaf():
+    small = snapshot_of({b"%d" % i: b"" for i in range(50)})
+    grown = changed(small, {b"%d" % i: bytes(512) for i in range(50)})
+    assert max(len(block) for block in grown.export() if not is_record(block)) <= 4096
+
+
+@pytest.mark.parametrize("later_keys", [0, 3])
+def test_keys_that_come_in_order_leave_well_filled_leaves(later_keys):
+    content = {b"z%d" % i: b"" for i in range(later_keys)} | {b"%08d" % i: bytes(20) for i in range(2000)}
+    snapshot = snapshot_of(content)
+    sizes = [len(snapshot.blocks.read(name)) for name in names_of_kind(snapshot, "leaf")]
+    assert sum(sizes) / len(sizes) > 0.75 * 4096
+
+
+def test_inner_nodes_hold_only_as_much_of_a_key_as_separates_two_leaves():
+    snapshot = snapshot_of({b"%03d" % i + bytes(1000): b"" for i in range(100)})
+    assert max(map(len, snapshot.blocks.node(snapshot.name).keys)) <= 3
+
+
+# --- cost
+
+
+def test_one_change_writes_one_path():
+    base = snapshot_of(content_of(300), Blocks(counted := CountingStore()))
+    counted.writes = 0
+    changed(base, {key(2): b"changed"})
+    assert counted.writes == height_of(base) + 1
+
+
+def test_many_changes_of_one_leaf_store_its_ancestors_once_and_the_leaf_at_most_twice():
+    base = snapshot_of(content_of(300), Blocks(counted := CountingStore()))
+    tree, counted.writes = WorkingTree(base.blocks, base), 0
+    for i in range(50):
+        tree.put(key(2), b"%d" % i)
+    tree.snapshot()
+    assert counted.writes <= height_of(base) + 2
+
+
+def test_writing_the_present_values_and_deleting_absent_keys_changes_nothing():
+    base = snapshot_of(content_of(50), Blocks(counted := CountingStore()))
+    counted.writes = 0
+    assert changed(base, content_of(50) | {key(1): None, b"z": None}).name == base.name
+    assert counted.writes == 0
+
+
+@pytest.mark.parametrize("deletes", [False, True])
+def test_only_a_bounded_number_of_changed_nodes_waits_in_memory(monkeypatch, deletes):
+    monkeypatch.setattr(working_tree, "CHANGED_NODES_MAX", 10)
+    blocks = Blocks(counted := CountingStore())
+    tree = WorkingTree(blocks, snapshot_of(content_of(300), blocks) if deletes else None)
+    write(tree, {key(i): None if deletes else b"" for i in range(0, 600, 4)})
+    counted.writes = 0
+    tree.snapshot()
+    assert counted.writes <= 10
+
+
+# --- the root
+
+
+def reopened(_: WorkingTree, snapshot: Snapshot) -> WorkingTree:
+    copy = copy_of(snapshot)
+    return WorkingTree(copy.blocks, copy)
+
+
+def roots_with(
+    after_write: Callable[[WorkingTree], object] = lambda _: None,
+    after_snapshot: Callable[[WorkingTree, Snapshot], WorkingTree] = lambda tree, _: tree,
+) -> list[bytes]:
+    chance, tree, roots = random.Random(1), WorkingTree(Blocks()), []
+    for _ in range(8):
+        for each, value in [*random_changes(chance).items(), *random_changes(chance).items()]:
+            write(tree, {each: value})
+            after_write(tree)
+        roots.append((snapshot := tree.snapshot()).root)
+        tree = after_snapshot(tree, snapshot)
+    return roots
+
+
+@pytest.mark.parametrize("left", [0, 1, 3, 10])
+def test_the_root_does_not_depend_on_when_nodes_are_stored(left):
+    assert roots_with(lambda tree: tree.store_nodes(left)) == roots_with()
+
+
+def test_the_root_does_not_depend_on_the_cache():
+    assert roots_with(lambda tree: tree.blocks.clear_cache()) == roots_with()
+
+
+def test_the_root_does_not_depend_on_asking_for_the_top():
+    assert roots_with(WorkingTree.top_name) == roots_with()
+
+
+def test_a_tree_that_begins_with_a_copy_of_a_snapshot_continues_with_the_same_roots():
+    assert roots_with(after_snapshot=reopened) == roots_with()
+
+
+def test_a_second_snapshot_without_a_change_has_no_influence_on_later_roots():
+    def again(tree: WorkingTree, snapshot: Snapshot) -> WorkingTree:
+        assert tree.snapshot().name == snapshot.name
+        return tree
+
+    assert roots_with(after_snapshot=again) == roots_with()
+
+
+def test_the_roots_of_the_empty_tree_and_of_a_tree_of_several_levels_are_pinned():
+    """Replicas with different roots cannot run together: another value here needs a new version of the execution."""
+    mixed = {b"%d" % (i * 7919 % 3001): bytes(i % 9 * 64 + i % 2) for i in range(1500)}
+    first = snapshot_of(mixed | content_of(100))
+    second = changed(first, {b"%d" % i: None if i % 3 else b"new" for i in range(1000, 2000)})
+    assert height_of(second) >= 2
+    assert snapshot_of({}).root.hex() == "b885a9b3339696aace5d3852b73cae9bb4b99175a4e97ba944a20fa1aa912c75"
+    assert second.root.hex() == "998be0933088a50335f245e88a728e1a068eca353debb07a9d751a8515065955"
+
+
+def test_a_deleted_key_does_not_stay_as_a_separator():
+    groups = [b"%03d" % number for number in range(60)]
+    long_keys = [group + b"x" * 2000 + bytes((number,)) for group in groups for number in range(7)]
+    full = snapshot_of(dict.fromkeys([*long_keys, *(group + b"y" for group in groups)], b""))
+    sparse = changed(full, dict.fromkeys(long_keys))
+    check_structure(sparse)
+    assert not any(b"xx" in block for block in sparse.export())
+
+
+@pytest.mark.parametrize("last", [b"4", b"", b"longer", LONG, None])
+def test_a_key_that_is_written_again_and_again_gives_the_root_of_a_tree_that_stores_each_write(last):
+    roots = []
+    for left in (0, 1000):
+        tree = WorkingTree(Blocks())
+        for value in (b"1", b"2", b"3", last):
+            write(tree, {b"hot": value})
+            tree.store_nodes(left)
+            assert tree.get(b"hot") == dict(tree.items()).get(b"hot") == value
+        roots.append(tree.snapshot().root)
+    assert roots[0] == roots[1]

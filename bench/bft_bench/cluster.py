@@ -83,16 +83,28 @@ class BenchCluster:
         pid = self.pid(fault.replica)
         if pid is None:
             raise BftError(f"replica {fault.replica} ended before it was to {fault.behaviour}")
-        os.kill(pid, signal.SIGKILL if fault.behaviour == CRASH else signal.SIGUSR1)
-        while fault.behaviour == CRASH and self.pid(fault.replica) is not None:  # noqa: ASYNC110 - nothing tells of it
-            await asyncio.sleep(_GONE_S)
+        if fault.behaviour == CRASH:
+            await self.kill(fault.replica)
+        else:
+            os.kill(pid, signal.SIGUSR1)
 
     async def end(self, fault: Fault) -> None:
         """Start a crashed replica again, or let one behave again.  Raises ProcessFailed."""
         if fault.behaviour == CRASH:
-            await _bft("cluster", "up", self.directory, "--replica", fault.replica, durability=self._durability)
+            await self.start(fault.replica)
         elif (pid := self.pid(fault.replica)) is not None:
             os.kill(pid, signal.SIGUSR1)
+
+    async def kill(self, replica: int) -> None:
+        """`kill -9`; returns when the process is gone."""
+        if (pid := self.pid(replica)) is not None:
+            os.kill(pid, signal.SIGKILL)
+        while self.pid(replica) is not None:  # noqa: ASYNC110 - nothing tells of it
+            await asyncio.sleep(_GONE_S)
+
+    async def start(self, replica: int, *options: object) -> None:
+        """Start a replica again, with options of `bft cluster up`.  Raises ProcessFailed."""
+        await _bft("cluster", "up", self.directory, "--replica", replica, *options, durability=self._durability)
 
     def view_changes(self, correct: Collection[int]) -> list[ViewChangeSpan]:
         """The view changes of the given replicas, read from the diagnostic logs."""
@@ -125,10 +137,11 @@ class BenchCluster:
 
 
 @contextlib.asynccontextmanager
-async def made(options: BenchOptions, directory: Path) -> AsyncIterator[BenchCluster]:
+async def made(options: BenchOptions, directory: Path, *, store_mib: int | None = None) -> AsyncIterator[BenchCluster]:
     """Make and start a cluster. The replicas end with `bft_bench.janitor.workplace`. Raises BftError or OSError."""
     base_port = free_base_port(options.replicas)
-    await _bft("cluster", "init", directory, "--replicas", options.replicas, "--base-port", base_port)
+    limit = () if store_mib is None else ("--store-mib", store_mib)
+    await _bft("cluster", "init", directory, "--replicas", options.replicas, "--base-port", base_port, *limit)
     async with contextlib.AsyncExitStack() as stack:
         links = None
         if options.network is not None:

@@ -10,23 +10,24 @@ import shutil
 import signal
 import sys
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from pathlib import Path
 from typing import Final
 
 import grpc
 import grpc.aio
 
 from bft.errors import EnvironmentFailure, Timeout
-from bft.etcd.messages import PutRequest, RangeRequest, RangeResponse
+from bft.etcd.messages import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
 from bft_bench.cluster import made
 from bft_bench.options import BenchOptions
-from bft_bench.systems import StoreSession, System
+from bft_bench.systems import System
 from bft_crypto.ca import CERTIFICATE_FILE, CertificateAuthority
 from bft_crypto.keys import PrivateKey
 
-_MEMBERS: Final = 3
+MEMBERS: Final = 3
 _APART: Final = 100
 _TIMEOUT_S: Final = 30.0  # the SDK's default
 _START_S: Final = 30.0
@@ -36,17 +37,24 @@ _POLL_S: Final = 0.1
 class _EtcdApiSystem(System):
     """Processes that serve etcd's interface."""
 
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.servers: list[asyncio.subprocess.Process] = []  # killed at the end of `running`
+
+    async def spawn(self, command: Sequence[str]) -> asyncio.subprocess.Process:
+        """Start a server."""
+        with (self.directory / "server.log").open("ab") as log:
+            return await asyncio.create_subprocess_exec(
+                *command, stdout=log, stderr=log, env=launcher.replica_environment(), start_new_session=True
+            )
+
     @contextlib.asynccontextmanager
     async def _serving(self, commands: Sequence[Sequence[str]]) -> AsyncIterator[list[int]]:
         """Run the commands, and wait until the first client is answered.  Raises EnvironmentFailure."""
-        servers: list[asyncio.subprocess.Process] = []
+        servers = self.servers = []
         try:
-            with (self.directory / "server.log").open("ab") as log:
-                for command in commands:
-                    server = await asyncio.create_subprocess_exec(
-                        *command, stdout=log, stderr=log, env=launcher.replica_environment(), start_new_session=True
-                    )
-                    servers.append(server)
+            for command in commands:
+                servers.append(await self.spawn(command))  # noqa: PERF401 (each has to be killed if the next fails)
             await self._until_it_answers(servers)
             yield [server.pid for server in servers]
         finally:
@@ -69,26 +77,30 @@ class _EtcdApiSystem(System):
 
 
 class EtcdSystem(_EtcdApiSystem):
-    """Debian's package etcd-server, with the default settings."""
+    """Debian's package etcd-server, with the default settings except for `settings`."""
+
+    def __init__(self, directory: Path, settings: Mapping[str, object] | None = None) -> None:
+        super().__init__(directory)
+        self._settings = settings or {}
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[list[int]]:
         """Start three members.  Raises EnvironmentFailure."""
         if shutil.which("etcd") is None:
             raise EnvironmentFailure("etcd is not installed: apt install etcd-server")
-        base = free_base_port(_MEMBERS, kinds=2, apart=_APART)
+        base = free_base_port(MEMBERS, kinds=2, apart=_APART)
         self._write_files(base)
-        async with self._serving([self._command(number, base) for number in range(_MEMBERS)]) as members:
+        async with self._serving([self.command(number) for number in range(MEMBERS)]) as members:
             yield members
 
     @contextlib.asynccontextmanager
-    async def session(self, client: int) -> AsyncIterator[StoreSession]:
+    async def session(self, client: int) -> AsyncIterator["GrpcSession"]:
         """Connect to a member; clients are spread over all three members."""
         files = [self.directory / name for name in (CERTIFICATE_FILE, "client.key", "client.crt", "port")]
         ca, key, certificate, base = [await asyncio.to_thread(file.read_bytes) for file in files]
         credentials = grpc.ssl_channel_credentials(ca, key, certificate)
-        async with grpc.aio.secure_channel(f"127.0.0.1:{int(base) + client % _MEMBERS}", credentials) as channel:
-            yield _GrpcSession(channel)
+        async with grpc.aio.secure_channel(f"127.0.0.1:{int(base) + client % MEMBERS}", credentials) as channel:
+            yield GrpcSession(channel)
 
     def _write_files(self, base: int) -> None:
         authority, key = CertificateAuthority.create(self.directory, "bench"), PrivateKey.generate()
@@ -100,10 +112,17 @@ class EtcdSystem(_EtcdApiSystem):
             (self.directory / f"{name}.crt").write_bytes(certificate)
         (self.directory / "port").write_text(str(base))
 
-    def _command(self, number: int, base: int) -> list[str]:
-        peers = [f"https://127.0.0.1:{base + _APART + member}" for member in range(_MEMBERS)]
-        url = f"https://127.0.0.1:{base + number}"
+    def client_url(self, member: int) -> str:
+        return f"https://127.0.0.1:{int((self.directory / 'port').read_text()) + member}"
+
+    def peer_url(self, member: int) -> str:
+        return self.client_url(_APART + member)
+
+    def command(self, number: int) -> list[str]:
+        """The command line of a member."""
+        peers, url = [self.peer_url(member) for member in range(MEMBERS)], self.client_url(number)
         options = {
+            **self._settings,
             "name": f"m{number}",
             "data-dir": self.directory / f"m{number}",
             "listen-client-urls": url,
@@ -134,22 +153,28 @@ class GatewaySystem(_EtcdApiSystem):
                 yield [*(pid for pid in cluster.pids() if pid is not None), *gateway]
 
     @contextlib.asynccontextmanager
-    async def session(self, client: int) -> AsyncIterator[StoreSession]:
+    async def session(self, client: int) -> AsyncIterator["GrpcSession"]:
         """Connect to the gateway."""
         address = await asyncio.to_thread((self.directory / "address").read_text)
         async with grpc.aio.insecure_channel(address) as channel:
-            yield _GrpcSession(channel)
+            yield GrpcSession(channel)
 
 
-class _GrpcSession:
+class GrpcSession:
     """One client's connection."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._put = channel.unary_unary("/etcdserverpb.KV/Put")
         self._range = channel.unary_unary("/etcdserverpb.KV/Range")
+        self._transaction = channel.unary_unary("/etcdserverpb.KV/Txn")
 
     async def put(self, key: bytes, value: bytes) -> None:
         await self._call(self._put, PutRequest(key=key, value=value).SerializeToString())
+
+    async def put_all(self, items: Sequence[tuple[bytes, bytes]]) -> None:
+        """Write different keys in one transaction."""
+        puts = [RequestOp(request_put=PutRequest(key=key, value=value)) for key, value in items]
+        await self._call(self._transaction, TxnRequest(success=puts).SerializeToString())
 
     async def get(self, key: bytes) -> bytes | None:
         answer = RangeResponse.FromString(await self._call(self._range, RangeRequest(key=key).SerializeToString()))

@@ -40,6 +40,15 @@ def resident_mb(pid: int | None) -> float | None:
         return None
 
 
+def anonymous_mb(pid: int | None) -> float | None:
+    """Resident memory of a process without the pages of files, which the system can drop; None as above."""
+    try:
+        _, resident, shared, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
+    except OSError:
+        return None
+    return (resident - shared) * _PAGE / 2**20
+
+
 def proportional_mb(pid: int) -> float:
     """Proportional set size of a process: a page that processes share counts in part. Raises OSError."""
     sizes = dict(line.split()[:2] for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines())

@@ -139,6 +139,7 @@ def _options_of(
         "bft bench run --clients 4 --concurrency 64",
         "bft bench run --behaviour 0=equivocate_split@4s",
         "bft bench suite",
+        "bft bench scale",
         "bft bench compare ../before .",
     ),
 )
@@ -259,6 +260,45 @@ def compare(
         click.echo(f"note: {alarm}")
     click.echo(f"{document['conclusion']}\nresults in {directory}")
     return ExitCode.OK
+
+
+@bench.command(
+    epilog=examples("bft bench scale", "bft bench scale --keys 250000 --value-size 4096 --system pbft --system etcd")
+)
+@click.option("--keys", type=click.IntRange(1000), default=1_000_000, show_default=True, help="How many keys.")
+@click.option("--value-size", type=click.IntRange(1, 16_384), default=100, show_default=True, help="Bytes of a value.")
+@click.option("--duration", type=Real(1, 3600), default=20.0, show_default=True, help="Seconds of random overwrites.")
+@click.option(
+    "--system",
+    "systems",
+    multiple=True,
+    default=("pbft",),
+    type=click.Choice(["pbft", "etcd"]),
+    help="The measured system; may be repeated.  [default: pbft]",
+)
+@_OUT
+@_JSON
+def scale(
+    *, keys: int, value_size: int, duration: float, systems: tuple[str, ...], out: Path | None, as_json: bool
+) -> None:
+    """Measure what a large store costs: memory, pauses, a restart, a lost disk, a backup.
+
+    Writes the keys and then random keys, in bundles of 64. The files of all members are in the temporary directory
+    (TMPDIR). Exits with 8 when a key does not hold what was written.
+    """
+    from bft_bench.scale import ROWS, ScaleOptions, measure
+    from bft_bench.show import rate
+
+    with _results(out) as directory:
+        document = asyncio.run(measure(systems, ScaleOptions(keys, value_size, duration), _step))
+        (directory / "scale.json").write_text(json.dumps(document, indent=2) + "\n")
+    if as_json:
+        print_json(document)
+        return
+    figures = document["figures"]
+    rows = [(title, *(rate(found[name]) for found in figures.values())) for name, title in ROWS.items()]
+    print_table(("", *(f"{system}#" for system in figures)), rows)
+    click.echo(f"results in {directory}")
 
 
 @bench.command(hidden=True)

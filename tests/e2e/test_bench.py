@@ -13,6 +13,7 @@ import pytest
 from bft.cli import main
 from bft.client import connect
 from bft.errors import ConfigurationError, ExitCode
+from bft_bench.scale import ROWS
 from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, redirected, wait_until
 
 pytestmark = pytest.mark.e2e
@@ -181,3 +182,13 @@ def test_a_side_of_a_comparison_without_a_pipe_says_so_instead_of_waiting():
     done = subprocess.run(command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     assert done.returncode == ConfigurationError.exit_code
     assert b"from a pipe" in done.stderr
+
+
+@pytest.mark.slow
+def test_scale_measures_every_row_through_a_restart_a_lost_disk_and_a_backup(tmp_path: Path, scratch: Path) -> None:
+    with redirected() as printed:
+        ended = main.run(["bench", "scale", "--keys", "2000", "--duration", "1", "--out", str(tmp_path / "out")])
+    assert ended == ExitCode.OK, printed()
+    figures = json.loads((tmp_path / "out" / "scale.json").read_text())["figures"]["pbft"]
+    assert all(figures[name] > 0 for name in ROWS if name != "leader_changes")
+    assert_nothing_is_left(scratch)

@@ -394,3 +394,10 @@ def test_a_client_whose_clock_is_an_hour_ahead_is_told_that_its_clock_is_wrong()
     (outcome,) = requests.outcomes(stage.order(1, requests.register(ahead)))
     assert outcome.status is ReplyStatus.REFUSED
     assert b"clock is wrong" in outcome.results[0]
+
+
+def test_a_loaded_table_has_no_session_that_the_state_lacks() -> None:
+    sessions = table()
+    closed_meanwhile = opened(sessions)
+    sessions.load(ReplicatedState(KeyValue()).records)
+    assert sessions.judge(request(closed_meanwhile, 1)) is Disposition.UNKNOWN_SESSION

@@ -84,7 +84,7 @@ class Limits:
         # least payload has 42 bytes, the wrapping of a request 77, so the wrapping at most trebles the bytes.
         bodies = 3 * (p.transfer_bytes_max + batch_bytes) + HEAD + recorded
         commits = 3 * HEAD + 1 + p.n * signed(COMMIT) + INTEGER
-        # Likewise a node may overshoot: a value of the service, the records of a session, or recorded evidence.
+        # Likewise a node may overshoot: a value of the service, a session's cached result, or recorded evidence.
         session = 2 * p.session_reply_bytes_max + p.session_window * 256
         node = VALUE_BYTES_MAX + max(session, evidence)
         bounds: dict[int, int] = {

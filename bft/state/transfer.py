@@ -8,7 +8,7 @@ from bft.state.nodes import NAME_BYTES, generation_of, hash_of, is_sound, names_
 from bft.state.snapshot import Snapshot, top_name_of
 
 TOP: Final = b""  # stands for the name of the top block, of which the receiver knows only the hash
-_SEARCHED_BYTES_MAX: Final = 16 << 20  # of the receiver's own blocks, for each query to a source: about 20 ms
+_SEARCHED_BYTES_MAX: Final = 16 << 20  # of the receiver's own blocks, for each query to a source
 _VISIT_BYTES: Final = 12 << 10  # a visit to a block takes as long as hashing so many bytes
 
 

@@ -1,7 +1,7 @@
 """Changes a Merkle B+ tree by copy-on-write, so that earlier snapshots stay as they are.
 
 The tree's shape, and so the root, is a function of the sequence of writes and snapshots.  That sequence is the same at
-all replicas.  When a node is hashed and stored has no influence.
+all replicas.  The moment at which a node is hashed and stored has no influence.
 
 A node that outgrows a page of the disk is split.  Nodes are never merged, and an empty node is removed.  The height
 still stays logarithmic in the number of insertions, whatever keys a client chooses (Sen and Tarjan, "Deletion without
@@ -50,7 +50,6 @@ class WorkingTree(Tree):
         self._on_drop: Final = on_drop
         # Each changed node with its parent; the node that has been unchanged for longest comes first.
         self._changed: Final[OrderedDict[Node, Node | None]] = OrderedDict({top: None} if isinstance(top, Node) else {})
-
         self._hot: Final[dict[bytes, bytes]] = {}
 
     # --- reads
@@ -95,9 +94,8 @@ class WorkingTree(Tree):
         self._note_change(leaf, key, grown, is_new)
         if grown or is_new:
             self._split_if_large(leaf, at)
-        if (
-            is_cold
-        ):  # most leaves of a large tree do not change again soon, and a node that waits leaves the CPU's cache
+        # Most leaves of a large tree do not change again soon, and a node that waits drops out of the CPU's cache.
+        if is_cold:
             self._store_node(leaf)
         elif link is None and not (grown or is_new) and len(hot) < _HOT_KEYS_MAX:
             hot[key] = value

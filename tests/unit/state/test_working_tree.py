@@ -90,7 +90,7 @@ def test_the_longest_keys_in_any_order_leave_a_low_tree_of_bounded_nodes(order):
 
 @pytest.mark.parametrize("order", ORDERS)
 def test_each_part_of_a_split_has_at_least_four_entries(order):
-    """The bound on the height rests on this."""
+    """The bound on the tree's height depends on this minimum."""
     snapshot = snapshot_of({key(i): b"" for i in ORDERS[order](200)})
     assert min(len(snapshot.blocks.node(name).keys) for name in reachable(snapshot) - {snapshot.name}) >= 4
 

@@ -90,7 +90,7 @@ def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: 
     type=click.Choice(["ordered", "linearizable", "stale"]),
     default="ordered",
     show_default=True,
-    help="linearizable: not ordered, if the cluster has fast_reads. stale: from one replica's checkpoint, verified.",
+    help="linearizable: the latest value, without ordering. stale: from one replica's checkpoint, verified.",
 )
 @click.option("--max-age", type=Real(0), metavar="SECONDS", help="How old a stale read may be.")
 @click.option(
@@ -268,7 +268,7 @@ def cas(
 @operation_options
 def status(*, as_json: bool, **where: Any) -> None:
     """Print the revision of the last write, and the oldest revision at which `watch` can begin."""
-    with operation_result(where, lambda client: client.store_status()) as found:
+    with operation_result(where, lambda client: client.store_status(consistency="ordered")) as found:
         if as_json:
             print_json({"revision": found.revision, "oldest": found.oldest, "expiring": found.expiring})
         else:

@@ -2,16 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import AbstractAsyncContextManager, aclosing, suppress
+from contextlib import AbstractAsyncContextManager, aclosing
 from functools import partial
 from pathlib import Path
 from typing import Final, Self
 
-from bft import kv
 from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
 from bft.client._cluster_connection import ClusterConnection
 from bft.client._event_merger import Change
-from bft.client._fast_reads import fast_read_timeout
 from bft.client._inflight_limit import InflightLimit
 from bft.client._kv import KeyValueClient
 from bft.client._lease import Lease, held_lease
@@ -22,10 +20,9 @@ from bft.client._stale_reads import Stored
 from bft.client._status import ClientStatus
 from bft.client._tracing import has_provider, traced, tracer
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
-from bft.client.protocol.read_collector import Agreed
 from bft.config import ClusterConfig
 from bft.errors import ApplicationError
-from bft.kv import Entry, StoreStatus, prefix_end
+from bft.kv import Entry, prefix_end
 from bft.proofs.epochs import Epochs, load_epochs, store_beside
 from bft.protocol.messages import RequestKind
 from bft.service.results import Ok, decode_result
@@ -172,56 +169,31 @@ class Client(KeyValueClient):
     ) -> Read:
         """Execute a read of the service.
 
-        ``"ordered"`` reads are ordered like any other operation.  ``"linearizable"`` reads are not, if the cluster has
-        ``fast_reads`` and a quorum agrees in time; the result's ``consistency`` says how the read was served.  So the
-        service must accept the operation both in ``apply`` and in ``query``.
+        ``"ordered"`` reads are ordered like any other operation.  ``"linearizable"`` reads are ordered only if the
+        replicas do not agree in time; the result's ``consistency`` says how the read was served.  So the service must
+        accept the operation both in ``apply`` and in ``query``.  Reads that wait together go out in one message.
 
         >>> from bft import kv
         >>> revision = await client.put(b"greeting", b"hello")
         >>> read = await client.query(kv.encode_get(b"greeting"))
-        >>> kv.decode_get(read.value).value, read.consistency
-        (b'hello', 'ordered')
+        >>> kv.decode_get(read.value).value
+        b'hello'
 
         Raises the errors of `call`.
         """
         if consistency not in ("linearizable", "ordered"):
             raise ValueError(f"consistency of a query is 'linearizable' or 'ordered', not {consistency!r}")
         loop, deadline = self._checked(operation, timeout)
-        if consistency == "linearizable" and self._cluster.parameters.fast_reads:
-            agreed = await self._read_unordered(loop, operation, deadline)
+        if consistency == "linearizable":
+            await self._inflight.acquire(deadline)
+            try:  # half of the time is left for ordering the read
+                agreed = await self._connection.fast_reads.read(operation, until=(loop.time() + deadline) / 2)
+            finally:
+                self._inflight.release()
             if agreed is not None and (value := _answered(agreed.result)) is not None:
                 return Read(value, agreed.seq, "linearizable")
         result = await self.call(operation, timeout=max(deadline - loop.time(), _LEAST_S))
         return Read(result.value, result.seq, "ordered", result)
-
-    async def store_status(self, *, timeout: float | None = None) -> StoreStatus:
-        """The revision of the last write, and the oldest revision that `watch` can still begin with.
-
-        The read is not ordered if a quorum agrees in time.
-
-        >>> revision = await client.put(b"greeting", b"hello")
-        >>> (await client.store_status()).revision == revision
-        True
-        """
-        operation = kv.encode_position()
-        loop, deadline = self._checked(operation, timeout)
-        agreed = await self._read_unordered(loop, operation, deadline)
-        if agreed is not None:
-            with suppress(ApplicationError, ValueError):  # from another service
-                if (value := _answered(agreed.result)) is not None:
-                    return kv.decode_status(value)
-        return await super().store_status(timeout=max(deadline - loop.time(), _LEAST_S))
-
-    async def _read_unordered(
-        self, loop: asyncio.AbstractEventLoop, operation: bytes, deadline: float
-    ) -> Agreed | None:
-        """The answer of a quorum; None if no quorum agrees in time."""
-        await self._inflight.acquire(deadline)
-        try:
-            wait_s = min(fast_read_timeout(self._connection.dispatcher.round_trip_s), deadline - loop.time())
-            return await self._connection.fast_reads.read(operation, timeout_s=wait_s) if wait_s > 0 else None
-        finally:
-            self._inflight.release()
 
     async def prove_stored(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> Stored:
         """The value that the service stored under ``key`` at a stable checkpoint, with a proof.

@@ -18,7 +18,6 @@ from bft.client._stale_reads import StaleReader
 from bft.client._status import ReplicaStatus
 from bft.client._watch import ClientWatches
 from bft.client.identity import ClientIdentity
-from bft.client.protocol.collector import replies_needed
 from bft.codec import Limits, MessageType, decode_body
 from bft.codec.auth import Authenticator, KeySigner
 from bft.config import ClusterConfig
@@ -63,7 +62,7 @@ class ClusterConnection:
         )
         quorums = Quorums.of(cluster.parameters.n)
         self.watches: Final = ClientWatches(quorums, self, watches_max=settings.watches_max)
-        self.fast_reads: Final = FastReader(quorums, self, self.watches.nonces)
+        self.fast_reads: Final = FastReader(quorums, self)
         self.stale_reads: Final = StaleReader(cluster, self, self.watches.nonces)
         self._connections: tuple[ReplicaConnection, ...] = ()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -116,8 +115,7 @@ class ClusterConnection:
         _log.info("trying to reach cluster %s for up to %g s: %s", self._cluster.cluster, timeout, reasons)
 
     def _replicas_needed(self, *, session: bool) -> int:
-        parameters = self._cluster.parameters
-        return replies_needed(Quorums.of(parameters.n), fast_reads=parameters.fast_reads) if session else 1
+        return Quorums.of(self._cluster.parameters.n).weak if session else 1
 
     def _dial(self) -> None:
         settings = ConnectionSettings(
@@ -197,6 +195,7 @@ class ClusterConnection:
 
     def on_down(self, replica: int) -> None:
         self.dispatcher.on_disconnected(replica, self._now())
+        self.fast_reads.on_disconnected(replica)
         self._arm()
 
     def follow(self, proofs: bytes) -> None:
@@ -244,9 +243,9 @@ class ClusterConnection:
                 elif frame_type == MessageType.PROOF:
                     self.stale_reads.on_proof(replica, decode_body(frame_type, body, self._limits).unverified)
                 elif frame_type == MessageType.QUERY_ANSWER:
-                    answer = decode_body(frame_type, body, self._limits).unverified
-                    self.fast_reads.on_answer(replica, answer)
-                    self.watches.on_answer(replica, answer)
+                    self.fast_reads.on_answer(replica, decode_body(frame_type, body, self._limits).unverified)
+                elif frame_type == MessageType.WATCH_ANSWER:
+                    self.watches.on_answer(replica, decode_body(frame_type, body, self._limits).unverified)
         finally:
             self._arm()
             if self.dispatcher.failure is not None and self._running is not None:
@@ -296,6 +295,7 @@ class ClusterConnection:
 
     def _fail_all(self) -> None:
         self.dispatcher.close(_closed)
+        self.fast_reads.give_up_all()
         self.watches.close(self.dispatcher.failure or _closed(False))
 
     def _not_opened(self, *, session: bool) -> BftError:

@@ -19,7 +19,7 @@ from bft.client._result import NOTHING, Result
 from bft.client._retry import Backoff, Jitter, RoundTrip
 from bft.client._settings import ClientSettings
 from bft.client._vouchers import Vouchers
-from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector, ViewTracker, replies_needed
+from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector, ViewTracker
 from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.client.protocol.session import SessionWindow
 from bft.codec import encode_frame
@@ -70,7 +70,6 @@ class Dispatcher:
         parameters = cluster.parameters
         self._cluster = cluster
         self._quorums = Quorums.of(parameters.n)
-        self._fast_reads = parameters.fast_reads
         self._session_window = parameters.session_window
         # The bound on delay: with the most jitter, backups hear of a small request within a quarter of the timeout.
         self._small_first_s = parameters.request_timeout_ns / SECOND / 4 / (1 + settings.retry.jitter)
@@ -192,7 +191,7 @@ class Dispatcher:
         for exchange in (*exchanges, *[each.in_place_of for each in exchanges if each.in_place_of is not None]):
             signed = signer.sign(exchange.request.message)
             earlier = exchange.collector.signed.values()
-            collector = ReplyCollector(signed, self._quorums, fast_reads=self._fast_reads, earlier=earlier)
+            collector = ReplyCollector(signed, self._quorums, earlier=earlier)
             exchange.sign_again(signed, encode_frame(signed), collector)
 
     def close(self, error: Callable[[bool], BftError]) -> None:
@@ -300,8 +299,7 @@ class Dispatcher:
         return exchanges if self._registration is None else [self._registration, *exchanges]
 
     def _has_enough_connections(self) -> bool:
-        needed = replies_needed(self._quorums, fast_reads=self._fast_reads)
-        return sum(map(self._connections.is_up, range(self._quorums.n))) >= needed
+        return sum(map(self._connections.is_up, range(self._quorums.n))) >= self._quorums.weak
 
     def _expire_unsent(self, now: float) -> None:
         if now < self._bundler.earliest_deadline:
@@ -322,7 +320,7 @@ class Dispatcher:
         measured = self._round_trip.timeout
         first = self._retry.first_s or (min(measured, self._small_first_s) if declared(signed) <= SMALL else measured)
         backoff = Backoff(first, self._retry.ceiling_s, self._jitter)
-        collector = ReplyCollector(signed, self._quorums, fast_reads=self._fast_reads)
+        collector = ReplyCollector(signed, self._quorums)
         return Exchange(signed, encode_frame(signed), calls, collector, backoff)
 
     def _send_first(self, exchange: Exchange, now: float) -> None:

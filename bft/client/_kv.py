@@ -99,7 +99,7 @@ class KeyValueClient(ABC):
     ) -> Entry | None:
         """The entry of ``key``, or None.
 
-        ``"linearizable"`` avoids ordering where the cluster allows, see `query`.  ``"stale"`` asks one replica and
+        ``"linearizable"`` avoids ordering, see `query`.  ``"stale"`` asks one replica and
         verifies a proof from a checkpoint that may be old: `prove` tells how old.
 
         >>> revision = await client.put(b"greeting", b"hello")
@@ -158,8 +158,7 @@ class KeyValueClient(ABC):
         With ``prefix``, only keys with that prefix.  If there are more entries, the result's ``next`` is the next
         page's ``start``; `scan` reads all pages.
 
-        ``consistency`` is ``"ordered"`` or ``"linearizable"``.  The result holds the store's revision, so under
-        concurrent writes replicas agree less often on a range than on a `get`, and the read is ordered after all.
+        ``consistency`` is ``"ordered"`` or ``"linearizable"``, see `query`.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
@@ -243,14 +242,16 @@ class KeyValueClient(ABC):
         result = await self.call(operation, timeout=timeout)
         return read(lambda value: kv.decode_txn(value, then, otherwise), result)
 
-    async def store_status(self, *, timeout: float | None = None) -> StoreStatus:
+    async def store_status(
+        self, *, consistency: Consistency = "linearizable", timeout: float | None = None
+    ) -> StoreStatus:
         """The revision of the last write, and the oldest revision that `watch` can still begin with.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> (await client.store_status()).revision == revision
         True
         """
-        return read(kv.decode_status, await self.call(kv.encode_status(), timeout=timeout))
+        return read(kv.decode_status, await self.query(kv.encode_status(), consistency=consistency, timeout=timeout))
 
 
 def within_prefix(prefix: bytes, start: bytes, end: bytes | None) -> tuple[bytes, bytes | None]:

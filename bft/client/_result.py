@@ -40,5 +40,5 @@ class Read(NamedTuple):
 
     value: bytes  # returned by the service
     seq: int  # the value is as of this sequence number; for a fast read, perhaps later
-    consistency: Consistency  # "ordered" also when no quorum agreed on a fast read
+    consistency: Consistency  # "ordered" also when the replicas did not agree on a fast read
     result: Result | None = None  # of the ordered operation, for the receipt

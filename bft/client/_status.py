@@ -25,6 +25,6 @@ class ClientStatus:
     queued: int  # calls that wait to be sent
     in_flight: int  # requests sent and not yet answered
     round_trip_s: float | None  # smoothed
-    fast_reads: int  # reads on which a quorum agreed
-    fast_read_fallbacks: int  # reads that were ordered instead, because no quorum agreed in time
+    fast_reads: int  # reads that were served without ordering
+    fast_read_fallbacks: int  # reads that were ordered instead, because the replicas did not agree in time
     replicas: tuple[ReplicaStatus, ...]

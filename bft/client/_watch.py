@@ -9,7 +9,7 @@ from typing import Final
 from bft import kv
 from bft.client._event_merger import Change, EventMerger
 from bft.client._ports import Connections
-from bft.codec import QueryAnswer, Watch, encode_frame
+from bft.codec import Watch, WatchAnswer, encode_frame
 from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, BftError, Compacted, Overloaded
 from bft.protocol.messages import ReplicaId
@@ -82,7 +82,7 @@ class WatchStream:
         self._again_at[replica] = 0.0
         self._ask(replica, asyncio.get_running_loop().time())
 
-    def on_answer(self, replica: ReplicaId, answer: QueryAnswer) -> None:
+    def on_answer(self, replica: ReplicaId, answer: WatchAnswer) -> None:
         asked = self._asked[replica]
         if asked is None or asked[0] != answer.nonce:
             return
@@ -198,6 +198,6 @@ class ClientWatches:
         for stream in self._streams.values():
             stream.on_connected(replica)
 
-    def on_answer(self, replica: ReplicaId, answer: QueryAnswer) -> None:
+    def on_answer(self, replica: ReplicaId, answer: WatchAnswer) -> None:
         for stream in self._streams.values():
             stream.on_answer(replica, answer)

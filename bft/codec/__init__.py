@@ -16,6 +16,7 @@ from bft.codec.transport_messages import (
     QueryAnswer,
     Replies,
     Watch,
+    WatchAnswer,
 )
 from bft.codec.wire import MessageType
 
@@ -37,6 +38,7 @@ __all__ = [
     "QueryAnswer",
     "Replies",
     "Watch",
+    "WatchAnswer",
     "decode_body",
     "decode_payload",
     "encode_body",

@@ -61,6 +61,7 @@ _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is n
         MessageType.QUERY,
         MessageType.QUERY_ANSWER,
         MessageType.WATCH,
+        MessageType.WATCH_ANSWER,
         MessageType.PROVE,
         MessageType.PROOF,
     }

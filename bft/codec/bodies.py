@@ -10,6 +10,8 @@ from bft.codec.limits import (
     NODE_NAME_BYTES,
     PATH_BYTES_MAX,
     PROVE_KEY,
+    QUERY_BYTES,
+    QUERY_OPERATIONS,
     REFUSAL_REASON,
     REPLY,
     WATCH_OPERATION,
@@ -28,6 +30,7 @@ from bft.codec.transport_messages import (
     QueryAnswer,
     Replies,
     Watch,
+    WatchAnswer,
 )
 from bft.codec.wire import (
     ARRAYS_MIN,
@@ -267,9 +270,25 @@ def _hello(_: Decoder, body: bytes) -> Hello:
     return Hello(cluster, natural(epoch, "epoch"), known_role, name)
 
 
-def _query(d: Decoder, body: bytes) -> Query:
-    nonce, operation = unpack(body, fields=2, array_max=2)
-    return Query(natural(nonce, "nonce"), blob(operation, "operation", d.limits.request_bytes))
+def _query(_: Decoder, body: bytes) -> Query:
+    nonce, listed, in_full = unpack(body, fields=3, array_max=QUERY_OPERATIONS, arrays_max=ARRAYS_MIN)
+    operations = _blobs(listed, "operations", QUERY_BYTES)
+    return Query(natural(nonce, "nonce"), operations, flag(in_full, "in_full"))
+
+
+def _query_answer(_: Decoder, body: bytes) -> QueryAnswer:
+    nonce, seq, results = unpack(body, fields=3, array_max=QUERY_OPERATIONS, arrays_max=ARRAYS_MIN)
+    return QueryAnswer(natural(nonce, "nonce"), natural(seq, "seq"), _blobs(results, "results", REPLY))
+
+
+def _blobs(value: Any, name: str, bytes_max: int) -> tuple[bytes, ...]:
+    """The operations of a QUERY or their results, with at most `bytes_max` together."""
+    items = array(value, name, at_least=1, at_most=QUERY_OPERATIONS)
+    if set(map(type, items)) != {bytes}:
+        raise InvalidMessage(f"{name} are not bytes")
+    if (size := sum(map(len, items))) > bytes_max:
+        raise InvalidMessage(f"{name} have {size} bytes, more than {bytes_max}")
+    return items
 
 
 def _flat(message: type, /, **checks: Callable[[Any, str], object]) -> Callable[[Decoder, bytes], Any]:
@@ -303,8 +322,9 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.REFUSAL: _flat(Refusal, session=natural, number=natural, reason=partial(text, at_most=REFUSAL_REASON)),
     MessageType.HELLO: _hello,
     MessageType.QUERY: _query,
-    MessageType.QUERY_ANSWER: _flat(QueryAnswer, nonce=natural, seq=natural, result=_bytes(REPLY)),
+    MessageType.QUERY_ANSWER: _query_answer,
     MessageType.WATCH: _flat(Watch, watch=natural, nonce=natural, wait_ms=natural, operation=_bytes(WATCH_OPERATION)),
+    MessageType.WATCH_ANSWER: _flat(WatchAnswer, nonce=natural, seq=natural, result=_bytes(REPLY)),
     MessageType.PROVE: _flat(Prove, nonce=natural, key=_bytes(PROVE_KEY)),
     MessageType.PROOF: _flat(ProofAnswer, nonce=natural, proof=_bytes(REPLY)),
     MessageType.INSPECT: _flat(Inspect, nonce=natural),

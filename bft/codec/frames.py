@@ -16,6 +16,7 @@ from bft.codec.transport_messages import (
     QueryAnswer,
     Replies,
     Watch,
+    WatchAnswer,
 )
 from bft.codec.wire import MessageType
 from bft.messagepack import pack
@@ -38,7 +39,7 @@ from bft.protocol.messages import (
     Status,
 )
 
-PROTOCOL_VERSION: Final = 4
+PROTOCOL_VERSION: Final = 5
 _HEAD_BYTES: Final = 2  # version and type, which the length counts
 FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
 
@@ -50,6 +51,7 @@ FrameMessage: TypeAlias = (
     | Query
     | QueryAnswer
     | Watch
+    | WatchAnswer
     | Prove
     | ProofAnswer
     | Inspect
@@ -131,9 +133,10 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Replies: (MessageType.REPLIES, _replies_fields),
     Refusal: (MessageType.REFUSAL, lambda m: (m.session, m.number, m.reason)),
     Hello: (MessageType.HELLO, lambda m: (m.cluster, m.epoch, str(m.role), m.name)),
-    Query: (MessageType.QUERY, lambda m: (m.nonce, m.operation)),
-    QueryAnswer: (MessageType.QUERY_ANSWER, lambda m: (m.nonce, m.seq, m.result)),
+    Query: (MessageType.QUERY, lambda m: (m.nonce, m.operations, m.in_full)),
+    QueryAnswer: (MessageType.QUERY_ANSWER, lambda m: (m.nonce, m.seq, m.results)),
     Watch: (MessageType.WATCH, lambda m: (m.watch, m.nonce, m.wait_ms, m.operation)),
+    WatchAnswer: (MessageType.WATCH_ANSWER, lambda m: (m.nonce, m.seq, m.result)),
     Prove: (MessageType.PROVE, lambda m: (m.nonce, m.key)),
     ProofAnswer: (MessageType.PROOF, lambda m: (m.nonce, m.proof)),
     Inspect: (MessageType.INSPECT, lambda m: (m.nonce,)),

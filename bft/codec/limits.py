@@ -31,6 +31,8 @@ REPLY: Final = 16 << 20  # a service's results have no separate limit
 PATH_BYTES_MAX: Final = 64 * 32  # of an inclusion proof
 PROVE_KEY: Final = 4096  # the longest key of a store
 EPOCH_PROOFS: Final = 1 << 20
+QUERY_OPERATIONS: Final = 256
+QUERY_BYTES: Final = 64 << 10  # of a QUERY's operations together, which a replica keeps while the QUERY waits
 WATCH_OPERATION: Final = 8192  # a replica keeps the operation while the watch waits
 
 
@@ -120,7 +122,7 @@ class Limits:
         framed: dict[int, int] = {kind: size + 2 for kind, size in bounds.items()}  # version and type
         hello: dict[int, int] = {MessageType.HELLO: HELLO + 2}
         met: dict[int, int] = hello | {MessageType.EPOCH_PROOFS: 1 + HEAD + EPOCH_PROOFS + 2}
-        query = 1 + INTEGER + HEAD + p.request_bytes_max
+        query = 1 + INTEGER + HEAD + QUERY_OPERATIONS * HEAD + QUERY_BYTES + 1
         return cls(
             parameters=p,
             certified_arrays_max=p.window * (p.batch_requests_max + p.n + 8) + ARRAYS_MIN,
@@ -153,6 +155,7 @@ class Limits:
                     MessageType.REPLIES: REPLY,
                     MessageType.REFUSAL: 1 + 2 * INTEGER + HEAD + REFUSAL_REASON + 2,
                     MessageType.QUERY_ANSWER: REPLY,
+                    MessageType.WATCH_ANSWER: REPLY,
                     MessageType.PROOF: REPLY,
                     MessageType.INSPECTION: REPLY,
                     MessageType.STABLE_CHECKPOINT: framed[MessageType.STABLE_CHECKPOINT],

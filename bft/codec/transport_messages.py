@@ -35,30 +35,39 @@ class Replies(Struct, frozen=True):
 
 
 class Query(Struct, frozen=True):
-    """QUERY: a client asks one replica to evaluate a read-only operation; not signed, not ordered."""
+    """QUERY: a client asks one replica to evaluate read-only operations in one state; not signed, not ordered."""
 
     nonce: int  # repeated in the answer
-    operation: bytes
+    operations: tuple[bytes, ...]
+    in_full: bool = True  # otherwise a digest stands for each large result
 
 
 class QueryAnswer(Struct, frozen=True):
-    """QUERY-ANSWER: the result of `operation` in the sender's state after executing `seq`; not signed."""
+    """QUERY-ANSWER: results in the sender's state after executing `seq`; not signed."""
 
     nonce: int
     seq: int
-    result: bytes
+    results: tuple[bytes, ...]  # of the first operations, at least one; the client sends the rest again
 
 
 class Watch(Struct, frozen=True):
-    """WATCH: a QUERY whose answer may wait for up to `wait_ms` until there is news; not signed, not ordered.
+    """WATCH: a read whose answer may wait for up to `wait_ms` until there is news; not signed, not ordered.
 
     The next WATCH on the connection with the same `watch` replaces the earlier WATCH, which gets no answer any more.
     """
 
     watch: int  # of the client's choice
-    nonce: int  # repeated in the QUERY-ANSWER
+    nonce: int  # repeated in the answer
     wait_ms: int
     operation: bytes
+
+
+class WatchAnswer(Struct, frozen=True):
+    """WATCH-ANSWER: the result of a WATCH in the sender's state after executing `seq`; not signed."""
+
+    nonce: int
+    seq: int
+    result: bytes
 
 
 class Prove(Struct, frozen=True):

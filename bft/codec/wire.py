@@ -54,6 +54,7 @@ class MessageType(IntEnum):
     INSPECT = 54
     INSPECTION = 55
     EPOCH_PROOFS = 56
+    WATCH_ANSWER = 57
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:

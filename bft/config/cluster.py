@@ -23,7 +23,6 @@ history_revisions = 50000
 
 [protocol]                         # deviations from the defaults of `bft.protocol.parameters`, times in ms
 request_timeout_ms = 2000
-fast_reads = true                  # docs/reads.md
 """
 
 import time
@@ -76,7 +75,6 @@ def _protocol_keys() -> dict[str, str]:
 
 
 _PROTOCOL_KEYS: Final = _protocol_keys()
-_FLAGS: Final = frozenset({"fast_reads"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,12 +257,12 @@ def _read_options(values: Mapping[str, Any], origin: str) -> dict[str, Option]:
 
 
 def _read_parameters(values: Mapping[str, Any], origin: str, n: int) -> Parameters:
+    if "fast_reads" in values:
+        raise ConfigurationError(f"{origin}: remove fast_reads: linearizable reads need no setting")
     table = Table(values, origin, _PROTOCOL_KEYS)
     settings: dict[str, Any] = {}
     for key, name in _PROTOCOL_KEYS.items():
-        if key in values and name in _FLAGS:
-            settings[name] = table.flag(key, default=False)
-        elif key in values:
+        if key in values:
             settings[name] = table.integer(key) * (MS if name.endswith(_NANOSECONDS) else 1)
     try:
         return Parameters(n=n, **settings)
@@ -272,9 +270,9 @@ def _read_parameters(values: Mapping[str, Any], origin: str, n: int) -> Paramete
         raise ConfigurationError(f"{origin}: {error}") from error
 
 
-def _changed_parameters(parameters: Parameters) -> dict[str, int | bool]:
+def _changed_parameters(parameters: Parameters) -> dict[str, int]:
     defaults = Parameters(n=parameters.n)
-    changed: dict[str, int | bool] = {}
+    changed: dict[str, int] = {}
     for key, name in _PROTOCOL_KEYS.items():
         value = getattr(parameters, name)
         if value != getattr(defaults, name):

@@ -937,10 +937,10 @@ class Replica:
     def readable(self) -> bool:
         """Whether a read may be answered from the state.
 
-        The state has to be right, and no older than any that a read was answered from before: fast reads need that a
-        replica's answers never go back, not even over a restart (docs/reads.md).  A recovering replica may have lost
-        its disk and does not know its earlier position yet.  After the last batch of an epoch, the next epoch may have
-        written since.
+        The state has to be right, and no older than any that a read was answered from before: an answer has to show
+        every batch that the replica ever voted to commit, also after a restart (docs/reads.md).  A recovering replica
+        may have lost its disk and does not know its earlier position yet.  After the last batch of an epoch, the next
+        epoch may have written since.
         """
         if self._execution.is_over:
             return False

@@ -299,6 +299,16 @@ class ReplicatedState:
         except _BUGS as bug:  # a query changes nothing, so no replica has to stop
             return self._failed(bug)
 
+    def query_all(self, operations: Sequence[bytes], *, client: bytes, client_name: str, budget: int) -> list[bytes]:
+        """Answer reads in order, until the results or the work exhaust `budget`; there is at least one result."""
+        results: list[bytes] = []
+        for operation in operations:
+            results.append(result := self.query(operation, client=client, client_name=client_name))
+            budget -= max(len(result), self._store.application.work)
+            if budget <= 0:
+                break
+        return results
+
     def poll(self, operation: bytes, *, client: bytes, client_name: str) -> Poll:
         """As `query`, for a client that is willing to wait: see `StateMachine.poll`."""
         context = self._read_context(client, client_name)

@@ -96,15 +96,6 @@ def encode_status() -> bytes:
     return _packed([Opcode.STATUS])
 
 
-def encode_position() -> bytes:
-    """As `encode_status`, but as a query only.
-
-    A replica that knows the opcode answers after executing every batch that was prepared before: see docs/reads.md.
-    Older replicas do not wait, and refuse the query.
-    """
-    return _packed([Opcode.POSITION])
-
-
 def encode_delete_range(start: bytes = b"", end: bytes | None = None) -> bytes:
     """Ask to remove start <= key < end (None: to the last key), or as many keys as one operation may."""
     return _packed([Opcode.DELETE_RANGE, start, end])

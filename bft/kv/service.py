@@ -141,7 +141,7 @@ class KeyValue(StateMachine):
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
         opcode, *arguments = _decode(operation)
-        return pack_strict(_read(LiveView(ctx), Opcode.STATUS if opcode == Opcode.POSITION else opcode, arguments))
+        return pack_strict(_read(LiveView(ctx), opcode, arguments))
 
     def poll(self, ctx: ReadContext, operation: bytes) -> Poll:
         """As `query`.  If there are no events yet, the replica asks again when the state has changed."""

@@ -41,7 +41,6 @@ class Opcode(IntEnum):
     LEASES = 13
     DELETE_RANGE = 14
     COMPACT = 15
-    POSITION = 16  # a query only
 
 
 @unique

@@ -20,10 +20,12 @@ from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import FetchState, Refusal, Seq
 from bft.scheduling.fair_share import FairShare
 from bft.service import Poll
+from bft.service.results import abridge
 
 _PERMISSION_DENIED: Final = encode_frame(Refusal(0, 0, Rejection.NO_RIGHT))
-_EARLY_BYTES_MAX: Final = 256 << 10  # of one connection's questions that wait
-_EARLY_OVERHEAD_BYTES: Final = 256  # of each
+_EARLY_BYTES_MAX: Final = 256 << 10  # of one connection's queries that wait: three of the largest
+_QUERY_OVERHEAD_BYTES: Final = 256
+_OPERATION_OVERHEAD_BYTES: Final = 48
 _EARLY_NS: Final = 2_000_000  # a round's budget for early queries, because the replicas' messages wait meanwhile
 
 
@@ -93,16 +95,16 @@ class Answers:
         self.took_ns += time.monotonic_ns() - began_ns
 
     def _take_query(self, connection: Connection, query: Query, round_: Round) -> None:
-        """Answer once everything is executed that was prepared before, so that no quorum of answers misses a write.
-
-        With `fast_reads` the writes see to that: docs/reads.md.
-        """
-        until = self._core.last_executed if self._cluster.parameters.fast_reads else self._core.last_prepared
+        """Answer once everything is executed that was prepared before, so that no quorum of answers misses a write."""
+        until = self._core.last_prepared
         if until <= self._core.last_executed:
             self._answer_query(connection, query, round_)
-        elif self._early_bytes[connection] + _size(query) <= _EARLY_BYTES_MAX:  # otherwise the client orders the read
-            self._early.setdefault(connection, deque()).append((until, query))
-            self._early_bytes[connection] += _size(query)
+            return
+        waiting = self._early.setdefault(connection, deque())
+        waiting.append((until, query))
+        self._early_bytes[connection] += _size(query)
+        while self._early_bytes[connection] > _EARLY_BYTES_MAX:  # a correct client waits only for its latest queries
+            self._early_bytes[connection] -= _size(waiting.popleft()[1])
 
     @property
     def early_due_ns(self) -> int | None:
@@ -118,7 +120,7 @@ class Answers:
     def answer_early(self, round_: Round) -> None:
         """Answer the queries whose batch is now executed: round-robin over the connections, for a bounded time.
 
-        A client may have a thousand such queries, which together would hold up the replica for seconds.
+        A client may have hundreds of such queries, which together would hold up the replica for seconds.
         """
         if not self._early:
             return
@@ -148,10 +150,15 @@ class Answers:
 
     def _answer_query(self, connection: Connection, query: Query, round_: Round) -> None:
         certificate = connection.certificate
-        name = certificate.subject_identity.name
-        result = self._state.query(query.operation, client=certificate.public_key.raw, client_name=name)
+        results = self._state.query_all(
+            query.operations,
+            client=certificate.public_key.raw,
+            client_name=certificate.subject_identity.name,
+            budget=self._cluster.parameters.result_bytes_max,
+        )
+        sent = tuple(results if query.in_full else map(abridge, results))
         round_.to_connections.append(
-            (connection, encode_frame(QueryAnswer(query.nonce, self._core.last_executed, result)))
+            (connection, encode_frame(QueryAnswer(query.nonce, self._core.last_executed, sent)))
         )
 
     def serve(self, now: Instant) -> None:
@@ -193,7 +200,7 @@ class Answers:
 
 
 def _size(query: Query) -> int:
-    return _EARLY_OVERHEAD_BYTES + len(query.operation)
+    return _QUERY_OVERHEAD_BYTES + _OPERATION_OVERHEAD_BYTES * len(query.operations) + sum(map(len, query.operations))
 
 
 def _name(connection: Connection) -> str:

@@ -216,8 +216,7 @@ class Node:
         authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits, verified=verified)
         core = self.core
         self.gate: Final = Gate(authenticator, self.clients, core.is_redundant, core.expects)
-        fast_reads = cluster.parameters.fast_reads
-        self._outgoing = Outgoing(self.data.wal, self.peers, self.clients, self._schedule.wake, fast_reads=fast_reads)
+        self._outgoing = Outgoing(self.data.wal, self.peers, self.clients, self._schedule.wake)
         self._snapshots = SnapshotWriter(
             self.data.snapshots,
             self._state,

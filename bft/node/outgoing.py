@@ -55,20 +55,8 @@ class Round(Struct):
 class Outgoing:
     """The rounds that wait for the disk, in order."""
 
-    def __init__(
-        self,
-        wal: Wal,
-        peers: PeerNetwork,
-        clients: ClientPort,
-        wake: Callable[[], None],
-        *,
-        fast_reads: bool = False,
-    ) -> None:
-        """`wake` is called when there is capacity again, and when the WAL fails.
-
-        With `fast_reads` replies wait for all records, because the last executed sequence number must survive a crash.
-        """
-        self._may_be_late = frozenset() if fast_reads else _LATE
+    def __init__(self, wal: Wal, peers: PeerNetwork, clients: ClientPort, wake: Callable[[], None]) -> None:
+        """`wake` is called when there is capacity again, and when the WAL fails."""
         self._wal = wal
         self._peers = peers
         self._clients = clients
@@ -136,7 +124,7 @@ class Outgoing:
         is_urgent = False
         for entry in round_.entries:
             self._unwritten.append(entry)  # in order: replay needs a batch before the batch's commit record
-            is_urgent |= entry.type not in self._may_be_late
+            is_urgent |= entry.type not in _LATE
         if is_urgent:
             entries, self._unwritten = self._unwritten, []
             synced = self._wal.append(entries, spare_ns=spare_ns)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from bft.codec import QueryAnswer, Watch, encode_frame
+from bft.codec import Watch, WatchAnswer, encode_frame
 from bft.net.clients import ClientPort
 from bft.net.connection import Connection
 from bft.protocol.messages import Seq
@@ -146,7 +146,7 @@ class Watches:
             self.waiting.move_to_end(key)
 
     def _answer(self, connection: Connection, nonce: int, executed: Seq, result: bytes) -> None:
-        self._clients.send_on(connection, encode_frame(QueryAnswer(nonce, executed, result)))
+        self._clients.send_on(connection, encode_frame(WatchAnswer(nonce, executed, result)))
 
     def _may_wait(self, connection: Connection) -> bool:
         """Whether the clients of this name, and this connection, may have one more watch."""

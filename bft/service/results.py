@@ -1,13 +1,19 @@
-"""The encoding of an operation's result: `0x00 value`, or `0x01` and MessagePack `[code, message]`."""
+"""The encoding of an operation's result: `0x00 value`, or `0x01` and MessagePack `[code, message]`.
+
+In the answer to a query, `0x02` and a SHA-256 digest may stand for a large result.
+"""
 
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import Any, Final
 
 from bft.messagepack import pack_strict, unpack_bounded
 from bft.service.errors import CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX
 
+SHORT_RESULT_BYTES_MAX: Final = 1024  # a digest in place of so few bytes would save nothing
 _OK: Final = b"\x00"
 _ERROR: Final = b"\x01"
+_DIGEST: Final = b"\x02"
 _UTF8_BYTES_MAX: Final = 4
 
 
@@ -46,6 +52,16 @@ def decode_result(encoded: bytes) -> Ok | Error:
             case [str(code), str(message)]:
                 return Error(code, message)
     raise ValueError("not an encoded result")
+
+
+def abridge(encoded: bytes) -> bytes:
+    """Return a short result as it is, and the digest of a large result."""
+    return encoded if len(encoded) <= SHORT_RESULT_BYTES_MAX else _DIGEST + sha256(encoded).digest()
+
+
+def is_digest(abridged: bytes) -> bool:
+    """Return whether `abridged` only stands for a result."""
+    return abridged[:1] == _DIGEST
 
 
 def _unpacked(error: bytes) -> Any:

@@ -101,7 +101,6 @@ class SimulatedClient:
         self._on_accepted = on_accepted
         self._quorums = Quorums.of(options.n)
         self._views = ViewTracker(self._quorums)
-        self._fast_reads = options.parameters.fast_reads
         self._probe = PrimaryProbe(self._random.random)
         self._access_random = random.Random(f"rights {options.seed} {index}") if options.access_control else None
         # In a timely run the correct administrators remove no attacker.
@@ -202,7 +201,7 @@ class SimulatedClient:
         self._quorums = Quorums.of(options.n)
         self._views = ViewTracker(self._quorums, options.parameters.begins.view)
         self._collecting = {
-            request: replace(entry, collector=ReplyCollector(entry.signed, self._quorums, fast_reads=self._fast_reads))
+            request: replace(entry, collector=ReplyCollector(entry.signed, self._quorums))
             for request, entry in self._collecting.items()
         }
 
@@ -231,7 +230,7 @@ class SimulatedClient:
 
     def _submit(self, request: Request, actions: tuple[Action, ...] = ()) -> None:
         signed = ClientSigner(self._registry, request.client).sign(request)
-        collector = ReplyCollector(signed, self._quorums, fast_reads=self._fast_reads)
+        collector = ReplyCollector(signed, self._quorums)
         entry = _InFlight(signed, actions, collector, self._scheduler.now_ns, self._probe.chooses())
         self._collecting[request.session, request.number] = entry
         for replica in range(self._options.n) if entry.to_all else (self._views.primary,):

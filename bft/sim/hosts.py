@@ -109,9 +109,8 @@ _OnAnswer = Callable[[Seq, bytes], None]
 class Host:
     """Runs one core: steps the core, writes the WAL, and releases each message once all earlier records are durable.
 
-    As in `bft.node.outgoing`, nothing waits for the record that a batch committed, except with fast reads.  So a crash
-    may lose the record of a batch whose results have left.  While a correct replica executes, the replica handles and
-    sends nothing.
+    As in `bft.node.outgoing`, nothing waits for the record that a batch committed.  So a crash may lose the record
+    of a batch whose results have left.  While a correct replica executes, the replica handles and sends nothing.
     """
 
     def __init__(
@@ -313,8 +312,7 @@ class Host:
         """Answer by the rules of `bft.node.answers`: once every batch is executed that is prepared now."""
         core = self.core
         if core is not None and core.readable and not self.paused:
-            until = core.last_executed if self._parameters.fast_reads else core.last_prepared
-            self._queries.append((until, operation, client, on_answer))
+            self._queries.append((core.last_prepared, operation, client, on_answer))
             self._answer_queries(core)
 
     def _answer_queries(self, core: Replica) -> None:
@@ -424,7 +422,7 @@ class Host:
             match effect:
                 case Persist():
                     disk.append(effect.record)
-                    is_urgent |= self._parameters.fast_reads or not isinstance(effect.record, Committed)
+                    is_urgent |= not isinstance(effect.record, Committed)
                 case Send() | Broadcast() | SendReply() | TruncateWal():
                     held.append(effect)
                 case SaveSnapshot():

@@ -90,7 +90,6 @@ class SimOptions:
     requests: int = 12  # of each client
     operations: int = 2  # in one request, at most
     in_flight: int = 4  # requests of one client
-    fast_reads: bool = False  # clients accept results on a quorum of replies
     think_ns: int = 300 * MS  # mean pause of a client before the next request
     queries: bool = False  # after each result a client also reads without ordering
     session_requests: int = 0  # after so many a client opens another session; 0: never
@@ -341,7 +340,6 @@ class SimOptions:
             return Parameters(n=self.n, request_timeout_ns=self.request_timeout_ns, **dict(self.limits))
         return Parameters(
             n=self.n,
-            fast_reads=self.fast_reads,
             checkpoint_interval=self.checkpoint_interval,
             window=self.window,
             pipeline_depth=min(self.pipeline_depth, self.window),

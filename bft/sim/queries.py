@@ -6,15 +6,14 @@ The reads have their own random generator and change no replica, so a run has th
 from __future__ import annotations
 
 import random
-from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from functools import partial
 
-from bft.client.protocol.read_collector import ROUNDS_MAX, ReadCollector
+from bft.client.protocol.read_collector import ATTEMPTS_MAX, ReadCollector, sends_in_full
 from bft.core.quorum import Quorums
 from bft.protocol.messages import ClientKey, ReplicaId, Seq
-from bft.service.results import Ok, decode_result
+from bft.service.results import SHORT_RESULT_BYTES_MAX, Ok, abridge, decode_result
 from bft.sim.history import Operation, RangeAction, decoded, encoded
 from bft.sim.hosts import Host
 from bft.sim.options import SimOptions
@@ -22,25 +21,29 @@ from bft.sim.scheduler import Scheduler
 
 _ALL_KEYS = RangeAction(b"key-", b"key-~")  # so that a read shows any write that it misses
 _OPERATION = encoded(_ALL_KEYS)
+_BACKING_PART = 0.7  # of the lies
 
 
 @dataclass(slots=True)
-class _Read:
+class _Attempt:
     client: ClientKey
-    invoked_ns: int
+    invoked_ns: int  # of the read
+    padding: bytes  # of every result, so that some results are large enough for digests
     collector: ReadCollector
-    asked: Counter[ReplicaId] = field(default_factory=Counter)
-    is_done: bool = False
+    designated: ReplicaId
+    failed_attempts: int = 0
 
 
 class Readers:
-    """The queries of all correct clients.  A read on which no quorum agrees has no result."""
+    """The queries of all correct clients.  A read on which the replicas do not agree has no result."""
 
     def __init__(self, options: SimOptions, scheduler: Scheduler, hosts: Sequence[Host]) -> None:
         self.history: list[Operation] = []
         self._options = options
         self._scheduler = scheduler
         self._hosts = hosts
+        self._quorums = Quorums.of(options.n)
+        self._first_lie = b""  # soon older than any correct replica's state
         self._random = random.Random(f"queries {options.seed}")
 
     def after_result(self, client: ClientKey) -> None:
@@ -49,39 +52,57 @@ class Readers:
         self._scheduler.after(pause_ns, self._read, client)
 
     def _read(self, client: ClientKey) -> None:
-        read = _Read(client, self._scheduler.now_ns, ReadCollector(Quorums.of(self._options.n)))
-        for replica in range(self._options.n):
-            self._ask(read, replica)
+        padding = bytes(self._random.choice((0, SHORT_RESULT_BYTES_MAX)))
+        designated = self._random.randrange(self._options.n)
+        self._ask(_Attempt(client, self._scheduler.now_ns, padding, ReadCollector(self._quorums, 1), designated))
 
     def _delay_ns(self) -> int:
         return int(self._options.delay_ns * self._random.expovariate(1))
 
-    def _ask(self, read: _Read, replica: ReplicaId) -> None:
-        read.asked[replica] += 1
-        self._scheduler.after(self._delay_ns(), self._arrive, read, self._hosts[replica])
+    def _ask(self, attempt: _Attempt) -> None:
+        for host in self._hosts:
+            self._scheduler.after(self._delay_ns(), self._arrive, attempt, host)
 
-    def _arrive(self, read: _Read, host: Host) -> None:
-        """A Byzantine replica backs the correct replica that is furthest behind, which is the most dangerous lie."""
-        send = partial(self._send_answer, read, host.id)
+    def _arrive(self, attempt: _Attempt, host: Host) -> None:
+        send = partial(self._send_answer, attempt, host.id)
         if host.correct:
-            host.query(_OPERATION, read.client, send)
+            host.query(_OPERATION, attempt.client, send)
         elif host.up and (correct := [other for other in self._hosts if other.correct and other.up]):
-            send(*min(correct, key=lambda other: other.executor.last_executed).read(_OPERATION, read.client))
+            send(*self._lie(sorted([other.read(_OPERATION, attempt.client) for other in correct])))
 
-    def _send_answer(self, read: _Read, replica: ReplicaId, seq: Seq, result: bytes) -> None:
-        self._scheduler.after(self._delay_ns(), self._on_answer, read, replica, seq, result)
+    def _lie(self, answers: list[tuple[Seq, bytes]]) -> tuple[Seq, bytes]:
+        """Mostly back the correct replica that is furthest behind; otherwise lie about the state or the result."""
+        (lowest, oldest), (highest, _) = answers[0], answers[-1]
+        self._first_lie = self._first_lie or oldest
+        if self._random.random() < _BACKING_PART:
+            return lowest, oldest
+        return self._random.choice((0, highest, highest + 1000)), self._random.choice((oldest, self._first_lie))
 
-    def _on_answer(self, read: _Read, replica: ReplicaId, seq: Seq, result: bytes) -> None:
-        if read.is_done:
-            return
-        agreed = read.collector.add(replica, seq, result)
-        if agreed is None:
-            for behind in read.collector.behind:
-                if read.asked[behind] < ROUNDS_MAX:
-                    self._ask(read, behind)
-            return
-        read.is_done = True
-        answer = decode_result(agreed.result)
-        if isinstance(answer, Ok):  # otherwise the client may not read the keys
-            observed, _ = decoded(_ALL_KEYS, answer.value)
-            self.history.append(Operation("reader", _ALL_KEYS, read.invoked_ns, self._scheduler.now_ns, observed))
+    def _send_answer(self, attempt: _Attempt, replica: ReplicaId, seq: Seq, result: bytes) -> None:
+        result += attempt.padding
+        if not sends_in_full(replica, designated=attempt.designated, failed_attempts=attempt.failed_attempts):
+            result = abridge(result)
+        self._scheduler.after(self._delay_ns(), self._on_answer, attempt, replica, seq, result)
+
+    def _on_answer(self, attempt: _Attempt, replica: ReplicaId, seq: Seq, result: bytes) -> None:
+        collector = attempt.collector
+        if decided := collector.add(replica, seq, (result,)):
+            answer = decode_result(decided[0][1].removesuffix(attempt.padding))
+            if isinstance(answer, Ok):  # otherwise the client may not read the keys
+                observed, _ = decoded(_ALL_KEYS, answer.value)
+                self.history.append(
+                    Operation("reader", _ALL_KEYS, attempt.invoked_ns, self._scheduler.now_ns, observed)
+                )
+        elif len(collector) == self._quorums.quorum and attempt.failed_attempts + 1 < ATTEMPTS_MAX:
+            self._scheduler.after(self._delay_ns(), self._ask_again, attempt)
+
+    def _ask_again(self, attempt: _Attempt) -> None:
+        if attempt.collector.undecided:
+            attempt.collector.undecided.clear()  # late answers decide nothing
+            collector = ReadCollector(self._quorums, 1, floor=attempt.collector.floor)
+            designated = (attempt.designated + 1) % self._options.n
+            self._ask(
+                replace(
+                    attempt, collector=collector, designated=designated, failed_attempts=attempt.failed_attempts + 1
+                )
+            )

@@ -17,6 +17,7 @@ from bft import kv
 from bft.client.identity import load_identity
 from bft.codec import FrameSplitter, Hello, Limits, MessageType, Prove, Query, Watch, decode_body, encode_frame
 from bft.codec.auth import KeySigner
+from bft.codec.limits import QUERY_OPERATIONS
 from bft.config import Address, ClusterConfig, load_cluster, load_replica
 from bft.governance.pending_commands import encode_decision
 from bft.node import identity as replica_identity
@@ -225,7 +226,7 @@ class Tenant:
         if len(self._sessions) < SESSIONS:
             self._sessions.append(await self.registers())
         self._session = self._sessions[self._number % len(self._sessions)]
-        await self._order((kv.encode_get(b"large0"),))
+        await self._order((kv.encode_get(b"large0"),) * QUERY_OPERATIONS)
 
     async def refused(self) -> None:
         """Keep the tenant's backlog at the primary full, and send further requests to the backups only.
@@ -257,11 +258,11 @@ class Tenant:
     # --- roles that ask
 
     async def queries(self) -> None:
-        await self._ask(Query(1, kv.encode_get(b"large0")))
+        await self._ask(Query(1, (kv.encode_get(b"large0"),) * QUERY_OPERATIONS))
 
     async def scans(self) -> None:
         """Queries with much work and short answers."""
-        await self._ask(Query(1, kv.encode_range()))
+        await self._ask(Query(1, (kv.encode_range(),) * QUERY_OPERATIONS))
 
     async def watches(self) -> None:
         for number in range(16):  # of everything, from the beginning
@@ -313,7 +314,7 @@ class Tenant:
             self._asking.remove(answered)
 
     def _on_frame(self, frame_type: int, body: bytes) -> None:
-        if frame_type == MessageType.QUERY_ANSWER and self._asking:
+        if frame_type in (MessageType.QUERY_ANSWER, MessageType.WATCH_ANSWER) and self._asking:
             self._asking.popleft().set_result(None)
         elif frame_type == MessageType.REPLIES:
             for reply in decode_body(frame_type, body, self._limits).unverified.replies:

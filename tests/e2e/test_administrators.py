@@ -68,7 +68,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     )
     for config_dir in (cluster.directory, *(cluster.replica(i) for i in range(4))):
         path = config_dir / "cluster.toml"
-        path.write_text(path.read_text() + "\n[protocol]\ncheckpoint_interval = 4\nwindow = 8\nfast_reads = true\n")
+        path.write_text(path.read_text() + "\n[protocol]\ncheckpoint_interval = 4\nwindow = 8\n")
     cluster.up()
     yield cluster
     stop(cluster)

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
-from bft.codec import FrameSplitter, Hello, Limits, MessageType, QueryAnswer, decode_body, encode_frame
+from bft.codec import FrameSplitter, Hello, Limits, MessageType, QueryAnswer, WatchAnswer, decode_body, encode_frame
 from bft.codec.auth import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaConfig, ReplicaEntry, dump_replica, load_replica
 from bft.core.effects import Effect
@@ -146,7 +146,7 @@ class RawClient:
         self.votes: dict[int, dict[int, Outcome]] = {}
         self.waiting: dict[int, asyncio.Future[Outcome]] = {}
         self.refusals: list[Refusal] = []
-        self.answers: list[QueryAnswer] = []
+        self.answers: list[QueryAnswer | WatchAnswer] = []
         self.writers: dict[int, asyncio.StreamWriter] = {}
         self.tasks: list[asyncio.Task[None]] = []
 
@@ -214,7 +214,7 @@ class RawClient:
                             self._on_reply(replica, reply)
                     elif frame_type == MessageType.REFUSAL:
                         self.refusals.append(message)
-                    elif frame_type == MessageType.QUERY_ANSWER:
+                    elif frame_type in (MessageType.QUERY_ANSWER, MessageType.WATCH_ANSWER):
                         self.answers.append(message)
         except (OSError, ssl.SSLError):
             return

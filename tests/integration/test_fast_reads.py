@@ -55,10 +55,11 @@ class MakesUp(ReplicatedState):
 
 
 async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path):
-    make_cluster(tmp_path, durability="memory", fast_reads=True)
+    make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as client:
         await client.put(b"a", b"1")
         await until_all_executed(nodes)
+        await until(lambda: all(replica.connected for replica in client.status().replicas))
         executed = nodes[0].core.last_executed
         read = await client.query(kv.encode_get(b"a"))
         entry = kv.decode_get(read.value)
@@ -73,23 +74,38 @@ async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path):
         assert (status.fast_reads, status.fast_read_fallbacks) == (1, 0)
 
 
-async def test_without_fast_reads_a_linearizable_read_is_ordered_and_says_so(tmp_path):
+async def test_many_reads_of_large_and_small_values_beside_a_liar_get_their_own_results(tmp_path):
     make_cluster(tmp_path, durability="memory")
-    async with running_cluster(tmp_path), bft.connect(tmp_path, identity="test", timeout=60) as client:
-        await client.put(b"a", b"1")
-        assert (await client.query(kv.encode_get(b"a"))).consistency == "ordered"
-        entry = await client.get(b"a", consistency="linearizable")
-        assert entry is not None
-        assert entry.value == b"1"
-
-
-async def test_with_one_replica_dead_and_one_behind_a_read_is_ordered_instead(tmp_path):
-    make_cluster(tmp_path, durability="memory", fast_reads=True)
+    values = {b"%d" % number: bytes([number]) * size for number, size in enumerate([1, 2000, 700_000, 700_000, 50])}
     async with AsyncExitStack() as stack:
-        for replica in range(3):
-            parts: dict[str, Any] = {"make_state": LivesInThePast} if replica == 2 else {}
+        for replica in range(4):
+            parts: dict[str, Any] = {"make_state": MakesUp} if replica == 3 else {}
             await stack.enter_async_context(running(replica_config(tmp_path, replica), **parts))
         client = await stack.enter_async_context(bft.connect(tmp_path, identity="test", timeout=60))
+        await asyncio.gather(*[client.put(key, value) for key, value in values.items()])
+        await until(lambda: all(replica.connected for replica in client.status().replicas))
+        entries = await asyncio.gather(*[client.get(key, consistency="linearizable") for key in 2 * [*values]])
+        assert [entry and entry.value for entry in entries] == 2 * [*values.values()]
+        assert client.status().fast_reads > 0
+
+
+async def test_a_read_fails_when_the_client_is_closed(tmp_path):
+    make_cluster(tmp_path, n=1, durability="memory")
+    async with running_cluster(tmp_path, 1), bft.connect(tmp_path, identity="test", timeout=60) as client:
+        reading = asyncio.ensure_future(client.query(kv.encode_get(b"a")))
+        await asyncio.sleep(0)
+        await client.close()
+        with pytest.raises(bft.ClientClosed):
+            await reading
+
+
+async def test_a_read_on_which_no_two_replicas_agree_is_ordered_instead(tmp_path):
+    make_cluster(tmp_path, durability="memory")
+    async with AsyncExitStack() as stack:
+        for replica, state in enumerate((ReplicatedState, MakesUp, LivesInThePast)):
+            await stack.enter_async_context(running(replica_config(tmp_path, replica), make_state=state))
+        client = await stack.enter_async_context(bft.connect(tmp_path, identity="test", timeout=60))
+        await until(lambda: sum(replica.connected for replica in client.status().replicas) == 3)
         assert await client.get(b"a", consistency="linearizable") is None
         await client.put(b"a", b"1")
         read = await client.query(kv.encode_get(b"a"))
@@ -163,7 +179,7 @@ async def history_of(directory, liar: type[ReplicatedState], *, seconds_max: flo
 
 @pytest.mark.parametrize("liar", [LivesInThePast, pytest.param(MakesUp, marks=pytest.mark.campaign)])
 async def test_a_history_with_a_liar_and_a_laggard_is_linearizable(tmp_path, liar):
-    make_cluster(tmp_path, fast_reads=True, checkpoint_interval=8, window=16, **QUICK)
+    make_cluster(tmp_path, checkpoint_interval=8, window=16, **QUICK)
     history, fast = await history_of(tmp_path, liar)
     verdict = check(history)
     assert verdict, str(verdict)
@@ -171,7 +187,7 @@ async def test_a_history_with_a_liar_and_a_laggard_is_linearizable(tmp_path, lia
 
 
 async def test_how_far_the_store_is_never_misses_a_completed_write_and_is_not_ordered(tmp_path):
-    """On a cluster without `fast_reads`, where f + 1 replies complete a write; replica 3 lies and 1 restarts."""
+    """Although f + 1 replies complete a write; replica 3 lies and 1 restarts."""
     make_cluster(tmp_path, checkpoint_interval=8, window=16, **QUICK)
     completed, asked = 0, 0
 

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from bft.codec import MessageType, Query, encode_frame
+from bft.codec import MessageType, Query, QueryAnswer, encode_frame
 from bft.codec.auth import KeySigner
 from bft.core import effects as fx
 from bft.core.effects import Effect, Rejection
@@ -183,11 +183,11 @@ async def test_a_query_is_answered_by_one_replica(tmp_path):
         await client.register()
         await client.call(encode_put(b"a", b"1"))
         await until(lambda: nodes[2].core.last_executed == 2)
-        client.writers[2].write(encode_frame(Query(7, encode_get(b"a"))))
+        client.writers[2].write(encode_frame(Query(7, (encode_get(b"a"),))))
         await until(lambda: client.answers)
-        assert client.answers[0].nonce == 7
-        assert client.answers[0].seq == 2
-        assert value_of(client.answers[0].result) == b"1"
+        (answer,) = client.answers
+        assert isinstance(answer, QueryAnswer)
+        assert (answer.nonce, answer.seq, value_of(answer.results[0])) == (7, 2, b"1")
 
 
 async def test_a_flood_of_queries_that_take_long_delays_nobody(tmp_path):
@@ -206,7 +206,7 @@ async def test_a_flood_of_queries_that_take_long_delays_nobody(tmp_path):
         RawClient(tmp_path, cluster, "flood") as flood,
     ):
         await client.register()
-        flood.writers[0].write(200 * encode_frame(Query(1, encode_get(b"a"))))
+        flood.writers[0].write(200 * encode_frame(Query(1, (encode_get(b"a"),))))
         for number in range(5):
             await client.call(encode_put(b"a", b"%d" % number))
         assert node.counters.queries < 100

@@ -36,7 +36,7 @@ def sign(directory, *names: str) -> bytes:
 
 
 async def test_a_revoked_client_loses_everything_and_the_others_nothing(tmp_path):
-    make_cluster(tmp_path, fast_reads=True, checkpoint_interval=4, window=8)
+    make_cluster(tmp_path, checkpoint_interval=4, window=8)
     for name in ("alice", "bob"):
         add_client(tmp_path, name)
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="bob", timeout=60) as bob:
@@ -137,7 +137,7 @@ async def test_an_administrator_that_revokes_itself_learns_of_the_revocation(tmp
             await alice.put(b"a", b"1")
 
 
-@pytest.mark.parametrize("question", [Query(1, encode_get(b"a")), Watch(0, 1, 0, encode_get(b"a"))])
+@pytest.mark.parametrize("question", [Query(1, (encode_get(b"a"),)), Watch(0, 1, 0, encode_get(b"a"))])
 async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_later_write(
     tmp_path, monkeypatch, question
 ):
@@ -161,7 +161,7 @@ async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_
         laggard._outgoing._waiting_bytes -= 1 << 40
         laggard._schedule.wake()
         await asyncio.wait(alice.tasks)  # all replicas have closed her connections
-    assert not any(b"secret" in answer.result for answer in alice.answers)
+    assert not any(b"secret" in encode_frame(answer) for answer in alice.answers)
 
 
 async def test_a_revoked_administrator_reads_no_state(tmp_path):

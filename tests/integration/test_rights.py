@@ -16,7 +16,7 @@ from tests.integration.test_state_reader import administrator
 
 
 async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, capfd):
-    cluster = make_cluster(tmp_path, fast_reads=True, checkpoint_interval=4, window=8)
+    cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     for name in ("north", "south"):
         add_client(tmp_path, name)
     operator = load_identity(administrator(tmp_path), cluster)

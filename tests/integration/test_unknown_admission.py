@@ -48,7 +48,7 @@ async def assert_serves_only_the_status(directory, node: Node) -> None:
     for question in (
         FetchState(node.status()["snapshot_seq"], (b"",)),
         Prove(1, stored_key(b"secret")),
-        Query(1, encode_get(b"secret")),
+        Query(1, (encode_get(b"secret"),)),
         Watch(0, 1, 0, encode_get(b"secret")),
         KeySigner(key, cluster.domain).sign(register),
     ):
@@ -97,7 +97,7 @@ async def test_a_replica_that_missed_an_epoch_serves_no_client_until_its_state_t
         with pytest.raises(BadResponse, match=Rejection.REVOKED):
             await inspect(epochs.current, 3, thief)
         async with connected(epochs.current, 3, identity(tmp_path, laggard, "test")) as connection:
-            await connection.ask(Query(1, encode_get(b"secret")))
+            await connection.ask(Query(1, (encode_get(b"secret"),)))
 
 
 async def test_a_replica_that_lost_its_disk_serves_no_client_and_routes_no_reply(tmp_path, cluster):

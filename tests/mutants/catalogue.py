@@ -25,6 +25,7 @@ _QUORUM = "bft/core/quorum.py"
 _CONTEXT = "bft/core/context.py"
 _REPLICA = "bft/core/replica.py"
 _CHECKPOINTS = "bft/core/checkpoints.py"
+_READ_COLLECTOR = "bft/client/protocol/read_collector.py"
 _SESSIONS = "bft/execution/sessions.py"
 _EXECUTOR = "bft/execution/executor.py"
 _ADMIN_COMMANDS = "bft/governance/admin_commands.py"
@@ -1021,6 +1022,20 @@ MUTANTS = (
         "bft/kv/history.py",
         "found.next > last\n",
         "found.next >= last\n",
+    ),
+    Mutant("reads: answers below the floor count", _READ_COLLECTOR, " if at >= self.floor]", "]"),
+    Mutant(
+        "reads: f equal answers are enough", _READ_COLLECTOR, "needed = self._quorums.weak", "needed = self._quorums.f"
+    ),
+    Mutant("reads: the floor is too low", _READ_COLLECTOR, "[self._quorums.quorum - 1]", "[self._quorums.quorum - 2]"),
+    Mutant(
+        "reads: a digest passes for a result", _READ_COLLECTOR, " and (vote in self._large or not is_digest(vote))", ""
+    ),
+    Mutant(
+        "reads: a query does not wait for the prepared batches",
+        "bft/node/answers.py",
+        "until = self._core.last_prepared",
+        "until = self._core.last_executed",
     ),
     Mutant(
         "forgotten: last_prepared forgets the certificates of earlier views",

@@ -21,6 +21,7 @@ from bft.codec import (
     QueryAnswer,
     Replies,
     Watch,
+    WatchAnswer,
     decode_body,
     decode_payload,
     encode_body,
@@ -147,6 +148,7 @@ def replies(draw):
     return Replies(tuple(draw(st.lists(reply, min_size=1, max_size=min(count, 4)))))
 
 
+blobs = st.lists(st.binary(max_size=300), min_size=1, max_size=4).map(tuple)
 names = st.from_regex(r"[a-z0-9-]{1,64}", fullmatch=True)
 FRAMES = {
     "request": signed(requests),
@@ -178,13 +180,14 @@ FRAMES = {
     "refusal": st.builds(Refusal, numbers, numbers, st.text(max_size=60)),
     "epoch-proofs": st.builds(EpochProofs, st.binary(max_size=300)),
     "hello": st.builds(Hello, names, numbers, st.sampled_from(Role), names),
-    "query": st.builds(Query, numbers, st.binary(max_size=300)),
+    "query": st.builds(Query, numbers, blobs, st.booleans()),
     "watch": st.builds(Watch, numbers, numbers, numbers, st.binary(max_size=300)),
     "prove": st.builds(Prove, numbers, st.binary(max_size=300)),
     "proof": st.builds(ProofAnswer, numbers, st.binary(max_size=300)),
     "inspect": st.builds(Inspect, numbers),
     "inspection": st.builds(Inspection, numbers, st.binary(max_size=300)),
-    "query-answer": st.builds(QueryAnswer, numbers, numbers, st.binary(max_size=300)),
+    "query-answer": st.builds(QueryAnswer, numbers, numbers, blobs),
+    "watch-answer": st.builds(WatchAnswer, numbers, numbers, st.binary(max_size=300)),
 }
 PAYLOADS = {
     "request": requests,

@@ -13,9 +13,8 @@ from bft.sim.violation import Violation
 pytestmark = pytest.mark.sim
 
 
-@pytest.mark.parametrize("fast_reads", [False, True])
-def test_reads_have_results_and_leave_the_trace_as_it_is(fast_reads):
-    options = SimOptions(seed=0, fault_phase_ns=SECOND, fast_reads=fast_reads, byzantine=((3, "no_replies"),))
+def test_reads_have_results_and_leave_the_trace_as_it_is():
+    options = SimOptions(seed=0, fault_phase_ns=SECOND, byzantine=((3, "no_replies"),))
     with_reads = simulate(replace(options, queries=True))
     assert with_reads.reads > 0
     assert with_reads.trace_hash == simulate(options).trace_hash

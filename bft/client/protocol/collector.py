@@ -1,8 +1,4 @@
-"""A client accepts an outcome that f+1 replicas report, each on an authenticated connection.
-
-On a cluster with fast reads the client needs a quorum.  Then, once a client knows a result, a majority of the correct
-replicas has executed the operation, and every fast read meets that majority (docs/reads.md; Berger et al., SRDS 2021).
-"""
+"""A client accepts an outcome that f+1 replicas report, each on an authenticated connection."""
 
 from collections.abc import Collection
 
@@ -19,11 +15,6 @@ class AcceptedOutcome(Struct, frozen=True):
     replies: tuple[Reply, ...]  # equal replies of at least f+1 replicas: the material for receipts
 
 
-def replies_needed(quorums: Quorums, *, fast_reads: bool) -> int:
-    """How many replicas must report an ordered operation's outcome before a client accepts the outcome."""
-    return quorums.quorum if fast_reads else quorums.weak
-
-
 class ReplyCollector:
     """The replies to one request, at most one of each replica.
 
@@ -35,7 +26,6 @@ class ReplyCollector:
         request: Authenticated[Request],
         quorums: Quorums,
         *,
-        fast_reads: bool = False,
         earlier: Collection[Authenticated[Request]] = (),
     ) -> None:
         """`earlier`: the same request as signed in earlier epochs, where the request may have executed."""
@@ -43,7 +33,7 @@ class ReplyCollector:
         self.signed = {each.digest: each for each in earlier} if earlier else {}
         self.signed[request.digest] = request
         self._n = quorums.n
-        self._needed = replies_needed(quorums, fast_reads=fast_reads)
+        self._needed = quorums.weak
         self._votes: dict[ReplicaId, Reply] = {}
 
     def add(self, sender: ReplicaId, reply: Reply) -> AcceptedOutcome | None:

@@ -274,9 +274,15 @@ def test_an_unknown_key_of_a_replica_stops_up_before_anything_is_started(bft, cl
 
 def test_up_starts_nothing_where_a_setting_is_not_the_same_everywhere(bft, cluster):
     with (cluster / "cluster.toml").open("a") as file:
-        file.write("[protocol]\nfast_reads = true\n")
+        file.write("[protocol]\npipeline_depth = 2\n")
     assert_one_line(bft("cluster", "up", cluster), ExitCode.CONFIGURATION, "replica-0/cluster.toml", "the same")
     assert not (cluster / "replica-0" / "replica.pid").exists()
+
+
+def test_a_cluster_that_still_sets_fast_reads_is_told_to_remove_the_setting(bft, cluster):
+    with (cluster / "cluster.toml").open("a") as file:
+        file.write("[protocol]\nfast_reads = true\n")
+    assert_one_line(bft("cluster", "status", cluster), ExitCode.CONFIGURATION, "remove fast_reads")
 
 
 def test_a_replica_with_an_unknown_key_does_not_run(cluster):

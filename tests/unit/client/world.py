@@ -91,10 +91,8 @@ def cluster_of(parameters: Parameters, name: str = "test", *, epoch: int = 0) ->
 class World:
     """One client and what n replicas would answer it; `now` moves by hand, no jitter, and no request is audited."""
 
-    def __init__(
-        self, n: int = 4, *, session_window: int = 128, fast_reads: bool = False, chance=lambda: 1.0, **settings
-    ) -> None:
-        parameters = Parameters(n=n, session_window=session_window, fast_reads=fast_reads)
+    def __init__(self, n: int = 4, *, session_window: int = 128, chance=lambda: 1.0, **settings) -> None:
+        parameters = Parameters(n=n, session_window=session_window)
         self.n = n
         self.now = 100.0
         self.connections = FakeConnections(Limits.of(parameters), n)

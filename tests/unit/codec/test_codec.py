@@ -14,6 +14,7 @@ from bft.codec import (
     MessageType,
     Prove,
     Query,
+    QueryAnswer,
     Replies,
     Watch,
     decode_body,
@@ -22,7 +23,7 @@ from bft.codec import (
     encode_frame,
     encode_payload,
 )
-from bft.codec.limits import PROVE_KEY, WATCH_OPERATION
+from bft.codec.limits import PROVE_KEY, QUERY_BYTES, QUERY_OPERATIONS, WATCH_OPERATION
 from bft.errors import InvalidMessage
 from bft.messagepack import pack
 from bft.protocol.messages import (
@@ -370,7 +371,11 @@ class TestCounts:
         self.check(lambda count: Refusal(1, 2, "x" * count), 256)
 
     def test_bytes_of_a_query(self):
-        self.check(lambda size: Query(1, bytes(size)), PARAMETERS.request_bytes_max)
+        self.check(lambda size: Query(1, (b"x", bytes(size - 1))), QUERY_BYTES)
+
+    def test_operations_of_a_query_and_their_results(self):
+        self.check(lambda count: Query(1, (b"",) * count), QUERY_OPERATIONS)
+        self.check(lambda count: QueryAnswer(1, 2, (b"",) * count), QUERY_OPERATIONS)
 
     def test_watch(self):
         self.check(lambda size: Watch(1, 2, 3, bytes(size)), WATCH_OPERATION)

@@ -35,7 +35,7 @@ from bft_crypto.keys import PrivateKey
 from tests.integration.harness import add_client, make_cluster
 
 HELLO = encode_frame(Hello("test-0badcafe", 0, Role.CLIENT, "test"))
-QUERY = b"\0\0\0\x06%c\x31\x92\x01\xc4\x00" % PROTOCOL_VERSION
+QUERY = b"\0\0\0\x08%c\x31\x93\x01\x91\xc4\x00\xc3" % PROTOCOL_VERSION
 
 
 @pytest.fixture

@@ -109,12 +109,12 @@ class HeldWal:
 class Held:
     """What leaves for the other replicas while `log` is held."""
 
-    def __init__(self, *, fast_reads: bool = False) -> None:
+    def __init__(self) -> None:
         self.log = HeldWal()
         self.sent: list[bytes] = []
         peers = cast("Any", SimpleNamespace(broadcast=self.sent.append, flush=lambda: None))
         clients = cast("Any", SimpleNamespace(flush=lambda: None))
-        self.outgoing = Outgoing(cast("Any", self.log), peers, clients, lambda: None, fast_reads=fast_reads)
+        self.outgoing = Outgoing(cast("Any", self.log), peers, clients, lambda: None)
 
     def submit(self, frame: bytes, *records: RecordType) -> None:
         self.outgoing.submit(Round([WalEntry(kind, 1, b"") for kind in records], [(None, frame)]))
@@ -180,13 +180,6 @@ async def test_a_tick_writes_that_a_batch_committed_only_once_no_votes_come_that
     assert held.log.written == [RecordType.PREPARED]
     held.outgoing.on_tick()
     assert held.log.written == [RecordType.PREPARED, RecordType.COMMITTED]
-
-
-async def test_with_fast_reads_a_reply_waits_until_it_is_on_disk_that_the_batch_committed():
-    """Otherwise a crash loses this replica's progress, and a quorum of reads may miss the write (docs/reads.md)."""
-    held = Held(fast_reads=True)
-    held.submit(b"reply", RecordType.COMMITTED)
-    assert held.sent == []
 
 
 def replies_in(frames: list[tuple[bytes, int, bytes]]) -> list[list[int]]:

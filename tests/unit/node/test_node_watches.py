@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from bft.codec import Limits, MessageType, QueryAnswer, Watch, decode_body
+from bft.codec import Limits, MessageType, Watch, WatchAnswer, decode_body
 from bft.node import watches as module
 from bft.node.watches import Watches
 from bft.protocol.parameters import Parameters
@@ -30,7 +30,7 @@ class World:
     """The service echoes the operation, and has news once the operation is in `news`."""
 
     def __init__(self) -> None:
-        self.sent: list[tuple[Any, QueryAnswer]] = []
+        self.sent: list[tuple[Any, WatchAnswer]] = []
         self.asked: list[bytes] = []
         self.news: set[bytes] = set()
         self.woken = asyncio.Event()
@@ -38,7 +38,7 @@ class World:
         self.watches = Watches(cast("Any", self), self.ask, self.woken.set, self.shares)
 
     def send_on(self, to: Any, frame: bytes) -> None:
-        answer = decode_body(MessageType.QUERY_ANSWER, frame[6:], Limits.of(Parameters(n=4))).unverified
+        answer = decode_body(MessageType.WATCH_ANSWER, frame[6:], Limits.of(Parameters(n=4))).unverified
         self.sent.append((to, answer))
 
     def ask(self, to: Any, operation: bytes) -> Poll:

@@ -30,8 +30,9 @@ from bft_crypto.keys import PrivateKey
 MEMBERS: Final = 3
 _APART: Final = 100
 _TIMEOUT_S: Final = 30.0  # the SDK's default
-_START_S: Final = 30.0
-_POLL_S: Final = 0.1
+_START_S: Final = 120.0
+_POLL_S: Final = 0.05
+_QUOTA_BYTES_MIN: Final = 2 << 30
 
 
 class _EtcdApiSystem(System):
@@ -65,15 +66,20 @@ class _EtcdApiSystem(System):
 
     async def _until_it_answers(self, servers: list[asyncio.subprocess.Process]) -> None:
         deadline = time.monotonic() + _START_S
-        async with self.session(0) as session:
-            while True:
-                with contextlib.suppress(Timeout):
+        while True:
+            with contextlib.suppress(Timeout):
+                async with self.session(0) as session:  # a new channel has no backoff
                     await session.get(b"bench")
-                    return
-                if time.monotonic() > deadline or any(server.returncode is not None for server in servers):
-                    log = await asyncio.to_thread((self.directory / "server.log").read_text, errors="replace")
-                    raise EnvironmentFailure(f"the system does not start: {(log.splitlines() or ['no output'])[-1]}")
-                await asyncio.sleep(_POLL_S)
+                return
+            if time.monotonic() > deadline or any(server.returncode is not None for server in servers):
+                log = await asyncio.to_thread((self.directory / "server.log").read_text, errors="replace")
+                raise EnvironmentFailure(f"the system does not start: {(log.splitlines() or ['no output'])[-1]}")
+            await asyncio.sleep(_POLL_S)
+
+
+def quota_for(store_bytes: int) -> dict[str, int]:
+    """The setting that gives etcd space for a store and its old versions."""
+    return {"quota-backend-bytes": max(_QUOTA_BYTES_MIN, 8 * store_bytes)}
 
 
 class EtcdSystem(_EtcdApiSystem):
@@ -142,15 +148,35 @@ class EtcdSystem(_EtcdApiSystem):
 class GatewaySystem(_EtcdApiSystem):
     """`bft etcd` in front of four replicas."""
 
+    def __init__(self, directory: Path, *, store_mib: int | None = None) -> None:
+        super().__init__(directory)
+        self._store_mib = store_mib
+        self._command: list[str] = []
+
+    @property
+    def pid(self) -> int:
+        """The gateway's process."""
+        return self.servers[0].pid
+
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[list[int]]:
         """Start the replicas and a single gateway, because all clients are on the same machine."""
-        async with made(BenchOptions(), self.directory / "cluster") as cluster:
+        async with made(BenchOptions(), self.directory / "cluster", store_mib=self._store_mib) as cluster:
             address = f"127.0.0.1:{free_base_port(1)}"
             (self.directory / "address").write_text(address)
-            command = [sys.executable, "-P", "-m", "bft.cli.main", "etcd", str(cluster.directory), "--listen", address]
-            async with self._serving([command]) as gateway:
+            bft = [sys.executable, "-P", "-m", "bft.cli.main"]
+            self._command = [*bft, "etcd", str(cluster.directory), "--listen", address]
+            async with self._serving([self._command]) as gateway:
                 yield [*(pid for pid in cluster.pids() if pid is not None), *gateway]
+
+    async def restart(self) -> float:
+        """`kill -9` the gateway; return the seconds from the next start to the first answer.  Raises BftError."""
+        self.servers[0].kill()
+        await self.servers[0].wait()
+        began = time.monotonic()
+        self.servers[0] = await self.spawn(self._command)
+        await self._until_it_answers(self.servers)
+        return time.monotonic() - began
 
     @contextlib.asynccontextmanager
     async def session(self, client: int) -> AsyncIterator["GrpcSession"]:
@@ -177,8 +203,11 @@ class GrpcSession:
         await self._call(self._transaction, TxnRequest(success=puts).SerializeToString())
 
     async def get(self, key: bytes) -> bytes | None:
-        answer = RangeResponse.FromString(await self._call(self._range, RangeRequest(key=key).SerializeToString()))
+        answer = await self.range(RangeRequest(key=key))
         return answer.kvs[0].value if answer.kvs else None
+
+    async def range(self, request: RangeRequest) -> RangeResponse:
+        return RangeResponse.FromString(await self._call(self._range, request.SerializeToString()))
 
     async def _call(self, method: grpc.aio.UnaryUnaryMultiCallable, request: bytes) -> bytes:
         try:

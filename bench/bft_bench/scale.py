@@ -20,7 +20,7 @@ from bft_bench.scaled_systems import BUNDLE, ScaledSystem, started_replicas
 from bft_bench.subject import Step
 from bft_bench.systems import PBFT
 
-_WRITERS: Final = 8  # each with one bundle in flight
+WRITERS: Final = 8  # each with one bundle in flight
 _CHECKED_EVERY: Final = 997  # of the keys: the value is read back at the end
 _KEY_BYTES: Final = 600  # that a key counts for the store's limit, besides the value
 _SAMPLE_S: Final = 0.05
@@ -68,8 +68,13 @@ async def measure(systems: Sequence[str], options: ScaleOptions, step: Step) -> 
     }
 
 
+def store_bytes_for(keys: int, value_size: int) -> int:
+    """The bytes that so many keys count for a store's limit."""
+    return keys * (value_size + _KEY_BYTES)
+
+
 def _started(name: str, directory: Path, options: ScaleOptions) -> contextlib.AbstractAsyncContextManager[ScaledSystem]:
-    store_bytes = options.keys * (options.value_size + _KEY_BYTES)
+    store_bytes = store_bytes_for(options.keys, options.value_size)
     if name == PBFT:
         return started_replicas(directory, store_bytes=store_bytes)
     from bft_bench.scaled_etcd import started_etcd  # noqa: PLC0415 (needs the extra `etcd`)
@@ -111,10 +116,10 @@ async def _load(system: ScaledSystem, options: ScaleOptions, step: Step, found: 
     bundles = range(0, options.keys, BUNDLE)
 
     def in_order(writer: int) -> Iterator[Sequence[int]]:
-        return (range(first, min(first + BUNDLE, options.keys)) for first in bundles[writer::_WRITERS])
+        return (range(first, min(first + BUNDLE, options.keys)) for first in bundles[writer::WRITERS])
 
     def at_random(writer: int) -> Iterator[Sequence[int]]:
-        own, until = range(writer, options.keys, _WRITERS), time.monotonic() + options.duration_s
+        own, until = range(writer, options.keys, WRITERS), time.monotonic() + options.duration_s
         while time.monotonic() < until:
             yield random.sample(own, min(BUNDLE, len(own)))
 
@@ -128,7 +133,7 @@ async def _load(system: ScaledSystem, options: ScaleOptions, step: Step, found: 
     for name, numbers in (("load_per_s", in_order), ("overwrites_per_s", at_random)):
         step(f"writing {options.keys:,} keys" if numbers is in_order else "overwriting random keys")
         answers = [(time.monotonic(), 0)]
-        await together(*(write(numbers(writer), answers) for writer in range(_WRITERS)))
+        await together(*(write(numbers(writer), answers) for writer in range(WRITERS)))
         found[name] = sum(written for _, written in answers) / (answers[-1][0] - answers[0][0])
         pause_ms = 1000 * max(later[0] - earlier[0] for earlier, later in pairwise(answers))
         found["pause_ms"] = max(found.get("pause_ms", 0), pause_ms)

@@ -10,13 +10,12 @@ from typing import Any, Final
 
 from bft.errors import EnvironmentFailure, Timeout
 from bft.ops import launcher
-from bft_bench.etcd import MEMBERS, EtcdSystem, GrpcSession
+from bft_bench.etcd import MEMBERS, EtcdSystem, GrpcSession, quota_for
 from bft_bench.helper import ProcessFailed
 from bft_bench.scaled_systems import PATIENCE_S, POLL_S, ScaledSystem
 from bft_crypto.ca import CERTIFICATE_FILE
 
 _SNAPSHOT_COUNT: Final = 200  # by default a member keeps 100,000 entries of its log in memory
-_QUOTA_BYTES_MIN: Final = 2 << 30
 
 
 @contextlib.asynccontextmanager
@@ -25,8 +24,7 @@ async def started_etcd(directory: Path, *, store_bytes: int) -> AsyncIterator[Sc
     if shutil.which("etcdctl") is None:
         raise EnvironmentFailure("etcdctl is not installed: apt install etcd-client")
     await asyncio.to_thread(directory.mkdir)
-    settings = {"snapshot-count": _SNAPSHOT_COUNT, "quota-backend-bytes": max(_QUOTA_BYTES_MIN, 8 * store_bytes)}
-    system = EtcdSystem(directory, settings)
+    system = EtcdSystem(directory, {"snapshot-count": _SNAPSHOT_COUNT, **quota_for(store_bytes)})
     async with system.running(), system.session(0) as session:
         members = _EtcdMembers(system, session)
         await members.choose_follower()

@@ -48,13 +48,17 @@ class ScaledSystem(Protocol):
         ...
 
 
+def store_mib_for(store_bytes: int) -> int:
+    """The `--store-mib` of a cluster with space for the store."""
+    return max(_STORE_MIB_MIN, 1 + (store_bytes >> 20))
+
+
 @contextlib.asynccontextmanager
 async def started_replicas(directory: Path, *, store_bytes: int) -> AsyncIterator[ScaledSystem]:
     """Start four replicas, with space for the store.  Raises BftError or OSError."""
     settings = ClientSettings(timeout_s=PATIENCE_S, bundles_max=16, bundle_operations_max=BUNDLE)
-    store_mib = max(_STORE_MIB_MIN, 1 + (store_bytes >> 20))
     async with (
-        made(BenchOptions(), directory, store_mib=store_mib) as cluster,
+        made(BenchOptions(), directory, store_mib=store_mib_for(store_bytes)) as cluster,
         connect(directory, settings=settings) as client,
     ):
         yield _Replicas(cluster, client)

@@ -38,10 +38,10 @@ async def serve(options: BenchOptions) -> bool:
         ):
             pids = [pid for pid in subject.pids() if pid is not None]
             if options.warmup_s:
-                await _turn(load, pids, options.warmup_s)
+                await turn(load, pids, options.warmup_s)
             helper.send({"ready": True, "machine": machine.describe(), "duration_s": options.duration_s})
             while command := await commands.readline():
-                helper.send(await _turn(load, pids, float(command)))
+                helper.send(await turn(load, pids, float(command)))
             record = await load.finish()
             found = await checks(options, subject, load.prefix, record)
     safe = all(one.holds for one in found)
@@ -49,7 +49,7 @@ async def serve(options: BenchOptions) -> bool:
     return safe
 
 
-async def _turn(load: LoadGenerator, pids: Sequence[int], seconds: float) -> dict[str, Any]:
+async def turn(load: LoadGenerator, pids: Sequence[int], seconds: float) -> dict[str, Any]:
     """Let tasks begin operations for that long. A turn lasts until the last answer and counts all answers.
 
     A turn of fixed length would hold a wave of answers more or less when latency is a large part of the turn.

@@ -140,6 +140,7 @@ def _options_of(
         "bft bench run --behaviour 0=equivocate_split@4s",
         "bft bench suite",
         "bft bench scale",
+        "bft bench gateway",
         "bft bench compare ../before .",
     ),
 )
@@ -298,6 +299,34 @@ def scale(
     figures = document["figures"]
     rows = [(title, *(rate(found[name]) for found in figures.values())) for name, title in ROWS.items()]
     print_table(("", *(f"{system}#" for system in figures)), rows)
+    click.echo(f"results in {directory}")
+
+
+@bench.command(epilog=examples("bft bench gateway", "bft bench gateway --keys 50000 --value-size 4096"))
+@click.option("--keys", type=click.IntRange(1000), default=1_000_000, show_default=True, help="Keys of the range.")
+@click.option("--value-size", type=click.IntRange(16, 4096), default=100, show_default=True, help="Bytes of a value.")
+@click.option("--turns", type=click.IntRange(1, 100), default=10, show_default=True, help="Turns of each system.")
+@_OUT
+@_JSON
+def gateway(*, keys: int, value_size: int, turns: int, out: Path | None, as_json: bool) -> None:
+    """Measure `bft etcd` beside three members of etcd: gets, puts, pages of a large range, a start.
+
+    The same client code drives both systems, which work in turns. Exits with 8 when an answer is wrong.
+    """
+    try:
+        from bft_bench.gateway import COLUMNS, GatewayOptions, measure, rows
+    except ModuleNotFoundError as error:
+        raise EnvironmentFailure(
+            f"{error.name} is not installed: run `pip install '.[bench,etcd]'` in the clone"
+        ) from error
+
+    with _results(out) as directory:
+        document = asyncio.run(measure(GatewayOptions(keys, value_size, turns), _step))
+        (directory / "gateway.json").write_text(json.dumps(document, indent=2) + "\n")
+    if as_json:
+        print_json(document)
+        return
+    print_table(COLUMNS, list(rows(document["figures"])))
     click.echo(f"results in {directory}")
 
 

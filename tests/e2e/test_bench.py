@@ -1,6 +1,7 @@
 """`bft bench` on real processes: figures and verdict are true, and nothing is left behind."""
 
 import json
+import shutil
 import signal
 import subprocess
 import sys
@@ -13,6 +14,7 @@ import pytest
 from bft.cli import main
 from bft.client import connect
 from bft.errors import ConfigurationError, ExitCode
+from bft_bench import gateway
 from bft_bench.scale import ROWS
 from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, redirected, wait_until
 
@@ -191,4 +193,16 @@ def test_scale_measures_every_row_through_a_restart_a_lost_disk_and_a_backup(tmp
     assert ended == ExitCode.OK, printed()
     figures = json.loads((tmp_path / "out" / "scale.json").read_text())["figures"]["pbft"]
     assert all(figures[name] > 0 for name in ROWS if name != "leader_changes")
+    assert_nothing_is_left(scratch)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+def test_the_gateway_is_measured_in_every_row_beside_etcd(tmp_path: Path, scratch: Path) -> None:
+    with redirected() as printed:
+        ended = main.run(["bench", "gateway", "--keys", "2000", "--turns", "1", "--out", str(tmp_path / "out")])
+    assert ended == ExitCode.OK, printed()
+    figures = json.loads((tmp_path / "out" / "gateway.json").read_text())["figures"]
+    assert all(figures["gateway"][name] > 0 for name in gateway.ROWS)
+    assert all(figures["etcd"][name] > 0 for name in ("gets_per_s", "puts_per_s", "first_page_ms", "later_page_ms"))
     assert_nothing_is_left(scratch)

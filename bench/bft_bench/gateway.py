@@ -1,0 +1,208 @@
+"""`bft bench gateway`: `bft etcd` beside three members of etcd, with the same client code for both.
+
+Both systems are up during the whole run and work in turns, so that a change of the machine's speed meets both.
+"""
+
+import random
+import statistics
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+from bft.errors import VerificationFailed
+from bft.etcd.messages import RangeRequest, RangeResponse
+from bft_bench import machine
+from bft_bench.etcd import EtcdSystem, GatewaySystem, GrpcSession, quota_for
+from bft_bench.helper import together
+from bft_bench.janitor import workplace
+from bft_bench.load import connected
+from bft_bench.options import BenchOptions
+from bft_bench.scale import WRITERS, store_bytes_for
+from bft_bench.scaled_systems import BUNDLE, store_mib_for
+from bft_bench.show import rate
+from bft_bench.subject import Step, SystemUnderTest
+from bft_bench.turns import turn
+from bft_bench.verdict import checks
+
+_CLIENTS: Final = 4
+_INFLIGHT: Final = 32  # of each client
+_TURN_S: Final = 2.0  # many times the latency of a call
+_PAGE_KEYS: Final = 500  # as Kubernetes' clients ask
+_CHANGED_KEYS: Final = 1000  # between the first page and the later page
+_STARTS: Final = 3
+_PREFIX: Final = b"/registry/pods/"
+_PREFIX_END: Final = b"/registry/pods0"
+
+COLUMNS: Final = ("", "gateway#", "etcd#", "gateway / etcd#")
+ROWS: Final = {
+    "gets_per_s": f"gets a second, concurrency {_CLIENTS * _INFLIGHT}",
+    "gets_cpu_us": "CPU time of all servers for a get, us",
+    "puts_per_s": f"puts a second, concurrency {_CLIENTS * _INFLIGHT}",
+    "puts_cpu_us": "CPU time of all servers for a put, us",
+    "first_page_ms": f"the first page of {_PAGE_KEYS} keys, ms",
+    "later_page_ms": "a later page at the first page's revision, ms",
+    "empty_start_ms": "start with an empty store, ms",
+    "large_start_ms": "start with the large store, ms",
+    "empty_start_mb": "memory after a start with an empty store, MiB",
+    "large_start_mb": "memory after a start with the large store, MiB",
+    "used_mb": "memory after all calls, MiB",
+}
+
+Samples: TypeAlias = defaultdict[str, list[float]]  # by the name of the row
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayOptions:
+    """The size of the large range, and how often each system is measured."""
+
+    keys: int
+    value_size: int
+    turns: int
+
+
+@dataclass(frozen=True, slots=True)
+class _Side:
+    """A running system, and its measurements so far."""
+
+    name: str  # as for --system
+    subject: SystemUnderTest
+    session: GrpcSession
+    samples: Samples
+
+
+async def measure(options: GatewayOptions, step: Step) -> dict[str, Any]:
+    """Measure both systems, and return the content of gateway.json.  Raises BftError or OSError."""
+    store_bytes = 2 * store_bytes_for(options.keys, options.value_size)  # with space for old versions
+    own: Samples = defaultdict(list)
+    other: Samples = defaultdict(list)
+    with workplace() as scratch:
+        gateway = GatewaySystem(scratch / "gateway", store_mib=store_mib_for(store_bytes))
+        etcd = EtcdSystem(scratch / "etcd", quota_for(store_bytes))
+        for system in (gateway, etcd):
+            system.directory.mkdir()
+        step("starting the gateway and etcd")
+        async with gateway.running() as (*replicas, _), etcd.running() as members:
+            await _measure_starts(gateway, "empty", own)
+            async with gateway.session(0) as to_gateway, etcd.session(0) as to_etcd:
+                pids = [*replicas, gateway.pid]
+                sides = [
+                    _Side("gateway", SystemUnderTest(gateway.directory, members=pids), to_gateway, own),
+                    _Side("etcd", SystemUnderTest(etcd.directory, members=members), to_etcd, other),
+                ]
+                for calls in ("gets", "puts"):
+                    step(f"{calls}: {options.turns} turns of each system")
+                    await _measure_calls(sides, calls, options, scratch)
+                await _measure_pages(sides, options, step)
+            own["used_mb"].append(machine.resident_mb(gateway.pid) or 0.0)
+            step("restarting the gateway")
+            await _measure_starts(gateway, "large", own)
+    samples = {side.name: side.samples for side in sides}
+    return {
+        "schema": "bft-bench-gateway/1",
+        "options": asdict(options),
+        "machine": machine.describe(),
+        "figures": {
+            name: {row: statistics.median(values) for row, values in found.items()} for name, found in samples.items()
+        },
+        "samples": samples,
+    }
+
+
+def rows(figures: Mapping[str, Mapping[str, float]]) -> Iterator[tuple[str, ...]]:
+    """The table under `COLUMNS`."""
+    for name, title in ROWS.items():
+        own, other = figures["gateway"][name], figures["etcd"].get(name)
+        yield (title, rate(own), rate(other), f"{own / other:.2f}") if other else (title, rate(own), "", "")
+
+
+def _in_turns(sides: Sequence[_Side], turns: int) -> Iterator[_Side]:
+    """Each side so many times; the sides take turns at going first."""
+    for number in range(turns):
+        yield from reversed(sides) if number % 2 else sides
+
+
+async def _measure_starts(gateway: GatewaySystem, store: str, samples: Samples) -> None:
+    for _ in range(_STARTS):
+        samples[f"{store}_start_ms"].append(1000 * await gateway.restart())
+        samples[f"{store}_start_mb"].append(machine.resident_mb(gateway.pid) or 0.0)
+
+
+async def _measure_calls(sides: Sequence[_Side], calls: str, options: GatewayOptions, scratch: Path) -> None:
+    """Put the load of `bft bench run` on each side in turns, and check each side's history."""
+    reads = 1.0 if calls == "gets" else 0.0
+    runs = {
+        side.name: BenchOptions(
+            system=side.name, clients=_CLIENTS, inflight=_INFLIGHT, value_size=options.value_size, reads=reads
+        )
+        for side in sides
+    }
+    async with AsyncExitStack() as stack:
+        loads = {
+            side.name: await stack.enter_async_context(connected(runs[side.name], side.subject.directory, scratch))
+            for side in sides
+        }
+        for side in sides:  # the warm-up
+            await turn(loads[side.name], side.subject.members, _TURN_S)
+        for side in _in_turns(sides, options.turns):
+            found = await turn(loads[side.name], side.subject.members, _TURN_S)
+            side.samples[f"{calls}_per_s"].append(found["operations_per_s"])
+            side.samples[f"{calls}_cpu_us"].append(found["replicas_cpu_us_per_operation"])
+        for side in sides:
+            load = loads[side.name]
+            for check in await checks(runs[side.name], side.subject, load.prefix, await load.finish()):
+                if not check.holds:
+                    raise VerificationFailed(f"{side.name} is not safe, so the run has no figures: {check.found}")
+
+
+async def _measure_pages(sides: Sequence[_Side], options: GatewayOptions, step: Step) -> None:
+    """List as Kubernetes does: the first page fixes the revision, and keys change before a later page is read."""
+    for side in sides:
+        step(f"writing {options.keys:,} keys to {side.name}")
+        await _write(side.session, range(options.keys), options.value_size)
+    step("reading pages")
+    revisions = {}
+    for side in _in_turns(sides, options.turns):
+        revisions[side.name] = await _read_page(side, "first_page_ms", range(options.keys), revision=0)
+    later = range(options.keys // 2, options.keys)
+    for side in sides:
+        await _write(side.session, later[:: max(1, len(later) // _CHANGED_KEYS)], options.value_size)
+    for side in _in_turns(sides, options.turns):
+        await _read_page(side, "later_page_ms", later, revision=revisions[side.name])
+
+
+async def _write(session: GrpcSession, numbers: range, value_size: int) -> None:
+    bundles = (numbers[first : first + BUNDLE] for first in range(0, len(numbers), BUNDLE))
+
+    async def write() -> None:
+        for bundle in bundles:
+            await session.put_all([(_key(number), random.randbytes(value_size)) for number in bundle])
+
+    await together(*(write() for _ in range(WRITERS)))
+
+
+async def _read_page(side: _Side, row: str, numbers: range, *, revision: int) -> int:
+    """Time a page from the first of the keys `numbers` on, and return the store's revision."""
+    request = RangeRequest(key=_key(numbers[0]), range_end=_PREFIX_END, limit=_PAGE_KEYS, revision=revision)
+    began = time.monotonic()
+    page = await side.session.range(request)
+    side.samples[row].append(1000 * (time.monotonic() - began))
+    if not _is_right_page(page, numbers, revision=revision):
+        raise VerificationFailed(f"{side.name} answered with a wrong page, so the run has no figures")
+    return page.header.revision
+
+
+def _is_right_page(page: RangeResponse, numbers: range, *, revision: int) -> bool:
+    """Whether the page has the first of the keys `numbers` as of `revision` (0: now), and counts all of these keys."""
+    return (
+        [pair.key for pair in page.kvs] == [_key(number) for number in numbers[:_PAGE_KEYS]]
+        and all(pair.mod_revision <= (revision or page.header.revision) for pair in page.kvs)
+        and (page.count, page.more) == (len(numbers), len(numbers) > _PAGE_KEYS)
+    )
+
+
+def _key(number: int) -> bytes:
+    return b"%s%012d" % (_PREFIX, number)

@@ -6,6 +6,8 @@ BUDGET ?= 300
 DEPTH ?= 2
 ROUNDS ?= 50
 MINUTES ?= 30
+KUBERNETES_VERSION := 1.34
+KUBERNETES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/kubernetes-$(KUBERNETES_VERSION)/bin
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -21,7 +23,7 @@ PIP := $(PY) -m pip --quiet --disable-pip-version-check --no-input
 READY := .venv/.ready
 LOCK := deploy/requirements-dev.lock
 
-.PHONY: help setup demo test test-install check format sim crash soak attacks mutants mutants-sim track-record twins bench lock clean
+.PHONY: help setup demo test test-install check format sim crash soak kubernetes attacks mutants mutants-sim track-record twins bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -59,6 +61,9 @@ crash: $(READY) ## Kill replica processes at random under load, ROUNDS=50 times:
 soak: $(READY) ## Let one cluster work for MINUTES=30, through kills and pauses: no write and no event may be lost
 	@SOAK_MINUTES=$(MINUTES) $(PY) -m pytest -q -s tests/e2e/test_soak.py -m slow
 
+kubernetes: $(READY) $(KUBERNETES)/kube-apiserver ## Run a Kubernetes control plane on the etcd gateway, through a killed primary, a lying replica and a killed gateway
+	@KUBERNETES_BIN=$(KUBERNETES) $(PY) -m pytest -q -s tests/e2e/test_control_plane.py -m slow
+
 attacks: $(READY) ## Measure a client beside hostile tenants and a faulty replica: all, or ARGS='--short delay ten-large'
 	@$(PY) -m tests.attacks.run $(ARGS)
 
@@ -86,6 +91,12 @@ lock: $(READY) ## Pin the newest allowed dependencies again, with hashes (needs 
 clean: ## Remove .venv, caches and build products
 	@rm -rf .venv .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis build dist
 	@find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+%/bin/kube-apiserver:
+	@command -v micromamba > /dev/null || \
+	  { echo 'install micromamba, or name a folder with the programs of Kubernetes: make KUBERNETES=/path/to/bin' >&2; exit 1; }
+	@micromamba create --yes --quiet --prefix $* --override-channels --channel conda-forge \
+	  kubernetes-server=$(KUBERNETES_VERSION) kubernetes-client=$(KUBERNETES_VERSION)
 
 # Made once: another Python on top of an existing .venv would break it.  `make clean` lets you choose again.
 $(BIN)/pip:

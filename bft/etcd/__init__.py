@@ -2,5 +2,8 @@
 
 `messages` defines the wire format, `mirror` holds the store in memory and `follower` keeps the mirror up to date.
 `transactions` evaluates requests on the mirror.  `kv`, `watches`, `leases` and `maintenance` are etcd's services,
-`server` routes each call to a service, `json_interface` translates JSON, and `port` serves both.  See docs/etcd.md.
+and `routes` lists their methods.
+
+`port` accepts connections, which `http2` or `http1` then serves.  `grpc_interface` and `json_interface` decode a call,
+and `calls` runs the call's handler.  `monitoring` makes the pages for probes.  See docs/etcd.md.
 """

@@ -1,24 +1,42 @@
 """The TLS credentials with which the gateway serves other machines."""
 
 import ssl
+from collections.abc import Iterable
+from dataclasses import dataclass
 from pathlib import Path
 
-import grpc
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from bft.config import load_cluster
 from bft.errors import ConfigurationError
 from bft_crypto import tls
-from bft_crypto.certificates import InvalidCertificate, authority_of_pem
+from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.keys import InvalidKey
 
 
-def server_credentials(directory: Path, certificate: Path, key: Path) -> grpc.ServerCredentials:
-    """Mutual TLS: clients need a certificate of the cluster's CA too."""
-    ca = load_cluster(directory).ca
+@dataclass(frozen=True, slots=True)
+class Credentials:
+    """Mutual TLS. A client needs a valid certificate of the cluster's CA that is also one of `admitted`.
+
+    The operator names certificates, and not names, because the CA's key alone can certify any name.
+    """
+
+    context: ssl.SSLContext
+    admitted: frozenset[bytes]  # in DER
+
+
+def load_credentials(directory: Path, certificate: Path, key: Path, admitted: Iterable[Path]) -> Credentials:
+    """Raises ConfigurationError and OSError."""
     try:
-        tls.server_context(certificate=certificate, key=key, ca=ca)  # only to validate: gRPC gives no reasons
+        context = tls.etcd_server_context(certificate=certificate, key=key, ca=load_cluster(directory).ca)
     except (InvalidCertificate, InvalidKey) as error:
         raise ConfigurationError(str(error)) from error
-    # Of a renewed CA's two certificates gRPC may take the expired certificate: findings/grpcio-renewed-ca.sh.
-    authority = ssl.DER_cert_to_PEM_cert(authority_of_pem(ca.read_bytes())).encode()
-    return grpc.ssl_server_credentials([(key.read_bytes(), certificate.read_bytes())], authority, True)
+    return Credentials(context, frozenset(map(_read_certificate, admitted)))
+
+
+def _read_certificate(path: Path) -> bytes:
+    try:
+        return x509.load_pem_x509_certificate(path.read_bytes()).public_bytes(Encoding.DER)
+    except ValueError as error:
+        raise ConfigurationError(f"{path} is no certificate: give --admit a client's .crt file") from error

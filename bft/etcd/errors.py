@@ -1,45 +1,60 @@
 """The refusals that etcd's clients know: a gRPC status and a text, which some clients compare."""
 
+from enum import IntEnum
 from typing import Final
-
-import grpc
 
 from bft.errors import ApplicationError, BftError, Overloaded
 
-_STATUS: Final = grpc.StatusCode
+
+class Status(IntEnum):
+    """The status codes of gRPC that the gateway uses."""
+
+    OK = 0
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    NOT_FOUND = 5
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
 
 
 class Refused(Exception):
     """A call that is answered with an error."""
 
-    def __init__(self, status: grpc.StatusCode, text: str) -> None:
+    def __init__(self, status: Status, text: str) -> None:
         super().__init__(text)
         self.status = status
         self.text = text
 
 
-def _refused(status: grpc.StatusCode, text: str) -> Refused:
+def _refused(status: Status, text: str) -> Refused:
     return Refused(status, f"etcdserver: {text}")
 
 
-COMPACTED: Final = _refused(_STATUS.OUT_OF_RANGE, "mvcc: required revision has been compacted")
-FUTURE: Final = _refused(_STATUS.OUT_OF_RANGE, "mvcc: required revision is a future revision")
-NO_SPACE: Final = _refused(_STATUS.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
-KEY_MISSING: Final = _refused(_STATUS.INVALID_ARGUMENT, "key is not provided")
-KEY_NOT_FOUND: Final = _refused(_STATUS.INVALID_ARGUMENT, "key not found")
-KEY_TWICE: Final = _refused(_STATUS.INVALID_ARGUMENT, "duplicate key given in txn request")
-VALUE_GIVEN: Final = _refused(_STATUS.INVALID_ARGUMENT, "value is provided")
-LEASE_GIVEN: Final = _refused(_STATUS.INVALID_ARGUMENT, "lease is provided")
-SORT_INVALID: Final = _refused(_STATUS.INVALID_ARGUMENT, "invalid sort option")
-TOO_MANY_OPERATIONS: Final = _refused(_STATUS.INVALID_ARGUMENT, "too many operations in txn request")
-TOO_LARGE: Final = _refused(_STATUS.INVALID_ARGUMENT, "request is too large")
-LEASE_NOT_FOUND: Final = _refused(_STATUS.NOT_FOUND, "requested lease not found")
-LEASE_EXISTS: Final = _refused(_STATUS.FAILED_PRECONDITION, "lease already exists")
-LEASE_TOO_LONG: Final = _refused(_STATUS.OUT_OF_RANGE, "too large lease TTL")
-PERMISSION_DENIED: Final = _refused(_STATUS.PERMISSION_DENIED, "permission denied")
-AUTH_OFF: Final = _refused(_STATUS.FAILED_PRECONDITION, "authentication is not enabled")
-NO_ROOT: Final = _refused(_STATUS.FAILED_PRECONDITION, "root user does not exist")
-SERVICE_NOT_FOUND: Final = Refused(_STATUS.NOT_FOUND, "unknown service")  # gRPC's text
+COMPACTED: Final = _refused(Status.OUT_OF_RANGE, "mvcc: required revision has been compacted")
+FUTURE: Final = _refused(Status.OUT_OF_RANGE, "mvcc: required revision is a future revision")
+NO_SPACE: Final = _refused(Status.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
+KEY_MISSING: Final = _refused(Status.INVALID_ARGUMENT, "key is not provided")
+KEY_NOT_FOUND: Final = _refused(Status.INVALID_ARGUMENT, "key not found")
+KEY_TWICE: Final = _refused(Status.INVALID_ARGUMENT, "duplicate key given in txn request")
+VALUE_GIVEN: Final = _refused(Status.INVALID_ARGUMENT, "value is provided")
+LEASE_GIVEN: Final = _refused(Status.INVALID_ARGUMENT, "lease is provided")
+SORT_INVALID: Final = _refused(Status.INVALID_ARGUMENT, "invalid sort option")
+TOO_MANY_OPERATIONS: Final = _refused(Status.INVALID_ARGUMENT, "too many operations in txn request")
+TOO_LARGE: Final = _refused(Status.INVALID_ARGUMENT, "request is too large")
+LEASE_NOT_FOUND: Final = _refused(Status.NOT_FOUND, "requested lease not found")
+LEASE_EXISTS: Final = _refused(Status.FAILED_PRECONDITION, "lease already exists")
+LEASE_TOO_LONG: Final = _refused(Status.OUT_OF_RANGE, "too large lease TTL")
+PERMISSION_DENIED: Final = _refused(Status.PERMISSION_DENIED, "permission denied")
+AUTH_OFF: Final = _refused(Status.FAILED_PRECONDITION, "authentication is not enabled")
+NO_ROOT: Final = _refused(Status.FAILED_PRECONDITION, "root user does not exist")
+NO_LEADER: Final = _refused(Status.UNAVAILABLE, "no leader")
+STOPPED: Final = _refused(Status.UNAVAILABLE, "server stopped")
+SERVICE_NOT_FOUND: Final = Refused(Status.NOT_FOUND, "unknown service")  # gRPC's text
 
 _OF_SERVICE: Final = {
     "bad_value": TOO_LARGE,
@@ -60,8 +75,8 @@ def refusal_of(error: BftError) -> Refused:
     """
     match error:
         case ApplicationError():
-            return _OF_SERVICE.get(error.code) or Refused(_STATUS.INVALID_ARGUMENT, f"{error.code}: {error}")
+            return _OF_SERVICE.get(error.code) or Refused(Status.INVALID_ARGUMENT, f"{error.code}: {error}")
         case Overloaded():
-            return Refused(_STATUS.RESOURCE_EXHAUSTED, f"etcdserver: too many requests: {error}")
+            return Refused(Status.RESOURCE_EXHAUSTED, f"etcdserver: too many requests: {error}")
         case _:
-            return Refused(_STATUS.UNAVAILABLE, str(error))
+            return Refused(Status.UNAVAILABLE, str(error))

@@ -22,7 +22,7 @@ class Gateway:
         self.name = name
         self.address = address
         self.cluster_id = _number(name)
-        self.member_id = _number(f"{name} {address}")
+        self.member_id = member_id(name, address)
         self.mirror = Mirror()
         self.follower = Follower(cluster, self.mirror)
         self._cluster = cluster
@@ -38,6 +38,11 @@ class Gateway:
         """The header of a response; the default revision is the latest that the gateway knows."""
         at = max(self.follower.known, 1) if revision is None else revision
         return ResponseHeader(cluster_id=self.cluster_id, member_id=self.member_id, raft_term=RAFT_TERM, revision=at)
+
+
+def member_id(cluster: str, url: str) -> int:
+    """The ID of the gateway at a URL, which all gateways of a cluster agree on."""
+    return _number(f"{cluster} {url}")
 
 
 def _number(name: str) -> int:

@@ -1,174 +1,178 @@
-"""etcd's interface in JSON over HTTP. Each request becomes a call over gRPC, so both interfaces do the same.
+"""etcd's interface in JSON over HTTP. The same handlers serve gRPC, so both interfaces do the same.
 
 Bytes are base64, numbers of 64 bits are strings, and fields with the default value are left out.
 """
 
+import asyncio
 import json
 from base64 import b64decode
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, Self
+from urllib.parse import parse_qs
 
-import grpc
-import grpc.aio
-from aiohttp import web
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
-from bft.etcd import messages as m
+from bft.etcd.calls import REQUEST_BYTES_MAX, Calls
 from bft.etcd.descriptors import Message
-from bft.etcd.maintenance import VERSION
+from bft.etcd.errors import TOO_LARGE, Refused, Status
+from bft.etcd.exchange import Exchange
+from bft.etcd.monitoring import JSON, TEXT, Monitoring, Page, json_page, json_text
+from bft.etcd.routes import BidiStream, Route, ServerStream
 
-BODY_BYTES_MAX: Final = 4 << 20  # base64 makes 2 MiB longer by a third
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-
-_UNARY: Final[Mapping[str, tuple[str, type[Message], type[Message]]]] = {
-    "kv/range": ("KV/Range", m.RangeRequest, m.RangeResponse),
-    "kv/put": ("KV/Put", m.PutRequest, m.PutResponse),
-    "kv/deleterange": ("KV/DeleteRange", m.DeleteRangeRequest, m.DeleteRangeResponse),
-    "kv/txn": ("KV/Txn", m.TxnRequest, m.TxnResponse),
-    "kv/compaction": ("KV/Compact", m.CompactionRequest, m.HeaderOnly),
-    "lease/grant": ("Lease/LeaseGrant", m.LeaseGrantRequest, m.LeaseGrantResponse),
-    "lease/revoke": ("Lease/LeaseRevoke", m.LeaseRequest, m.HeaderOnly),
-    "lease/timetolive": ("Lease/LeaseTimeToLive", m.LeaseTimeToLiveRequest, m.LeaseTimeToLiveResponse),
-    "lease/leases": ("Lease/LeaseLeases", m.Empty, m.LeaseLeasesResponse),
-    "auth/authenticate": ("Auth/Authenticate", m.Empty, m.HeaderOnly),
-    "cluster/member/list": ("Cluster/MemberList", m.Empty, m.MemberListResponse),
-    "maintenance/alarm": ("Maintenance/Alarm", m.Empty, m.AlarmResponse),
-    "maintenance/defragment": ("Maintenance/Defragment", m.Empty, m.HeaderOnly),
-    "maintenance/hash": ("Maintenance/Hash", m.Empty, m.HashKVResponse),
-    "maintenance/status": ("Maintenance/Status", m.Empty, m.StatusResponse),
-}
-_STREAMS: Final[Mapping[str, tuple[str, type[Message], type[Message]]]] = {
-    "watch": ("Watch/Watch", m.WatchRequest, m.WatchResponse),
-    "lease/keepalive": ("Lease/LeaseKeepAlive", m.LeaseRequest, m.LeaseKeepAliveResponse),
-}
-_OLDER_PATHS: Final = ("lease/revoke", "lease/timetolive", "lease/leases")  # etcd also serves the paths below kv/
-_INVALID: Final = grpc.StatusCode.INVALID_ARGUMENT
+BODY_BYTES_MAX: Final = 4 << 20  # base64 makes a request longer by a third
+_PREFIXES: Final = ("/v3/", "/v3beta/")
 _HTTP_STATUS: Final = {
-    _INVALID: HTTPStatus.BAD_REQUEST,
-    grpc.StatusCode.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
-    grpc.StatusCode.NOT_FOUND: HTTPStatus.NOT_FOUND,
-    grpc.StatusCode.FAILED_PRECONDITION: HTTPStatus.PRECONDITION_FAILED,
-    grpc.StatusCode.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
-    grpc.StatusCode.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
-    grpc.StatusCode.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
+    Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
+    Status.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
+    Status.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
+    Status.NOT_FOUND: HTTPStatus.NOT_FOUND,
+    Status.FAILED_PRECONDITION: HTTPStatus.PRECONDITION_FAILED,
+    Status.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
+    Status.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
+    Status.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
 }
 
 
-def application(channel: grpc.aio.Channel) -> web.Application:
-    """The interface as an application of aiohttp; `channel` leads to the gateway's own gRPC server."""
-    made = web.Application(client_max_size=BODY_BYTES_MAX, middlewares=[_plain_errors, _refuse_web_pages])
-    made.router.add_get("/version", _version)
-    made.router.add_get("/health", _health(channel))
-    for path, (method, request, response) in _UNARY.items():
-        handler = _unary(channel.unary_unary(f"/etcdserverpb.{method}"), request, response)
-        made.router.add_post(f"/v3/{path}", handler)
-        if path in _OLDER_PATHS:
-            made.router.add_post(f"/v3/kv/{path}", handler)
-    for path, (method, request, response) in _STREAMS.items():
-        made.router.add_post(
-            f"/v3/{path}", _stream(channel.stream_stream(f"/etcdserverpb.{method}"), request, response)
-        )
-    return made
+class JsonInterface:
+    """Serves each route at the route's JSON paths, and the pages for monitoring."""
+
+    def __init__(self, routes: Iterable[Route], calls: Calls, monitoring: Monitoring) -> None:
+        self._routes = {
+            prefix + path: route for route in routes for path in route.json_paths.split() for prefix in _PREFIXES
+        }
+        self._calls = calls
+        self._pages = monitoring.pages
+
+    async def serve(self, exchange: Exchange) -> None:
+        """Serve one request."""
+        path, _, query = exchange.target.partition("?")
+        route, page = self._routes.get(path), self._pages.get(path)
+        if _is_from_web_page(exchange):
+            await exchange.respond(HTTPStatus.FORBIDDEN, TEXT, b"web pages cannot use this store\n")
+        elif page is not None and exchange.method == "GET":
+            await exchange.respond(*await page(parse_qs(query)))
+        elif route is None or exchange.method != "POST":
+            status = HTTPStatus.NOT_FOUND if route is None and page is None else HTTPStatus.METHOD_NOT_ALLOWED
+            await exchange.respond(status, TEXT, f"{status.phrase}\n".encode())
+        elif isinstance(route, ServerStream | BidiStream):
+            await self._serve_lines(exchange, route)
+        else:
+            await self._serve_document(exchange, route)
+
+    def takes_websocket(self, exchange: Exchange) -> bool:
+        """Whether the request may become a WebSocket."""
+        route = self._routes.get(exchange.target.partition("?")[0])
+        return isinstance(route, BidiStream) and not _is_from_web_page(exchange)
+
+    async def serve_websocket(
+        self, exchange: Exchange, messages: AsyncIterator[bytes], write: Callable[[str], Awaitable[None]]
+    ) -> None:
+        """Serve a stream whose requests and responses are the messages of a WebSocket, until the messages end."""
+        route = self._routes[exchange.target.partition("?")[0]]
+        until_closed = asyncio.timeout(None)
+
+        async def requests() -> AsyncIterator[Message]:
+            async for message in messages:
+                for request in _parsed(message, route.request):
+                    yield request
+            until_closed.reschedule(0)  # a client cannot close only its own half of a WebSocket
+
+        async def tell(document: object) -> None:
+            with suppress(ConnectionError):  # the messages end too
+                await write(json_text(document))
+
+        async def send(response: Message) -> None:
+            await tell({"result": _as_json(response)})
+
+        with suppress(TimeoutError):
+            async with until_closed:
+                refused = await self._calls.run(route, requests(), send, needs_leader=_needs_leader(exchange))
+                if refused is not None:
+                    await tell(_stream_error(refused))
+
+    async def _serve_document(self, exchange: Exchange, route: Route) -> None:
+        async def send(response: Message) -> None:
+            await exchange.respond(*json_page(_as_json(response)))
+
+        refused = await self._calls.run(route, _Body(exchange, route), send, needs_leader=_needs_leader(exchange))
+        if refused is not None:
+            await exchange.respond(*_error_page(refused))
+
+    async def _serve_lines(self, exchange: Exchange, route: Route) -> None:
+        """A line for each response."""
+        is_begun = False
+
+        async def send(response: Message) -> None:
+            nonlocal is_begun
+            if not is_begun:
+                is_begun = True
+                await exchange.begin(JSON)
+            await exchange.write(_line({"result": _as_json(response)}))
+
+        refused = await self._calls.run(route, _Body(exchange, route), send, needs_leader=_needs_leader(exchange))
+        if not is_begun:
+            await exchange.respond(*(Page(HTTPStatus.OK, JSON, b"") if refused is None else _error_page(refused)))
+            return
+        if refused is not None:
+            await exchange.write(_line(_stream_error(refused)))
+        await exchange.end()
 
 
-@web.middleware
-async def _plain_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Report unknown paths and methods in etcd's words."""
-    try:
-        return await handler(request)
-    except web.HTTPClientError as error:
-        return web.Response(text=f"{error.reason}\n", status=error.status)
+class _Body:
+    """Iterates over the requests in a body, when all of the body has arrived."""
+
+    def __init__(self, exchange: Exchange, route: Route) -> None:
+        self._exchange = exchange
+        self._kind = route.request
+        self._requests: Iterator[Message] | None = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Message:
+        if self._requests is None:
+            body = bytearray()
+            while data := await self._exchange.read():
+                body += data
+                if len(body) > BODY_BYTES_MAX:
+                    raise TOO_LARGE
+            self._requests = _parsed(bytes(body).strip() or b"{}", self._kind)
+        for request in self._requests:
+            return request
+        raise StopAsyncIteration
 
 
-@web.middleware
-async def _refuse_web_pages(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Refuse a browser's request for a web page. Otherwise any page opened on the machine could use the store."""
-    if "Origin" in request.headers:
-        raise web.HTTPForbidden(reason="web pages cannot use this store")
-    return await handler(request)
+def _is_from_web_page(exchange: Exchange) -> bool:
+    """Such a request is refused. Otherwise any page that is opened on the machine could use the store."""
+    return b"origin" in exchange.headers
 
 
-async def _version(_: web.Request) -> web.Response:
-    release = VERSION.rpartition(".")[0]
-    return _answer({"etcdserver": VERSION, "etcdcluster": f"{release}.0"})
-
-
-def _health(channel: grpc.aio.Channel) -> Handler:
-    call = channel.unary_unary("/etcdserverpb.Maintenance/Status")
-
-    async def answer(_: web.Request) -> web.Response:
-        try:
-            await call(b"")
-        except grpc.aio.AioRpcError:
-            return _answer({"health": "false"}, HTTPStatus.SERVICE_UNAVAILABLE)
-        return _answer({"health": "true"})
-
-    return answer
-
-
-def _unary(call: Any, kind: type[Message], answer_kind: type[Message]) -> Handler:
-    async def answer(request: web.Request) -> web.Response:
-        try:
-            data = await call(_parsed(await request.read(), kind).SerializeToString())
-        except ValueError as error:
-            return _refusal(_INVALID, str(error))
-        except grpc.aio.AioRpcError as error:
-            return _refusal(error.code(), error.details() or "")
-        return _answer(_as_json(answer_kind.FromString(data)))
-
-    return answer
-
-
-def _stream(call: Any, kind: type[Message], answer_kind: type[Message]) -> Handler:
-    """One request, and a line for each answer."""
-
-    async def answer(request: web.Request) -> web.StreamResponse:
-        try:
-            message = _parsed(await request.read(), kind)
-        except ValueError as error:
-            return _refusal(_INVALID, str(error))
-
-        async def requests() -> AsyncIterator[bytes]:
-            yield message.SerializeToString()
-
-        lines = web.StreamResponse(headers={"Content-Type": "application/json"})
-        try:
-            async for data in call(requests()):
-                if not lines.prepared:
-                    await lines.prepare(request)
-                line = _text({"result": _as_json(answer_kind.FromString(data))})
-                await lines.write(f"{line}\n".encode())
-        except grpc.aio.AioRpcError as error:
-            if not lines.prepared:
-                return _refusal(error.code(), error.details() or "")
-            status = _http_status(error.code())
-            told = {
-                "grpc_code": error.code().value[0],
-                "http_code": status,
-                "message": error.details(),
-                "http_status": status.phrase,
-            }
-            await lines.write(f"{_text({'error': told})}\n".encode())
-        return lines
-
-    return answer
+def _needs_leader(exchange: Exchange) -> bool:
+    return exchange.headers.get(b"grpc-metadata-hasleader") == b"true"
 
 
 # --- messages as JSON -------------------------------------------------------------------------------------------------
 
 
-def _parsed(body: bytes, kind: type[Message]) -> Message:
-    """Raises ValueError."""
+def _parsed(body: bytes, kind: type[Message]) -> Iterator[Message]:
+    """The requests that follow each other in a body. Raises Refused."""
     try:
-        document = json.loads(body or b"{}")
-        message: Message = ParseDict(_known(document, kind.DESCRIPTOR), kind())  # type: ignore[attr-defined]
-    except ParseError as error:
-        raise ValueError(str(error)) from None
+        text, position = body.decode().strip(), 0
+        while position < len(text):
+            document, position = json.JSONDecoder().raw_decode(text, position)
+            request: Message = ParseDict(_known(document, kind.DESCRIPTOR), kind())  # type: ignore[attr-defined]
+            if request.ByteSize() > REQUEST_BYTES_MAX:
+                raise TOO_LARGE
+            yield request
+            while text[position : position + 1].isspace():
+                position += 1
+    except (ParseError, ValueError) as error:
+        raise Refused(Status.INVALID_ARGUMENT, str(error)) from None
     except RecursionError:
-        raise ValueError("too deeply nested") from None
-    return message
+        raise Refused(Status.INVALID_ARGUMENT, "too deeply nested") from None
 
 
 def _known(document: Any, descriptor: Descriptor) -> dict[str, Any]:
@@ -197,17 +201,20 @@ def _as_json(message: Message) -> dict[str, Any]:
     return document
 
 
-def _text(document: Any) -> str:
-    return json.dumps(document, separators=(",", ":"), ensure_ascii=False)
+def _line(document: object) -> bytes:
+    return f"{json_text(document)}\n".encode()
 
 
-def _http_status(code: grpc.StatusCode) -> HTTPStatus:
-    return _HTTP_STATUS.get(code, HTTPStatus.INTERNAL_SERVER_ERROR)
+def _http_status(refused: Refused) -> HTTPStatus:
+    return _HTTP_STATUS.get(refused.status, HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
-def _refusal(code: grpc.StatusCode, text: str) -> web.Response:
-    return _answer({"error": text, "message": text, "code": code.value[0]}, _http_status(code))
+def _error_page(refused: Refused) -> Page:
+    return json_page({"error": refused.text, "message": refused.text, "code": refused.status}, _http_status(refused))
 
 
-def _answer(document: Any, status: HTTPStatus = HTTPStatus.OK) -> web.Response:
-    return web.Response(body=_text(document).encode(), status=status, content_type="application/json")
+def _stream_error(refused: Refused) -> object:
+    """The last message of a stream that has failed."""
+    status = _http_status(refused)
+    told = {"grpc_code": refused.status, "http_code": status, "message": refused.text, "http_status": status.phrase}
+    return {"error": told}

@@ -1,11 +1,12 @@
 """etcd's services Cluster, Maintenance and Auth, as far as clients use the services to learn about the server."""
 
+from collections.abc import Iterable
 from typing import Final
 from zlib import crc32
 
 from bft.etcd.descriptors import added
 from bft.etcd.errors import AUTH_OFF, NO_ROOT, SERVICE_NOT_FOUND
-from bft.etcd.gateway import RAFT_TERM, Gateway
+from bft.etcd.gateway import RAFT_TERM, Gateway, member_id
 from bft.etcd.messages import (
     AlarmResponse,
     Empty,
@@ -19,14 +20,16 @@ from bft.etcd.messages import (
 )
 from bft.etcd.transactions import view_at
 
-VERSION: Final = "3.4.31"  # of etcd; from this version on Kubernetes relies on progress notifications
+VERSION: Final = "3.5.24"  # of etcd; kubeadm 1.34 refuses an older version
 
 
 class MaintenanceService:
-    """The gateway answers as the only member, and as the leader."""
+    """The gateway answers as a member, and as the leader, because every gateway serves every call."""
 
-    def __init__(self, gateway: Gateway) -> None:
+    def __init__(self, gateway: Gateway, members: Iterable[str] = ()) -> None:
+        """`members` are the URLs of the other gateways; the gateway's own URL may be among them."""
         self._gateway = gateway
+        self._members = sorted({gateway.address, *members})
 
     # --- Maintenance --------------------------------------------------------------------------------------------------
 
@@ -81,12 +84,14 @@ class MaintenanceService:
     # --- Cluster ------------------------------------------------------------------------------------------------------
 
     async def member_list(self, _: Empty) -> MemberListResponse:
-        """List only this gateway: a client uses the local gateway, and every gateway serves every call."""
+        """List the gateways, because some clients replace their endpoints with this list."""
         answer = MemberListResponse(header=self._gateway.header(0))
-        member = added(answer.members)
-        member.ID, member.name = self._gateway.member_id, self._gateway.name
-        member.peerURLs.append(self._gateway.address)
-        member.clientURLs.append(self._gateway.address)
+        for url in self._members:
+            member = added(answer.members)
+            member.ID = member_id(self._gateway.name, url)
+            member.name = f"{self._gateway.name}-{member.ID:x}"
+            member.peerURLs.append(url)
+            member.clientURLs.append(url)
         return answer
 
     # --- Auth: certificates identify the client, and there are no passwords -------------------------------------------

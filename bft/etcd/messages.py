@@ -346,10 +346,27 @@ class MemberListResponse(Message):
     members: list[Member] = number(2)
 
 
+@unique
+class AlarmType(IntEnum):
+    """What is wrong with the store."""
+
+    NONE = 0
+    NOSPACE = 1
+    CORRUPT = 2
+
+
+class AlarmMember(Message):
+    """An alarm, and the member that raised the alarm."""
+
+    memberID: int = number(1)  # noqa: N815  # etcd's name
+    alarm: AlarmType = number(2)
+
+
 class AlarmResponse(Message):
-    """All alarms: there are none."""
+    """All alarms."""
 
     header: ResponseHeader = number(1)
+    alarms: list[AlarmMember] = number(2)
 
 
 class StatusResponse(Message):

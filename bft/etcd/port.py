@@ -1,76 +1,71 @@
-"""A single port for gRPC and for JSON over HTTP, as in etcd: a connection's first bytes identify the protocol."""
+"""A single port for gRPC and for JSON, as in etcd: a connection's first bytes identify the version of HTTP."""
 
 import asyncio
+import logging
 import os
 import socket
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
-from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import Final, cast
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import asynccontextmanager
+from typing import Any, Final, cast
 
-import grpc
 from aiohttp import web
 
 from bft.config import Address
 from bft.errors import EnvironmentFailure
-from bft.etcd.gateway import Gateway
-from bft.etcd.json_interface import application
-from bft.etcd.server import GRACE_S, serving
+from bft.etcd import http1, http2
+from bft.etcd.calls import Calls
+from bft.etcd.credentials import Credentials
+from bft.etcd.grpc_interface import CONTENT_TYPE, GrpcInterface
+from bft.etcd.json_interface import JsonInterface
+from bft.etcd.maintenance import MaintenanceService
+from bft.etcd.monitoring import Monitoring
+from bft.etcd.routes import Route
 
+GRACE_S: Final = 10.0  # for unary calls in flight at shutdown
+_CLEANUP_S: Final = 1.0  # for handlers that were cancelled at shutdown
 _LISTEN_FDS_START: Final = 3  # the number of the first socket that systemd passes on
-_GRPC_BEGINS: Final = b"PRI"  # HTTP/2's preface; no method of HTTP/1.1 begins so
-_FRAME_HEADER_BYTES: Final = 9  # of HTTP/2; the header begins with the payload's length
-_LENGTH_BYTES: Final = 3
-# RFC 9113 §6.8: no more streams on this connection, please; all that the client has begun until now are served.
-_GOAWAY: Final = b"\0\0\x08\x07\0" + bytes(4) + b"\x7f\xff\xff\xff" + bytes(4)
+_UNIX: Final = "unix:"
+_log: Final = logging.getLogger(__name__)
 
 
 @asynccontextmanager
-async def listening(gateway: Gateway, address: str, credentials: grpc.ServerCredentials | None) -> AsyncIterator[None]:
-    """Serve etcd's clients at an address until the block ends. Raises EnvironmentFailure if binding fails.
+async def listening(
+    routes: Sequence[Route], maintenance: MaintenanceService, address: str, credentials: Credentials | None = None
+) -> AsyncIterator[None]:
+    """Serve etcd's clients at host:port or unix:PATH until the block ends. Raises EnvironmentFailure if binding fails.
 
-    A port without TLS serves gRPC and JSON.  gRPC's library takes no connection that other code accepted.  So gRPC is
-    relayed to a unix socket, which costs a call 0.1 ms.  A client that connects to a unix socket does not pay that.
+    At shutdown streams are cut at once.  Unary calls may finish, because a client without a response does not know
+    whether a write executed.
     """
-    async with AsyncExitStack() as stack:
+    calls = Calls(maintenance.status)
+    json = JsonInterface(routes, calls, Monitoring(maintenance, calls))
+    port = _Port(GrpcInterface(routes, calls), json, credentials)
+    await port.http1.setup()
+    try:
+        server = await _bind(lambda: _Accepted(port), address, credentials)
         try:
-            if credentials is not None or address.startswith("unix:"):
-                await stack.enter_async_context(serving(gateway, address, credentials))
-            else:
-                await _serve_both(stack, gateway, Address.parse(address))
-        except (RuntimeError, OSError) as error:
-            raise EnvironmentFailure(f"{address}: cannot listen there: choose another --listen") from error
-        yield
+            yield
+        finally:
+            server.close()
+            calls.stop()
+    finally:
+        await port.drain()
 
 
-async def _serve_both(stack: AsyncExitStack, gateway: Gateway, address: Address) -> None:
-    inner = Path(stack.enter_context(TemporaryDirectory(prefix="bft-etcd-", ignore_cleanup_errors=True))) / "grpc"
-    streams = await stack.enter_async_context(serving(gateway, f"unix:{inner}"))
-    channel = grpc.aio.insecure_channel(f"unix:{inner}", options=[("grpc.max_receive_message_length", -1)])
-    await stack.enter_async_context(channel)
-    runner = web.AppRunner(application(channel), access_log=None, handler_cancellation=True)
-    await runner.setup()
-    stack.push_async_callback(runner.cleanup)
-    http = cast("web.Server", runner.server)
-    relays: set[_FromServer] = set()
-    kept = _activated_socket()
-    place = {"host": address.host, "port": address.port} if kept is None else {"sock": kept}
-    port = await asyncio.get_running_loop().create_server(lambda: _ProtocolDetector(inner, http, relays), **place)
-
-    async def end() -> None:
-        """Send GOAWAY to the clients, and keep serving until the clients have disconnected.
-
-        While stopping, gRPC's library refuses every new call, even a call that a client sent before the GOAWAY arrived.
-        """
-        port.close()
-        streams.cut()
-        for relay in relays:
-            relay.send_goaway()
-        if relays:
-            await asyncio.wait([relay.ended for relay in relays], timeout=GRACE_S)
-
-    stack.push_async_callback(end)
+async def _bind(
+    accept: Callable[[], asyncio.Protocol], address: str, credentials: Credentials | None
+) -> asyncio.Server:
+    loop = asyncio.get_running_loop()
+    options: dict[str, Any] = {"ssl": credentials and credentials.context, "backlog": socket.SOMAXCONN}
+    try:
+        if (kept := _activated_socket()) is not None:
+            return await loop.create_server(accept, sock=kept, **options)
+        if address.startswith(_UNIX):
+            return await loop.create_unix_server(accept, address.removeprefix(_UNIX), **options)
+        place = Address.parse(address)
+        return await loop.create_server(accept, place.host, place.port, **options)
+    except OSError as error:
+        raise EnvironmentFailure(f"{address}: cannot listen there: choose another --listen") from error
 
 
 def _activated_socket() -> socket.socket | None:
@@ -82,100 +77,114 @@ def _activated_socket() -> socket.socket | None:
     return socket.socket(fileno=_LISTEN_FDS_START) if is_ours else None
 
 
-class _ProtocolDetector(asyncio.Protocol):
-    """A new connection, until the first bytes identify the protocol."""
+class _Port:
+    """The open connections. aiohttp keeps those of HTTP/1.1."""
 
-    def __init__(self, inner: Path, http: web.Server, relays: "set[_FromServer]") -> None:
-        self._inner = inner
-        self._http = http
-        self._relays = relays
+    def __init__(self, grpc: GrpcInterface, json: JsonInterface, credentials: Credentials | None) -> None:
+        self.credentials = credentials
+        self.http1 = web.AppRunner(
+            http1.application(json), access_log=None, handler_cancellation=True, shutdown_timeout=GRACE_S
+        )
+        self.connections: set[_Accepted] = set()
+        self.tasks: set[asyncio.Task[None]] = set()  # of the streams of HTTP/2
+        self.is_draining = False
+        self._grpc = grpc
+        self._json = json
+
+    def serve(self, stream: http2.Stream) -> Coroutine[None, None, None]:
+        is_grpc = stream.headers.get(b"content-type", b"").startswith(CONTENT_TYPE)
+        return self._grpc.serve(stream) if is_grpc and b"origin" not in stream.headers else self._json.serve(stream)
+
+    async def drain(self) -> None:
+        """Ask the clients to go elsewhere, and keep serving until the clients have disconnected."""
+        self.is_draining = True
+        for connection in self.connections:
+            connection.send_goaway()
+        draining_http1 = asyncio.create_task(self.http1.cleanup())
+        if self.connections:
+            await asyncio.wait([connection.released for connection in self.connections], timeout=GRACE_S)
+        await draining_http1
+        for connection in list(self.connections):
+            connection.abort()
+        if self.tasks:
+            await asyncio.wait(self.tasks, timeout=_CLEANUP_S)
+
+
+class _Accepted(asyncio.Protocol):
+    """A connection. No byte of a client that is not admitted is looked at."""
+
+    def __init__(self, port: _Port) -> None:
+        self.released = asyncio.get_running_loop().create_future()  # the connection is closed, or is aiohttp's
+        self._port = port
         self._first = b""
-        self._relaying: asyncio.Task[None] | None = None
+        self._is_admitted = False
+        self._http2: http2.Connection | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
+        self._is_admitted = self._port.credentials is None or _is_admitted(transport, self._port.credentials)
+        if not self._is_admitted:
+            self._transport.abort()
+            return
+        self._port.connections.add(self)
+        # Otherwise the watches of a machine that has vanished would stay for ever.
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
     def data_received(self, data: bytes) -> None:
-        self._first += data
-        if len(self._first) < len(_GRPC_BEGINS):
-            return
-        if self._first.startswith(_GRPC_BEGINS):
-            self._transport.pause_reading()
-            self._relaying = asyncio.create_task(self._relay())
-        else:
-            protocol = self._http()
-            self._transport.set_protocol(protocol)
-            protocol.connection_made(self._transport)
-            protocol.data_received(self._first)
-
-    async def _relay(self) -> None:
-        try:
-            inner, _ = await asyncio.get_running_loop().create_unix_connection(
-                lambda: _FromServer(self._transport, self._relays), str(self._inner)
-            )
-        except OSError:  # the gateway is stopping
-            self._transport.close()
-            return
-        if self._transport.is_closing():
-            inner.close()
-            return
-        inner.write(self._first)
-        self._transport.set_protocol(_End(inner))
-        self._transport.resume_reading()
-
-
-class _End(asyncio.Protocol):
-    """An end of a relayed connection: bytes that come in here go out at the other end."""
-
-    def __init__(self, other: asyncio.Transport) -> None:
-        self._other = other
-
-    def data_received(self, data: bytes) -> None:
-        self._other.write(data)
+        if self._http2 is not None:
+            self._http2.data_received(data)
+        elif self._is_admitted:
+            self._first += data
+            if len(self._first) >= len(http2.PREFACE_BEGINS):
+                self._choose_protocol()
 
     def pause_writing(self) -> None:
-        self._other.pause_reading()
+        if self._http2 is not None:
+            self._http2.pause_writing()
 
     def resume_writing(self) -> None:
-        self._other.resume_reading()
+        if self._http2 is not None:
+            self._http2.resume_writing()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._other.close()
-
-
-class _FromServer(_End):
-    """The end at gRPC's server. Tracks frame boundaries, because a GOAWAY can be inserted only between frames."""
-
-    def __init__(self, client: asyncio.Transport, relays: "set[_FromServer]") -> None:
-        super().__init__(client)
-        self._relays = relays
-        self._relays.add(self)
-        self._length = b""  # the bytes of the next frame's length that have arrived
-        self._remaining = 0  # bytes until the next frame begins
-        self._has_server_preface = False  # the first frame must be the server's
-        self._is_goaway_due = False
-        self.ended = asyncio.get_running_loop().create_future()
-
-    def data_received(self, data: bytes) -> None:
-        super().data_received(data)
-        self._has_server_preface = True
-        data = self._length + data
-        begin = self._remaining
-        while begin + _LENGTH_BYTES <= len(data):
-            begin += _FRAME_HEADER_BYTES + int.from_bytes(data[begin : begin + _LENGTH_BYTES])
-        self._length = data[begin:]
-        self._remaining = max(begin - len(data), 0)
-        if self._is_goaway_due:
-            self.send_goaway()
+        if self._http2 is not None:
+            self._http2.connection_lost(error)
+        self._release()
 
     def send_goaway(self) -> None:
-        """Ask the client to begin the next call on another connection, as soon as a frame ends."""
-        self._is_goaway_due = not self._has_server_preface or bool(self._length or self._remaining)
-        if not self._is_goaway_due:
-            self._other.write(_GOAWAY)
+        if self._http2 is not None:
+            self._http2.send_goaway()
 
-    def connection_lost(self, error: Exception | None) -> None:
-        super().connection_lost(error)
-        self._relays.discard(self)
-        if not self.ended.done():
-            self.ended.set_result(None)
+    def abort(self) -> None:
+        self._transport.abort()
+
+    def _choose_protocol(self) -> None:
+        first, self._first = self._first, b""
+        if first.startswith(http2.PREFACE_BEGINS):
+            self._http2 = http2.Connection(self._port.serve, self._port.tasks)
+            self._http2.connection_made(self._transport)
+            self._http2.data_received(first)
+            if self._port.is_draining:
+                self._http2.send_goaway()
+        elif self._port.is_draining:
+            self._transport.close()
+        else:
+            protocol = cast("web.Server", self._port.http1.server)()
+            self._transport.set_protocol(protocol)
+            protocol.connection_made(self._transport)
+            protocol.data_received(first)
+            self._release()
+
+    def _release(self) -> None:
+        self._port.connections.discard(self)
+        if not self.released.done():
+            self.released.set_result(None)
+
+
+def _is_admitted(transport: asyncio.BaseTransport, credentials: Credentials) -> bool:
+    tls = transport.get_extra_info("ssl_object")
+    if tls.getpeercert(binary_form=True) in credentials.admitted:
+        return True
+    name = dict(part[0] for part in tls.getpeercert()["subject"]).get("commonName")
+    _log.warning("refused a client with a certificate for %r: to let the client in, give --admit with that file", name)
+    return False

@@ -3,15 +3,16 @@
 import asyncio
 import logging
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
-
-import grpc
 
 from bft.client import connect
 from bft.config import load_cluster
+from bft.etcd.credentials import Credentials
 from bft.etcd.gateway import Gateway
+from bft.etcd.maintenance import MaintenanceService
 from bft.etcd.port import listening
+from bft.etcd.routes import routes_of
 
 
 async def run(
@@ -19,31 +20,29 @@ async def run(
     address: str,
     *,
     identity: str,
-    credentials: grpc.ServerCredentials | None = None,
+    credentials: Credentials | None,
+    url: str,
+    members: Sequence[str],
     ready: Callable[[], object],
 ) -> None:
     """Serve etcd's clients at `address` until SIGINT or SIGTERM; `ready` is called when clients may connect.
 
+    Clients reach this gateway at `url`, and the other gateways at `members`.
     Raises BftError when the cluster does not answer, EnvironmentFailure when the address cannot be bound.
     """
-    logging.basicConfig()  # gRPC logs a handler's unexpected exception, which is invisible without a log handler
+    logging.basicConfig(format="%(message)s")
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     name = load_cluster(directory).cluster
     async with connect(directory, identity=identity) as cluster:
-        gateway = Gateway(cluster, name=name, address=_url(address, credentials))
+        gateway = Gateway(cluster, name=name, address=url)
+        maintenance = MaintenanceService(gateway, members)
         following = asyncio.create_task(gateway.follower.run())
-        async with listening(gateway, address, credentials):
+        async with listening(routes_of(gateway, maintenance), maintenance, address, credentials):
             ready()
             stopping = asyncio.create_task(stop.wait())
             await asyncio.wait([following, stopping], return_when=asyncio.FIRST_COMPLETED)
         if following.done():
             following.result()  # the follower ends only with an error
         following.cancel()
-
-
-def _url(address: str, credentials: grpc.ServerCredentials | None) -> str:
-    if address.startswith("unix:"):
-        return address
-    return f"{'http' if credentials is None else 'https'}://{address}"

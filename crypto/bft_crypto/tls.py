@@ -1,4 +1,4 @@
-"""TLS contexts: 1.3 only, both sides certified by the cluster's CA.
+"""TLS contexts: both sides certified by the cluster's CA, and protocol connections with TLS 1.3 only.
 
 Protocol connections do not check host names, on purpose.  A peer is identified by the URI in its certificate and, if it
 is a replica, by the key pinned in the configuration; the caller compares both (`peer_certificate`) before the first
@@ -27,7 +27,7 @@ def server_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
 
     Raises InvalidKey, InvalidCertificate or OSError.
     """
-    return _mutual(ssl.PROTOCOL_TLS_SERVER, certificate, key, ca)
+    return _mutual(_context(ssl.PROTOCOL_TLS_SERVER), certificate, key, ca)
 
 
 def client_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
@@ -35,7 +35,21 @@ def client_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
 
     Raises InvalidKey, InvalidCertificate or OSError.
     """
-    return _mutual(ssl.PROTOCOL_TLS_CLIENT, certificate, key, ca)
+    return _mutual(_context(ssl.PROTOCOL_TLS_CLIENT), certificate, key, ca)
+
+
+def etcd_server_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
+    """Context of an etcd gateway's port: clients must hold a certificate of `ca`.
+
+    etcd's clients are not ours, so the context takes TLS 1.2, as etcd does, and OpenSSL's own list of groups.
+    Raises InvalidKey, InvalidCertificate or OSError.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
+    context.num_tickets = 0
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    return _mutual(context, certificate, key, ca)
 
 
 def peer_certificate(ssl_object: ssl.SSLObject | ssl.SSLSocket) -> Certificate:
@@ -53,8 +67,7 @@ def peer_certificate(ssl_object: ssl.SSLObject | ssl.SSLSocket) -> Certificate:
     return verify_issued(der, ca_der)
 
 
-def _mutual(protocol: ssl._SSLMethod, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
-    context = _context(protocol)
+def _mutual(context: ssl.SSLContext, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
     context.check_hostname = False  # the identity is the URI and the pinned key, see above
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_STRICT

@@ -9,12 +9,26 @@ import pytest
 from bft.cli import main
 from bft.errors import ExitCode
 from bft_crypto import ca
+from tests.unit.etcd.served import served
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:2379", "[::]:2379", "10.0.0.5:2379", "example.org:2379"])
 def test_an_address_that_others_reach_needs_a_certificate(tmp_path: Path, capsys, address: str) -> None:
     assert main.run(["etcd", str(tmp_path), "--listen", address]) == ExitCode.USAGE
     assert f"`bft ca etcd {tmp_path}` makes" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [
+        ("--certificate a.crt --key a.key", "give --admit"),
+        ("--admit alice.crt", "--admit needs TLS"),
+        ("--member 10.0.0.6:2379", "write https://host:port"),
+    ],
+)
+def test_options_that_cannot_work_are_refused(tmp_path: Path, capsys, options: str, advice: str) -> None:
+    assert main.run(["etcd", str(tmp_path), *options.split()]) == ExitCode.USAGE
+    assert advice in capsys.readouterr().err
 
 
 def test_a_certificate_that_is_none_is_named_before_anything_is_served(tmp_path: Path, capsys) -> None:
@@ -26,7 +40,7 @@ def test_a_certificate_that_is_none_is_named_before_anything_is_served(tmp_path:
     certificate, key = tmp_path / "gateway.crt", tmp_path / "gateway.key"
     certificate.write_text("nothing")
     options = ["--listen", "10.0.0.5:2379", "--certificate", str(certificate), "--key", str(key)]
-    assert main.run(["etcd", str(cluster), *options]) == ExitCode.CONFIGURATION
+    assert main.run(["etcd", str(cluster), *options, "--admit", str(certificate)]) == ExitCode.CONFIGURATION
     assert f"{certificate} and {key} are no certificate and its private key" in capsys.readouterr().err
 
 
@@ -34,8 +48,6 @@ def test_a_certificate_that_is_none_is_named_before_anything_is_served(tmp_path:
 def test_clients_are_let_in_when_the_old_certificate_of_a_renewed_ca_has_expired(
     tmp_path: Path, monkeypatch, order: int
 ):
-    """gRPC's library picks either certificate by position in the file, and the position depends on the version."""
-
     class ElevenYearsAgo(datetime):
         @classmethod
         def now(cls, tz=None):
@@ -48,23 +60,19 @@ def test_clients_are_let_in_when_the_old_certificate_of_a_renewed_ca_has_expired
         old = ca.CertificateAuthority.create(tmp_path / "ca", "test")
     new = ca.CertificateAuthority.load(tmp_path / "ca", may_be_expired=True).renew()
     (cluster / "ca.crt").write_bytes(b"".join([old.pem, new.pem][::order]))
-    for path, pem in zip((key, certificate), new.issue_etcd("gateway", ["localhost"], days=1), strict=True):
+    for path, pem in zip((key, certificate), new.issue_etcd("gateway", ["127.0.0.1"], days=1), strict=True):
         path.touch(mode=0o600)
         path.write_bytes(pem)
-    codes = []
+    alice = new.issue_etcd("alice", [], days=1)
+    (tmp_path / "alice.crt").write_bytes(alice[1])
+    answers = []
 
-    async def run(directory, listen, *, identity, credentials, ready) -> None:
-        server = grpc.aio.server()
-        port = server.add_secure_port("localhost:0", credentials)
-        await server.start()
-        alice = grpc.ssl_channel_credentials(new.pem, *new.issue_etcd("alice", [], days=1))
-        async with grpc.aio.secure_channel(f"localhost:{port}", alice) as channel:
-            with pytest.raises(grpc.aio.AioRpcError) as answer:
-                await channel.unary_unary("/any/method")(b"", timeout=20)
-        codes.append(answer.value.code())
-        await server.stop(None)
+    async def run(directory, listen, *, credentials, **_) -> None:
+        mine = grpc.ssl_channel_credentials(new.pem, *alice)
+        async with served(credentials=credentials) as address, grpc.aio.secure_channel(address, mine) as channel:
+            answers.append(await channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=20))
 
     monkeypatch.setattr("bft.etcd.run.run", run)
     options = ["--listen", "10.0.0.5:2379", "--certificate", str(certificate), "--key", str(key)]
-    assert main.run(["etcd", str(cluster), *options]) == ExitCode.OK
-    assert codes == [grpc.StatusCode.UNIMPLEMENTED]  # the server let alice in, and knows no such method
+    assert main.run(["etcd", str(cluster), *options, "--admit", str(tmp_path / "alice.crt")]) == ExitCode.OK
+    assert answers

@@ -1,5 +1,6 @@
 """The port of a gateway serves gRPC and JSON, and both do the same."""
 
+import asyncio
 import json
 from base64 import b64decode
 
@@ -8,16 +9,15 @@ import grpc
 import grpc.aio
 import pytest
 
-from bft.etcd.messages import PutRequest, RangeRequest, RangeResponse
-from bft.etcd.port import listening
-from bft.ops.ports import free_base_port
-from tests.unit.etcd.cluster import HarnessCluster, gateway_on
+from bft.etcd.errors import PERMISSION_DENIED
+from bft.etcd.messages import Empty, PutRequest, RangeRequest, RangeResponse
+from bft.etcd.routes import ServerStream, Unary
+from tests.unit.etcd.served import served
 
 
 @pytest.fixture
 async def address():
-    free = f"127.0.0.1:{free_base_port(1)}"
-    async with gateway_on(HarnessCluster()) as gateway, listening(gateway, free, None):
+    async with served() as free:
         yield free
 
 
@@ -34,7 +34,7 @@ async def post(http, path, body, **headers):
 
 
 async def test_what_was_written_over_grpc_is_read_as_json(address, http):
-    value = bytes(range(250)) * 4000  # more than the relay takes at a time
+    value = bytes(range(250)) * 4000  # many frames
     async with grpc.aio.insecure_channel(address, options=[("grpc.max_receive_message_length", -1)]) as channel:
         await channel.unary_unary("/etcdserverpb.KV/Put")(PutRequest(key=b"a", value=value).SerializeToString())
         data = await channel.unary_unary("/etcdserverpb.KV/Range")(RangeRequest(key=b"a").SerializeToString())
@@ -83,3 +83,51 @@ async def test_a_watch_is_a_line_for_each_frame(http):
         await post(http, "/v3/kv/put", {"key": "YQ==", "value": "MQ=="})
         (event,) = json.loads(await lines.content.readline())["result"]["events"]
     assert event["kv"]["value"] == "MQ=="
+
+
+async def test_the_paths_of_older_clients_are_served(http):
+    assert (await post(http, "/v3beta/kv/range", {"key": "YQ=="}))[0] == 200
+    assert (await post(http, "/v3/kv/lease/leases", {}))[0] == 200
+
+
+async def test_a_stream_takes_several_requests_in_one_body(http):
+    async with http.post("/v3/lease/keepalive", data='{"ID": 1}\n {"ID": 2}') as lines:
+        assert {json.loads(line)["result"]["ID"] async for line in lines.content} == {"1", "2"}
+
+
+async def test_a_watch_runs_over_a_websocket(http):
+    async with http.ws_connect("/v3/watch") as socket:
+        await socket.send_json({"create_request": {"key": "YQ=="}})
+        assert (await socket.receive_json())["result"]["created"]
+        await socket.send_json({"cancel_request": {}})
+        assert (await socket.receive_json())["result"]["canceled"]
+
+
+async def test_a_web_page_cannot_open_a_websocket(http):
+    with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
+        await http.ws_connect("/v3/watch", origin="http://example.com")
+
+
+async def test_a_call_without_permission_is_forbidden():
+    async def refuse(_):
+        raise PERMISSION_DENIED
+
+    async with served(Unary("a.B/C", "c", Empty, refuse)) as address, aiohttp.ClientSession() as http:
+        status, answer = await post(http, f"http://{address}/v3/c", {})
+    assert (status, answer["code"]) == (403, 7)
+
+
+async def test_a_stream_is_cancelled_when_its_client_goes_away():
+    cancelled = asyncio.Event()
+
+    async def observe(request, send):
+        try:
+            await send(request)
+            await asyncio.Future()
+        finally:
+            cancelled.set()
+
+    async with served(ServerStream("a.B/C", "c", Empty, observe)) as address, aiohttp.ClientSession() as http:
+        async with http.post(f"http://{address}/v3/c") as lines:
+            assert await lines.content.readline() == b'{"result":{}}\n'
+        await asyncio.wait_for(cancelled.wait(), 20)

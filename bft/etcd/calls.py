@@ -1,0 +1,154 @@
+"""Runs a call's handler in the same way for gRPC and JSON, and cuts the calls that must not wait any longer."""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final
+
+from bft.errors import ApplicationError, BftError, Overloaded
+from bft.etcd.descriptors import Message
+from bft.etcd.errors import NO_LEADER, STOPPED, Refused, Status, refusal_of
+from bft.etcd.gateway import Send
+from bft.etcd.messages import Empty
+from bft.etcd.routes import BidiStream, Blocking, Route, ServerStream, Unary
+
+# etcd's limit of 1.5 MiB counts the 17 bytes that etcd wraps a request in.
+REQUEST_BYTES_MAX: Final = (3 << 19) - 17
+PROBE_INTERVAL_S: Final = 1.0
+_SILENT_INTERVALS_MAX: Final = 3  # etcd, too, waits for three election timeouts
+_NO_REQUEST: Final = Refused(Status.INTERNAL, "the call has no request")
+_log: Final = logging.getLogger(__name__)
+
+Probe = Callable[[Empty], Awaitable[object]]
+
+
+class Calls:
+    """All calls of a gateway. A call that is not unary may last for ever; such a call is called a stream here."""
+
+    def __init__(self, probe: Probe) -> None:
+        """`probe` returns when the cluster has answered."""
+        self.handled: Counter[tuple[str, Status]] = Counter()  # by gRPC path and outcome
+        self._probe = probe
+        self._streams: dict[asyncio.Timeout, Refused | None] = {}  # each with the reason, once the stream is cut
+        self._need_leader: set[asyncio.Timeout] = set()
+        self._probing: asyncio.Task[None] | None = None
+        self._is_stopping = False
+
+    async def run(
+        self, route: Route, requests: AsyncIterator[Message], send: Send, *, needs_leader: bool
+    ) -> Refused | None:
+        """Serve a call to its end, and return the error for the client, if any. `requests` may raise Refused.
+
+        A stream that `needs_leader` is cut when the cluster does not answer, so that its client tries another gateway.
+        """
+        refused = None
+        try:
+            if isinstance(route, Unary):
+                await send(await route.handler(await _only(requests)))
+            else:
+                await self._run_stream(route, requests, send, needs_leader=needs_leader)
+        except (Exception, asyncio.CancelledError) as error:  # the client needs an answer, unless the client is gone
+            if isinstance(error, asyncio.CancelledError) and _is_cancelled():
+                raise
+            refused = _refusal(route, error)
+        self.handled[route.grpc_path, Status.OK if refused is None else refused.status] += 1
+        return refused
+
+    def stop(self) -> None:
+        """Cut all streams, also future streams, because clients open their streams again elsewhere."""
+        self._is_stopping = True
+        for stream in self._streams:
+            self._cut(stream, STOPPED)
+
+    # --- streams ------------------------------------------------------------------------------------------------------
+
+    async def _run_stream(
+        self, route: Route, requests: AsyncIterator[Message], send: Send, *, needs_leader: bool
+    ) -> None:
+        if self._is_stopping:
+            raise STOPPED
+        stream = asyncio.timeout(None)
+        self._streams[stream] = None
+        if needs_leader:
+            self._need_leader.add(stream)
+            self._probing = self._probing or asyncio.create_task(self._watch_cluster())
+        try:
+            async with stream:
+                match route:
+                    case Blocking():
+                        await send(await route.handler(await _only(requests)))
+                    case ServerStream():
+                        await route.handler(await _only(requests), send)
+                    case BidiStream():
+                        await route.handler(requests, send)
+        except TimeoutError as error:
+            raise self._streams[stream] or error from None
+        finally:
+            del self._streams[stream]
+            self._need_leader.discard(stream)
+            if self._probing is not None and not self._need_leader:
+                self._probing.cancel()
+                self._probing = None
+
+    def _cut(self, stream: asyncio.Timeout, reason: Refused) -> None:
+        if self._streams[stream] is None:
+            self._streams[stream] = reason
+            stream.reschedule(0)
+
+    async def _watch_cluster(self) -> None:
+        """Probe the cluster for all streams that need a leader."""
+        while True:
+            await asyncio.sleep(PROBE_INTERVAL_S)
+            if not await cluster_answers(self._probe):
+                for stream in self._need_leader:
+                    self._cut(stream, NO_LEADER)
+
+
+async def cluster_answers(probe: Probe) -> bool:
+    """Whether the cluster answers within about three seconds. A refusal is an answer too."""
+
+    async def ask() -> None:
+        while True:
+            try:
+                await probe(Empty())
+            except (Refused, ApplicationError, Overloaded):
+                return
+            except BftError:
+                await asyncio.sleep(PROBE_INTERVAL_S / 2)
+            else:
+                return
+
+    asking = asyncio.create_task(ask())
+    try:
+        for _ in range(_SILENT_INTERVALS_MAX):  # in steps, so that a pause of this process counts as one interval
+            await asyncio.wait([asking], timeout=PROBE_INTERVAL_S)
+            if asking.done():
+                asking.result()
+                return True
+        return False
+    finally:
+        asking.cancel()
+
+
+async def _only(requests: AsyncIterator[Message]) -> Message:
+    try:
+        return await anext(requests)
+    except StopAsyncIteration:
+        raise _NO_REQUEST from None
+
+
+def _is_cancelled() -> bool:
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
+
+
+def _refusal(route: Route, error: BaseException) -> Refused:
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    if isinstance(error, Refused):
+        return error.with_traceback(None)  # a constant that is raised again and again would collect all frames
+    if isinstance(error, BftError):
+        return refusal_of(error)
+    _log.error("%s failed", route.grpc_path, exc_info=error)
+    return Refused(Status.UNKNOWN, "the gateway failed: see the gateway's log")

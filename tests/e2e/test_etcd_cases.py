@@ -15,6 +15,8 @@ from tests.etcd.client import OPTIONS, Case, normalised
 pytestmark = pytest.mark.e2e
 
 ANSWERS = json.loads((Path(__file__).parents[1] / "etcd" / "answers-3.4.23.json").read_text())
+# Not recorded: etcd 3.4 has no AuthStatus, but clients expect the method of the version that the gateway reports.
+ANSWERS["server_auth_status"] = {"header": {"ids": True, "revision": "r1"}}
 
 
 @pytest.fixture(scope="module")

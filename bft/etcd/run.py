@@ -39,10 +39,12 @@ async def run(
         gateway = Gateway(cluster, name=name, address=url)
         maintenance = MaintenanceService(gateway, members)
         following = asyncio.create_task(gateway.follower.run())
-        async with listening(routes_of(gateway, maintenance), maintenance, address, credentials):
-            ready()
-            stopping = asyncio.create_task(stop.wait())
-            await asyncio.wait([following, stopping], return_when=asyncio.FIRST_COMPLETED)
-        if following.done():
-            following.result()  # the follower ends only with an error
-        following.cancel()
+        try:
+            async with listening(routes_of(gateway, maintenance), maintenance, address, credentials):
+                ready()
+                stopping = asyncio.create_task(stop.wait())
+                await asyncio.wait([following, stopping], return_when=asyncio.FIRST_COMPLETED)
+            if following.done():
+                following.result()  # the follower ends only with an error
+        finally:
+            following.cancel()

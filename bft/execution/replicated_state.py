@@ -35,20 +35,29 @@ _NO_SPACE: Final = encode_error(
 _POSITION: Final = struct.Struct(">QQQLL")  # `_Position`, then the `Versions` in force
 _RESTORED: Final = struct.Struct(">QQ")  # `Context.lost_revisions`
 _RESTORED_APART: Final = 10**9  # revisions, at least
+_RESTORED_FROM_NS: Final = 1_577_836_800 * 10**9  # the beginning of 2020
+_RESTORED_STEP_NS: Final = 20_000
+_RESTORED_MAX: Final = 9 * 10**13  # reached in 2077; leaves room below 10^14, because Lua's JSON keeps 14 digits
 
 
 def restored_state(backup: Snapshot, *, now_ns: int) -> Snapshot:
     """Return the initial state of a cluster that is restored from a backup, in the backup's blocks.
 
     The state has the service's keys, and the system records that survive a restore (`SystemRecord`).  Raises ValueError
-    for an unknown system record.
+    for an unknown system record, and OverflowError if revisions would begin too near to 10^14.
 
     Clients may remember revisions that the old cluster gave out after the backup.  So that no revision gets a second
-    meaning, the new cluster begins to count at the present time in microseconds: no cluster executes a million
-    operations a second, so neither the old cluster nor an earlier restored cluster ever got so far.
+    meaning, the new cluster begins to count at the present time, in steps of 20 microseconds since 2020.  Neither the
+    old cluster nor an earlier restored cluster got so far, provided that the wall clock is right at each restore and
+    that no cluster averages 50,000 revisions a second over its life.
     """
     position, versions = _read_position(backup.get(SystemRecord.POSITION.tree_key()))
-    last = max(now_ns // 1000, position.operations + _RESTORED_APART)
+    by_clock = (now_ns - _RESTORED_FROM_NS) // _RESTORED_STEP_NS
+    if by_clock > _RESTORED_MAX:
+        raise OverflowError("this machine's clock shows 2077 or later, and revisions begin at the time: set the clock")
+    last = max(by_clock, position.operations + _RESTORED_APART)
+    if last > _RESTORED_MAX:
+        raise OverflowError("the backup's revisions are too near to 10^14: copy the keys into a new cluster instead")
     system_keys = [leaf.keys[at] for leaf, places in backup.runs(system_key(b""), None) for at in places]
     tree = WorkingTree(backup.blocks, backup)
     for key in system_keys:

@@ -75,6 +75,8 @@ def restore_backup(
             state = restored_state(found.load(blocks), now_ns=time.time_ns())
         except ValueError as error:
             raise Outdated(f"{file}: {error}: restore the backup with the bft that made it") from error
+        except OverflowError as error:
+            raise EnvironmentFailure(f"cannot restore {file}: {error}") from error
         administrators = state.get(SystemRecord.ADMINISTRATORS.tree_key()) or b""
         genesis = Genesis(state.root, state.export(), administrators, config.service_options, config.parameters)
         made = create_cluster(directory, plan, genesis)

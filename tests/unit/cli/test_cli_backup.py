@@ -28,3 +28,13 @@ def test_a_backup_is_verified_and_restored_with_the_public_keys_alone(bft, clust
     assert "certified by replicas 0, 1, 2" in bft("backup", "verify", out, "--cluster", public).out
     assert bft("restore", out, "--cluster", public, "--out", new).code == ExitCode.OK
     assert load_cluster(new).genesis_root is not None
+
+
+def test_a_restore_by_a_clock_that_is_decades_ahead_is_refused(bft, cluster, tmp_path, monkeypatch):
+    out, new = tmp_path / "backup", tmp_path / "new"
+    write_backup(cluster, out)
+    monkeypatch.setattr("time.time_ns", lambda: 4 * 10**18)
+    done = bft("restore", out, "--cluster", cluster, "--out", new)
+    assert done.code == ExitCode.ENVIRONMENT
+    assert "set the clock" in " ".join(done.err.split())
+    assert not new.exists()

@@ -64,3 +64,13 @@ def test_two_clusters_restored_from_one_backup_share_no_revision(old):
     assert later.put(b"k", b"v") > given[-1]
     again = restored(earlier, now_ns=0)  # with a clock that is wrong
     assert again.put(b"k", b"v") > given[-1]
+
+
+def test_revisions_have_14_digits_at_most_after_a_restore_in_2076(old):
+    assert restored(old, now_ns=3_370_000_000 * SECOND).put(b"k", b"v") < 10**14
+
+
+def test_a_backup_whose_revisions_leave_no_room_below_14_digits_is_not_restored(old):
+    last = restored(old, now_ns=3_377_836_800 * SECOND)
+    with pytest.raises(OverflowError, match="too near to 10"):
+        restored(last)

@@ -15,9 +15,13 @@ the f + 1 is correct.  A restarted replica has measured no time.  Until the repl
 counts more time, the replica neither reports nor proposes a reading: with a liar's help that reading would become the
 cluster's, and an idle hour would be lost.
 
-The clock may run slow: the clock counts at most ``clock_slack_ns`` of the time that a batch needs, and does not count
-an outage of the whole cluster.  Leases then last longer, just when renewals take longer.  Backups do not follow a
-primary that holds the clock back for long.  All errors together are below `CLOCK_ERROR_NS`.
+The clock may run slow: the clock counts at most ``_COMMIT_NS`` of the time that a batch needs, and does not count an
+outage of the whole cluster.  Leases then last longer, just when renewals take longer.  Backups do not follow a primary
+that holds the clock back for long.
+
+The error: a backup that executed reading r counts at most r + ``_COMMIT_NS`` plus the time since, and votes for at most
+``_AHEAD_NS`` more.  The sum is `CLOCK_ERROR_NS`, by which every lease ends late.  On slow connections a correct primary
+may be further ahead of a backup.  The backup then votes once the time has passed, which adds nothing to the error.
 """
 
 from __future__ import annotations
@@ -28,7 +32,11 @@ from bft.core.context import ReplicaContext
 from bft.core.execution import Execution
 from bft.core.message_log import MessageLog
 from bft.protocol.messages import NULL_DIGEST, Batch, CertifiedBatch, ReplicaId, Seq, Status
+from bft.protocol.parameters import CLOCK_ERROR_NS, MS
 
+_COMMIT_NS = 500 * MS  # a batch that takes longer from proposal to execution makes the clock run slow
+_AHEAD_NS = CLOCK_ERROR_NS - _COMMIT_NS  # a backup votes at once for a reading so far ahead of the backup's own
+_EMPTY_BATCH_GAP_NS = 25 * MS  # between the readings of any batch and of an empty batch for work that is due
 _HELD_BACK_MAX_NS = 30_000_000_000  # a primary may lose so much, plus three quarters of its time as primary
 
 
@@ -38,7 +46,6 @@ class AgreedClock:
     def __init__(self, context: ReplicaContext, execution: Execution) -> None:
         self._context = context
         self._execution = execution
-        self._slack_ns = context.parameters.clock_slack_ns
         self._offset_ns: int | None = None  # None until a batch was executed: the clock begins as a wall clock
         self._claims: dict[ReplicaId, tuple[Seq, int]] = {}  # by peer: the last executed batch, and the offset
         self._view_began: tuple[int, int] | None = None  # when the view began, monotonic, and the offset then
@@ -53,7 +60,7 @@ class AgreedClock:
         """Whether more time may have passed than the replica counts, because some peer has reported no reading yet."""
         if self._context.now_ns >= self._learns_until_ns or self._offset_ns is None:
             return False
-        more_ns = self._offset_ns + 2 * self._slack_ns
+        more_ns = self._offset_ns + _AHEAD_NS
         others = self._context.quorums.n - 1
         return len(self._claims) < others and any(offset_ns > more_ns for _, offset_ns in self._claims.values())
 
@@ -61,14 +68,41 @@ class AgreedClock:
         """The reading for a STATUS; 0: not known yet."""
         return 0 if self._context.recovering or self.is_learning else self.read_ns()
 
-    def is_soon(self, batch: Batch) -> bool:
-        """Whether a batch that is refused now will be accepted before any backup suspects the primary.
+    def wait_ns(self, batch: Batch, seq: Seq, log: MessageLog) -> int:
+        """How long a fresh batch has to wait here at least, until `accepts`; 0: the batch is to be judged now.
 
-        On slow connections some replicas measure less time than their peers.  A large batch should not be sent again
-        for that reason.
+        On slow connections a backup executes later than the primary, and so measures less time.  A correct primary's
+        batch should not be refused for that reason.  No batch waits for as long as a request's timeout.
         """
-        ahead_ns = batch.clock_ns - self.read_ns() - 2 * self._slack_ns
-        return self._offset_ns is not None and 0 < ahead_ns < self._context.parameters.request_timeout_ns
+        slot = log.get(seq)
+        if slot is not None and slot.header is not None:
+            return 0
+        limits_ns = [other.clock_ns + CLOCK_ERROR_NS for other_seq, other in self._in_flight(log) if other_seq < seq]
+        if self._offset_ns is not None:
+            limits_ns.append(self.read_ns() + _AHEAD_NS)
+        wait_ns = batch.clock_ns - min(limits_ns, default=batch.clock_ns)
+        return wait_ns if 0 < wait_ns < self._context.parameters.request_timeout_ns else 0
+
+    def due_in_ns(self, log: MessageLog) -> int | None:
+        """As primary with no batch in flight, how long until the service needs an empty batch; None: never."""
+        due_ns = self._due_ns
+        return None if due_ns is None else max(0, due_ns - self.propose_ns(log))
+
+    def is_due(self, batch: Batch, log: MessageLog) -> bool:
+        """Whether the service needs another primary's batch even if the batch is empty.
+
+        The gap holds among batches in flight too, so that a faulty primary cannot fill the window with empty batches.
+        """
+        due_ns = self._due_ns
+        if due_ns is None or batch.clock_ns < due_ns:
+            return False
+        return all(abs(batch.clock_ns - other.clock_ns) >= _EMPTY_BATCH_GAP_NS for _, other in self._in_flight(log))
+
+    @property
+    def _due_ns(self) -> int | None:
+        """The first reading that is worth an empty batch; the gap paces a service that always has work."""
+        executor = self._execution.executor
+        return None if executor.due_ns is None else max(executor.due_ns, executor.time_ns + _EMPTY_BATCH_GAP_NS)
 
     def propose_ns(self, log: MessageLog) -> int:
         """As primary, a reading for the next batch in ``log`` that a quorum will accept.
@@ -77,23 +111,23 @@ class AgreedClock:
         """
         reading_ns = self.read_ns()
         for _, batch in self._in_flight(log):
-            reading_ns = min(reading_ns, batch.clock_ns + self._slack_ns)
+            reading_ns = min(reading_ns, batch.clock_ns + _COMMIT_NS)
         offsets_ns = sorted([offset_ns for _, offset_ns in self._claims.values()])
         others = self._context.quorums.n - self._context.quorums.quorum  # a quorum can do without so many, all liars
         if len(offsets_ns) > others:
-            reading_ns = min(reading_ns, self._context.now_ns + offsets_ns[others] + self._slack_ns)
+            reading_ns = min(reading_ns, self._context.now_ns + offsets_ns[others] + _AHEAD_NS)
         return reading_ns
 
     def accepts(self, batch: Batch, seq: Seq, log: MessageLog) -> bool:
         """Whether as much time has passed here as another primary's fresh batch says."""
         for other_seq, other in self._in_flight(log):
             earlier, later = (other, batch) if other_seq < seq else (batch, other)
-            if later.clock_ns - earlier.clock_ns > 3 * self._slack_ns:
+            if later.clock_ns - earlier.clock_ns > CLOCK_ERROR_NS:
                 return False  # a lease that begins with the earlier batch would end too soon
         ahead_ns = batch.clock_ns - self.read_ns()
         if self._offset_ns is None:
             return abs(ahead_ns) <= self._context.parameters.clock_bound_ns
-        if ahead_ns > 2 * self._slack_ns:
+        if ahead_ns > _AHEAD_NS:
             return False
         return self._held_back_too_far_ns(batch) <= 0
 
@@ -151,7 +185,7 @@ class AgreedClock:
             return
         if self._offset_ns is None:
             # Earlier readings are lost, and the last reading may be ahead of them by as much as ``accepts`` allows.
-            self._offset_ns = self._execution.executor.time_ns - 2 * self._slack_ns - self._context.now_ns
+            self._offset_ns = self._execution.executor.time_ns - _AHEAD_NS - self._context.now_ns
             self._learns_until_ns = self._context.now_ns + self._context.parameters.idle_status_interval_ns
             self.enter_view()
         self._count_from(self._execution.executor.time_ns)
@@ -159,7 +193,7 @@ class AgreedClock:
     def _count_from(self, clock_ns: int) -> None:
         """No more time has passed than since ``clock_ns``, nor than since any earlier reading."""
         offset_ns = clock_ns - self._context.now_ns
-        self._offset_ns = offset_ns if self._offset_ns is None else min(self._offset_ns, offset_ns + self._slack_ns)
+        self._offset_ns = offset_ns if self._offset_ns is None else min(self._offset_ns, offset_ns + _COMMIT_NS)
 
     def on_status(self, sender: ReplicaId, status: Status) -> None:
         """A peer reports a reading: count as much time as f + 1 replicas do that have executed at least as far."""

@@ -102,8 +102,9 @@ class Executor(Protocol):
         """The tenant whose session the request names; None if the request's client has no such session."""
         ...
 
-    def is_due(self, clock_ns: int) -> bool:
-        """Whether time alone changes the state by the given reading of the agreed clock, so an empty batch is due."""
+    @property
+    def due_ns(self) -> int | None:
+        """The reading of the agreed clock from which time alone changes the state; None: never."""
         ...
 
     @property

@@ -76,9 +76,10 @@ from bft.protocol.messages import (
     View,
     ViewChange,
 )
-from bft.protocol.parameters import Parameters
+from bft.protocol.parameters import MS, Parameters
 from bft.scheduling.fair_share import FairShare
 
+_AHEAD_WAIT_MIN_NS = 10 * MS  # a proposal that waits for an earlier batch is not looked at more often
 _DIFFERENCES_REPORTED = 4  # how many keys of a repaired state are named
 
 
@@ -103,6 +104,7 @@ class Replica:
         self._state = state
         self._early = EarlyMessages(parameters)
         self._ahead = EarlyMessages(parameters)  # proposals with a clock reading that is not acceptable yet
+        self._ahead_due_ns: int | None = None  # monotonic: when to look at those proposals again
         self._execution = Execution(parameters, executor)
         self._repair = Repair(parameters)
         self._pending = PendingRequests(context, current, executor, self._repair)
@@ -314,10 +316,7 @@ class Replica:
             return True  # a single batch at a time would take a busy cluster too long
         if in_flight:
             return False
-        is_due = self._executor.is_due(self._clock.read_ns())  # a quorum may have measured less time
-        return self._amnesiac_helper.wants_batch(following) or (
-            is_due and self._executor.is_due(self._clock.propose_ns(self._ordering.log))
-        )
+        return self._amnesiac_helper.wants_batch(following) or self._clock.due_in_ns(self._ordering.log) == 0
 
     def _on_proposal(self, sender: ReplicaId, proposal: Proposal) -> None:
         """Handle the primary's PRE-PREPARE and batch."""
@@ -328,10 +327,15 @@ class Replica:
         if not self._is_current(sender, proposal, view=header.view, seq=header.seq):
             return
         batch = proposal.batch
+        if wait_ns := self._clock.wait_ns(batch, header.seq, self._ordering.log):
+            self._ahead.keep(sender, proposal)
+            due_ns = self._context.now_ns + max(wait_ns, _AHEAD_WAIT_MIN_NS)
+            self._ahead_due_ns = min(due_ns, self._ahead_due_ns or due_ns)
+            return
         lacks_earlier = self._ordering.follows_missing_body(header.seq, last_executed=self.last_executed)
         # Sessions and permissions are for execution to judge: the primary judged by an earlier state.
         is_too_new = Upgrade.UNKNOWN_VERSION in [self._executor.upgrade_in(each.message) for each in batch.requests]
-        if lacks_earlier or self._clock.is_soon(batch) or is_too_new:
+        if lacks_earlier or is_too_new:
             self._ahead.keep(sender, proposal)
             return
         wanted = (
@@ -339,7 +343,7 @@ class Replica:
             or self._amnesiac_helper.wants_batch(header.seq)
             or self._execution.wants_batch(header.seq)
             or header.seq <= self._amnesia.until
-            or self._executor.is_due(batch.clock_ns)
+            or self._clock.is_due(batch, self._ordering.log)
         )
         is_null = batch.digest == NULL_DIGEST  # only a NEW-VIEW proposes that
         may_be_empty = wanted or (not is_null and self._amnesiac_helper.tolerates_batch(sender))
@@ -390,6 +394,12 @@ class Replica:
             self._early.keep(sender, message)
             return False
         return True
+
+    def _release_ahead(self) -> None:
+        """Time has passed: look at the waiting proposals again."""
+        self._ahead_due_ns = None
+        for sender, message in self._ahead.release():
+            self._on_message(sender, message)
 
     def _release_early(self) -> None:
         """The view or the watermarks moved: look at the early messages again."""
@@ -785,6 +795,13 @@ class Replica:
             proposed=lambda: self._ordering.proposed_requests(last_executed=self.last_executed),
         )
 
+    def _schedule_empty_batch(self) -> int | None:
+        """As primary with no batch in flight, when the service's work will be due; None if the work is due already."""
+        if not (self.active and self._ordering.is_primary) or self._ordering.next_seq != self.last_executed + 1:
+            return None
+        due_in_ns = self._clock.due_in_ns(self._ordering.log)
+        return self._context.now_ns + due_in_ns if due_in_ns else None
+
     def _arm_timers(self) -> None:
         schedule_ns = self._schedule_requests()
         is_waiting = self._pending.pool or self._ordering.unfinished(last_executed=self.last_executed)
@@ -797,6 +814,8 @@ class Replica:
             status_ns=self._status_due_ns,
             transfer_ns=self._catch_up.deadline_ns,
             schedule_ns=schedule_ns,
+            empty_batch_ns=self._schedule_empty_batch(),
+            ahead_ns=self._ahead_due_ns,
         )
 
     def _on_tick(self, backlog_ns: int) -> None:
@@ -814,6 +833,8 @@ class Replica:
         if self._deadlines.due(Timer.TRANSFER, now_ns):
             self._catch_up.on_timeout(self.stable, executed=self.last_executed)
             self._retarget()
+        if self._deadlines.due(Timer.AHEAD, now_ns):
+            self._release_ahead()
         if self._deadlines.due(Timer.STATUS, now_ns):
             self._on_status_timeout()
 
@@ -823,8 +844,7 @@ class Replica:
         executed = self.last_executed
         behind = self._catch_up.behind(executed) or self.stable.seq > executed
         self._context.broadcast(self._status())
-        for sender, message in self._ahead.release():
-            self._on_message(sender, message)
+        self._release_ahead()
         self._amnesia.ask()
         self._view_changes.reconsider()
         self._retarget()

@@ -13,6 +13,8 @@ class Timer(IntEnum):
     STATUS = 2  # broadcast STATUS, retransmit
     TRANSFER = 3  # a peer must have answered a FetchState
     SCHEDULE = 4  # a request may be relayed, or a throttled tenant be served again
+    EMPTY_BATCH = 5  # the service has work that is due
+    AHEAD = 6  # the reading of a waiting proposal may have become acceptable
 
 
 class Deadlines:
@@ -30,9 +32,11 @@ class Deadlines:
         status_ns: int | None,
         transfer_ns: int | None,
         schedule_ns: int | None,
+        empty_batch_ns: int | None,
+        ahead_ns: int | None,
     ) -> None:
         """Arm or re-arm each; None disarms."""
-        self._at = (request_ns, new_view_ns, status_ns, transfer_ns, schedule_ns)
+        self._at = (request_ns, new_view_ns, status_ns, transfer_ns, schedule_ns, empty_batch_ns, ahead_ns)
         self.earliest_ns = min((at_ns for at_ns in self._at if at_ns is not None), default=None)
 
     def due(self, timer: Timer, now_ns: int) -> bool:

@@ -23,13 +23,12 @@ from bft.protocol.messages import (
     RequestKind,
     Seq,
 )
-from bft.protocol.parameters import SECOND, Parameters
+from bft.protocol.parameters import Parameters
 from bft.scheduling import cost
 from bft.scheduling.cost import SMALL, Tenant
 from bft.state.system_records import SystemRecord
 
 _NOT_ADMITTED = Rejection.NOT_ADMITTED.encode()
-_IDLE_NS = SECOND // 2  # so long after a batch, the primary proposes an empty batch if something is due
 _RECORDED_BYTES_MAX = 4 << 20  # of results that wait for the checkpoint, which must not stall the clients
 
 
@@ -125,10 +124,10 @@ class BatchExecutor:
         session = None if request.kind is RequestKind.REGISTER else self.sessions.find(request)
         return None if session is None else session.name
 
-    def is_due(self, clock_ns: int) -> bool:
-        """Whether time alone changes the state by then, and no batch was executed shortly before."""
-        due_ns = self.state.due_ns
-        return due_ns is not None and clock_ns >= max(due_ns, self.time_ns + _IDLE_NS)
+    @property
+    def due_ns(self) -> int | None:
+        """The reading of the agreed clock from which time alone changes the state; None: never."""
+        return self.state.due_ns
 
     def checkpoint(self) -> Digest:
         """Root of the state after ``last_executed``, held for state transfer until released."""

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 MS = 1_000_000  # nanoseconds
 SECOND = 1_000 * MS
-CLOCK_ERROR_NS = 1_500 * MS  # between two readings of the agreed clock, this much less time may have passed
+CLOCK_ERROR_NS = 600 * MS  # between two readings of the agreed clock, this much less time may have passed
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,6 @@ class Parameters:
     straggler_wait_ns: int = 30 * SECOND  # a peer alone in a view change waits so long for other replicas to follow
     straggler_doublings_max: int = 7  # that wait doubles each time, up to this often: an hour
     clock_bound_ns: int = 30 * SECOND  # a fresh proposal's time may differ this much from the local wall clock
-    clock_slack_ns: int = CLOCK_ERROR_NS // 3  # a batch that takes longer makes the agreed clock run slow
 
     held_messages_max: int = 512  # per sender: votes and proposals that are early for this view or window
     held_proposals_max: int = 32  # per sender: proposals among the early messages

@@ -352,15 +352,17 @@ MUTANTS = (
         "if not is_near or not self._clock.accepts(batch, proposal.header.message.seq, self.log):",
         "if False:",
     ),
-    Mutant("a primary advances the agreed clock as it likes", _CLOCK, "if ahead_ns > 2 * self._slack_ns:", "if False:"),
+    Mutant("a primary advances the agreed clock as it likes", _CLOCK, "if ahead_ns > _AHEAD_NS:", "if False:"),
     Mutant(
         "the agreed clock may jump between batches that are in flight together",
         _CLOCK,
-        "if later.clock_ns - earlier.clock_ns > 3 * self._slack_ns:",
+        "if later.clock_ns - earlier.clock_ns > CLOCK_ERROR_NS:",
         "if False:",
     ),
+    Mutant("a clock that was held back may jump", _CLOCK, "min(self._offset_ns, offset_ns + _COMMIT_NS)", "offset_ns"),
+    Mutant("a restart forgets that the last reading was ahead", _CLOCK, "time_ns - _AHEAD_NS - ", "time_ns - "),
     Mutant(
-        "a clock that was held back may jump", _CLOCK, "min(self._offset_ns, offset_ns + self._slack_ns)", "offset_ns"
+        "work that is always due gets empty batches at full speed", _CLOCK, "time_ns + _EMPTY_BATCH_GAP_NS", "time_ns"
     ),
     Mutant("one peer tells how late it is", _CLOCK, "weak = self._context.quorums.weak", "weak = 1"),
     Mutant(

@@ -2,15 +2,17 @@
 
 import pytest
 
-from bft.core.effects import Rejection, SendReply
+from bft.core.effects import Rejection
 from bft.core.events import ClientRequest, Instant, Received
-from bft.protocol.messages import Batch, Batches, Bodies, CertifiedBatch, Prepare, Proposal, Reply, Status
-from bft.protocol.parameters import SECOND
+from bft.core.rejoin_help import AmnesiacHelper
+from bft.protocol.messages import Batch, Batches, Bodies, CertifiedBatch, Prepare, Proposal, Status
+from bft.protocol.parameters import MS, SECOND
 from bft.service import CLOCK_ERROR_NS, Context, ReadStore, StateMachine
 from tests.paper.stage import TENANT, Stage, executed, rejections, sent
 from tests.unit.core.cluster import Cluster
 
 HOUR = 3600 * SECOND
+AHEAD_NS = 100 * MS  # a backup votes at once for a reading so far ahead
 
 
 class Backup(Stage):
@@ -96,9 +98,48 @@ def test_a_proposal_that_is_a_little_ahead_waits_here_instead_of_being_sent_agai
 def test_small_steps_ahead_do_not_add_up(backup: Backup) -> None:
     begun_ns = backup.agreed_ns
     for _ in range(50):
-        if backup.accepts(backup.agreed_ns + SECOND // 2):
-            backup.execute(backup.agreed_ns + SECOND // 2)
-    assert backup.agreed_ns - begun_ns <= CLOCK_ERROR_NS
+        if backup.accepts(backup.agreed_ns + AHEAD_NS // 2):
+            backup.execute(backup.agreed_ns + AHEAD_NS // 2)
+    assert 0 < backup.agreed_ns - begun_ns <= CLOCK_ERROR_NS
+
+
+@pytest.mark.parametrize("is_executed", [False, True])
+def test_a_primary_that_holds_the_clock_back_for_one_batch_gains_the_error_and_no_more(
+    backup: Backup, is_executed: bool
+) -> None:
+    backup.pass_time(5 * SECOND)
+    begun_ns = backup.reading_ns - 3 * SECOND
+    (backup.execute if is_executed else backup.propose)(begun_ns)
+    backup.seq = 2
+    assert backup.accepts(begun_ns + CLOCK_ERROR_NS)
+    assert not backup.accepts(begun_ns + CLOCK_ERROR_NS + 1)
+
+
+def test_a_backup_votes_for_a_reading_that_is_ahead_as_soon_as_the_time_has_passed(backup: Backup) -> None:
+    assert backup.propose(backup.reading_ns + AHEAD_NS + 30 * MS)
+    assert sent(backup.wait(30 * MS - 1), Prepare) == []
+    assert [vote.seq for vote in sent(backup.wait(1), Prepare)] == [2]
+
+
+def test_a_backup_that_executes_later_than_the_primary_votes_for_the_next_batch_later(backup: Backup) -> None:
+    """The COMMITs for batch 2 take a second to come here, and batch 3 overtakes the COMMITs."""
+    slow = backup.batch(2)
+    backup.receive(0, backup.proposal(seq=2, batch=slow))
+    backup.pass_time(SECOND)
+    assert backup.propose(backup.reading_ns, ahead=2)
+    assert 3 not in {vote.seq for vote in sent(backup.wait(SECOND // 2), Prepare)}
+    for replica in (0, 2, 3):
+        backup.receive(replica, backup.commit(replica, seq=2, digest=slow.digest))
+    assert sent(backup.wait(SECOND - CLOCK_ERROR_NS - 1), Prepare) == []
+    assert [vote.seq for vote in sent(backup.wait(20 * MS), Prepare)] == [3]
+
+
+def test_batches_of_300_ms_do_not_slow_the_clock(backup: Backup) -> None:
+    for _ in range(5):
+        proposed_ns = backup.reading_ns
+        backup.pass_time(300 * MS)
+        backup.execute(proposed_ns)
+    assert backup.accepts(backup.reading_ns + AHEAD_NS)
 
 
 def test_a_clock_that_is_held_back_cannot_jump_forward_afterwards(backup: Backup) -> None:
@@ -191,8 +232,10 @@ def test_an_outage_of_the_cluster_does_not_count(backup: Backup) -> None:
 
 def test_a_primary_gains_no_time_when_backups_restart(backup: Backup) -> None:
     """A restarted backup knows the last reading only, and that reading may have been ahead already."""
-    agreed_ns = backup.agreed_ns
-    backup.execute(backup.reading_ns + SECOND)
+    agreed_ns = backup.reading_ns + SECOND
+    backup.pass_time(5 * SECOND)
+    backup.execute(agreed_ns)
+    backup.execute(agreed_ns + CLOCK_ERROR_NS)
     backup.restart()
     assert not backup.accepts(agreed_ns + CLOCK_ERROR_NS + 1)
 
@@ -320,35 +363,62 @@ def test_a_cluster_whose_hosts_boot_one_after_the_other_keeps_its_primary() -> N
     assert {stage.replica.view for stage in cluster.stages} == {0}
 
 
-class Leases(StateMachine):
-    """A single lease that expires."""
+class Lease(StateMachine):
+    """A single lease, which ends ``ttl_ns`` after the first batch."""
+
+    def __init__(self, ttl_ns: int) -> None:
+        self._ends_ns = Stage(n=4, me=0).now.wall_ns + ttl_ns
 
     def apply(self, ctx: Context, operation: bytes) -> bytes:
-        ctx.store.put(b"ends", (ctx.time_ns + 20 * SECOND).to_bytes(8, "big"))
         return b""
 
     def due_ns(self, store: ReadStore) -> int | None:
-        ends = store.get(b"ends")
-        return None if ends is None else int.from_bytes(ends, "big")
+        return None if store.get(b"ended") else self._ends_ns
 
     def on_due(self, ctx: Context) -> None:
-        ctx.store.delete(b"ends")
+        ctx.store.put(b"ended", b"yes")
 
 
-def test_a_lease_ends_in_an_idle_cluster_because_the_primary_proposes_an_empty_batch() -> None:
-    primary = Stage(n=4, me=0, service=Leases())
+class AlwaysDue(Lease):
+    """The work never ends."""
+
+    def on_due(self, ctx: Context) -> None:
+        pass
+
+
+@pytest.mark.parametrize("ttl_ns", [70 * MS, 20_123 * MS])
+def test_the_primary_of_an_idle_cluster_proposes_an_empty_batch_just_when_a_lease_ends(ttl_ns: int) -> None:
+    primary = Stage(n=4, me=0, service=Lease(ttl_ns))
     primary.commit_batch(1)
-    (reply,) = [e.reply for e in primary.effects if isinstance(e, SendReply) and isinstance(e.reply, Reply)]
-    lease = primary.request(1, session=int.from_bytes(reply.outcome.results[0], "big"))
-    primary.step(ClientRequest(lease, TENANT))
-    proposal = sent(primary.effects, Proposal)[-1]
-    for replica in (1, 2, 3):
-        primary.receive(replica, primary.prepare(replica, seq=2, digest=proposal.batch.digest))
-    for replica in (1, 2, 3):
-        primary.receive(replica, primary.commit(replica, seq=2, digest=proposal.batch.digest))
-    assert sent(primary.wait(19 * SECOND), Proposal) == []
-    (empty, *_) = sent(primary.wait(3 * SECOND), Proposal)
+    assert sent(primary.wait(ttl_ns - 1), Proposal) == []
+    (empty,) = sent(primary.wait(1), Proposal)
     assert empty.batch.requests == ()
+
+
+def test_a_service_that_always_has_work_gets_40_empty_batches_a_second() -> None:
+    primary = Stage(n=4, me=0, service=AlwaysDue(1))
+    primary.commit_batch(1)
+    for _ in range(100):
+        for proposal in sent(primary.wait(MS), Proposal):
+            primary._vote(proposal.header.message.seq, proposal.batch.digest, 0)
+    assert primary.replica.last_executed == 1 + 4
+
+
+def test_work_that_is_due_does_not_let_a_primary_fill_the_window_with_empty_batches(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(AmnesiacHelper, "tolerates_batch", lambda *_: False)  # the primary has used those up
+    stage = Stage(n=4, me=1, service=AlwaysDue(0))
+    begun_ns = stage.commit_batch(1).clock_ns
+
+    def refusals(seq: int, after_ms: int) -> list[Rejection]:
+        empty = Batch(stage.now.wall_ns, (), (), begun_ns + after_ms * MS)
+        return rejections(stage.receive(0, stage.proposal(seq=seq, batch=empty)))
+
+    assert refusals(2, after_ms=24) == [Rejection.BAD_BATCH]
+    assert refusals(3, after_ms=25) == []
+    assert refusals(4, after_ms=49) == [Rejection.BAD_BATCH]
+    assert refusals(5, after_ms=50) == []
 
 
 def test_a_batch_that_a_new_view_withholds_cannot_hide_a_jump() -> None:

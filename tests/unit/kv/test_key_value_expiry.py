@@ -83,9 +83,9 @@ def test_keys_are_removed_when_they_expire_in_whatever_order_they_were_written(c
 def test_reads_alone_let_the_clock_go_on(client):
     client.put(b"k", b"v", 40)
     for _ in range(3):
-        client.pass_time(9)
+        client.pass_time(10)
         assert client.get(b"k") is not None
-    client.pass_time(9)
+    client.pass_time(10)
     assert client.get(b"k") is None
 
 

@@ -78,7 +78,8 @@ def weakened_copy(mutant: Mutant, tree: Path) -> None:
 def _copy(tree: Path) -> None:
     for part in ("bft", "crypto", "tests", "docs", "deploy"):
         shutil.copytree(_ROOT / part, tree / part)  # with what Python compiled, which stays valid: it saves time
-    shutil.copy(_ROOT / "pyproject.toml", tree)
+    for file in ("pyproject.toml", "README.md"):
+        shutil.copy(_ROOT / file, tree)
 
 
 def _failure_without_mutant(mutants: list[Mutant]) -> str | None:

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Final
+from typing import Final, Self
 
 from bft.errors import ApplicationError, BftError, Overloaded
 from bft.etcd.descriptors import Message
@@ -17,6 +17,7 @@ from bft.etcd.routes import BidiStream, Blocking, Route, ServerStream, Unary
 REQUEST_BYTES_MAX: Final = (3 << 19) - 17
 PROBE_INTERVAL_S: Final = 1.0
 _SILENT_INTERVALS_MAX: Final = 3  # etcd, too, waits for three election timeouts
+_REQUESTS_IN_A_TURN_MAX: Final = 256  # of one stream, in one turn of the event loop
 _NO_REQUEST: Final = Refused(Status.INTERNAL, "the call has no request")
 _log: Final = logging.getLogger(__name__)
 
@@ -81,7 +82,7 @@ class Calls:
                     case ServerStream():
                         await route.handler(await _only(requests), send)
                     case BidiStream():
-                        await route.handler(requests, send)
+                        await route.handler(_Paced(requests), send)
         except TimeoutError as error:
             raise self._streams[stream] or error from None
         finally:
@@ -103,6 +104,23 @@ class Calls:
             if not await cluster_answers(self._probe):
                 for stream in self._need_leader:
                     self._cut(stream, NO_LEADER)
+
+
+class _Paced:
+    """A stream's requests. Other calls get turns in between, although a million requests may have arrived together."""
+
+    def __init__(self, requests: AsyncIterator[Message]) -> None:
+        self._requests = requests
+        self._taken = 0
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Message:
+        self._taken += 1
+        if self._taken % _REQUESTS_IN_A_TURN_MAX == 0:
+            await asyncio.sleep(0)
+        return await anext(self._requests)
 
 
 async def cluster_answers(probe: Probe) -> bool:

@@ -28,7 +28,18 @@ _CONFIGURATION: Final = ngh2.Configuration(
 class Stream:
     """An exchange over HTTP/2. A response may end with trailers."""
 
-    __slots__ = ("_connection", "_has_all", "_id", "_received", "_waiter", "headers", "is_begun", "method", "target")
+    __slots__ = (
+        "_connection",
+        "_has_all",
+        "_id",
+        "_is_served",
+        "_received",
+        "_waiter",
+        "headers",
+        "is_begun",
+        "method",
+        "target",
+    )
 
     def __init__(self, connection: "Connection", request: ngh2.RequestReceived) -> None:
         self.headers: Mapping[bytes, bytes] = dict(request.headers)
@@ -39,6 +50,7 @@ class Stream:
         self._id = request.stream_id
         self._received: list[bytes] = []
         self._has_all = request.end_stream
+        self._is_served = False
         self._waiter: asyncio.Future[None] | None = None
 
     # --- the request --------------------------------------------------------------------------------------------------
@@ -47,6 +59,8 @@ class Stream:
         if data:
             self._received.append(data)
         self._has_all = is_last
+        if self._is_served:
+            self.take()
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
@@ -62,6 +76,11 @@ class Stream:
         self._received.clear()
         self._connection.acknowledge(self._id, len(data))
         return data
+
+    def discard_rest(self) -> None:
+        """Nobody reads any more. Otherwise a client that sends all of its body before reading would wait for ever."""
+        self._is_served = True
+        self.take()
 
     # --- the response -------------------------------------------------------------------------------------------------
 
@@ -181,6 +200,10 @@ class Connection(asyncio.Protocol):
 
     # --- inside -------------------------------------------------------------------------------------------------------
 
+    async def _run(self, stream: Stream) -> None:
+        await self._serve(stream)
+        stream.discard_rest()
+
     def _handle_events(self) -> None:
         events = self._session.events()
         if any(isinstance(event, ngh2.ConnectionClosed) for event in events):
@@ -190,7 +213,7 @@ class Connection(asyncio.Protocol):
             match event:
                 case ngh2.RequestReceived():
                     stream = Stream(self, event)
-                    task = self._loop.create_task(self._serve(stream))
+                    task = self._loop.create_task(self._run(stream))
                     self._streams[event.stream_id] = stream, task
                     self._tasks.add(task)
                     task.add_done_callback(self._tasks.discard)

@@ -6,12 +6,13 @@ import os
 import socket
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
+from ipaddress import ip_address
 from typing import Any, Final, cast
 
 from aiohttp import web
 
 from bft.config import Address
-from bft.errors import EnvironmentFailure
+from bft.errors import ConfigurationError, EnvironmentFailure
 from bft.etcd import http1, http2
 from bft.etcd.calls import Calls
 from bft.etcd.credentials import Credentials
@@ -20,8 +21,12 @@ from bft.etcd.json_interface import JsonInterface
 from bft.etcd.maintenance import MaintenanceService
 from bft.etcd.monitoring import Monitoring
 from bft.etcd.routes import Route
+from bft.net.acceptor import Acceptor
+from bft.net.connection import HANDSHAKE_TIMEOUT_S
+from bft.net.tcp import listen
 
 GRACE_S: Final = 10.0  # for unary calls in flight at shutdown
+HANDSHAKES_MAX: Final = 512  # of TLS at a time: half of the descriptors that a process may have by default
 _CLEANUP_S: Final = 1.0  # for handlers that were cancelled at shutdown
 _LISTEN_FDS_START: Final = 3  # the number of the first socket that systemd passes on
 _UNIX: Final = "unix:"
@@ -32,8 +37,9 @@ _log: Final = logging.getLogger(__name__)
 async def listening(
     routes: Sequence[Route], maintenance: MaintenanceService, address: str, credentials: Credentials | None = None
 ) -> AsyncIterator[None]:
-    """Serve etcd's clients at host:port or unix:PATH until the block ends. Raises EnvironmentFailure if binding fails.
+    """Serve etcd's clients at host:port or unix:PATH until the block ends.
 
+    Raises EnvironmentFailure if binding fails, and ConfigurationError if systemd's socket needs TLS.
     At shutdown streams are cut at once.  Unary calls may finish, because a client without a response does not know
     whether a write executed.
     """
@@ -42,11 +48,11 @@ async def listening(
     port = _Port(GrpcInterface(routes, calls), json, credentials)
     await port.http1.setup()
     try:
-        server = await _bind(lambda: _Accepted(port), address, credentials)
+        stop_accepting = await _bind(lambda: _Accepted(port), address, credentials)
         try:
             yield
         finally:
-            server.close()
+            stop_accepting()
             calls.stop()
     finally:
         await port.drain()
@@ -54,18 +60,62 @@ async def listening(
 
 async def _bind(
     accept: Callable[[], asyncio.Protocol], address: str, credentials: Credentials | None
-) -> asyncio.Server:
+) -> Callable[[], object]:
+    """Begin to accept connections; returns the function that stops accepting."""
     loop = asyncio.get_running_loop()
     options: dict[str, Any] = {"ssl": credentials and credentials.context, "backlog": socket.SOMAXCONN}
+    kept = _activated_socket()
+    is_tcp = not address.startswith(_UNIX) if kept is None else kept.family != socket.AF_UNIX
     try:
-        if (kept := _activated_socket()) is not None:
-            return await loop.create_server(accept, sock=kept, **options)
-        if address.startswith(_UNIX):
-            return await loop.create_unix_server(accept, address.removeprefix(_UNIX), **options)
-        place = Address.parse(address)
-        return await loop.create_server(accept, place.host, place.port, **options)
+        if is_tcp and credentials is not None:
+            return _accept_strangers(kept or listen(Address.parse(address)), accept, credentials)
+        if kept is not None:
+            if is_tcp:
+                _require_loopback(kept)
+            server = await loop.create_server(accept, sock=kept, **options)
+        elif is_tcp:
+            place = Address.parse(address)
+            server = await loop.create_server(accept, place.host, place.port, **options)
+        else:
+            server = await loop.create_unix_server(accept, address.removeprefix(_UNIX), **options)
     except OSError as error:
         raise EnvironmentFailure(f"{address}: cannot listen there: choose another --listen") from error
+    return server.close
+
+
+def _accept_strangers(
+    listening: socket.socket, accept: Callable[[], asyncio.Protocol], credentials: Credentials
+) -> Callable[[], object]:
+    """As `_bind`, for a port that other machines reach: asyncio's own server would begin any number of handshakes."""
+    loop = asyncio.get_running_loop()
+
+    async def shake_hands(sock: socket.socket, _: str) -> None:
+        try:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            await loop.connect_accepted_socket(
+                accept, sock, ssl=credentials.context, ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S
+            )
+        except Exception:  # noqa: BLE001 (no stranger may end the accepting)
+            sock.close()
+
+    listening.setblocking(False)
+    listening.listen(socket.SOMAXCONN)
+    # A single address may have all handshakes, because all clients may come through one load balancer.
+    acceptor = Acceptor(shake_hands, half_open_max=HANDSHAKES_MAX, per_address_max=HANDSHAKES_MAX)
+    accepting = loop.create_task(acceptor.serve(listening))
+    accepting.add_done_callback(lambda _: listening.close())
+    return accepting.cancel
+
+
+def _require_loopback(kept: socket.socket) -> None:
+    """The command checks only --listen, which has no effect on a socket from systemd."""
+    host, port = kept.getsockname()[:2]
+    if not ip_address(host).is_loopback:
+        kept.close()
+        raise ConfigurationError(
+            f"other machines may reach systemd's socket {Address(host, port)}: give --certificate, --key and --admit, "
+            "or a loopback address in ListenStream"
+        )
 
 
 def _activated_socket() -> socket.socket | None:

@@ -4,21 +4,19 @@ The TLS handshake may take 5 s, and so may the HELLO that follows.
 """
 
 import asyncio
-import os
 import socket
 import ssl
-from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
 from bft.config import Address
+from bft.net.acceptor import Acceptor
 from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Connection
 from bft.net.tcp import cannot_listen, explain, keep_alive, listen
 from bft.net.warning_log import WarningLog
 
 HALF_OPEN_MAX: Final = 128
 HALF_OPEN_PER_ADDRESS_MAX: Final = 32
-_OUT_OF_DESCRIPTORS_PAUSE_S: Final = 0.1
 
 
 class Listener:
@@ -38,8 +36,10 @@ class Listener:
         self._make_connection = make_connection
         self._warning_log = warning_log
         self._socket: socket.socket | None = None
-        self._half_open: dict[asyncio.Task[None], str] = {}  # the host of each, oldest first
-        self.refused: Counter[str] = Counter()  # connections, by reason
+        self._acceptor = Acceptor(
+            self._begin_connection, half_open_max=HALF_OPEN_MAX, per_address_max=HALF_OPEN_PER_ADDRESS_MAX
+        )
+        self.refused: Final = self._acceptor.refused  # connections, by reason
 
     def bind(self, inherited: socket.socket | None = None) -> Address:
         """Listen, and return the address. Raises EnvironmentFailure if the address cannot be used.
@@ -65,49 +65,10 @@ class Listener:
         if listening is None:
             raise RuntimeError("not bound")
         try:
-            async with asyncio.TaskGroup() as handshakes:
-                while True:
-                    await _arrival(listening)
-                    try:
-                        sock, place = listening.accept()
-                    except BlockingIOError:  # the connection is gone again
-                        continue
-                    except OSError as error:
-                        # Out of descriptors, or the remote end hung up before the accept: neither is a reason to stop.
-                        self.refused[os.strerror(error.errno or 0)] += 1
-                        await asyncio.sleep(_OUT_OF_DESCRIPTORS_PAUSE_S)
-                        continue
-                    sock.setblocking(False)
-                    host = str(place[0])
-                    if not self._make_capacity(host):
-                        self.refused["too many half-open connections"] += 1
-                        sock.close()
-                        continue
-                    task = handshakes.create_task(self._begin_connection(sock, host))
-                    self._half_open[task] = host
-                    task.add_done_callback(self._on_begun)
+            await self._acceptor.serve(listening)
         finally:
             listening.close()
             self._socket = None
-
-    def _make_capacity(self, host: str) -> bool:
-        """Whether `host` may begin another handshake. At the limit, evicts a handshake of the host with the most."""
-        held = Counter(self._half_open.values())
-        if held[host] >= HALF_OPEN_PER_ADDRESS_MAX:
-            return False
-        if len(self._half_open) < HALF_OPEN_MAX:
-            return True
-        top_holder, most = held.most_common(1)[0]
-        if most <= held[host] + 1:
-            return False
-        oldest = next(task for task, of in self._half_open.items() if of == top_holder)
-        del self._half_open[oldest]
-        oldest.cancel()
-        self.refused["evicted for another host"] += 1
-        return True
-
-    def _on_begun(self, task: asyncio.Task[None]) -> None:
-        self._half_open.pop(task, None)
 
     async def _begin_connection(self, sock: socket.socket, host: str) -> None:
         """From the handshake until frames may pass, or never will."""
@@ -141,14 +102,3 @@ class Listener:
         except asyncio.CancelledError:
             transport.abort()
             raise
-
-
-async def _arrival(listening: socket.socket) -> None:
-    """Wait for a connection. Not `loop.sock_accept`, which leaks a connection that arrives during cancellation."""
-    loop = asyncio.get_running_loop()
-    arrived = asyncio.Event()
-    loop.add_reader(listening, arrived.set)
-    try:
-        await arrived.wait()
-    finally:
-        loop.remove_reader(listening)

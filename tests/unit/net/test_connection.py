@@ -425,7 +425,7 @@ async def test_silent_connections_of_one_address_do_not_keep_another_out(directo
     monkeypatch.setattr("bft.net.listener.HALF_OPEN_MAX", 3)
     async with client_port(directory) as (port, _, address):
         silent = [await asyncio.open_connection(address.host, address.port) for _ in range(3)]
-        await until(lambda: len(port.listener._half_open) == 3)
+        await until(lambda: len(port.listener._acceptor._half_open) == 3)
         reader, writer = await asyncio.open_connection(
             address.host, address.port, ssl=client_context(directory), local_addr=("127.0.0.2", 0)
         )
@@ -565,7 +565,7 @@ async def test_an_accept_that_is_cancelled_just_when_its_handshake_ends_closes_t
     listener = Listener(
         "peer", Address("127.0.0.1", 0), replica_contexts(directory, 0)[0], lambda: connection, WarningLog()
     )
-    handler.admit = lambda _: next(iter(listener._half_open)).cancel()
+    handler.admit = lambda _: next(iter(listener._acceptor._half_open)).cancel()
     address = listener.bind()
     serving = asyncio.create_task(listener.serve())
     loop = asyncio.get_running_loop()

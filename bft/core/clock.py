@@ -131,6 +131,21 @@ class AgreedClock:
             return False
         return self._held_back_too_far_ns(batch) <= 0
 
+    def is_safe(self, batch: Batch, seq: Seq) -> bool:
+        """Whether an accepted batch ends no lease early, whichever batches take the open sequence numbers before it.
+
+        A prepared batch may be executed behind batches of other views, which the voters never saw.  Such a batch does
+        not set the clock back, so a lease in such a batch begins at the executed reading or later.
+
+        Example: after 20 idle seconds, batch 2 of view 0 is lost, and only the faulty replica 1 has batch 3 prepared.
+        In view 1 replica 1 orders a lease at 2, with a reading that is 20 s old.  In view 2 replica 1 shows batch 3.
+        """
+        if self._offset_ns is None:
+            return True
+        is_next = seq <= self._execution.last_executed + 1
+        is_near = batch.clock_ns <= self._execution.executor.time_ns + CLOCK_ERROR_NS
+        return (is_next or is_near) and batch.clock_ns <= self.read_ns() + _AHEAD_NS
+
     def _in_flight(self, log: MessageLog) -> list[tuple[Seq, Batch]]:
         """The batches that are accepted here and not executed: no time has passed since such a batch."""
         return [

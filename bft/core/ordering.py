@@ -5,7 +5,7 @@ Handlers record; ``_advance`` tests the paper's predicates and fires each transi
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from bft.core import effects
@@ -47,7 +47,7 @@ class Ordering:
         self.next_seq = self.log.low + 1  # the sequence number of the next proposal, as primary
         self._requests_lately = 0  # of the largest recent batch, less a quarter for each batch since
         self._executed_bytes = self._executed_ns = 0  # about the bytes of the last quarter timeout, and as of when
-        self._withheld: set[Seq] = set()  # accepted proposals that lie beyond the pipeline, and have no PREPARE yet
+        self._withheld: set[Seq] = set()  # fresh proposals that are accepted, and have no PREPARE yet
 
     @property
     def is_primary(self) -> bool:
@@ -113,12 +113,11 @@ class Ordering:
         *,
         convictions: Mapping[ReplicaId, Seq],
         may_be_empty: bool,
-        pipeline_end: Seq,
+        may_vote: bool,
     ) -> bool:
         """Handle a proposal of the current primary; True if the proposal is accepted.
 
-        Deviation (§4.2): beyond ``pipeline_end`` the PREPARE waits for `vote_up_to`.  Otherwise a faulty primary could
-        leave a whole window of prepared, expensive batches behind, which the next view would have to execute first.
+        Deviation (§4.2): without ``may_vote`` the PREPARE for a fresh proposal waits for `release_votes`.
         """
         header = proposal.header
         slot = self.log.slot(header.message.seq)
@@ -131,7 +130,7 @@ class Ordering:
         ):
             self._context.reject(sender, proposal, reason)
         else:
-            if slot.header is None and slot.seq > pipeline_end:
+            if slot.header is None and not may_vote:
                 self._withheld.add(slot.seq)
             slot.header = slot.header or header
             self._context.is_counted = True
@@ -139,15 +138,18 @@ class Ordering:
             return True
         return False
 
-    def vote_up_to(self, pipeline_end: Seq) -> bool:
+    def release_votes(self, may_vote: Callable[[Seq, Batch], bool]) -> bool:
         """Send the PREPAREs that were withheld, unless the batch has committed without; False: none was due."""
-        due = sorted([seq for seq in self._withheld if seq <= pipeline_end])
-        for seq in due:
-            self._withheld.remove(seq)
+        is_any_due = False
+        for seq in sorted(self._withheld):
             slot = self.log.get(seq)
-            if slot is not None and slot.batch is not None and slot.certified is None:
+            if slot is None or slot.batch is None or slot.certified is not None:
+                self._withheld.remove(seq)
+            elif may_vote(seq, slot.batch):
+                self._withheld.remove(seq)
                 self._accept_body(slot, slot.batch)
-        return bool(due)
+                is_any_due = True
+        return is_any_due
 
     def on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
         """A backup's PREPARE."""
@@ -302,12 +304,15 @@ class Ordering:
         current = header.message.view == self._current.view and self._current.active
         if isinstance(record, effects.Accepted):
             if current:
+                if slot.header is None and not self.is_primary:  # fresh, because a NEW-VIEW's headers came earlier
+                    self._withheld.add(seq)
                 slot.header, slot.batch = header, record.proposal.batch
                 self.next_seq = max(self.next_seq, seq + 1)
             else:
                 slot.earlier = record.proposal.batch
             if current and record.prepare is not None:
                 slot.prepares[self._context.id] = record.prepare
+                self._withheld.discard(seq)
             return
         slot.prepared = record.certificate
         slot.prepared_batch = slot.body(record.certificate.digest)

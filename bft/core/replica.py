@@ -239,7 +239,7 @@ class Replica:
     def _settle(self) -> None:
         """Do everything that has become possible, then arm the timers."""
         self._change_view()
-        while self._execute_next() or self._propose_next() or self._ordering.vote_up_to(self._pipeline_end):
+        while self._execute_next() or self._propose_next() or self._ordering.release_votes(self._may_vote):
             pass
         if self._leadership_transfer.is_due:  # the last batch was executed just now
             self._change_view()
@@ -352,23 +352,23 @@ class Replica:
             proposal,
             convictions=self._executor.convictions,
             may_be_empty=may_be_empty,
-            pipeline_end=self._pipeline_end,
+            may_vote=self._may_vote(header.seq, batch),
         ):
             return
         if not (wanted or batch.evidence):
             self._amnesiac_helper.note_unasked(sender)
         self._slow_primary.on_proposal(header.seq, batch)
 
-    @property
-    def _pipeline_end(self) -> Seq:
-        """The last batch that the backup votes for now.
+    def _may_vote(self, seq: Seq, batch: Batch) -> bool:
+        """Whether the backup votes for a fresh batch now: inside the pipeline, and if the reading is safe.
 
-        A replica that is fetching a state cannot count, and votes for all.  A quorum executed that state, so every
-        quorum of votes still has a correct replica that does count.
+        Otherwise a faulty primary could leave a whole window of prepared, expensive batches behind, which the next view
+        would have to execute first.  A replica that is fetching a state cannot count, and votes for all.  A quorum
+        executed that state, so every quorum of votes still has a correct replica that does count.
         """
         if self._repair.under_way or self.last_executed < self.stable.seq:
-            return self._ordering.log.high
-        return self.last_executed + self._context.parameters.pipeline_depth
+            return True
+        return seq <= self.last_executed + self._context.parameters.pipeline_depth and self._clock.is_safe(batch, seq)
 
     def _on_prepare(self, sender: ReplicaId, vote: Authenticated[Prepare]) -> None:
         if self._is_current_vote(sender, vote):

@@ -1324,11 +1324,11 @@ MUTANTS = (
     Mutant(
         "bound: a backup votes beyond the pipeline",
         _ORDERING,
-        "if slot.header is None and slot.seq > pipeline_end:",
+        "if slot.header is None and not may_vote:",
         "if False:",
     ),
     Mutant(
-        "bound: a withheld PREPARE is never sent", _REPLICA, " or self._ordering.vote_up_to(self._pipeline_end):", ":"
+        "bound: a withheld PREPARE is never sent", _REPLICA, " or self._ordering.release_votes(self._may_vote):", ":"
     ),
     Mutant("bound: a primary has any number of bytes in flight", _ORDERING, "min(window - in_flight, ", "min(window, "),
     Mutant(

@@ -1,0 +1,67 @@
+"""No batch is prepared that would end a lease early behind the batches of another view."""
+
+from typing import Any
+
+import pytest
+
+from bft.protocol.messages import Batch, Batches, CertifiedBatch, CheckpointCertificate, Prepare, ReplyStable, Status
+from bft.protocol.parameters import CLOCK_ERROR_NS, SECOND
+from tests.paper.stage import Stage, executed, sent
+
+
+@pytest.fixture
+def idle() -> Stage:
+    """Replica 2, twenty seconds after batch 1."""
+    stage = Stage(n=4, me=2)
+    stage.commit_batch(1)
+    stage.wait(20 * SECOND)
+    return stage
+
+
+def batch_at(stage: Stage, seq: int, reading_ns: int) -> Batch:
+    return Batch(stage.now.wall_ns, (stage.request(seq),), (), reading_ns)
+
+
+def propose(stage: Stage, seq: int, reading_ns: int) -> list[Any]:
+    return stage.receive(0, stage.proposal(seq=seq, batch=batch_at(stage, seq, reading_ns)))
+
+
+def votes(happened: list[Any]) -> list[int]:
+    return [prepare.seq for prepare in sent(happened, Prepare)]
+
+
+@pytest.mark.parametrize(("beyond_ns", "voted"), [(CLOCK_ERROR_NS, [3]), (CLOCK_ERROR_NS + 1, [])])
+def test_behind_an_open_sequence_number_only_a_reading_within_the_error_gets_a_vote(
+    idle: Stage, beyond_ns: int, voted: list[int]
+) -> None:
+    assert votes(propose(idle, 3, idle.executor.time_ns + beyond_ns)) == voted
+
+
+def test_the_vote_follows_when_the_earlier_batch_is_executed(idle: Stage) -> None:
+    now_ns = idle.now.wall_ns
+    assert votes(propose(idle, 2, now_ns) + propose(idle, 3, now_ns)) == [2]
+    digest = batch_at(idle, 2, now_ns).digest
+    happened = [effect for peer in (0, 1, 3) for effect in idle.receive(peer, idle.commit(peer, seq=2, digest=digest))]
+    assert votes(happened) == [3]
+
+
+def test_no_vote_follows_when_a_later_view_held_the_clock_back_in_the_earlier_batch(idle: Stage) -> None:
+    propose(idle, 3, idle.now.wall_ns)
+    for peer in (0, 1, 3):
+        idle.receive(peer, Status(0, True, 2, 0, 1, (), 0))
+    idle.wait(SECOND)
+    held_back = batch_at(idle, 2, idle.executor.time_ns + 1)
+    commits = tuple(idle.commit(peer, view=1, seq=2, digest=held_back.digest) for peer in (0, 1, 3))
+    answer = Batches((CertifiedBatch(held_back, commits),))
+    happened = [effect for peer in (0, 1, 3) for effect in idle.receive(peer, answer)]
+    assert (executed(happened), votes(happened), idle.replica.view) == ([2], [], 0)
+
+
+def test_a_restart_does_not_release_the_vote(idle: Stage) -> None:
+    propose(idle, 3, idle.now.wall_ns)
+    idle.restart(nonce=7)
+    for peer in (0, 1, 3):
+        idle.receive(peer, ReplyStable(7, 0, CheckpointCertificate(()), (), ()))
+    idle.wait(SECOND)
+    assert not idle.replica.recovery_state
+    assert 3 not in votes(idle.effects)

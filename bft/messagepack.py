@@ -29,8 +29,8 @@ def is_compiled() -> bool:
 
 # --- writing
 
-# The encoding of a value made of tuples, lists, ints, bytes, str, bool and None.  Anything else is the caller's bug.
-pack: Final[Callable[[tuple[Any, ...] | int], bytes]] = msgspec.msgpack.encode
+# The encoding of a value made of tuples, lists, structs, ints, bytes, str, bool and None; all else is the caller's bug.
+pack: Final[Callable[[tuple[Any, ...] | msgspec.Struct | int], bytes]] = msgspec.msgpack.encode
 
 
 def pack_strict(value: object) -> bytes:

@@ -112,6 +112,7 @@ class SyncClient:
     range = _blocking(Client.range)
     cas = _blocking(Client.cas)
     txn = _blocking(Client.txn)
+    compact = _blocking(Client.compact)
     store_status = _blocking(Client.store_status)
     holder = _blocking(Client.holder)
 
@@ -135,15 +136,28 @@ class SyncClient:
         *,
         prefix: bytes | None = None,
         limit: int = RANGE_LIMIT_MAX,
+        revision: int = 0,
         timeout: float | None = None,
     ) -> Iterator[tuple[bytes, Entry]]:
-        return self._iterate(self._client.scan(start, end, prefix=prefix, limit=limit, timeout=timeout))
+        return self._iterate(
+            self._client.scan(start, end, prefix=prefix, limit=limit, revision=revision, timeout=timeout)
+        )
 
     def watch(
-        self, prefix: bytes = b"", *, key: bytes | None = None, since: int | None = None, previous: bool = False
+        self,
+        prefix: bytes = b"",
+        *,
+        key: bytes | None = None,
+        start: bytes = b"",
+        end: bytes | None = None,
+        since: int | None = None,
+        previous: bool = False,
+        progress: bool = False,
     ) -> Iterator[Change]:
         """As `Client.watch`; each step waits for the next change."""
-        return self._iterate(self._client.watch(prefix, key=key, since=since, previous=previous))
+        return self._iterate(
+            self._client.watch(prefix, key=key, start=start, end=end, since=since, previous=previous, progress=progress)
+        )
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
         try:

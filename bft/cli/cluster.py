@@ -262,7 +262,7 @@ def status(directory: Path, as_json: bool) -> int:
 @cluster.command(epilog=examples("bft cluster kubernetes prod --image registry/bft:1 | kubectl apply --filename -"))
 @cluster_directory
 @click.option("--image", required=True, help="The container image, built from deploy/Dockerfile.")
-@click.option("--storage", metavar="SIZE", default="10Gi", show_default=True, help="Size of each replica's volume.")
+@click.option("--storage", metavar="SIZE", default="16Gi", show_default=True, help="Size of each replica's volume.")
 def kubernetes(directory: Path, image: str, storage: str) -> None:
     """Print the Kubernetes objects that run the replicas in DIR as JSON, private keys included.
 

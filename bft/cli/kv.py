@@ -20,20 +20,36 @@ import click
 from bft.cli.calls import as_bytes, as_line, client_options, entry_document, field, operation_options, operation_result
 from bft.cli.options import PATH, OperandCommand, Real, check_output_path
 from bft.cli.output import Group, examples, print_json, print_table
-from bft.errors import ExitCode
+from bft.errors import ApplicationError, ExitCode
 
 if TYPE_CHECKING:
     import asyncio
 
-    from bft.client import Change, Compare, Consistency, Entry, Event, Lock, TxnOperation
+    from bft.client import Change, Compare, Consistency, Entry, Event, Lock, RangeResult, Txn, TxnOperation
+    from bft.kv import RevokeResult
     from bft.ops.receipts import RecordingClient
 
+
+class _LeaseNumber(click.types.IntParamType):
+    """The number of a lease; etcd's clients also choose negative numbers."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        number = super().convert(value, param, ctx)
+        if not number or not -(1 << 63) <= number < 1 << 63:
+            self.fail(f"a lease is a signed number of 64 bits other than 0, not {number}", param, ctx)
+        return number
+
+
 _TTL: Final = click.option("--ttl", type=Real(1e-9, 1e9), help="Remove the key after this many seconds.")
-_LEASE: Final = click.IntRange(1, (1 << 63) - 1)
+_LEASE: Final = _LeaseNumber()
+_REVISION: Final = click.IntRange(1)
+_AT_REVISION: Final = click.option(
+    "--revision", type=_REVISION, metavar="REVISION", help="Read the store as it was at this revision."
+)
 _GRACE_S: Final = 10.0  # from SIGTERM to SIGKILL, if the lock lasts so long
 _SIGNAL_BASE: Final = 128  # shells exit with 128 + the signal's number
-_CONDITIONS: Final = "exists KEY, absent KEY, value|version|create|mod KEY ==|!=|<|> WHAT"
-_OPERATIONS: Final = "put KEY VALUE [ttl=SECONDS], get KEY, del KEY, range START [END]"
+_CONDITIONS: Final = "exists KEY, absent KEY, value|version|create|mod|lease KEY ==|!=|<|> WHAT"
+_OPERATIONS: Final = "put KEY VALUE [ttl=SECONDS|lease=LEASE], get KEY, del KEY, range START [END], txn OPTIONS"
 
 
 @click.group(
@@ -81,10 +97,12 @@ def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: 
         "bft kv get greeting --cluster mycluster",
         "bft kv get greeting --json",
         "bft kv get image > image.png",
+        "bft kv get greeting --revision 17",
         "bft kv get greeting --consistency stale --proof greeting.proof",
     )
 )
 @click.argument("key")
+@_AT_REVISION
 @click.option(
     "--consistency",
     type=click.Choice(["ordered", "linearizable", "stale"]),
@@ -103,6 +121,7 @@ def put(key: str, value: str, *, ttl: float | None, lease: int | None, as_json: 
 def get(
     key: str,
     *,
+    revision: int | None,
     consistency: "Consistency",
     max_age: float | None,
     proof: Path | None,
@@ -118,6 +137,8 @@ def get(
         raise click.UsageError("--max-age and --proof go with --consistency stale")
     if consistency != "ordered" and where["receipt"] is not None:
         raise click.UsageError("--receipt goes with --consistency ordered; a stale read has --proof")
+    if consistency == "stale" and revision is not None:
+        raise click.UsageError("--revision goes with --consistency ordered or linearizable")
     if proof is not None:
         check_output_path(proof)
 
@@ -127,7 +148,11 @@ def get(
             if proof is not None:
                 found.proof.save(proof)
             return found.entry, f"as of checkpoint {found.seq}, {found.age_s:.1f} s ago"
-        entry = await client.get(as_bytes(key), consistency=consistency)
+        if revision is None:
+            entry = await client.get(as_bytes(key), consistency=consistency)
+        else:
+            page = await client.range(as_bytes(key), as_bytes(key) + b"\0", revision=revision, consistency=consistency)
+            entry = dict(page.items).get(as_bytes(key))
         read = client.read
         how = "" if read is None or consistency == "ordered" else f"{read.consistency}, sequence number {read.seq}"
         return entry, how
@@ -138,7 +163,8 @@ def get(
         elif entry is not None:
             click.echo(entry.value, nl=sys.stdout.isatty())
         else:
-            click.echo(f"error: there is no key {key}", err=True)
+            when = "" if revision is None else f" at revision {revision}"
+            click.echo(f"error: there is no key {key}{when}", err=True)
         if how:
             click.echo(how, err=True)
         return ExitCode.OK if entry is not None else ExitCode.FAILED
@@ -166,7 +192,10 @@ def delete(key: str, *, prefix: bool, as_json: bool, **where: Any) -> int:
     "range",
     short_help="List entries in key order.",
     epilog=examples(
-        "bft kv range --cluster mycluster", "bft kv range --prefix user/ --limit 10", "bft kv range user/ user0 --json"
+        "bft kv range --cluster mycluster",
+        "bft kv range --prefix user/ --limit 10",
+        "bft kv range user/ user0 --json",
+        "bft kv range --prefix user/ --count --revision 17",
     ),
 )
 @click.argument("start", default="")
@@ -175,39 +204,70 @@ def delete(key: str, *, prefix: bool, as_json: bool, **where: Any) -> int:
 @click.option(
     "--limit", type=click.IntRange(1, 1000), default=1000, show_default=True, help="Maximum number of entries."
 )
+@_AT_REVISION
+@click.option("--keys-only", is_flag=True, help="Leave out the values.")
+@click.option("--count", is_flag=True, help="Print only how many keys the whole range has.")
 @operation_options
-def range_(start: str, end: str | None, *, prefix: str | None, limit: int, as_json: bool, **where: Any) -> None:
+def range_(
+    start: str,
+    end: str | None,
+    *,
+    prefix: str | None,
+    limit: int,
+    revision: int | None,
+    keys_only: bool,
+    count: bool,
+    as_json: bool,
+    **where: Any,
+) -> None:
     """List the entries from START up to but excluding END, in key order; without END, up to the last key.
 
     A terminal gets a table; a pipe or file gets lines of key, tab and value.
     """
     last = None if end is None else as_bytes(end)
     stem = None if prefix is None else as_bytes(prefix)
-    with operation_result(
-        where, lambda client: client.range(as_bytes(start), last, prefix=stem, limit=limit)
-    ) as result:
-        if as_json:
-            items = [entry_document(key, entry) for key, entry in result.items]
-            following = {} if result.next is None else field("next", result.next)
-            print_json({"items": items, "more": result.more, **following, "revision": result.revision})
-            return
-        if sys.stdout.isatty():
-            rows = [
-                (
-                    as_line(key),
-                    as_line(entry.value),
-                    str(entry.mod_revision),
-                    str(entry.version),
-                    "yes" if entry.lease or entry.expires_ns is not None else "",
-                )
-                for key, entry in result.items
-            ]
-            print_table(("key", "value", "revision#", "version#", "expires"), rows)
+
+    async def ask(client: "RecordingClient") -> "RangeResult":
+        most, at = 0 if count else limit, revision or 0
+        return await client.range(
+            as_bytes(start), last, prefix=stem, limit=most, revision=at, count=count, keys_only=keys_only
+        )
+
+    with operation_result(where, ask) as result:
+        if count and as_json:
+            print_json({"count": result.count, "revision": result.revision})
+        elif count:
+            click.echo(result.count)
         else:
-            for key, entry in result.items:
-                click.echo(key + b"\t" + entry.value)
-        if result.next is not None:
-            click.echo(f"there is more: go on from {as_line(result.next)}", err=True)
+            _print_page(result, keys_only=keys_only, as_json=as_json)
+
+
+def _print_page(page: "RangeResult", *, keys_only: bool, as_json: bool) -> None:
+    if as_json:
+        items = [entry_document(key, entry) for key, entry in page.items]
+        if keys_only:
+            for item in items:
+                del item["value"]
+        following = {} if page.next is None else field("next", page.next)
+        print_json({"items": items, "more": page.more, **following, "revision": page.revision})
+        return
+    if sys.stdout.isatty():
+        rows = [
+            (
+                as_line(key),
+                *([] if keys_only else [as_line(entry.value)]),
+                str(entry.mod_revision),
+                str(entry.version),
+                "yes" if entry.lease or entry.expires_ns is not None else "",
+            )
+            for key, entry in page.items
+        ]
+        print_table(("key", *([] if keys_only else ["value"]), "revision#", "version#", "expires"), rows)
+    else:
+        for key, entry in page.items:
+            click.echo(key if keys_only else key + b"\t" + entry.value)
+    if page.next is not None:
+        click.echo(f"there is more: go on from {as_line(page.next)}", err=True)
 
 
 @kv.command(
@@ -264,17 +324,41 @@ def cas(
         return ExitCode.OK if result.swapped else ExitCode.FAILED
 
 
-@kv.command(short_help="Print the revision of the last write.", epilog=examples("bft kv status --cluster mycluster"))
+@kv.command(short_help="Give up the history before REVISION.", epilog=examples("bft kv compact 17 --cluster mycluster"))
+@click.argument("revision", type=_REVISION)
+@operation_options
+def compact(revision: int, *, as_json: bool, **where: Any) -> None:
+    """Give up the history before REVISION, of the keys that you may write; reads at an earlier revision then fail.
+
+    The cluster also removes old history by itself, so a compaction only frees the space sooner.
+    """
+    with operation_result(where, lambda client: client.compact(revision)):
+        if as_json:
+            print_json({"compacted": revision})
+        else:
+            click.echo(f"compacted up to revision {revision}")
+
+
+@kv.command(
+    short_help="Print the store's revisions, size and alarms.", epilog=examples("bft kv status --cluster mycluster")
+)
 @operation_options
 def status(*, as_json: bool, **where: Any) -> None:
-    """Print the revision of the last write, and the oldest revision at which `watch` can begin."""
+    """Print the store's revision, the oldest revision that the history has whole, the keys and their size, and alarms.
+
+    The size is in bytes as the store's limit counts them. While an alarm is set, the store refuses puts and new leases.
+    """
     with operation_result(where, lambda client: client.store_status(consistency="ordered")) as found:
         if as_json:
-            print_json({"revision": found.revision, "oldest": found.oldest, "expiring": found.expiring})
-        else:
-            click.echo(
-                f"revision {found.revision}, watch since {found.oldest} or later, keys that expire: {found.expiring}"
-            )
+            names = ("revision", "oldest", "keys", "size", "expiring", "is_full", "alarms")
+            print_json({name: getattr(found, name) for name in names})
+            return
+        click.echo(f"revision {found.revision}, watch since {found.oldest} or later")
+        click.echo(f"keys: {found.keys}, bytes: {found.size}, leases and keys with a ttl: {found.expiring}")
+        if found.is_full:
+            click.echo("the store is full: delete keys, or raise the limit with `bft rights set-store-limit`")
+        if found.alarms:
+            click.echo(f"alarms: {', '.join(map(str, found.alarms))}; clear them with `etcdctl alarm disarm`")
 
 
 def _delete_all(prefix: bytes, where: dict[str, Any], *, as_json: bool) -> int:
@@ -313,6 +397,9 @@ def lease() -> None:
     """
 
 
+lease.command_class = OperandCommand
+
+
 @lease.command(epilog=examples("bft kv lease grant 60 --cluster mycluster"))
 @click.argument("ttl", metavar="SECONDS", type=Real(1e-9, 1e9))
 @operation_options
@@ -336,7 +423,7 @@ def renew(number: int, *, as_json: bool, **where: Any) -> None:
     from bft import kv
 
     with operation_result(where, lambda client: client.call(kv.encode_lease_keep_alive(number))) as result:
-        ttl = kv.decode_lease_keep_alive(result.value)
+        ttl = kv.decode_lease_keep_alive(result.value).ttl
         if as_json:
             print_json({"lease": number, "ttl": ttl})
         else:
@@ -347,15 +434,33 @@ def renew(number: int, *, as_json: bool, **where: Any) -> None:
 @click.argument("number", metavar="LEASE", type=_LEASE)
 @operation_options
 def revoke(number: int, *, as_json: bool, **where: Any) -> None:
-    """End LEASE and remove the attached keys."""
+    """End LEASE, and return when all attached keys are removed.
+
+    Thousands of keys take several operations. In between, the cluster removes keys by itself, which are not counted.
+    """
     from bft import kv
 
-    with operation_result(where, lambda client: client.call(kv.encode_lease_revoke(number))) as result:
-        removed = kv.decode_lease_revoke(result.value)
+    async def once(client: "RecordingClient") -> "RevokeResult":
+        return kv.decode_lease_revoke((await client.call(kv.encode_lease_revoke(number))).value)
+
+    async def ask(client: "RecordingClient") -> tuple[int, int]:
+        removed = await once(client)
+        deleted = removed.deleted
+        while removed.more:
+            try:
+                removed = await once(client)
+            except ApplicationError as error:
+                if error.code != "no_lease":
+                    raise
+                return deleted, (await client.store_status(consistency="ordered")).revision  # the last keys expired
+            deleted += removed.deleted
+        return deleted, removed.revision
+
+    with operation_result(where, ask) as (deleted, revision):
         if as_json:
-            print_json({"lease": number, "deleted": removed.deleted, "revision": removed.revision})
+            print_json({"lease": number, "deleted": deleted, "revision": revision})
         else:
-            click.echo(f"revoked, keys removed: {removed.deleted}")
+            click.echo(f"revoked, keys removed: {deleted}")
 
 
 @lease.command("status", epilog=examples("bft kv lease status 4711 --cluster mycluster"))
@@ -493,6 +598,8 @@ def holder(name: str, **where: Any) -> int:
         "bft kv txn --if 'absent lock' --then 'put lock alice ttl=30' --else 'get lock' --cluster mycluster",
         "bft kv txn --if 'value from == 10' --then 'put from 0' --then 'put to 10'",
         "bft kv txn --if 'mod config == 17' --then 'put config \"two words\"' --json",
+        "bft kv txn --if 'mod user/ < 18 prefix' --if 'lease owner == 4711' --then 'put total 2 lease=4711'",
+        "bft kv txn --if 'exists a' --then \"txn --if 'exists b' --then 'del a' --else 'put b 1'\"",
     ),
 )
 @click.option("--if", "conditions", multiple=True, metavar="CONDITION", help=f"All must hold: {_CONDITIONS}.")
@@ -506,16 +613,18 @@ def txn(
 
     Every option may be repeated. Words are split as in a shell, so quote a value that has blanks. A terminal gets a
     table; a pipe or file gets lines of operation, tab and result.
+
+    With `prefix` as the last word, a condition must hold for all keys that begin with KEY; with `end=END`, for all keys
+    from KEY up to but excluding END. A range without keys counts as one missing key.
+
+    The operation `txn` is a nested transaction, with --if, --then and --else of its own. All conditions, nested ones
+    too, are about the store before the first write.
     """
-    compares = [_condition(text) for text in conditions]
-    branches = [_operation(text) for text in then], [_operation(text) for text in otherwise]
-    if not any(branches):
-        raise click.UsageError("give at least one --then or --else")
-    with operation_result(where, lambda client: client.txn(compares, *branches)) as result:
+    asked = _transaction(conditions, then, otherwise)
+    with operation_result(where, lambda client: client.txn(asked.compare, asked.then, asked.otherwise)) as result:
         texts = then if result.succeeded else otherwise
         if as_json:
-            results = [_document(part) for part in result.results]
-            print_json({"succeeded": result.succeeded, "revision": result.revision, "results": results})
+            print_json(_document(result))
         else:
             rows = [(text, _shown(part)) for text, part in zip(texts, result.results, strict=True)]
             if sys.stdout.isatty():
@@ -526,6 +635,23 @@ def txn(
         return ExitCode.OK if result.succeeded else ExitCode.FAILED
 
 
+def _transaction(conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str]) -> "Txn":
+    from bft.client import Txn
+
+    if not then and not otherwise:
+        raise click.UsageError("give at least one --then or --else")
+    return Txn([*map(_condition, conditions)], [*map(_operation, then)], [*map(_operation, otherwise)])
+
+
+def _nested(text: str, words: list[str]) -> "Txn":
+    given: dict[str, list[str]] = {"--if": [], "--then": [], "--else": []}
+    if len(words) % 2 or not set(words[::2]) <= set(given):
+        raise click.UsageError(f"'{text}': after txn come --if, --then and --else, each with one quoted text")
+    for option, value in zip(words[::2], words[1::2], strict=True):
+        given[option].append(value)
+    return _transaction(*given.values())
+
+
 def _words(text: str) -> list[str]:
     try:
         return shlex.split(text)
@@ -534,22 +660,39 @@ def _words(text: str) -> list[str]:
 
 
 def _condition(text: str) -> "Compare":
-    from bft.client import Compare
-
-    numbers = {"version": Compare.version, "create": Compare.create_revision, "mod": Compare.mod_revision}
     try:
-        match _words(text):
-            case ["exists", key]:
-                return Compare.exists(as_bytes(key))
-            case ["absent", key]:
-                return Compare.absent(as_bytes(key))
-            case ["value", key, relation, value]:
-                return Compare.value(as_bytes(key), relation, as_bytes(value))
-            case [("version" | "create" | "mod") as target, key, relation, number]:
-                return numbers[target](as_bytes(key), relation, int(number))
+        match _compare(_words(text)):
+            case compare, []:
+                return compare
+            case compare, ["prefix"]:
+                return compare.as_prefix()
+            case compare, [end] if end.startswith("end="):
+                return compare.up_to(as_bytes(end.removeprefix("end=")) or None)
     except ValueError as error:
         raise click.UsageError(f"--if '{text}': {error}") from error
-    raise click.UsageError(f"--if '{text}' is none of: {_CONDITIONS}")
+    raise click.UsageError(f"--if '{text}' is none of: {_CONDITIONS}; the last word may be prefix or end=END")
+
+
+def _compare(words: list[str]) -> "tuple[Compare, list[str]] | None":
+    """The condition on a single key that the words begin with, and the other words."""
+    from bft.client import Compare
+
+    numbers = {
+        "version": Compare.version,
+        "create": Compare.create_revision,
+        "mod": Compare.mod_revision,
+        "lease": Compare.lease,
+    }
+    match words:
+        case ["exists", key, *rest]:
+            return Compare.exists(as_bytes(key)), rest
+        case ["absent", key, *rest]:
+            return Compare.absent(as_bytes(key)), rest
+        case ["value", key, relation, value, *rest]:
+            return Compare.value(as_bytes(key), relation, as_bytes(value)), rest
+        case [target, key, relation, number, *rest] if target in numbers:
+            return numbers[target](as_bytes(key), relation, int(number)), rest
+    return None
 
 
 def _operation(text: str) -> "TxnOperation":
@@ -558,24 +701,26 @@ def _operation(text: str) -> "TxnOperation":
     match _words(text):
         case ["put", key, value]:
             return Put(as_bytes(key), as_bytes(value))
-        case ["put", key, value, ttl] if ttl.startswith("ttl="):
+        case ["put", key, value, end] if end.startswith(("ttl=", "lease=")):
+            name, _, number = end.partition("=")
             try:
-                return Put(as_bytes(key), as_bytes(value), float(ttl.removeprefix("ttl=")))
+                ttl, lease = (float(number), 0) if name == "ttl" else (None, int(number))
             except ValueError as error:
                 raise click.UsageError(f"'{text}': {error}") from error
+            return Put(as_bytes(key), as_bytes(value), ttl, lease)
         case ["get", key]:
             return Get(as_bytes(key))
         case ["del", key]:
             return Delete(as_bytes(key))
-        case ["range", start]:
-            return Range(as_bytes(start))
-        case ["range", start, end]:
-            return Range(as_bytes(start), as_bytes(end))
+        case ["range", start, *last] if len(last) <= 1:
+            return Range(as_bytes(start), as_bytes(last[0]) if last else None)
+        case ["txn", *options]:
+            return _nested(text, options)
     raise click.UsageError(f"'{text}' is none of: {_OPERATIONS}")
 
 
 def _document(part: Any) -> Any:
-    from bft.client import DeleteResult, Entry, RangeResult
+    from bft.client import DeleteResult, Entry, RangeResult, TxnResult
 
     match part:
         case Entry():
@@ -584,11 +729,13 @@ def _document(part: Any) -> Any:
             return {"deleted": part.deleted, "revision": part.revision}
         case RangeResult():
             return {"items": [entry_document(key, entry) for key, entry in part.items], "more": part.more}
+        case TxnResult():
+            return {"succeeded": part.succeeded, "revision": part.revision, "results": [*map(_document, part.results)]}
     return None if part is None else {"revision": part}
 
 
 def _shown(part: Any) -> str:
-    from bft.client import DeleteResult, Entry, RangeResult
+    from bft.client import DeleteResult, Entry, RangeResult, TxnResult
 
     match part:
         case Entry():
@@ -598,6 +745,8 @@ def _shown(part: Any) -> str:
         case RangeResult():
             more = " and more" if part.more else ""
             return ", ".join(as_line(key) for key, _ in part.items) + more
+        case TxnResult():
+            return f"{'then' if part.succeeded else 'else'} ({'; '.join(map(_shown, part.results))})"
     return "there is no such key" if part is None else f"revision {part}"
 
 

@@ -77,7 +77,7 @@ def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
     if service == KEY_VALUE and key.startswith(prefix := stored_key(b"")):
         key = key[len(prefix) :]
         try:
-            value = None if value is None else decode_entry(value).value
+            value = None if value is None else decode_entry(value, proven.referred).value
         except ValueError as error:
             raise VerificationFailed("the value is no entry of the key-value service") from error
     warn_of_retired(proven.retired)

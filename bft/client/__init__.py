@@ -22,7 +22,7 @@ from bft.client._lock import Lock
 from bft.client._result import Consistency, Read, Result
 from bft.client._retry import RetryPolicy
 from bft.client._settings import ClientSettings
-from bft.client._stale_reads import Stored
+from bft.client._stale_reads import ProofCheck, Stored
 from bft.client._status import ClientStatus, ReplicaStatus
 from bft.config import ClusterConfig
 from bft.errors import (
@@ -52,6 +52,7 @@ from bft.kv import (
     Range,
     RangeResult,
     StoreStatus,
+    Txn,
     TxnOperation,
     TxnResult,
 )
@@ -94,6 +95,7 @@ __all__ = [
     "NotAuthorised",
     "Ok",
     "Overloaded",
+    "ProofCheck",
     "ProvenEntry",
     "ProvenState",
     "Put",
@@ -110,6 +112,7 @@ __all__ = [
     "StoreStatus",
     "Stored",
     "Timeout",
+    "Txn",
     "TxnOperation",
     "TxnResult",
     "UpgradeRefused",

@@ -11,18 +11,18 @@ from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES
 from bft.client._cluster_connection import ClusterConnection
 from bft.client._event_merger import Change
 from bft.client._inflight_limit import InflightLimit
-from bft.client._kv import KeyValueClient
+from bft.client._kv import KeyValueClient, within_prefix
 from bft.client._lease import Lease, held_lease
 from bft.client._lock import Lock, held_lock, holder
 from bft.client._result import Consistency, Read, Result
 from bft.client._settings import ClientSettings
-from bft.client._stale_reads import Stored
+from bft.client._stale_reads import ProofCheck, Stored
 from bft.client._status import ClientStatus
 from bft.client._tracing import has_provider, traced, tracer
 from bft.client.identity import ClientIdentity, identity_directory, load_identity
 from bft.config import ClusterConfig
 from bft.errors import ApplicationError
-from bft.kv import Entry, prefix_end
+from bft.kv import Entry
 from bft.proofs.epochs import Epochs, load_epochs, store_beside
 from bft.protocol.messages import RequestKind
 from bft.service.results import Ok, decode_result
@@ -195,11 +195,14 @@ class Client(KeyValueClient):
         result = await self.call(operation, timeout=max(deadline - loop.time(), _LEAST_S))
         return Read(result.value, result.seq, "ordered", result)
 
-    async def prove_stored(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> Stored:
+    async def prove_stored(
+        self, key: bytes, *, max_age: float | None = None, check: ProofCheck | None = None, timeout: float | None = None
+    ) -> Stored:
         """The value that the service stored under ``key`` at a stable checkpoint, with a proof.
 
         One replica answers, and another replica if the proof does not hold, is older than ``max_age`` seconds or does
-        not come.  Raises NoProof when no replica helps, as before the first checkpoint.
+        not come, or if ``check`` raises VerificationFailed for the proof's content.  Raises NoProof when no replica
+        helps, as before the first checkpoint.
 
         >>> from bft import kv
         >>> for _ in range(20):  # a checkpoint is taken every 4 batches here
@@ -211,7 +214,7 @@ class Client(KeyValueClient):
         _, deadline = self._checked(key, timeout)
         await self._inflight.acquire(deadline)
         try:
-            return await self._connection.stale_reads.prove(key, max_age=max_age, deadline=deadline)
+            return await self._connection.stale_reads.prove(key, max_age=max_age, check=check, deadline=deadline)
         finally:
             self._inflight.release()
 
@@ -236,14 +239,23 @@ class Client(KeyValueClient):
         return waiter
 
     async def watch(
-        self, prefix: bytes = b"", *, key: bytes | None = None, since: int | None = None, previous: bool = False
+        self,
+        prefix: bytes = b"",
+        *,
+        key: bytes | None = None,
+        start: bytes = b"",
+        end: bytes | None = None,
+        since: int | None = None,
+        previous: bool = False,
+        progress: bool = False,
     ) -> AsyncGenerator[Change, None]:
         """Every change of keys that begin with ``prefix`` (or of the single ``key``), in order, until you stop.
 
         A change has all events of one revision, so you see a transaction as a whole.  The watch begins with revision
         ``since``, or with the next change.  At least one correct replica vouches for each change, and none is
         left out; the watch survives lost connections and view changes.  With ``previous`` each event has the entry
-        that the event replaced, unless that entry was very large.
+        that the event replaced, unless that entry was very large.  ``start`` and ``end`` narrow the keys as in `range`.
+        With ``progress``, every few seconds a change without events tells how far only other keys have changed.
 
         To miss nothing and repeat nothing, resume after the revision that you read or handled last:
 
@@ -262,10 +274,11 @@ class Client(KeyValueClient):
             since = (await self.store_status()).revision + 1
         elif since > _REVISION_MAX:
             raise ValueError(f"a revision has at most 64 bits, not {since.bit_length()}")
-        start, end = (prefix, prefix_end(prefix)) if key is None else (key, key + b"\0")
+        start, end = within_prefix(prefix, start, end) if key is None else (key, key + b"\0")
         async with aclosing(self._connection.watches.watch(start, end, max(since, 1), previous=previous)) as changes:
             async for change in changes:
-                yield change
+                if change.events or progress:
+                    yield change
 
     def lease(self, ttl: float = 10) -> AbstractAsyncContextManager[Lease]:
         """A lease of ``ttl`` seconds for an ``async with`` block, kept alive until the block ends.

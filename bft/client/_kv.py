@@ -4,10 +4,12 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from bft import kv
 from bft.client._result import Consistency, Read, Result
-from bft.client._stale_reads import Stored
-from bft.errors import ApplicationError, VerificationFailed
+from bft.client._stale_reads import ProofCheck, Stored
+from bft.errors import ApplicationError, Compacted, VerificationFailed
 from bft.kv import (
     CasResult,
     Compare,
@@ -36,7 +38,7 @@ class ProvenEntry(NamedTuple):
 def entry_of(stored: ProvenState) -> Entry | None:
     """The entry that a proof shows. Raises VerificationFailed if the proven value is no entry."""
     try:
-        return None if stored.value is None else kv.decode_entry(stored.value)
+        return None if stored.value is None else kv.decode_entry(stored.value, stored.referred)
     except ValueError as error:
         raise VerificationFailed("the stored value is no entry of the key-value service") from error
 
@@ -45,7 +47,7 @@ class KeyValueClient(ABC):
     """The operations of a cluster with ``service = "bft.kv:KeyValue"``.
 
     All operations are ordered and therefore linearizable, reads too, unless you choose another ``consistency``.  Every
-    operation raises the errors of `call`.  Keys have 1 to 2048 bytes, values up to 1.5 MiB.
+    operation raises the errors of `call`.  Keys have 1 to 4000 bytes, values up to 1.5 MiB.
     """
 
     __slots__ = ()
@@ -61,7 +63,9 @@ class KeyValueClient(ABC):
         """Execute a read of the service, ordered or not."""
 
     @abstractmethod
-    async def prove_stored(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> Stored:
+    async def prove_stored(
+        self, key: bytes, *, max_age: float | None = None, check: ProofCheck | None = None, timeout: float | None = None
+    ) -> Stored:
         """The value that the service stores under the store key ``key``, with a proof."""
 
     async def prove(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> ProvenEntry:
@@ -77,13 +81,16 @@ class KeyValueClient(ABC):
         >>> found.entry.value, found.seq > 0
         (b'hello', True)
         """
-        stored, proof, age_s = await self.prove_stored(kv.stored_key(key), max_age=max_age, timeout=timeout)
+        # A faulty replica may leave out the record with a long value.
+        stored, proof, age_s = await self.prove_stored(
+            kv.stored_key(key), max_age=max_age, check=entry_of, timeout=timeout
+        )
         return ProvenEntry(entry_of(stored), stored.seq, age_s, proof)
 
     async def put(
         self, key: bytes, value: bytes, *, ttl: float | None = None, lease: int = 0, timeout: float | None = None
     ) -> int:
-        """Write ``value`` and return the revision, which is higher than that of every earlier write.
+        """Write ``value`` and return the revision, which is one more than the store's revision before.
 
         With ``ttl`` the key is removed after so many seconds, unless written again.  The key never expires early, but
         may stay longer, after an outage for example.  With ``lease`` the key is removed when that lease ends.
@@ -113,7 +120,7 @@ class KeyValueClient(ABC):
         return read(kv.decode_get, await self.query(operation, consistency=consistency, timeout=timeout))
 
     async def delete(self, key: bytes, *, timeout: float | None = None) -> DeleteResult:
-        """Remove ``key``; return whether the key existed, and the revision of the deletion.
+        """Remove ``key``; return whether the key existed, and the store's revision.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> (await client.delete(b"greeting")).deleted, (await client.delete(b"greeting")).deleted
@@ -150,13 +157,18 @@ class KeyValueClient(ABC):
         *,
         prefix: bytes | None = None,
         limit: int = kv.RANGE_LIMIT_MAX,
+        revision: int = 0,
+        count: bool = False,
+        keys_only: bool = False,
         consistency: Consistency = "ordered",
         timeout: float | None = None,
     ) -> RangeResult:
-        """Entries with start <= key < end (None: to the last key) in key order, at most ``limit`` (1..1000).
+        """Entries with start <= key < end (None: to the last key) in key order, at most ``limit`` (0..1000).
 
         With ``prefix``, only keys with that prefix.  If there are more entries, the result's ``next`` is the next
-        page's ``start``; `scan` reads all pages.
+        page's ``start``; `scan` reads all pages.  With ``revision``, the entries as they were at that revision: raises
+        Compacted if the history does not reach back so far.  With ``count``, the result's ``count`` is the number of
+        keys in the whole range.  With ``keys_only``, the entries have empty values.
 
         ``consistency`` is ``"ordered"`` or ``"linearizable"``, see `query`.
 
@@ -165,11 +177,26 @@ class KeyValueClient(ABC):
         >>> page = await client.range(prefix=b"user/", limit=2)
         >>> [key for key, entry in page.items], page.next
         ([b'user/ada', b'user/bob'], b'user/cyd')
+        >>> removed = await client.delete(b"user/ada")
+        >>> (await client.range(prefix=b"user/", limit=0, revision=revision, count=True)).count
+        3
         """
         if prefix is not None:
             start, end = within_prefix(prefix, start, end)
-        operation = kv.encode_range(start, end, limit)
-        return read(kv.decode_range, await self.query(operation, consistency=consistency, timeout=timeout))
+
+        async def ask(operation: bytes) -> RangeResult:
+            try:
+                return read(kv.decode_range, await self.query(operation, consistency=consistency, timeout=timeout))
+            except ApplicationError as error:
+                if error.code == "compacted":  # the text ends with the oldest revision
+                    raise Compacted(int(str(error).rpartition(" ")[2])) from None
+                raise
+
+        page = await ask(kv.encode_range(start, end, limit, revision=revision, count=count, keys_only=keys_only))
+        while page.uncounted:
+            rest = await ask(kv.encode_range(start, end, 0, position=page.uncounted, count=True))
+            page = replace(page, count=(page.count or 0) + (rest.count or 0), uncounted=rest.uncounted)
+        return page
 
     async def scan(
         self,
@@ -178,20 +205,23 @@ class KeyValueClient(ABC):
         *,
         prefix: bytes | None = None,
         limit: int = kv.RANGE_LIMIT_MAX,
+        revision: int = 0,
         timeout: float | None = None,
     ) -> AsyncGenerator[tuple[bytes, Entry], None]:
         """All entries of a range, read in pages of at most ``limit`` entries.
 
-        Each page shows a later moment than the page before.  ``timeout`` is for one page.
+        Each page shows a later moment than the page before, or all show ``revision``.  ``timeout`` is for one page.
 
         >>> for name in (b"ada", b"bob", b"cyd"):
         ...     revision = await client.put(b"user/" + name, b"")
         >>> [key async for key, entry in client.scan(prefix=b"user/", limit=2)]
         [b'user/ada', b'user/bob', b'user/cyd']
         """
+        if limit < 1:
+            raise ValueError("a page of a scan has at least one entry")
         following: bytes | None = start
         while following is not None:
-            page = await self.range(following, end, prefix=prefix, limit=limit, timeout=timeout)
+            page = await self.range(following, end, prefix=prefix, limit=limit, revision=revision, timeout=timeout)
             for item in page.items:
                 yield item
             following = page.next
@@ -225,8 +255,8 @@ class KeyValueClient(ABC):
     ) -> TxnResult:
         """Execute ``then`` if all conditions in ``compare`` hold, and ``otherwise`` if not, in one step.
 
-        ``results`` has one result for each operation of the branch that was taken.  At most 128 conditions, and 128
-        operations in each branch.
+        ``results`` has one result for each operation of the branch that was taken.  At most 128 conditions, and 256
+        operations in each branch.  An operation may be a nested `Txn`, and a condition may be about a range of keys.
 
         >>> from bft.client import Compare, Delete, Get, Put
         >>> revision = await client.put(b"from", b"10")
@@ -241,6 +271,18 @@ class KeyValueClient(ABC):
         operation = kv.encode_txn(compare, then, otherwise)
         result = await self.call(operation, timeout=timeout)
         return read(lambda value: kv.decode_txn(value, then, otherwise), result)
+
+    async def compact(self, revision: int, *, timeout: float | None = None) -> None:
+        """Give up the history before ``revision`` ahead of time.
+
+        Unless this client may write all keys, only clients of the same name lose the history.
+
+        >>> revision = await client.put(b"greeting", b"hello")
+        >>> await client.compact(revision)
+        >>> (await client.store_status()).oldest == revision
+        True
+        """
+        read(kv.decode_compact, await self.call(kv.encode_compact(revision), timeout=timeout))
 
     async def store_status(
         self, *, consistency: Consistency = "linearizable", timeout: float | None = None

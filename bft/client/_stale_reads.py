@@ -16,6 +16,8 @@ from bft.protocol.messages import ReplicaId
 
 ANSWER_S: Final = 1.0  # after that the next replica is asked; likewise for a connection that does not come up
 
+ProofCheck = Callable[[ProvenState], object]  # raises VerificationFailed if a true proof lacks what the caller needs
+
 
 class Stored(NamedTuple):
     """A verified proof of the value stored under a key at a stable checkpoint."""
@@ -44,7 +46,9 @@ class StaleReader:
         self._failed: set[ReplicaId] = set()  # replicas that last sent a bad proof or none: asked last
         self._connection_came_up = asyncio.Event()
 
-    async def prove(self, key: bytes, *, max_age: float | None, deadline: float) -> Stored:
+    async def prove(
+        self, key: bytes, *, max_age: float | None, check: ProofCheck | None = None, deadline: float
+    ) -> Stored:
         """Ask one replica after the other until a proof holds and is not too old.  Raises NoProof."""
         reasons: dict[ReplicaId, str] = {}
         n = len(self._cluster.replicas)
@@ -61,6 +65,8 @@ class StaleReader:
             left.remove(replica)
             try:
                 stored = await self._of(replica, key, max_age, deadline)
+                if check is not None:
+                    check(stored.proven)
             except (VerificationFailed, TimeoutError) as error:
                 reasons[replica] = str(error) or "no answer in time"
                 self._failed.add(replica)

@@ -47,6 +47,11 @@ class WatchStream:
         self._changes: list[Change] = []
         self._news = asyncio.Event()
 
+    @property
+    def position(self) -> int:
+        """Right after `next`: all changes before this revision were returned."""
+        return self._merger.position
+
     async def next(self) -> list[Change]:
         """The next changes, or none after a while.  Raises Compacted, Overloaded or ApplicationError."""
         self._news.clear()
@@ -169,14 +174,21 @@ class ClientWatches:
     async def watch(
         self, start: bytes, end: bytes | None, since: int, *, previous: bool = False
     ) -> AsyncGenerator[Change, None]:
-        """Changes of start <= key < end from revision `since` on, until the caller stops asking."""
+        """Changes of start <= key < end from revision `since` on, until the caller stops asking.
+
+        A change without events says that nothing else has happened up to its revision.
+        """
         number = next((number for number in range(self._watches_max) if number not in self._streams), None)
         if number is None:
             raise Overloaded(f"this client has {self._watches_max} watches already: end some, or set watches_max")
         stream = self._streams[number] = WatchStream(number, self, start, end, since, previous=previous)
         try:
             while True:
-                for change in await stream.next():
+                changes = await stream.next()
+                if not changes and stream.position > since:
+                    changes = [Change(stream.position - 1, ())]
+                for change in changes:
+                    since = change.revision + 1
                     yield change
         finally:
             del self._streams[number]

@@ -19,7 +19,7 @@ admin = "127.0.0.1:7300"           # and the administrator
 north = "..."
 
 [service_options]                  # the service's constructor arguments, if any
-history_revisions = 50000
+history_seconds = 3600
 
 [protocol]                         # deviations from the defaults of `bft.protocol.parameters`, times in ms
 request_timeout_ms = 2000

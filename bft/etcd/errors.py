@@ -55,10 +55,19 @@ NO_ROOT: Final = _refused(Status.FAILED_PRECONDITION, "root user does not exist"
 NO_LEADER: Final = _refused(Status.UNAVAILABLE, "no leader")
 STOPPED: Final = _refused(Status.UNAVAILABLE, "server stopped")
 SERVICE_NOT_FOUND: Final = Refused(Status.NOT_FOUND, "unknown service")  # gRPC's text
+SESSION_EXPIRED: Final = Refused(Status.UNKNOWN, "mutex: session is expired")
+NOT_LEADER: Final = Refused(Status.UNKNOWN, "election: not leader")
+NO_LEADER_ELECTED: Final = Refused(Status.UNKNOWN, "election: no leader")
+LEADER_MISSING: Final = Refused(Status.UNKNOWN, '"leader" field must be provided')
+ONLY_NOSPACE: Final = Refused(Status.INVALID_ARGUMENT, "this store has only the alarm NOSPACE")
 
 _OF_SERVICE: Final = {
     "bad_value": TOO_LARGE,
     "too_much_work": TOO_LARGE,
+    "result_too_large": TOO_LARGE,
+    "compacted": COMPACTED,
+    "future_revision": FUTURE,
+    "no_key": KEY_NOT_FOUND,
     "no_space": NO_SPACE,
     "quota_exceeded": NO_SPACE,
     "no_lease": LEASE_NOT_FOUND,
@@ -74,9 +83,11 @@ def refusal_of(error: BftError) -> Refused:
     Only a refusal of the service says that nothing was done.  In all other cases the client has to find out.
     """
     match error:
+        case ApplicationError(code="importing"):
+            return Refused(Status.UNAVAILABLE, str(error))
+        case Overloaded() | ApplicationError(code="history_full"):
+            return Refused(Status.RESOURCE_EXHAUSTED, f"etcdserver: too many requests: {error}")
         case ApplicationError():
             return _OF_SERVICE.get(error.code) or Refused(Status.INVALID_ARGUMENT, f"{error.code}: {error}")
-        case Overloaded():
-            return Refused(Status.RESOURCE_EXHAUSTED, f"etcdserver: too many requests: {error}")
         case _:
             return Refused(Status.UNAVAILABLE, str(error))

@@ -1,43 +1,81 @@
-"""The parts that all of etcd's services share: the cluster, the mirror of the store, and the response header."""
+"""The part that all of etcd's services share: the cluster, and the response header."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from dataclasses import replace
 from hashlib import sha256
-from typing import Final
+from typing import Final, Protocol
 
+from bft import kv
+from bft.client import Change, Read, Result
 from bft.etcd.descriptors import Message
 from bft.etcd.errors import TOO_LARGE
-from bft.etcd.follower import ClusterClient, Follower
 from bft.etcd.messages import ResponseHeader
-from bft.etcd.mirror import Mirror
 
 Send = Callable[[Message], Awaitable[None]]  # the server's side of a stream
 RAFT_TERM: Final = 1  # any value above 0 will do for clients
 
 
+class ClusterClient(Protocol):
+    """The part of `bft.Client` that the gateway needs."""
+
+    async def call(self, operation: bytes) -> Result: ...
+
+    async def query(self, operation: bytes) -> Read: ...
+
+    def watch(
+        self, *, start: bytes, end: bytes | None, since: int, previous: bool, progress: bool
+    ) -> AsyncGenerator[Change, None]: ...
+
+
 class Gateway:
-    """A client of the cluster on behalf of etcd's clients. All state is in the cluster, so many gateways may run."""
+    """A client of the cluster on behalf of etcd's clients.  All state is in the cluster, so many gateways may run.
+
+    Every method that asks the cluster raises BftError, and Refused if the operation is too large.
+    """
 
     def __init__(self, cluster: ClusterClient, *, name: str, address: str) -> None:
         """`name` is the cluster's, and `address` where clients reach this gateway."""
+        self.cluster: Final = cluster
         self.name = name
         self.address = address
         self.cluster_id = _number(name)
         self.member_id = member_id(name, address)
-        self.mirror = Mirror()
-        self.follower = Follower(cluster, self.mirror)
-        self._cluster = cluster
 
-    async def ask(self, operation: bytes) -> bytes:
-        """Have the cluster execute an operation. Raises Refused if the operation is too large, and BftError."""
+    async def call(self, operation: bytes) -> bytes:
+        """Have the cluster execute an operation."""
         try:
-            return (await self._cluster.call(operation)).value
+            return (await self.cluster.call(operation)).value
         except ValueError:
             raise TOO_LARGE from None
 
-    def header(self, revision: int | None = None) -> ResponseHeader:
-        """The header of a response; the default revision is the latest that the gateway knows."""
-        at = max(self.follower.known, 1) if revision is None else revision
-        return ResponseHeader(cluster_id=self.cluster_id, member_id=self.member_id, raft_term=RAFT_TERM, revision=at)
+    async def query(self, operation: bytes) -> bytes:
+        """Read linearizably."""
+        try:
+            return (await self.cluster.query(operation)).value
+        except ValueError:
+            raise TOO_LARGE from None
+
+    async def status(self, keys: tuple[bytes, bytes | None] | None = None) -> kv.StoreStatus:
+        """The store's status; see `kv.encode_status`."""
+        return kv.decode_status(await self.query(kv.encode_status(keys)))
+
+    async def page(self, asked: kv.Range) -> kv.RangeResult:
+        """One page of a range."""
+        return kv.decode_range(await self.query(kv.encode_page(asked)))
+
+    async def pages(self, asked: kv.Range) -> AsyncIterator[kv.RangeResult]:
+        """All pages of a range, as of one moment."""
+        page = await self.page(asked)
+        yield page
+        while page.next is not None:
+            page = await self.page(replace(asked, start=page.next, position=page.position))
+            yield page
+
+    def header(self, revision: int) -> ResponseHeader:
+        """The header of a response."""
+        return ResponseHeader(
+            cluster_id=self.cluster_id, member_id=self.member_id, raft_term=RAFT_TERM, revision=revision
+        )
 
 
 def member_id(cluster: str, url: str) -> int:

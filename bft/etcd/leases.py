@@ -1,5 +1,6 @@
-"""etcd's service Lease. The leases are in the store, so every gateway knows every lease."""
+"""etcd's service Lease.  The leases are in the store, so every gateway knows every lease."""
 
+import asyncio
 import secrets
 from collections.abc import AsyncIterator
 from typing import Final
@@ -7,7 +8,7 @@ from typing import Final
 from bft import kv
 from bft.errors import ApplicationError
 from bft.etcd.descriptors import added
-from bft.etcd.errors import LEASE_NOT_FOUND, LEASE_TOO_LONG
+from bft.etcd.errors import LEASE_TOO_LONG
 from bft.etcd.gateway import Gateway, Send
 from bft.etcd.messages import (
     Empty,
@@ -19,16 +20,17 @@ from bft.etcd.messages import (
     LeaseRequest,
     LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
+    ResponseHeader,
 )
-from bft.kv.types import LEASE_MAX, TTL_NS_MAX
 
 TTL_MIN_S: Final = 2
-TTL_MAX_S: Final = 9_000_000_000
+TTL_MAX_S: Final = kv.TTL_NS_MAX // 10**9
+_RENEWALS_MAX: Final = 1024  # of one stream at a time
 _NO_LEASE: Final = "no_lease"  # the service's code for a lease that is over, or never was
 
 
 class LeaseService:
-    """Grants, keeps, revokes and lists leases."""
+    """Grants, keeps, revokes and lists leases.  Reads are ordered too, because only a batch advances the clock."""
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
@@ -38,62 +40,80 @@ class LeaseService:
         if request.TTL > TTL_MAX_S:
             raise LEASE_TOO_LONG
         ttl = max(request.TTL, TTL_MIN_S)
-        lease = request.ID or 1 + secrets.randbelow(LEASE_MAX)
-        await self._gateway.ask(kv.encode_lease_grant(lease, min(ttl, TTL_NS_MAX // 10**9)))
-        return LeaseGrantResponse(header=self._gateway.header(), ID=lease, TTL=ttl)
+        lease = request.ID or 1 + secrets.randbelow(kv.LEASE_MAX)
+        granted = kv.decode_lease_grant(await self._gateway.call(kv.encode_lease_grant(lease, ttl)))
+        return LeaseGrantResponse(header=self._gateway.header(granted.revision), ID=lease, TTL=ttl)
 
     async def revoke(self, request: LeaseRequest) -> HeaderOnly:
-        """End a lease and remove the attached keys."""
-        if not _is_number(request.ID):
-            raise LEASE_NOT_FOUND
-        revoked = kv.decode_lease_revoke(await self._gateway.ask(kv.encode_lease_revoke(request.ID)))
-        self._gateway.follower.observe_revision(revoked.revision)
-        return HeaderOnly(header=self._gateway.header())
+        """End a lease, and answer when all its keys are removed."""
+        operation = kv.encode_lease_revoke(request.ID)
+        revoked = kv.decode_lease_revoke(await self._gateway.call(operation))
+        while revoked.more:
+            result = await self._call_if_exists(operation)
+            if result is None:  # the replicas have removed the rest meanwhile
+                return HeaderOnly(header=await self._header())
+            revoked = kv.decode_lease_revoke(result)
+        return HeaderOnly(header=self._gateway.header(revoked.revision))
 
     async def keep_alive(self, requests: AsyncIterator[LeaseRequest], send: Send) -> None:
-        """Renew each lease; a TTL of 0 says that there is no such lease."""
-        async for request in requests:
-            answer = LeaseKeepAliveResponse(ID=request.ID)
-            if _is_number(request.ID):
-                try:
-                    ttl = kv.decode_lease_keep_alive(await self._gateway.ask(kv.encode_lease_keep_alive(request.ID)))
-                    answer.TTL = int(ttl)
-                except ApplicationError as error:
-                    if error.code != _NO_LEASE:
-                        raise
-            answer.header.CopyFrom(self._gateway.header())
-            await send(answer)
+        """Renew the leases side by side, and answer in the order of the requests."""
+        renewals: asyncio.Queue[asyncio.Task[LeaseKeepAliveResponse] | None] = asyncio.Queue(_RENEWALS_MAX)
+
+        async def answer() -> None:
+            while (renewal := await renewals.get()) is not None:
+                await send(await renewal)
+
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(answer())
+            async for request in requests:
+                await renewals.put(tasks.create_task(self._renew(request.ID)))
+            await renewals.put(None)
+
+    async def _renew(self, lease: int) -> LeaseKeepAliveResponse:
+        """A TTL of 0 says that there is no such lease."""
+        result = await self._call_if_exists(kv.encode_lease_keep_alive(lease))
+        if result is None:
+            return LeaseKeepAliveResponse(header=await self._header(), ID=lease)
+        renewed = kv.decode_lease_keep_alive(result)
+        return LeaseKeepAliveResponse(header=self._gateway.header(renewed.revision), ID=lease, TTL=round(renewed.ttl))
 
     async def time_to_live(self, request: LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse:
         """The remaining TTL of a lease, and the attached keys; a TTL of -1 says that there is no such lease."""
-        answer = LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
-        following: bytes | None = b"" if _is_number(request.ID) else None
-        try:
-            while following is not None:
-                status = kv.decode_lease_status(await self._gateway.ask(kv.encode_lease_status(request.ID, following)))
-                answer.TTL, answer.grantedTTL = int(status.remaining), int(status.ttl)
-                following = None
-                if request.keys:
-                    answer.keys.extend(status.keys)
-                    following = status.next
-        except ApplicationError as error:
-            if error.code != _NO_LEASE:
-                raise
-        answer.header.CopyFrom(self._gateway.header())
+        answer = LeaseTimeToLiveResponse(ID=request.ID)
+        following: bytes | None = b""
+        while following is not None:
+            limit = kv.RANGE_LIMIT_MAX if request.keys else 0
+            result = await self._call_if_exists(kv.encode_lease_status(request.ID, following, limit))
+            if result is None:
+                return LeaseTimeToLiveResponse(header=await self._header(), ID=request.ID, TTL=-1)
+            status = kv.decode_lease_status(result)
+            answer.TTL, answer.grantedTTL = int(status.remaining), round(status.ttl)
+            answer.keys.extend(status.keys)
+            following = status.next if request.keys else None
+        answer.header.CopyFrom(await self._header())
         return answer
 
     async def leases(self, _: Empty) -> LeaseLeasesResponse:
-        """All leases."""
-        answer = LeaseLeasesResponse()
+        """All leases; as in etcd, the lease that ends first comes first."""
+        found: list[tuple[int, int]] = []
         following: int | None = 1
         while following is not None:
-            page = kv.decode_leases(await self._gateway.ask(kv.encode_leases(following)))
-            for lease in page.leases:
-                added(answer.leases).ID = lease
+            page = kv.decode_leases(await self._gateway.call(kv.encode_leases(following)))
+            found += zip(page.expires_ns, page.leases, strict=True)
             following = page.next
-        answer.header.CopyFrom(self._gateway.header())
+        answer = LeaseLeasesResponse(header=await self._header())
+        for _expires_ns, lease in sorted(found):
+            added(answer.leases).ID = lease
         return answer
 
+    async def _call_if_exists(self, operation: bytes) -> bytes | None:
+        """The result of an operation on a lease; None if there is no such lease."""
+        try:
+            return await self._gateway.call(operation)
+        except ApplicationError as error:
+            if error.code != _NO_LEASE:
+                raise
+        return None
 
-def _is_number(lease: int) -> bool:
-    return 1 <= lease <= LEASE_MAX
+    async def _header(self) -> ResponseHeader:
+        return self._gateway.header((await self._gateway.status()).revision)

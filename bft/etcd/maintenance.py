@@ -4,11 +4,16 @@ from collections.abc import Iterable
 from typing import Final
 from zlib import crc32
 
+from bft import kv
 from bft.etcd.descriptors import added
-from bft.etcd.errors import AUTH_OFF, NO_ROOT, SERVICE_NOT_FOUND
+from bft.etcd.errors import AUTH_OFF, NO_ROOT, ONLY_NOSPACE, SERVICE_NOT_FOUND
 from bft.etcd.gateway import RAFT_TERM, Gateway, member_id
 from bft.etcd.messages import (
+    AlarmAction,
+    AlarmMember,
+    AlarmRequest,
     AlarmResponse,
+    AlarmType,
     Empty,
     HashKVRequest,
     HashKVResponse,
@@ -18,7 +23,6 @@ from bft.etcd.messages import (
     MemberListResponse,
     StatusResponse,
 )
-from bft.etcd.transactions import view_at
 
 VERSION: Final = "3.5.24"  # of etcd; kubeadm 1.34 refuses an older version
 
@@ -35,34 +39,48 @@ class MaintenanceService:
 
     async def status(self, _: Empty) -> StatusResponse:
         """The store's size and revision."""
-        await self._gateway.follower.catch_up()
-        mirror = self._gateway.mirror
-        size = max(mirror.size, 1)
-        index = max(mirror.revision, 1)
+        status = await self._gateway.status()
+        size = max(status.size, 1)
         return StatusResponse(
-            header=self._gateway.header(),
+            header=self._gateway.header(status.revision),
             version=VERSION,
             dbSize=size,
             dbSizeInUse=size,
             leader=self._gateway.member_id,
-            raftIndex=index,
-            raftAppliedIndex=index,
+            raftIndex=status.revision,
+            raftAppliedIndex=status.revision,
             raftTerm=RAFT_TERM,
+            errors=[f"memberID:{member} alarm:NOSPACE " for member in self._alarms(status)],
         )
 
-    async def alarm(self, _: Empty) -> AlarmResponse:
-        """No alarms."""
-        return AlarmResponse()
+    async def alarm(self, request: AlarmRequest) -> AlarmResponse:
+        """List the alarms, or set or clear one.  The alarm of a full store goes only when the store has more space."""
+        members: list[int] = []
+        if request.action != AlarmAction.GET and request.alarm == AlarmType.NOSPACE:
+            is_set = request.action == AlarmAction.ACTIVATE
+            was_set = kv.decode_alarm(await self._gateway.call(kv.encode_alarm(request.memberID, is_set=is_set)))
+            members = [request.memberID] if is_set or was_set else []
+        elif request.action == AlarmAction.ACTIVATE and request.alarm != AlarmType.NONE:
+            raise ONLY_NOSPACE
+        elif request.action == AlarmAction.GET and request.alarm != AlarmType.CORRUPT:
+            members = self._alarms(await self._gateway.status())
+        return AlarmResponse(alarms=[AlarmMember(memberID=member, alarm=AlarmType.NOSPACE) for member in members])
+
+    def _alarms(self, status: kv.StoreStatus) -> list[int]:
+        """The members that have the alarm NOSPACE."""
+        return sorted({*status.alarms, *[self._gateway.member_id] * status.is_full})
 
     async def hash_kv(self, request: HashKVRequest) -> HashKVResponse:
         """A checksum of the store at a revision, to compare gateways."""
-        await self._gateway.follower.catch_up()
-        mirror = self._gateway.mirror
-        checksum = 0
-        for key, entry in view_at(mirror, request.revision).range(b"", None):
-            for part in (key, entry.value, b"%d %d %d" % (entry.mod_revision, entry.version, entry.lease)):
-                checksum = crc32(part, checksum)
-        return HashKVResponse(header=self._gateway.header(), hash=checksum, compact_revision=mirror.oldest)
+        checksum = 1  # as in etcd, an empty store's checksum is not 0
+        async for page in self._gateway.pages(kv.Range(revision=max(request.revision, 0))):
+            for key, entry in page.items:
+                for part in (key, entry.value, b"%d %d %d" % (entry.mod_revision, entry.version, entry.lease)):
+                    checksum = crc32(part, checksum)
+        status = await self._gateway.status()
+        return HashKVResponse(
+            header=self._gateway.header(status.revision), hash=checksum, compact_revision=status.compacted
+        )
 
     async def hash(self, _: Empty) -> HashKVResponse:
         """The same checksum, at the current revision."""
@@ -74,7 +92,7 @@ class MaintenanceService:
         """Report SERVING if the cluster answers."""
         if request.service:
             raise SERVICE_NOT_FOUND
-        await self._gateway.follower.catch_up()
+        await self._gateway.status()
         return HealthResponse(status=1)
 
     async def defragment(self, _: Empty) -> HeaderOnly:
@@ -106,4 +124,4 @@ class MaintenanceService:
 
     async def no_auth(self, _: Empty) -> HeaderOnly:
         """There are no users and no roles, and authentication is off."""
-        return HeaderOnly(header=self._gateway.header())
+        return HeaderOnly(header=self._gateway.header((await self._gateway.status()).revision))

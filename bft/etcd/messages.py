@@ -327,6 +327,73 @@ class LeaseLeasesResponse(Message):
     leases: list[LeaseStatus] = number(2)
 
 
+# --- locks and elections ----------------------------------------------------------------------------------------------
+
+
+class LockRequest(Message):
+    """Wait for a lock, to be held as long as the lease lasts."""
+
+    name: bytes = number(1)
+    lease: int = number(2)
+
+
+class LockResponse(Message):
+    """The key that exists while the lock is held."""
+
+    header: ResponseHeader = number(1)
+    key: bytes = number(2)
+
+
+class UnlockRequest(Message):
+    """Give up a lock."""
+
+    key: bytes = number(1)
+
+
+class CampaignRequest(Message):
+    """Wait to be the leader, with a value for the observers."""
+
+    name: bytes = number(1)
+    lease: int = number(2)
+    value: bytes = number(3)
+
+
+class LeaderKey(Message):
+    """A candidate's place in an election; `rev` is the key's `create_revision`."""
+
+    name: bytes = number(1)
+    key: bytes = number(2)
+    rev: int = number(3)
+    lease: int = number(4)
+
+
+class CampaignResponse(Message):
+    """The caller leads."""
+
+    header: ResponseHeader = number(1)
+    leader: LeaderKey = number(2)
+
+
+class ProclaimRequest(Message):
+    """A leader's new value; without the value, also the request to resign."""
+
+    leader: LeaderKey = number(1)
+    value: bytes = number(2)
+
+
+class LeaderRequest(Message):
+    """Ask for the leader of an election."""
+
+    name: bytes = number(1)
+
+
+class LeaderResponse(Message):
+    """The leader's key and value."""
+
+    header: ResponseHeader = number(1)
+    kv: KeyValue = number(2)
+
+
 # --- the server -------------------------------------------------------------------------------------------------------
 
 
@@ -348,22 +415,39 @@ class MemberListResponse(Message):
 
 @unique
 class AlarmType(IntEnum):
-    """What is wrong with the store."""
+    """The kind of an alarm."""
 
     NONE = 0
     NOSPACE = 1
     CORRUPT = 2
 
 
+@unique
+class AlarmAction(IntEnum):
+    """What to do with alarms."""
+
+    GET = 0
+    ACTIVATE = 1
+    DEACTIVATE = 2
+
+
+class AlarmRequest(Message):
+    """List the alarms, or set or clear an alarm."""
+
+    action: AlarmAction = number(1)
+    memberID: int = number(2)  # noqa: N815  # etcd's name
+    alarm: AlarmType = number(3)
+
+
 class AlarmMember(Message):
-    """An alarm, and the member that raised the alarm."""
+    """An alarm."""
 
     memberID: int = number(1)  # noqa: N815  # etcd's name
     alarm: AlarmType = number(2)
 
 
 class AlarmResponse(Message):
-    """All alarms."""
+    """The alarms that were listed, set or cleared."""
 
     header: ResponseHeader = number(1)
     alarms: list[AlarmMember] = number(2)

@@ -12,7 +12,7 @@ from prometheus_client.registry import Collector
 from bft.etcd.calls import Calls, cluster_answers
 from bft.etcd.errors import Status
 from bft.etcd.maintenance import VERSION, MaintenanceService
-from bft.etcd.messages import AlarmType, Empty, StatusResponse
+from bft.etcd.messages import AlarmRequest, AlarmType, Empty, StatusResponse
 
 JSON: Final = "application/json"
 TEXT: Final = "text/plain; charset=utf-8"
@@ -50,9 +50,8 @@ class Monitoring:
         """A liveness probe gives `serializable=true`, and asks about the gateway alone."""
         reasons: list[str] = []
 
-        async def read_alarms(request: Empty) -> None:
-            await self._maintenance.status(Empty())
-            names = [AlarmType(member.alarm).name for member in (await self._maintenance.alarm(request)).alarms]
+        async def read_alarms(_: Empty) -> None:
+            names = [AlarmType(member.alarm).name for member in (await self._maintenance.alarm(AlarmRequest())).alarms]
             reasons.extend(f"ALARM {name}" for name in names if name not in query.get("exclude", []))
 
         if query.get("serializable") != ["true"] and not await cluster_answers(read_alarms):

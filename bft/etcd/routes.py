@@ -10,9 +10,11 @@ from typing import Any, Final, Generic, TypeVar
 from bft.etcd import messages as m
 from bft.etcd.descriptors import Message
 from bft.etcd.errors import Refused, Status
+from bft.etcd.feeds import Feeds
 from bft.etcd.gateway import Gateway, Send
 from bft.etcd.kv import KVService
 from bft.etcd.leases import LeaseService
+from bft.etcd.locks import LockService
 from bft.etcd.maintenance import MaintenanceService
 from bft.etcd.watches import WatchService
 
@@ -86,7 +88,8 @@ Route = Unary[Any] | Blocking[Any] | ServerStream[Any] | BidiStream[Any]
 
 def routes_of(gateway: Gateway, maintenance: MaintenanceService) -> list[Route]:
     """All methods of a gateway."""
-    kv, leases, watches = KVService(gateway), LeaseService(gateway), WatchService(gateway)
+    kv, leases, feeds = KVService(gateway), LeaseService(gateway), Feeds(gateway)
+    watches, locks = WatchService(gateway, feeds), LockService(gateway, feeds, leases)
     return [
         Unary("etcdserverpb.KV/Range", "kv/range", m.RangeRequest, kv.range),
         Unary("etcdserverpb.KV/Put", "kv/put", m.PutRequest, kv.put),
@@ -104,8 +107,15 @@ def routes_of(gateway: Gateway, maintenance: MaintenanceService) -> list[Route]:
             leases.time_to_live,
         ),
         Unary("etcdserverpb.Lease/LeaseLeases", "lease/leases kv/lease/leases", m.Empty, leases.leases),
+        Blocking("v3lockpb.Lock/Lock", "lock/lock", m.LockRequest, locks.lock),
+        Unary("v3lockpb.Lock/Unlock", "lock/unlock", m.UnlockRequest, locks.unlock),
+        Blocking("v3electionpb.Election/Campaign", "election/campaign", m.CampaignRequest, locks.campaign),
+        Unary("v3electionpb.Election/Proclaim", "election/proclaim", m.ProclaimRequest, locks.proclaim),
+        Unary("v3electionpb.Election/Leader", "election/leader", m.LeaderRequest, locks.leader),
+        ServerStream("v3electionpb.Election/Observe", "election/observe", m.LeaderRequest, locks.observe),
+        Unary("v3electionpb.Election/Resign", "election/resign", m.ProclaimRequest, locks.resign),
         Unary("etcdserverpb.Cluster/MemberList", "cluster/member/list", m.Empty, maintenance.member_list),
-        Unary("etcdserverpb.Maintenance/Alarm", "maintenance/alarm", m.Empty, maintenance.alarm),
+        Unary("etcdserverpb.Maintenance/Alarm", "maintenance/alarm", m.AlarmRequest, maintenance.alarm),
         Unary("etcdserverpb.Maintenance/Status", "maintenance/status", m.Empty, maintenance.status),
         Unary("etcdserverpb.Maintenance/Defragment", "maintenance/defragment", m.Empty, maintenance.defragment),
         Unary("etcdserverpb.Maintenance/Hash", "maintenance/hash", m.Empty, maintenance.hash),
@@ -113,7 +123,6 @@ def routes_of(gateway: Gateway, maintenance: MaintenanceService) -> list[Route]:
         Unary("etcdserverpb.Auth/Authenticate", "auth/authenticate", m.Empty, maintenance.authenticate),
         Unary("etcdserverpb.Auth/AuthEnable", "auth/enable", m.Empty, maintenance.auth_enable),
         Unary("etcdserverpb.Auth/AuthDisable", "auth/disable", m.Empty, maintenance.no_auth),
-        Unary("etcdserverpb.Auth/AuthStatus", "auth/status", m.Empty, maintenance.no_auth),
         Unary("etcdserverpb.Auth/UserList", "auth/user/list", m.Empty, maintenance.no_auth),
         Unary("etcdserverpb.Auth/RoleList", "auth/role/list", m.Empty, maintenance.no_auth),
         Unary("grpc.health.v1.Health/Check", "", m.HealthRequest, maintenance.health),

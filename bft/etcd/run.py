@@ -38,13 +38,6 @@ async def run(
     async with connect(directory, identity=identity) as cluster:
         gateway = Gateway(cluster, name=name, address=url)
         maintenance = MaintenanceService(gateway, members)
-        following = asyncio.create_task(gateway.follower.run())
-        try:
-            async with listening(routes_of(gateway, maintenance), maintenance, address, credentials):
-                ready()
-                stopping = asyncio.create_task(stop.wait())
-                await asyncio.wait([following, stopping], return_when=asyncio.FIRST_COMPLETED)
-            if following.done():
-                following.result()  # the follower ends only with an error
-        finally:
-            following.cancel()
+        async with listening(routes_of(gateway, maintenance), maintenance, address, credentials):
+            ready()
+            await stop.wait()

@@ -1,254 +1,234 @@
-"""etcd's service Watch: any number of watches, on any number of streams, all fed by the mirror."""
+"""etcd's service Watch: any number of watches, on any number of streams.  Each watch is a subscription to a feed."""
 
 import asyncio
-from collections import deque
 from collections.abc import AsyncIterator, Iterator
-from dataclasses import dataclass
+from contextlib import ExitStack
+from dataclasses import dataclass, field
 from itertools import count
-from typing import Final
+from typing import Any, Final
 
-from bft.etcd.checks import Keys, holds, keys_of
+from bft import kv
+from bft.client import Change
+from bft.errors import ApplicationError, BftError, Compacted
+from bft.etcd.checks import keys_of
+from bft.etcd.errors import refusal_of
+from bft.etcd.feeds import Feeds, Subscription
 from bft.etcd.gateway import Gateway, Send
-from bft.etcd.messages import (
-    Event,
-    EventType,
-    FilterType,
-    WatchCreateRequest,
-    WatchRequest,
-    WatchResponse,
-)
-from bft.etcd.mirror import INCOMPLETE, KeyChange, RevisionChange
-from bft.etcd.transactions import fill
+from bft.etcd.messages import Event, EventType, FilterType, WatchCreateRequest, WatchRequest, WatchResponse
+from bft.etcd.ranges import fill
+from bft.service import DENIED
 
 PROGRESS_S: Final = 5.0  # between progress notifications of an idle watch
 FRAME_BYTES_MAX: Final = 2 << 20  # of a frame, if the watch takes fragments
-_ROUND_BYTES_MAX: Final = 8 << 20  # of one watch's events at a time; one revision's may go past it
+_RETRY_S: Final = 0.01  # until a stream looks again whether all its watches have sent their events
 _FIRST_KEY: Final = b"\0"
 _NO_WATCH: Final = -1  # the watch ID of a response that is about no watch, or about the whole stream
-
-
-@dataclass(slots=True, eq=False)
-class Watcher:
-    """A watch that has seen everything before revision `position`. A watcher in `Stream._late` has news."""
-
-    number: int
-    keys: Keys
-    request: WatchCreateRequest
-    position: int
-    begins: int  # the mirror's oldest revision when the watch began; the entries replaced then are not known
-    is_quiet: bool = True  # no events since the last progress notification
-
-    def wants(self, change: KeyChange) -> bool:
-        """Whether the watch is about this change."""
-        if not holds(self.keys, change.key):
-            return False
-        return (FilterType.NODELETE if change.entry is None else FilterType.NOPUT) not in self.request.filters
 
 
 class WatchService:
     """All watches of the gateway."""
 
-    def __init__(self, gateway: Gateway) -> None:
+    def __init__(self, gateway: Gateway, feeds: Feeds) -> None:
         self._gateway = gateway
-        self._streams: set[Stream] = set()
-        gateway.mirror.on_change = self._on_change
-        gateway.mirror.on_gap = self._on_gap
+        self._feeds = feeds
 
     async def watch(self, requests: AsyncIterator[WatchRequest], send: Send) -> None:
-        """Serve one stream until the client is gone."""
-        stream = Stream(self._gateway)
-        self._streams.add(stream)
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(stream.take(requests))
-                tasks.create_task(stream.notify_progress())
-                await stream.deliver(send)
-        finally:
-            self._streams.remove(stream)
-
-    def _on_change(self, change: RevisionChange) -> None:
-        for stream in self._streams:
-            stream.on_change(change)
-
-    def _on_gap(self) -> None:
-        for stream in self._streams:
-            stream.on_gap()
+        """Serve one stream until the client is gone.  Watches continue after the client's last request."""
+        async with asyncio.TaskGroup() as tasks:
+            stream = _Stream(self._gateway, self._feeds, send, tasks)
+            tasks.create_task(stream.notify_progress())
+            tasks.create_task(stream.answer_progress_requests())
+            async for request in requests:
+                await stream.on_request(request)
 
 
-class Stream:
-    """The watches of one stream, and the responses that wait to be sent."""
+@dataclass(slots=True, eq=False)
+class _Watcher:
+    """A watch that the client has not cancelled and that the gateway has not ended."""
 
-    def __init__(self, gateway: Gateway) -> None:
+    number: int
+    request: WatchCreateRequest
+    subscription: Subscription
+    compacted: int  # as in etcd, the entries that were replaced in this revision are not shown
+    sent: int  # the client knows that it has all events up to this revision
+    task: "asyncio.Task[None]" = field(init=False)
+    is_quiet: bool = True  # no events since the last progress notification
+
+
+class _Stream:
+    """The watches of one stream.  A progress notification says that all events up to its revision were sent."""
+
+    def __init__(self, gateway: Gateway, feeds: Feeds, send: Send, tasks: asyncio.TaskGroup) -> None:
         self._gateway = gateway
-        self._mirror = gateway.mirror
-        self._watchers: dict[int, Watcher] = {}  # until the client cancels, even if the server has ended the watch
-        self._idle: set[Watcher] = set()  # watchers that have caught up with the mirror
-        self._late: dict[Watcher, None] = {}  # watchers that are behind, longest late first
-        self._answers: deque[WatchResponse] = deque()  # responses to requests, sent before events
-        self._is_progress_wanted = False
+        self._feeds = feeds
+        self._send = send
+        self._tasks = tasks
+        self._sending = asyncio.Lock()  # so that the fragments of a response stay together
+        self._taken: set[int] = set()  # IDs; a watch that the gateway has ended keeps its ID until the client cancels
+        self._watchers: dict[int, _Watcher] = {}
         self._numbers = count()
-        self._wake = asyncio.Event()
+        self._progress_wanted = asyncio.Event()
 
     # --- the client's requests ----------------------------------------------------------------------------------------
 
-    async def take(self, requests: AsyncIterator[WatchRequest]) -> None:
-        """Handle the client's requests. Watches continue after the client's last request."""
-        async for request in requests:
-            match request.WhichOneof("request_union"):
-                case "create_request":
-                    await self._gateway.follower.catch_up()  # the watch must not show earlier changes
-                    self._create(request.create_request)
-                case "cancel_request":
-                    self._cancel(request.cancel_request.watch_id)
-                case "progress_request":
-                    self._is_progress_wanted = True
-            self._wake.set()
+    async def on_request(self, request: WatchRequest) -> None:
+        match request.WhichOneof("request_union"):
+            case "create_request":
+                await self._create(request.create_request)
+            case "cancel_request":
+                await self._cancel(request.cancel_request.watch_id)
+            case "progress_request":
+                self._progress_wanted.set()
 
-    def _create(self, request: WatchCreateRequest) -> None:
+    async def _create(self, request: WatchCreateRequest) -> None:
         key, end = request.key or _FIRST_KEY, request.range_end
         if end not in {b"", b"\0"} and end <= key:
-            self._answer(_NO_WATCH, created=True, reason="mvcc: watcher range is empty")
-        elif request.watch_id and request.watch_id in self._watchers:
-            self._answer(_NO_WATCH, created=True, reason="mvcc: duplicate watch ID provided on the WatchStream")
-        else:
-            number = request.watch_id or next(number for number in self._numbers if number not in self._watchers)
-            now = self._mirror.revision
-            watcher = Watcher(
-                number, keys_of(key, end), request, request.start_revision or now + 1, self._mirror.oldest
-            )
-            self._watchers[number] = watcher
-            if watcher.position > now:
-                self._idle.add(watcher)
-            else:
-                self._late[watcher] = None
-            self._answer(number, created=True)
+            return await self._refuse("mvcc: watcher range is empty")
+        if request.watch_id and request.watch_id in self._taken:
+            return await self._refuse("mvcc: duplicate watch ID provided on the WatchStream")
+        try:
+            status = await self._gateway.status(keys_of(key, end))
+        except ApplicationError as error:
+            if error.code != DENIED:
+                raise
+            return await self._refuse(refusal_of(error).text)
+        number = request.watch_id or next(number for number in self._numbers if number not in self._taken)
+        self._taken.add(number)
+        since = request.start_revision or status.revision + 1
+        async with self._sending:  # no progress notification may come between the two responses
+            await self._send(self._response(status.revision, number, created=True))
+            if since < status.oldest:
+                return await self._send(self._response(0, number, canceled=True, compact_revision=status.oldest))
+        stack = ExitStack()
+        subscription = self._feeds.subscription(keys_of(key, end), status, since, previous=request.prev_kv)
+        sent = 0 if request.start_revision else status.revision
+        watcher = _Watcher(number, request, stack.enter_context(subscription), status.compacted, sent)
+        self._watchers[number] = watcher
+        watcher.task = self._tasks.create_task(self._deliver(watcher))
+        watcher.task.add_done_callback(lambda _: stack.close())  # also if the task is cancelled before it begins
+        return None
 
-    def _cancel(self, number: int) -> None:
-        watcher = self._watchers.pop(number, None)
-        if watcher is not None:
-            self._idle.discard(watcher)
-            self._late.pop(watcher, None)
-            self._answer(number, canceled=True)
+    async def _refuse(self, reason: str) -> None:
+        revision = (await self._gateway.status()).revision
+        await self._respond(revision, _NO_WATCH, created=True, canceled=True, cancel_reason=reason)
 
-    def _answer(self, number: int, *, created: bool = False, canceled: bool = False, reason: str = "") -> None:
-        answer = WatchResponse(
-            header=self._gateway.header(max(self._mirror.revision, 1)),
-            watch_id=number,
-            created=created,
-            canceled=canceled or bool(reason),
-            cancel_reason=reason,
-        )
-        self._answers.append(answer)
+    async def _cancel(self, number: int) -> None:
+        if number not in self._taken:
+            return
+        self._taken.remove(number)
+        revision = (await self._gateway.status()).revision
+        async with self._sending:  # in one step, because progress notifications cover the watch until the response
+            if (watcher := self._watchers.pop(number, None)) is not None:
+                watcher.task.cancel()
+            await self._send(self._response(revision, number, canceled=True))
 
-    # --- responses and events -----------------------------------------------------------------------------------------
+    async def _respond(self, revision: int, number: int, **fields: Any) -> None:
+        async with self._sending:
+            await self._send(self._response(revision, number, **fields))
 
-    def on_change(self, change: RevisionChange) -> None:
-        """Mark the watches that the change concerns."""
-        news = [
-            watcher
-            for watcher in self._idle
-            if watcher.position <= change.revision and any(watcher.wants(key) for key in change.keys)
-        ]
-        for watcher in news:
-            watcher.position = change.revision
-            self._idle.remove(watcher)
-            self._late[watcher] = None
-        if news:
-            self._wake.set()
+    def _response(self, revision: int, number: int, **fields: Any) -> WatchResponse:
+        return WatchResponse(header=self._gateway.header(revision), watch_id=number, **fields)
 
-    def on_gap(self) -> None:
-        """The mirror left changes out: end all watches, so that the clients read again."""
-        self._answers.extend([self._compacted(watcher.number) for watcher in (*self._idle, *self._late)])
-        self._idle.clear()
-        self._late.clear()
-        self._wake.set()
+    # --- events -------------------------------------------------------------------------------------------------------
+
+    async def _deliver(self, watcher: _Watcher) -> None:
+        subscription = watcher.subscription
+        try:
+            while True:
+                changes = await subscription.take()
+                revision = subscription.revision
+                async with self._sending:
+                    for frame in self._frames(watcher, changes, revision):
+                        await self._send(frame)
+                        watcher.is_quiet = False
+                    watcher.sent = changes[-1].revision
+        except Compacted as error:
+            await self._respond(0, watcher.number, canceled=True, compact_revision=error.revision)
+            self._watchers.pop(watcher.number, None)
+
+    def _frames(self, watcher: _Watcher, changes: list[Change], revision: int) -> Iterator[WatchResponse]:
+        request, header = watcher.request, self._gateway.header(revision)
+        frame, size = WatchResponse(header=header, watch_id=watcher.number), 0
+        for change in changes:
+            for each in change.events:
+                if (FilterType.NODELETE if each.entry is None else FilterType.NOPUT) in request.filters:
+                    continue
+                event = _event(each, with_previous=request.prev_kv and change.revision > watcher.compacted)
+                if request.fragment:
+                    if size and size + event.ByteSize() > FRAME_BYTES_MAX:
+                        frame.fragment = True
+                        yield frame
+                        frame, size = WatchResponse(header=header, watch_id=watcher.number), 0
+                    size += event.ByteSize()
+                frame.events.append(event)
+        if frame.events:
+            yield frame
+
+    # --- progress -----------------------------------------------------------------------------------------------------
 
     async def notify_progress(self) -> None:
         """Every few seconds, send a progress notification to the idle watches that have `progress_notify`."""
         while True:
             await asyncio.sleep(PROGRESS_S)
-            for watcher in self._idle if self._mirror.revision != INCOMPLETE else ():
-                if watcher.is_quiet and watcher.request.progress_notify:
-                    self._answer(watcher.number)
+            idle = [each for each in self._watchers.values() if each.request.progress_notify and each.is_quiet]
+            for watcher in self._watchers.values():
                 watcher.is_quiet = True
-            self._wake.set()
+            if idle and (revision := await self._catch_up(idle)):
+                for watcher in idle:
+                    async with self._sending:
+                        if self._watchers.get(watcher.number) is watcher:  # another watch may have the ID by now
+                            await self._send_progress(watcher.number, [watcher], revision)
 
-    async def deliver(self, send: Send) -> None:
-        """Send answers and events."""
+    async def answer_progress_requests(self) -> None:
+        """Answer with the store's revision, once all watches have sent their events up to that revision."""
         while True:
-            await self._wake.wait()
-            self._wake.clear()
-            while frames := self._frames():
-                for frame in frames:
-                    await send(frame)
+            await self._progress_wanted.wait()
+            self._progress_wanted.clear()
+            revision = await self._catch_up(list(self._watchers.values()))
+            while revision:
+                async with self._sending:
+                    if await self._send_progress(_NO_WATCH, list(self._watchers.values()), revision):
+                        break
+                await asyncio.sleep(_RETRY_S)
+                # Not to the store's revision again: on a busy store that would bring new events each time.
+                watchers = list(self._watchers.values())
+                revision = await self._catch_up(watchers, max([revision, *[each.sent for each in watchers]]))
 
-    def _frames(self) -> list[WatchResponse]:
-        """The frames to send now.
+    async def _catch_up(self, watchers: list[_Watcher], revision: int = 0) -> int:
+        """Let the watches' feeds reach a revision, by default the store's; return it, or 0 without an answer."""
+        try:
+            revision = revision or (await self._gateway.status()).revision
+            for watcher in watchers:
+                await watcher.subscription.catch_up(revision)
+        except BftError:
+            return 0  # no notification is true now; the watches go on when the cluster is back
+        return revision
 
-        All frames are made at the same moment.  So a progress notification holds for everything that was sent earlier.
+    async def _send_progress(self, number: int, watchers: list[_Watcher], least: int) -> bool:
+        """Notify about watches, with revision `least` or a later one; return False if that is not possible yet.
+
+        The caller holds `_sending`.  A client resumes a watch after the notification's revision.  So that revision is
+        not below one that the client knows, and there is no notification while a watch begins in the future.
         """
-        if self._mirror.revision == INCOMPLETE:
-            return []  # `on_gap` follows
-        frames = list(self._answers)
-        self._answers.clear()
-        for watcher in list(self._late):
-            frames += self._news(watcher)
-        if self._is_progress_wanted and not self._late:
-            self._is_progress_wanted = False
-            self._answer(_NO_WATCH)
-            frames.append(self._answers.pop())
-        return frames
-
-    def _news(self, watcher: Watcher) -> Iterator[WatchResponse]:
-        """Yield the frames with the next events of a watch, and advance the watch's position."""
-        mirror = self._mirror
-        if watcher.position < watcher.begins or not mirror.keeps(watcher.position):
-            del self._late[watcher]
-            yield self._compacted(watcher.number)
-            return
-        frame, size = self._frame(watcher), 0
-        total = 0
-        for change in mirror.changes(watcher.position):
-            if total > _ROUND_BYTES_MAX:
-                watcher.position = change.revision
-                break
-            for key in change.keys:
-                if watcher.wants(key):
-                    event = _event(
-                        change.revision, key, with_replaced=watcher.request.prev_kv and change.revision > watcher.begins
-                    )
-                    event_bytes = event.ByteSize()
-                    if watcher.request.fragment and size and size + event_bytes > FRAME_BYTES_MAX:
-                        frame.fragment = True
-                        yield frame
-                        frame, size = self._frame(watcher), 0
-                    frame.events.append(event)
-                    size += event_bytes
-                    total += event_bytes
-        else:
-            watcher.position = mirror.revision + 1
-            del self._late[watcher]
-            self._idle.add(watcher)
-        if frame.events:
-            watcher.is_quiet = False
-            yield frame
-
-    def _compacted(self, number: int) -> WatchResponse:
-        return WatchResponse(
-            header=self._gateway.header(0), watch_id=number, canceled=True, compact_revision=self._mirror.oldest
-        )
-
-    def _frame(self, watcher: Watcher) -> WatchResponse:
-        return WatchResponse(header=self._gateway.header(self._mirror.revision), watch_id=watcher.number)
+        if not all(each.subscription.is_up_to_date and each.sent >= each.subscription.taken for each in watchers):
+            return False
+        revision = min([each.subscription.revision for each in watchers], default=least)
+        if revision < least or any(revision < each.sent for each in watchers):  # a feed is behind
+            return False
+        if all(revision >= each.request.start_revision for each in watchers):
+            await self._send(self._response(revision, number))
+            for watcher in watchers:
+                watcher.sent = revision
+        return True
 
 
-def _event(revision: int, change: KeyChange, *, with_replaced: bool) -> Event:
+def _event(change: kv.Event, *, with_previous: bool) -> Event:
     event = Event()
     if change.entry is None:
         event.type = EventType.DELETE
-        event.kv.key, event.kv.mod_revision = change.key, revision
+        event.kv.key, event.kv.mod_revision = change.key, change.revision
     else:
         fill(event.kv, change.key, change.entry)
-    if with_replaced and change.replaced is not None:
-        fill(event.prev_kv, change.key, change.replaced)
+    if with_previous and change.previous is not None:
+        fill(event.prev_kv, change.key, change.previous)
     return event

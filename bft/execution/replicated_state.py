@@ -113,6 +113,7 @@ class ReplicatedState:
         self._read_view: Final = ReadView(self._store.application)
         self._operations = 0
         self._lost_revisions = range(0)
+        self._space_at_refusal: int | None = None  # bytes that were left when the store last refused a write
         self._access_control = AccessControl()
         self._last_seq = 0
         self._last_time_ns = 0
@@ -167,9 +168,11 @@ class ReplicatedState:
                 # Not after a failure: otherwise a client could have operations executed and undone many times.
                 together = done is not None
                 if done:
+                    counted = max(0, store.work - sum(map(_free_work, operations[len(results) :][: len(done)])))
                     self._operations += len(done)
                     results += done
-                    budget -= sum(map(len, done))
+                    work += counted
+                    budget -= max(sum(map(len, done)), counted)
                     continue
             operation = operations[len(results)]
             store.begin()
@@ -181,6 +184,8 @@ class ReplicatedState:
                 store.rollback()
             if is_too_much:
                 break
+            if result is _NO_SPACE:
+                self._note_refusal()
             counted = max(0, store.work - _free_work(operation))
             self._operations += 1
             results.append(result)
@@ -233,6 +238,8 @@ class ReplicatedState:
             client=client,
             client_name=client_name,
             grants=grants,
+            grants_of=self._access_control.of,
+            is_full=self._is_full,
             version=self.versions.service,
             revision=self._operations + 1,
         )
@@ -254,11 +261,7 @@ class ReplicatedState:
         if not results and store.work <= _FREE_WORK:  # the usual answer for anything but a plain write
             store.rollback()
             return results
-        end = start + len(results)
-        is_expensive = store.work > _FREE_WORK * (1 + len(results)) and (
-            store.work > _FREE_WORK + sum(map(_free_work, operations[start:end]))
-        )
-        if self._is_full() or store.excess or end > len(operations) or is_expensive:
+        if not results or self._exceeds_limit() or store.excess or start + len(results) > len(operations):
             store.rollback()
             return None
         if sum(map(len, results)) >= budget:
@@ -280,7 +283,7 @@ class ReplicatedState:
             raise
         except _BUGS as bug:  # the service's own bug, the same on every replica
             return self._failed(bug), False
-        if self._is_full():
+        if self._exceeds_limit():
             return _NO_SPACE, False
         if excess := self._store.application.excess:
             prefix, unit, most, used = excess
@@ -289,10 +292,19 @@ class ReplicatedState:
             return encode_error("quota_exceeded", text), False
         return result, True
 
-    def _is_full(self) -> bool:
+    def _exceeds_limit(self) -> bool:
         """Whether the current operation makes the store larger, and larger than the limit."""
         store = self._store.application
         return store.size > self.store_bytes_max and store.growth > 0
+
+    def _note_refusal(self) -> None:
+        self._space_at_refusal = self.store_bytes_max - self.store_bytes
+        self.records.put(SystemRecord.SPACE_AT_REFUSAL, self._space_at_refusal.to_bytes(8, signed=True))
+
+    @property
+    def _is_full(self) -> bool:
+        """See `ReadContext.is_full`."""
+        return self._space_at_refusal is not None and self.store_bytes_max - self.store_bytes <= self._space_at_refusal
 
     def _failed(self, bug: BaseException) -> bytes:
         self.on_bug(bug)
@@ -339,6 +351,7 @@ class ReplicatedState:
             client_name=client_name,
             lost_revisions=self._lost_revisions,
             grants=self._access_control.of(client_name),
+            is_full=self._is_full,
             version=self.versions.service,
         )
 
@@ -453,6 +466,13 @@ class ReplicatedState:
             return self._service.provable(key)
         except _BUGS:  # as above
             return False
+
+    def referred_key(self, key: bytes, value: bytes) -> bytes | None:
+        """See `StateMachine.referred_key`."""
+        try:
+            return self._service.referred_key(key, value)
+        except _BUGS:  # as above
+            return None
 
     # --- checkpoints ------------------------------------------------------------------------------------------------
 
@@ -638,6 +658,7 @@ class ReplicatedState:
         position, versions = _read_position(record)
         limit = snapshot.get(SystemRecord.INITIAL_STORE_LIMIT.tree_key())
         restored = snapshot.get(SystemRecord.LOST_REVISIONS.tree_key())
+        space = snapshot.get(SystemRecord.SPACE_AT_REFUSAL.tree_key())
         access_control = snapshot.get(SystemRecord.ACCESS_CONTROL.tree_key())
         self._store.load(snapshot)
         self._enforce(AccessControl(access_control or b""))
@@ -646,6 +667,7 @@ class ReplicatedState:
         elif record:  # a state without a position does not have the limit yet, so the configured limit stays
             self.initial_store_bytes_max = STORE_BYTES_MAX
         self._lost_revisions = range(*_RESTORED.unpack(restored)) if restored else range(0)
+        self._space_at_refusal = None if space is None else int.from_bytes(space, signed=True)
         self._operations, self._last_seq, self._last_time_ns = position
         self.versions, self._pending_versions = versions, None
         self._due_is_stale = True

@@ -1,15 +1,25 @@
-"""Encodes operations of the key-value service and decodes the results, for clients.  Tables: docs/key-value.md."""
+"""Encodes operations of the key-value service and decodes the results, for clients.  Tables: docs/key-value.md.
 
-from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeGuard
+Every encoder raises TypeError for a `str` in place of bytes, and ValueError for an argument out of bounds.  Every
+decoder raises ValueError for bytes that are not the result in question.
+"""
 
-from bft.kv.history import ANSWER_BYTES_MAX, EVENT_OVERHEAD_BYTES, REVISION_EVENTS_MAX
+from collections.abc import Callable, Iterable, Sequence
+from typing import Annotated, Any, Final
+
+from msgspec import Meta, Raw
+
 from bft.kv.types import (
+    ANSWER_BYTES_MAX,
+    ITEM_OVERHEAD_BYTES,
+    KEY_BYTES_MAX,
     LEASE_MAX,
-    OF_LEASE,
     RANGE_LIMIT_MAX,
+    REVISION_EVENTS_MAX,
+    REVISION_MAX,
     TTL_NS_MAX,
     TXN_COMPARES_MAX,
+    TXN_NESTED_MAX,
     TXN_OPERATIONS_MAX,
     CasResult,
     Compare,
@@ -19,26 +29,25 @@ from bft.kv.types import (
     DeleteResult,
     Entry,
     Event,
-    EventKind,
     Events,
     Get,
+    LeaseResult,
     Leases,
     LeaseStatus,
     Opcode,
     Put,
     Range,
     RangeResult,
+    RevokeResult,
     StoreStatus,
-    Target,
+    Txn,
     TxnOperation,
     TxnPart,
     TxnResult,
 )
-from bft.messagepack import pack_strict, typed_reader, unpack
+from bft.messagepack import pack_strict, typed_reader
 
-_EVENTS_MAX: Final = ANSWER_BYTES_MAX // EVENT_OVERHEAD_BYTES + REVISION_EVENTS_MAX  # in one answer
-
-_unpack_revision: Final = typed_reader(int)
+_EVENTS_MAX: Final = ANSWER_BYTES_MAX // ITEM_OVERHEAD_BYTES + 1 + REVISION_EVENTS_MAX  # in one answer
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
@@ -58,9 +67,14 @@ def encode_delete(key: bytes) -> bytes:
     return _packed([Opcode.DELETE, key])
 
 
-def encode_range(start: bytes = b"", end: bytes | None = None, limit: int = RANGE_LIMIT_MAX) -> bytes:
-    """Ask for at most `limit` (1..1000) keys with start <= key < end (None: to the last key); also as a query."""
-    return _packed([Opcode.RANGE, start, end, limit])
+def encode_range(start: bytes = b"", end: bytes | None = None, limit: int = RANGE_LIMIT_MAX, **options: Any) -> bytes:
+    """Ask for a page of a range, with the arguments of `Range`; also as a query."""
+    return encode_page(Range(start, end, limit, **options))
+
+
+def encode_page(asked: Range) -> bytes:
+    """As `encode_range`."""
+    return _packed(_range_fields(asked))
 
 
 def encode_cas(key: bytes, expected: bytes | None, new: bytes | None, ttl: float | None = None) -> bytes:
@@ -71,38 +85,37 @@ def encode_cas(key: bytes, expected: bytes | None, new: bytes | None, ttl: float
 def encode_txn(
     compares: Sequence[Compare], then: Sequence[TxnOperation] = (), otherwise: Sequence[TxnOperation] = ()
 ) -> bytes:
-    """Ask to execute `then` if all of `compares` hold, otherwise `otherwise`, atomically; ValueError if too many."""
-    if len(compares) > TXN_COMPARES_MAX or max(len(then), len(otherwise)) > TXN_OPERATIONS_MAX:
-        raise ValueError(
-            f"a transaction has at most {TXN_COMPARES_MAX} compares and {TXN_OPERATIONS_MAX} operations a branch"
-        )
-    conditions = [_without_text(_condition(compare)) for compare in compares]
-    branches = [[_without_text(_part(o)) for o in branch] for branch in (then, otherwise)]
-    return _packed([Opcode.TXN, conditions, *branches])
+    """Ask to execute `then` if all of `compares` hold, otherwise `otherwise`, atomically.
 
-
-def encode_events(since: int, start: bytes = b"", end: bytes | None = None, *, previous: bool = False) -> bytes:
-    """Ask for the events of revision `since` (from 1) and later of start <= key < end; also as a query.
-
-    With `previous` each event has the key's previous entry.  The previous entries are missing where one operation
-    replaced so much that events and entries would not fit in an answer: then a put has a version above 1, or nothing is
-    known of the deleted entry.
+    Also as a query, if no branch writes.
     """
-    return _packed([Opcode.EVENTS, since, start, end, *([True] if previous else [])])
+    nested: list[Any] = []
+    return _packed([Opcode.TXN, *_branches(compares, then, otherwise, nested), *([nested] if nested else [])])
 
 
-def encode_status() -> bytes:
-    """Ask for the store's status; also as a query. Like every ordered operation, an ordered call advances the clock."""
-    return _packed([Opcode.STATUS])
+def encode_events(
+    since: int, start: bytes = b"", end: bytes | None = None, *, previous: bool = False, until: int = 0
+) -> bytes:
+    """Ask for the events of start <= key < end, of the revisions `since` (from 1) to `until`; also as a query.
+
+    With `previous` each event has the key's previous entry.  The previous entries are missing where one revision
+    replaced so much that events and entries would not fit in an answer: a range at the revision before has them.
+    """
+    return _packed([Opcode.EVENTS, since, *_bounds(start, end), previous, until])
+
+
+def encode_status(keys: tuple[bytes, bytes | None] | None = None) -> bytes:
+    """Ask for the store's status, with the history of the range `keys` if given; also as a query."""
+    return _packed([Opcode.STATUS, *([] if keys is None else [_bounds(*keys)])])
 
 
 def encode_delete_range(start: bytes = b"", end: bytes | None = None) -> bytes:
     """Ask to remove start <= key < end (None: to the last key), or as many keys as one operation may."""
-    return _packed([Opcode.DELETE_RANGE, start, end])
+    return _packed([Opcode.DELETE_RANGE, *_bounds(start, end)])
 
 
 def encode_lease_grant(lease: int, ttl: float) -> bytes:
-    """Ask for a lease that lasts `ttl` seconds; the caller chooses the lease's number, 1 to 2**63 - 1."""
+    """Ask for a lease that lasts `ttl` seconds; the caller chooses the lease's number, of 64 bits with a sign."""
     return _packed([Opcode.LEASE_GRANT, lease, ttl_ns(ttl)])
 
 
@@ -112,23 +125,46 @@ def encode_lease_keep_alive(lease: int) -> bytes:
 
 
 def encode_lease_revoke(lease: int) -> bytes:
-    """Ask to end a lease and to remove the lease's keys."""
+    """Ask to end a lease and to remove the lease's keys, or as many as one operation may."""
     return _packed([Opcode.LEASE_REVOKE, lease])
 
 
 def encode_lease_status(lease: int, start: bytes = b"", limit: int = RANGE_LIMIT_MAX) -> bytes:
-    """Ask how long a lease lasts, and for at most `limit` (1..1000) attached keys from `start` on; also as a query."""
+    """Ask how long a lease lasts, and for at most `limit` (0..1000) attached keys from `start` on; also as a query."""
     return _packed([Opcode.LEASE_STATUS, lease, start, limit])
 
 
 def encode_leases(first: int = 1, limit: int = RANGE_LIMIT_MAX) -> bytes:
-    """Ask for at most `limit` (1..1000) leases from number `first` on; also as a query."""
+    """Ask for at most `limit` (0..1000) leases from `first` on, the positive numbers first; also as a query."""
     return _packed([Opcode.LEASES, first, limit])
 
 
 def encode_compact(revision: int) -> bytes:
-    """Ask to compact the events before `revision`."""
+    """Ask to give up the history before `revision`: for all clients if the client may write all keys."""
     return _packed([Opcode.COMPACT, revision])
+
+
+def encode_alarm(number: int, *, is_set: bool) -> bytes:
+    """Ask to set or clear an alarm.  While any alarm is set, the store refuses puts and new leases."""
+    return _packed([Opcode.ALARM, number, is_set])
+
+
+def encode_import_begin(revision: int) -> bytes:
+    """Ask to begin the import of another store, as of that store's `revision`; removes an unfinished import."""
+    return _packed([Opcode.IMPORT_BEGIN, revision])
+
+
+def encode_import(
+    revision: int, items: Iterable[tuple[bytes, Entry]], leases: Iterable[tuple[int, float]], *, holder: str
+) -> bytes:
+    """Ask to import at most 1000 keys, and at most 1000 leases with their ttl, which the name `holder` then holds."""
+    keys = [(key, each.value, each.mod_revision, each.create_revision, each.version, each.lease) for key, each in items]
+    return pack_strict([Opcode.IMPORT, revision, keys, [(lease, ttl_ns(ttl)) for lease, ttl in leases], holder])
+
+
+def encode_import_end(revision: int) -> bytes:
+    """Ask to end an import, and to serve clients."""
+    return _packed([Opcode.IMPORT_END, revision])
 
 
 def ttl_ns(seconds: float) -> int:
@@ -139,226 +175,64 @@ def ttl_ns(seconds: float) -> int:
     return ns
 
 
-def _end(ttl: float | None, lease: int = 0) -> tuple[int, ...]:
-    """Return the ttl or lease of a key, as an argument of the write."""
+def _end(ttl: float | None, lease: int = 0) -> tuple[int | None, ...]:
+    """Return the ttl and the lease of a key, as arguments of the write."""
     if lease:
-        if ttl is not None or not 1 <= lease <= LEASE_MAX:
-            raise ValueError(f"a key has a ttl, or a lease with a number of 1 to {LEASE_MAX}")
-        return (OF_LEASE + lease,)
+        if ttl is not None or not -LEASE_MAX - 1 <= lease <= LEASE_MAX:
+            raise ValueError("a key has a ttl, or a lease with a number of 64 bits")
+        return None, lease
     return () if ttl is None else (ttl_ns(ttl),)
 
 
+def _bounds(start: bytes, end: bytes | None) -> list[Any]:
+    """Cut the bounds of a range to the length that decides about any key."""
+    return _without_text([start[: KEY_BYTES_MAX + 1], end and end[: KEY_BYTES_MAX + 1]])
+
+
+def _branches(
+    compares: Sequence[Compare], then: Sequence[TxnOperation], otherwise: Sequence[TxnOperation], nested: list[Any]
+) -> list[Any]:
+    """Return the fields of a transaction, and add its nested transactions to `nested`."""
+    if len(compares) > TXN_COMPARES_MAX or max(len(then), len(otherwise)) > TXN_OPERATIONS_MAX:
+        raise ValueError(
+            f"a transaction has at most {TXN_COMPARES_MAX} compares and {TXN_OPERATIONS_MAX} operations a branch"
+        )
+    parts = [[_without_text(_part(each, nested)) for each in branch] for branch in (then, otherwise)]
+    return [[_without_text(_condition(compare)) for compare in compares], *parts]
+
+
 def _condition(compare: Compare) -> list[Any]:
-    if compare.target == Target.CHANGES:
-        return [compare.target, compare.key, compare.end, compare.operand]
-    return [compare.target, compare.relation, compare.key, compare.operand]
+    key, end = _bounds(compare.key, compare.end)
+    return [compare.target, compare.relation, key, compare.operand, end]
 
 
-def _part(operation: TxnOperation) -> list[Any]:
+def _part(operation: TxnOperation, nested: list[Any]) -> list[Any]:
     match operation:
-        case Put(key, value, ttl, lease):
-            return [Opcode.PUT, key, value, *_end(ttl, lease)]
-        case Get(key):
-            return [Opcode.GET, key]
-        case Delete(key):
-            return [Opcode.DELETE, key]
+        case Put(key, value, ttl, lease, keep_value, keep_lease):
+            ns = next(iter(_end(ttl, lease)), None)
+            return [Opcode.PUT, key, value, ns, lease, keep_value, keep_lease]
+        case Get(key) | Delete(key):
+            return [Opcode.GET if type(operation) is Get else Opcode.DELETE, key]
         case DeleteRange(start, end):
-            return [Opcode.DELETE_RANGE, start, end]
-        case Range(start, end, limit):
-            return [Opcode.RANGE, start, end, limit]
-    raise TypeError(f"a transaction is made of Put, Get, Delete, DeleteRange and Range, not {type(operation).__name__}")
+            return [Opcode.DELETE_RANGE, *_bounds(start, end)]
+        case Range():
+            return _range_fields(operation)
+        case Txn(compare, then, otherwise):
+            place = len(nested)
+            if place == TXN_NESTED_MAX:
+                raise ValueError(f"a transaction has at most {TXN_NESTED_MAX} nested transactions")
+            nested.append(None)
+            nested[place] = _branches(compare, then, otherwise, nested)
+            return [Opcode.TXN]
+    kind = type(operation).__name__
+    raise TypeError(f"a transaction is made of Put, Get, Delete, DeleteRange, Range and Txn, not {kind}")
 
 
-# --- results ----------------------------------------------------------------------------------------------------------
-
-
-def decode_put(result: bytes) -> int:
-    """Return the revision of the write; ValueError if `result` is not a put's.  The other decoders likewise."""
-    try:
-        return _unpack_revision(result)
-    except ValueError as error:
-        raise ValueError("not the result of a put") from error
-
-
-def decode_get(result: bytes) -> Entry | None:
-    """Return the entry, None if there is none; ValueError as above."""
-    return _entry_of(_unpacked(result))
-
-
-def decode_delete(result: bytes) -> DeleteResult:
-    """Return the result of a delete; ValueError as above."""
-    return _deletion_of(_unpacked(result))
-
-
-def decode_range(result: bytes) -> RangeResult:
-    """Return the entries of a range; ValueError as above."""
-    return _range_of(_unpacked(result))
-
-
-def decode_cas(result: bytes) -> CasResult:
-    """Return the result of a compare-and-swap; ValueError as above."""
-    match _unpacked(result):
-        case [bool(swapped), int(revision), previous]:
-            return CasResult(swapped, revision, _entry_of(previous))
-    raise ValueError("not the result of a compare-and-swap")
-
-
-def decode_txn(result: bytes, then: Sequence[TxnOperation] = (), otherwise: Sequence[TxnOperation] = ()) -> TxnResult:
-    """Return the result of a transaction with the given branches; ValueError as above."""
-    match _unpacked(result):
-        case [bool(succeeded), list(parts), int(revision)]:
-            branch = then if succeeded else otherwise
-            if len(parts) == len(branch):
-                results = [_PARTS[type(asked)](part) for asked, part in zip(branch, parts, strict=True)]
-                return TxnResult(succeeded, tuple(results), revision)
-    raise ValueError("not the result of this transaction")
-
-
-def decode_events(result: bytes) -> Events | int:
-    """Return the events or, if some were compacted, the first revision that is complete; ValueError as above.
-
-    A watch gets the result from a single replica, which may lie.  So more events than an answer can have are refused
-    early.
-    """
-    containers_max = 2 * _EVENTS_MAX + 2  # an event may have an entry as a nested array
-    match _unpacked(result, containers_max=containers_max):
-        case [list(events), int(following), bool(expiring)]:
-            return Events(tuple([_event_of(event) for event in events]), following, expiring)
-        case [int(oldest)]:
-            return oldest
-    raise ValueError("not an answer with events")
-
-
-def decode_status(result: bytes) -> StoreStatus:
-    """Return the store's status; ValueError as above."""
-    match _unpacked(result):
-        case [int(revision), int(oldest), int(expiring)]:
-            return StoreStatus(revision, oldest, expiring)
-    raise ValueError("not the status of a key-value service")
-
-
-def decode_delete_range(result: bytes) -> DeleteRangeResult:
-    """Return the result of the removal of a range; ValueError as above."""
-    return _range_deletion_of(_unpacked(result))
-
-
-def decode_lease_grant(result: bytes) -> float:
-    """Return the ttl of the lease in seconds; ValueError as above."""
-    return _revision_of(_unpacked(result)) / 1e9
-
-
-def decode_lease_keep_alive(result: bytes) -> float:
-    """Return the ttl of the lease in seconds; ValueError as above."""
-    return decode_lease_grant(result)
-
-
-def decode_lease_revoke(result: bytes) -> DeleteRangeResult:
-    """Return the result of the removal of the lease's keys; ValueError as above.
-
-    If the lease had very many keys, the remaining keys are gone for all readers too, and their events follow.
-    """
-    return decode_delete_range(result)
-
-
-def decode_lease_status(result: bytes) -> LeaseStatus:
-    """Return how long the lease lasts, and the lease's keys; ValueError as above."""
-    match _unpacked(result):
-        case [int(remaining_ns), int(ttl), list(keys), following] if _is_key_or_none(following):
-            if all(type(key) is bytes for key in keys):
-                return LeaseStatus(remaining_ns / 1e9, ttl / 1e9, tuple(keys), following)
-    raise ValueError("not the status of a lease")
-
-
-def decode_leases(result: bytes) -> Leases:
-    """Return the leases; ValueError as above."""
-    match _unpacked(result):
-        case [list(leases), None | int() as following] if all(type(lease) is int for lease in leases):
-            return Leases(tuple(leases), following)
-    raise ValueError("not a list of leases")
-
-
-def decode_compact(result: bytes) -> int:
-    """Return the first revision whose events are still all known; ValueError as above."""
-    return _revision_of(_unpacked(result))
-
-
-def _revision_of(fields: object) -> int:
-    if type(fields) is int:
-        return fields
-    raise ValueError("not the result of a put")
-
-
-def _deletion_of(fields: object) -> DeleteResult:
-    match fields:
-        case [bool(deleted), int(revision)]:
-            return DeleteResult(deleted, revision)
-    raise ValueError("not the result of a delete")
-
-
-def _range_deletion_of(fields: object) -> DeleteRangeResult:
-    match fields:
-        case [int(deleted), int(revision), following] if _is_key_or_none(following):
-            return DeleteRangeResult(deleted, revision, following)
-    raise ValueError("not the result of the removal of a range")
-
-
-def _is_key_or_none(field: object) -> TypeGuard[bytes | None]:
-    return field is None or type(field) is bytes
-
-
-def _range_of(fields: object) -> RangeResult:
-    match fields:
-        case [list(items), following, int(revision)] if _is_key_or_none(following):
-            return RangeResult(tuple([_item_of(item) for item in items]), following, revision)
-    raise ValueError("not the result of a range")
-
-
-def _item_of(item: object) -> tuple[bytes, Entry]:
-    match item:
-        case [bytes(key), *fields]:
-            entry = _entry_of(fields)
-            if entry is not None:
-                return key, entry
-    raise ValueError("not an item of a range")
-
-
-def _entry_of(fields: object) -> Entry | None:
-    match fields:
-        case None:
-            return None
-        case [int(mod_revision), int(create_revision), int(version), bytes(value)]:
-            return Entry(value, mod_revision, create_revision, version)
-        case [int(mod_revision), int(create_revision), int(version), bytes(value), int(end)]:
-            return Entry.of(mod_revision, create_revision, version, value, end)
-    raise ValueError("not an entry")
-
-
-def _event_of(event: object) -> Event:
-    match event:
-        case [int(revision), int(kind), bytes(key), *entry]:
-            previous = _entry_of(entry.pop()) if entry and type(entry[-1]) is list else None
-            if kind == EventKind.PUT:
-                return Event(revision, EventKind.PUT, key, _entry_of(entry), previous)
-            if not entry and kind in _WITHOUT_ENTRY:
-                return Event(revision, EventKind(kind), key, None, previous)
-    raise ValueError("not an event")
-
-
-_WITHOUT_ENTRY: Final = frozenset({int(EventKind.DELETE), int(EventKind.EXPIRE)})
-_PARTS: Final[dict[type, Callable[[object], TxnPart]]] = {
-    Put: _revision_of,
-    Get: _entry_of,
-    Delete: _deletion_of,
-    DeleteRange: _range_deletion_of,
-    Range: _range_of,
-}
-
-
-def _unpacked(result: bytes, *, containers_max: int | None = None) -> Any:
-    try:
-        return unpack(result, containers_max=containers_max)
-    except ValueError as error:
-        raise ValueError("not a result of the key-value service") from error
+def _range_fields(asked: Range) -> list[Any]:
+    if not 0 <= asked.limit <= RANGE_LIMIT_MAX or asked.revision < 0:
+        raise ValueError(f"a limit is 0..{RANGE_LIMIT_MAX}, and a revision is not negative")
+    moment = min(asked.revision, REVISION_MAX), asked.position
+    return [Opcode.RANGE, *_bounds(asked.start, asked.end), asked.limit, *moment, asked.count, asked.keys_only]
 
 
 def _without_text(fields: list[Any]) -> list[Any]:
@@ -373,3 +247,71 @@ def _packed(fields: list[Any]) -> bytes:
         return pack_strict(_without_text(fields))
     except OverflowError as error:
         raise ValueError("numbers have at most 64 bits") from error
+
+
+# --- results ----------------------------------------------------------------------------------------------------------
+
+
+def _decoder(kind: Any, what: str) -> Callable[[bytes], Any]:
+    read = typed_reader(kind)
+
+    def decode(result: bytes) -> Any:
+        try:
+            return read(result)
+        except ValueError as error:
+            raise ValueError(f"not {what}") from error
+
+    return decode
+
+
+decode_put: Final[Callable[[bytes], int]] = _decoder(int, "the result of a put")  # the revision
+decode_get: Final[Callable[[bytes], Entry | None]] = _decoder(Entry | None, "an entry")
+decode_delete: Final[Callable[[bytes], DeleteResult]] = _decoder(DeleteResult, "the result of a delete")
+decode_range: Final[Callable[[bytes], RangeResult]] = _decoder(RangeResult, "the result of a range")
+decode_cas: Final[Callable[[bytes], CasResult]] = _decoder(CasResult, "the result of a compare-and-swap")
+decode_status: Final[Callable[[bytes], StoreStatus]] = _decoder(StoreStatus, "the status of a key-value service")
+decode_delete_range: Final[Callable[[bytes], DeleteRangeResult]] = _decoder(DeleteRangeResult, "a range's removal")
+decode_lease_grant: Final[Callable[[bytes], LeaseResult]] = _decoder(LeaseResult, "a lease's ttl")
+decode_lease_keep_alive: Final = decode_lease_grant
+decode_lease_revoke: Final[Callable[[bytes], RevokeResult]] = _decoder(RevokeResult, "the result of a revocation")
+decode_lease_status: Final[Callable[[bytes], LeaseStatus]] = _decoder(LeaseStatus, "the status of a lease")
+decode_leases: Final[Callable[[bytes], Leases]] = _decoder(Leases, "a list of leases")
+decode_compact: Final[Callable[[bytes], int]] = _decoder(int, "the result of a compaction")  # the store's revision
+decode_alarm: Final[Callable[[bytes], bool]] = _decoder(bool, "the state of an alarm")  # whether the alarm was set
+decode_import_begin: Final[Callable[[bytes], bool]] = _decoder(bool, "the beginning of an import")  # False: ask again
+
+_decode_txn: Final = _decoder(tuple[bool, list[Raw], int], "the result of a transaction")
+_decode_events: Final = _decoder(tuple[Annotated[tuple[Event, ...], Meta(max_length=_EVENTS_MAX)], int], "events")
+_decode_oldest: Final = _decoder(tuple[int], "events")
+_PARTS: Final[dict[type, Callable[[bytes], TxnPart]]] = {
+    Put: decode_put,
+    Get: decode_get,
+    Delete: decode_delete,
+    DeleteRange: decode_delete_range,
+    Range: decode_range,
+}
+
+
+def decode_txn(result: bytes, then: Sequence[TxnOperation] = (), otherwise: Sequence[TxnOperation] = ()) -> TxnResult:
+    """Return the result of a transaction with the given branches."""
+    succeeded, parts, revision = _decode_txn(result)
+    branch = then if succeeded else otherwise
+    if len(parts) != len(branch):
+        raise ValueError("not the result of this transaction")
+    results = [
+        decode_txn(part, asked.then, asked.otherwise) if isinstance(asked, Txn) else _PARTS[type(asked)](part)
+        for asked, part in zip(branch, parts, strict=True)
+    ]
+    return TxnResult(succeeded, tuple(results), revision)
+
+
+def decode_events(result: bytes) -> Events | int:
+    """Return the events or, if some were removed, the first revision that is whole.
+
+    A watch gets the result from a single replica, which may lie.  So more events than an answer can have are refused
+    early.
+    """
+    if result[:1] == b"\x91":  # an array of one item
+        oldest: int = _decode_oldest(result)[0]
+        return oldest
+    return Events(*_decode_events(result))

@@ -1,205 +1,286 @@
-"""The latest changes of keys, as events for watches.
+"""The history: every change of a key, in the order of positions, for watches and for reads at an old revision.
 
-Events are appended to the record `t`, the tail.  Once the tail is large enough, the tail's events become a segment, and
-the oldest segments are removed.  So most writes change one record of the history, and add none.
+The log holds the events in records of up to 64.  A record belongs to the certified name that caused the events, and
+leaves the log in one of three ways, at the beginning of a batch:
 
-`t` = header, events, revision of the last (8 bytes), revisions in the tail (4).  The header has the revision of the
-newest compacted event (8), number of the oldest segment (8), number that the tail will have (8), revisions in all
-segments (8), bytes in all segments (8).  `h` number (8) = revision of the last event (8), revisions (4), events.  An
-event is revision (8), length of the key (2), of the entry (4), key, stored entry; the entry of a deleted key is the
-byte 3, of an expired key the byte 4.  All numbers are big-endian.  The events of one operation have the same revision
-and are in the same segment.
+- The record is older than the retention time.  The floor rises for all keys.
+- The record is before a compaction of all keys, and some seconds old, so that running watches have read the record.
+- The record is the oldest of a name that holds too much.  The floor rises only for the keys of those records,
+  and for the keys between them that the name may write.
 
-The key's previous entry precedes the event, as an event with an empty key.  So a reader can undo every event of the
-history, however short the history is, except for large values that an event omits (`Edit.close`).
+The *floor* of a range of keys is the position from which on all events of those keys are still in the log.  Removing an
+event also removes what only that event needs: the long value that the event replaced, and the tombstone.
 """
 
-import struct
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterator
+from operator import itemgetter
 from typing import Final, NamedTuple
 
-from bft.service import ReadStore, ReadWriteStore
+from bft.kv.records import (
+    COMPACTION_OF_NAME,
+    FLOORS_OF_NAME,
+    HISTORY_BYTES_OF_NAME,
+    LOG,
+    LOG_OF_NAME,
+    NUMBER,
+    SHORT_VALUE_BYTES_MAX,
+    TOMBSTONES,
+    Head,
+    is_tombstone,
+    position_of,
+    size_of,
+    value_key,
+    within,
+)
+from bft.kv.types import first_position
+from bft.messagepack import pack, typed_reader
+from bft.service import OPERATION_WORK_MAX, Grants, OperationRefused, ReadWriteStore
 
-SEGMENT_BYTES: Final = 8192
-ANSWER_BYTES_MAX: Final = 256 << 10  # of events in one answer; the events of a single revision may exceed the limit
-REVISION_BYTES_MAX: Final = 7 << 18  # of one operation's events; this and ANSWER_BYTES_MAX fit in a result
-REVISION_EVENTS_MAX: Final = 8192
-SCAN_BYTES_MAX: Final = 256 << 10  # searched for one answer; a single segment may exceed the limit
-DELETED: Final = b"\x03"  # in place of a stored entry, which begins with the format byte
-EXPIRED: Final = b"\x04"
-_SEARCH_WORK: Final = 4  # a byte that is searched: small events take longest
-_TAIL: Final = b"t"
-_SEGMENTS: Final = b"h"
-KEYS: Final = (_TAIL, _SEGMENTS)  # the prefixes of the history's keys
-_HEADER: Final = struct.Struct(">QQQQQ")
-_HEADER_BYTES: Final = _HEADER.size
-_TRAILER: Final = struct.Struct(">QI")
-_TRAILER_BYTES: Final = _TRAILER.size
-_SEGMENT: Final = struct.Struct(">QI")
-_EVENT: Final = struct.Struct(">QHI")
-EVENT_OVERHEAD_BYTES: Final = 64  # in an answer, at most
-_EMPTY: Final = _HEADER.pack(0, 0, 0, 0, 0) + _TRAILER.pack(0, 0)
+OVERSHOOT_BYTES_MAX: Final = 256 << 20  # beyond the limit of a name's history
+_RECORD_EVENTS_MAX: Final = 64
+_RECORD_OVERHEAD_BYTES: Final = 512  # on the disk, of each store key that the history needs
+_COMPACTED_GRACE_NS: Final = 10 * 10**9
+_SLACK_NS: Final = 5 * 10**9  # records go in groups, so that an idle cluster does not order a batch for each record
+_AGED_WORK: Final = 1 << 19  # of one batch, for records that are old or compacted
+_EXCESS_WORK: Final = 12 << 20  # likewise, for names that hold too much: as much as a batch of writes may cost
+_BATCH_WORK_MAX: Final = OPERATION_WORK_MAX * 3 // 4  # with expiry; the rest is enough for one more record
+_EVENT_WORK: Final = 256  # to decode an event and look at it
+_ALL_KEYS: Final = (b"", None)
 
-
-# An event: revision, key, stored entry (or DELETED or EXPIRED), and the previous stored entry, if any.
-Change = tuple[int, bytes, bytes, bytes | None]
-
-
-class Extent(NamedTuple):
-    """The range of revisions that the history covers."""
-
-    last: int  # revision of the newest event; 0: there was none
-    compacted: int  # revision of the newest event that was removed; 0: none was
-
-
-class ScanResult(NamedTuple):
-    """Events, and the revision at which the search has to go on."""
-
-    events: list[Change]
-    next: int
+Change = tuple[bytes, bytes, bytes | None]  # an event: key, stored entry, and the previous stored entry, if any
+_Record = tuple[int, str, list[Change]]  # when, and for which name
 
 
-def extent_of(store: ReadStore) -> Extent:
-    """Return the range of revisions that the history covers."""
-    record = store.peek(_TAIL)
-    if record is None:
-        return Extent(0, 0)
-    return Extent(_TRAILER.unpack_from(record, len(record) - _TRAILER_BYTES)[0], _HEADER.unpack_from(record)[0])
+class _Floor(NamedTuple):
+    """A name has shortened the history of start <= key < end."""
+
+    start: bytes
+    end: bytes
+    position: int
+    granted: bytes  # the beginning of the name's range around the keys
 
 
-def compact(store: ReadWriteStore, revision: int) -> None:
-    """Compact the events before `revision`, which is at most the revision of the newest event.
-
-    No reader gets the compacted events any more.  Their space in the history is reclaimed only for newer events.
-    """
-    record = store.peek(_TAIL)
-    if record is not None and _HEADER.unpack_from(record)[0] < revision - 1:
-        store.put(_TAIL, (revision - 1).to_bytes(8, "big") + record[8:])
+_read_record: Final = typed_reader(tuple[int, str, list[Change]])
+_read_floors: Final = typed_reader(list[_Floor])
+_stored: Final = itemgetter(1)
 
 
-class EventHistory:
-    """Keeps the events of at least `revisions` revisions, or fewer if the events exceed about `bytes_max`."""
+class Retention(NamedTuple):
+    """How long events stay, and how many bytes of history one name holds at most."""
 
-    __slots__ = ("_bytes_max", "_revisions")
+    time_ns: int
+    bytes_max: int
 
-    def __init__(self, revisions: int, bytes_max: int) -> None:
-        self._revisions: Final = revisions
-        self._bytes_max: Final = bytes_max
 
-    def append(self, store: ReadWriteStore, changes: Iterable[Change]) -> None:
-        """Add events in revision order, all events of an operation together."""
-        record = store.peek(_TAIL) or _EMPTY
-        size = len(record)
-        header = record[:_HEADER_BYTES]
-        latest, count = _TRAILER.unpack_from(record, size - _TRAILER_BYTES)
-        parts = [record[_HEADER_BYTES:-_TRAILER_BYTES]]
-        for revision, key, entry, previous in changes:
-            if revision != latest:
-                if size >= SEGMENT_BYTES:
-                    header = self._seal(store, header, parts, latest, count)
-                    size, count, parts = _HEADER_BYTES, 0, []
-                latest = revision
-                count += 1
-            event = _EVENT.pack(revision, len(key), len(entry)) + key + entry
-            if previous is not None:
-                event = _EVENT.pack(revision, 0, len(previous)) + previous + event
-            parts.append(event)
-            size += len(event)
-        if size >= SEGMENT_BYTES:
-            header = self._seal(store, header, parts, latest, count)
-            count, parts = 0, []
-        store.put(_TAIL, b"".join((header, *parts, _TRAILER.pack(latest, count))))
+def removal_due_ns(head: Head, retention: Retention) -> int | None:
+    """When `History.remove_due` has something to do."""
+    if head.over_limit:
+        return 0
+    return head.oldest_ns + _kept_ns(head, head.oldest, retention) + _SLACK_NS if head.oldest else None
 
-    def _seal(self, store: ReadWriteStore, header: bytes, events: list[bytes], last: int, count: int) -> bytes:
-        """Make the tail a segment, and remove the oldest segments that are beyond the limits; return the next header.
 
-        An operation may remove many, but each is removed once, so the cost is in proportion to what was written.
+def _kept_ns(head: Head, position: int, retention: Retention) -> int:
+    is_given_up = position < max(head.floor, first_position(head.compacted))
+    return min(retention.time_ns, _COMPACTED_GRACE_NS) if is_given_up else retention.time_ns
+
+
+class History:
+    """The history as one operation or query sees it, with the operation's own events.  Changes `head`."""
+
+    __slots__ = ("_head", "_records", "_retention", "_store", "pending")
+
+    def __init__(self, store: ReadWriteStore, head: Head, retention: Retention) -> None:
+        self._store = store
+        self._head = head
+        self._retention = retention
+        self.pending: list[Change] = []  # not in the log yet
+        self._records: dict[int, list[Change]] = {}  # that were searched, by a position that the record has
+
+    # --- reads --------------------------------------------------------------------------------------------------------
+
+    def floor(self, start: bytes, end: bytes | None) -> int:
+        """Return the floor of a range of keys."""
+        floor = max(self._head.floor, first_position(1))
+        for _, record in self._store.range(*within(FLOORS_OF_NAME)):
+            floors = _read_floors(record)
+            self._store.charge(_EVENT_WORK * len(floors))
+            for low, high, position, _ in floors:
+                if start < high and (end is None or low < end):
+                    floor = max(floor, position)
+        return floor
+
+    def compacted(self, grants: Grants | None) -> int:
+        """Return the revision before which a client reads nothing, although the events may still be there."""
+        own = None if grants is None else self._store.peek(COMPACTION_OF_NAME + grants.name.encode())
+        return max(self._head.compacted, int.from_bytes(own or b""))
+
+    def replaced_at(self, position: int) -> bytes | None:
+        """Return the stored entry that the write at `position` replaced.  The write must not be below the floor."""
+        sought = NUMBER.pack(position)
+        is_pending = self.pending and position >= position_of(self.pending[0][1])
+        events = self.pending if is_pending else self._records.get(position)
+        if events is None:
+            events = next(self.records_from(position))
+            self._records.update(dict.fromkeys([position_of(stored) for _, stored, _ in events], events))
+        self._store.charge(_EVENT_WORK)
+        _, stored, previous = events[bisect_left(events, sought, key=_stored)]
+        if not stored.startswith(sought):
+            raise LookupError("an event of the history is missing")
+        return previous
+
+    def records_from(self, position: int) -> Iterator[list[Change]]:
+        """Yield the events from `position` on, record by record; the first record is whole."""
+        for _, record in self._store.range(*within(LOG, NUMBER.pack(position))):
+            yield self._decoded(record)[2]
+        if self.pending:
+            self._store.charge(_EVENT_WORK * len(self.pending))
+            yield self.pending
+
+    def _decoded(self, record: bytes) -> _Record:
+        decoded = _read_record(record)
+        self._store.charge(_EVENT_WORK * len(decoded[2]))
+        return decoded
+
+    # --- writes -------------------------------------------------------------------------------------------------------
+
+    def append(self, name: str, now_ns: int) -> None:
+        """Put the pending events into the log, as history that `name` holds.
+
+        Raises OperationRefused for a put of a name that writes faster than its history is removed.
         """
-        compacted, head, number, revisions, size = _HEADER.unpack(header)
-        segment = b"".join((_SEGMENT.pack(last, count), *events))
-        store.put(_segment_key(number), segment)
-        revisions += count
-        size += len(segment)
-        while head <= number:
-            oldest = _segment(store, head)
-            oldest_last, oldest_count = _SEGMENT.unpack_from(oldest)
-            if revisions - oldest_count < self._revisions and size <= self._bytes_max:
+        store, head, owner = self._store, self._head, name.encode()
+        held = self._held_by(owner)
+        if held > self._retention.bytes_max + OVERSHOOT_BYTES_MAX and not all(
+            map(is_tombstone, map(_stored, self.pending))
+        ):
+            raise OperationRefused("history_full", f"{name} writes faster than its old history is removed: try again")
+        for first in range(0, len(self.pending), _RECORD_EVENTS_MAX):
+            events = self.pending[first : first + _RECORD_EVENTS_MAX]
+            position, record = events[-1][1][:8], pack((now_ns, name, events))
+            size = len(record) + 2 * _RECORD_OVERHEAD_BYTES + sum(map(_bytes_beside_log, events))
+            store.put(LOG + position, record)
+            store.put(LOG_OF_NAME + owner + b"\0" + position, NUMBER.pack(size))
+            held += size
+            if not head.oldest:
+                head.oldest, head.oldest_ns = int.from_bytes(position), now_ns
+        store.put(HISTORY_BYTES_OF_NAME + owner, NUMBER.pack(held))
+        if held > self._retention.bytes_max and name not in head.over_limit:
+            head.over_limit += (name,)
+        self.pending = []
+
+    def compact(self, revision: int, grants: Grants | None) -> None:
+        """Refuse reads before `revision` from now on: of all clients if this client may write all keys, or its own."""
+        if grants is None or grants.may("write", *_ALL_KEYS):
+            self._head.compacted = revision
+        else:
+            self._store.put(COMPACTION_OF_NAME + grants.name.encode(), NUMBER.pack(revision))
+
+    def remove_due(self, now_ns: int, grants_of: Callable[[str], Grants | None]) -> None:
+        """Remove records that are due, with bounded work."""
+        head = self._head
+        work_max = min(self._store.work + _EXCESS_WORK, _BATCH_WORK_MAX)
+        while head.over_limit and self._store.work <= work_max:
+            name, *others = head.over_limit
+            is_done = self._remove_excess(name, grants_of(name), work_max)
+            head.over_limit = (*others,) if is_done else (*others, name)
+        if head.oldest and now_ns >= head.oldest_ns + _kept_ns(head, head.oldest, self._retention):
+            self._remove_aged(now_ns)
+
+    def _remove_aged(self, now_ns: int) -> None:
+        store, head = self._store, self._head
+        work_max = min(store.work + _AGED_WORK, _BATCH_WORK_MAX)
+        head.oldest = 0
+        for place, record in store.range(*within(LOG)):
+            time_ns, name, events = self._decoded(record)
+            position = position_of(place[len(LOG) :])
+            if store.work > work_max or now_ns < time_ns + _kept_ns(head, position, self._retention):
+                head.oldest, head.oldest_ns = position, time_ns
                 break
-            store.delete(_segment_key(head))
-            head, compacted = head + 1, max(compacted, oldest_last)
-            revisions -= oldest_count
-            size -= len(oldest)
-        return _HEADER.pack(compacted, head, number + 1, revisions, size)
+            self._release(name.encode(), position)
+            self._remove(position, events)
+            head.floor = max(head.floor, position + 1)
+        for place, record in store.range(*within(FLOORS_OF_NAME)):
+            if all(floor.position <= head.floor for floor in _read_floors(record)):
+                store.delete(place)
+        for place, revision in store.range(*within(COMPACTION_OF_NAME)):
+            if first_position(int.from_bytes(revision)) <= head.floor:
+                store.delete(place)
+
+    def _remove_excess(self, name: str, grants: Grants | None, work_max: int) -> bool:
+        """Remove the oldest records of a name; return whether the name is within the limit now.
+
+        A record about keys that the name may not write any more stays until the record is old, and counts for no name.
+        Otherwise the name would shorten the history of keys that are another name's by now.
+        """
+        store, owner = self._store, name.encode()
+        queue, held = LOG_OF_NAME + owner + b"\0", self._held_by(owner)
+        floors: list[_Floor] = []
+        for place, _ in store.range(queue, queue[:-1] + b"\1"):
+            if held <= self._retention.bytes_max or store.work > work_max:
+                break
+            position = position_of(place[len(queue) :])
+            _, _, events = self._decoded(store.get(LOG + NUMBER.pack(position)) or b"")
+            held = self._release(owner, position)
+            around = [_ALL_KEYS if grants is None else grants.around("write", key) for key, _, _ in events]
+            if all(around):
+                self._remove(position, events)
+                floors += _floors_above(position, events, [keys[0] for keys in around if keys])
+        if floors:
+            self._raise_floors(name, floors)
+        return held <= self._retention.bytes_max
+
+    def _remove(self, position: int, events: list[Change]) -> None:
+        store = self._store
+        store.delete(LOG + NUMBER.pack(position))
+        for key, stored, previous in events:
+            if previous is not None and (place := value_key(previous)) is not None:
+                store.delete(place)
+            if is_tombstone(stored) and store.peek(TOMBSTONES + key) == stored:
+                store.delete(TOMBSTONES + key)
+
+    def _release(self, owner: bytes, position: int) -> int:
+        """Take a record off the name's account, if the record is on it; return the bytes that the name still holds."""
+        place, held = LOG_OF_NAME + owner + b"\0" + NUMBER.pack(position), self._held_by(owner)
+        if (size := self._store.peek(place)) is not None:
+            self._store.delete(place)
+            if held := held - int.from_bytes(size):
+                self._store.put(HISTORY_BYTES_OF_NAME + owner, NUMBER.pack(held))
+            else:
+                self._store.delete(HISTORY_BYTES_OF_NAME + owner)
+        return held
+
+    def _held_by(self, owner: bytes) -> int:
+        return int.from_bytes(self._store.peek(HISTORY_BYTES_OF_NAME + owner) or b"")
+
+    def _raise_floors(self, name: str, raised: list[_Floor]) -> None:
+        """Keep one floor for each of the name's ranges."""
+        place = FLOORS_OF_NAME + name.encode()
+        record = self._store.get(place)
+        floors: dict[bytes, _Floor] = {}
+        for floor in (*(_read_floors(record) if record else ()), *raised):
+            if floor.position > self._head.floor:
+                start, end, position, granted = floors.get(floor.granted, floor)
+                floors[granted] = _Floor(
+                    min(start, floor.start), max(end, floor.end), max(position, floor.position), granted
+                )
+        self._store.charge(_EVENT_WORK * len(floors))
+        self._store.put(place, pack(tuple(floors.values())))
 
 
-def is_unchanged(store: ReadStore, start: bytes, end: bytes | None, revision: int) -> bool:
-    """Whether start <= key < end has no event after `revision`; False if a bounded search does not tell.
-
-    `revision` must not be before the newest compacted event.
-    """
-    last = extent_of(store).last
-    if revision >= last:
-        return True
-    found = find(store, revision + 1, start, end)
-    return not found.events and found.next > last
+def _floors_above(position: int, events: list[Change], granted: list[bytes]) -> list[_Floor]:
+    """The floors after the removal of a record; `granted` has the beginning of the name's range around each key."""
+    keys: dict[bytes, list[bytes]] = {}
+    for (key, _, _), beginning in zip(events, granted, strict=True):
+        keys.setdefault(beginning, []).append(key)
+    return [_Floor(min(some), max(some) + b"\0", position + 1, beginning) for beginning, some in keys.items()]
 
 
-def find(store: ReadStore, since: int, start: bytes, end: bytes | None, *, previous: bool = False) -> ScanResult:
-    """Return the events of start <= key < end from revision `since` on, all of a revision or none.
-
-    With `previous` each event has the previous entry.  `since` must be after the compacted events.  Searches a bounded
-    part of the history; a caller that gets nothing continues from `next`.
-    """
-    record = store.peek(_TAIL)
-    last = extent_of(store).last
-    found: list[Change] = []
-    if record is None or since > last:
-        return ScanResult(found, max(since, last + 1))
-    size = scanned = latest = 0
-    for body in _bodies(store, record, since):
-        store.charge(_SEARCH_WORK * len(body))
-        before: bytes | None = None
-        for revision, key, entry in _events(body):
-            if revision != latest and (scanned > SCAN_BYTES_MAX or size > ANSWER_BYTES_MAX):
-                return ScanResult(found, revision)
-            latest = revision
-            if not key:
-                before = entry if previous else None
-                continue
-            if revision >= since and start <= key and (end is None or key < end):
-                found.append((revision, key, entry, before))
-                size += len(key) + len(entry) + len(before or b"") + EVENT_OVERHEAD_BYTES
-            before = None
-        scanned += len(body)
-    return ScanResult(found, last + 1)
-
-
-def _bodies(store: ReadStore, record: bytes, since: int) -> Iterator[bytes]:
-    """Yield encoded events, segment by segment, from the segment on that holds revision `since`."""
-    _, head, end, _, _ = _HEADER.unpack_from(record)
-    # The first segment whose last revision is not before `since`.
-    first = bisect_left(range(end), since, head, key=lambda number: _SEGMENT.unpack_from(_segment(store, number))[0])
-    for number in range(first, end):
-        yield _segment(store, number)[_SEGMENT.size :]
-    yield record[_HEADER_BYTES:-_TRAILER_BYTES]
-
-
-def _events(body: bytes) -> Iterator[tuple[int, bytes, bytes]]:
-    offset = 0
-    while offset < len(body):
-        revision, key_bytes, entry_bytes = _EVENT.unpack_from(body, offset)
-        entry = offset + _EVENT.size + key_bytes
-        yield revision, body[entry - key_bytes : entry], body[entry : entry + entry_bytes]
-        offset = entry + entry_bytes
-
-
-def _segment_key(number: int) -> bytes:
-    return _SEGMENTS + number.to_bytes(8, "big")
-
-
-def _segment(store: ReadStore, number: int) -> bytes:
-    segment = store.peek(_segment_key(number))
-    if segment is None:
-        raise LookupError("a segment of the history is missing")
-    return segment
+def _bytes_beside_log(event: Change) -> int:
+    """The bytes of the records that only this event needs."""
+    key, stored, previous = event
+    if previous is None:
+        return 0
+    size = size_of(previous)
+    long_value = size + _RECORD_OVERHEAD_BYTES if size > SHORT_VALUE_BYTES_MAX else 0
+    return long_value + len(key) + _RECORD_OVERHEAD_BYTES if is_tombstone(stored) else long_value

@@ -1,77 +1,91 @@
-"""The keys that each operation of the key-value service needs, as docs/rights.md says."""
+"""The rights that each operation of the key-value service needs, as docs/rights.md says."""
 
-from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
-from bft.kv.table import LiveView
-from bft.kv.types import OF_LEASE, Opcode
+from bft.kv import operations as op
+from bft.kv.table import Table
 from bft.service import DENIED, Access, Grants, OperationRefused
+from bft.service.grants import ROOT
 
 _Need = tuple[Access, bytes, bytes | None]
 _EVERYTHING: Final = (b"", None)
 
 
-def permit(view: LiveView, opcode: int, arguments: list[Any]) -> None:
-    """Raise OperationRefused unless the client has the rights for an operation; the arguments' types are valid.
+def permit(table: Table, asked: op.Operation | op.Compare) -> None:
+    """Raise OperationRefused unless the client has the rights for an operation or a condition.
 
     Each part of a transaction, in both branches, is checked as a separate operation.
     """
-    if view.grants is not None:
-        for need in _needs(view.grants, opcode, arguments):
-            view.grants.permit(*need)
-        _permit_lease(view, view.grants, opcode, arguments)
+    grants = table.ctx.grants
+    if grants is None:
+        return
+    if isinstance(asked, op.Alarm | op.ImportBegin | op.Import | op.ImportEnd):
+        table.ctx.require(ROOT)
+    for need in _needs(grants, asked):
+        grants.permit(*need)
+    _permit_lease(table, grants, asked)
 
 
-def _needs(grants: Grants, opcode: int, arguments: list[Any]) -> Iterator[_Need]:
-    match opcode, *arguments:
-        case (Opcode.GET, key):
-            yield "read", *_only(key)
-        case (Opcode.PUT | Opcode.DELETE, key, *_):
-            yield "write", *_only(key)
-        case (Opcode.CAS, key, *_):
-            yield "write", *_only(key)
-            yield "read", *_only(key)
-        case (Opcode.DELETE_RANGE, start, end):
-            yield "write", start, end
-        case (Opcode.RANGE, start, end, _) | (Opcode.EVENTS, _, start, end, *_):
-            yield "read", start, end
-        case (Opcode.LEASE_GRANT, *_) if grants.writes:
+def _needs(grants: Grants, asked: op.Operation | op.Compare) -> list[_Need]:
+    needs: list[_Need] = []
+    match asked:
+        case op.Get(key) | op.Compare(key=key, end=b""):
+            needs = [("read", *_only(key))]
+        case op.Put(key) | op.Delete(key):
+            needs = [("write", *_only(key))]
+        case op.Cas(key):
+            needs = [("write", *_only(key)), ("read", *_only(key))]
+        case op.DeleteRange(start, end):
+            needs = [("write", start, end)]
+        case op.Range(start, end) | op.Events(_, start, end) | op.Compare(key=start, end=end) | op.Status((start, end)):
+            needs = [("read", start, end)]
+        case op.LeaseGrant() | op.Compact() if grants.writes:
             pass
-        case (Opcode.TXN | Opcode.STATUS | Opcode.LEASE_KEEP_ALIVE | Opcode.LEASE_REVOKE | Opcode.LEASE_STATUS, *_):
+        case op.Txn() | op.Status() | op.LeaseKeepAlive() | op.LeaseRevoke() | op.LeaseStatus():
             pass
-        case _:  # a lease for a client that may write no key, a list of all leases, a compaction, any new opcode
-            yield "write", *_EVERYTHING
-            yield "read", *_EVERYTHING
+        case _:  # a lease or a compaction for a client that may write no key, a list of all leases, any new operation
+            needs = [("write", *_EVERYTHING), ("read", *_EVERYTHING)]
+    return needs
 
 
 def _only(key: bytes) -> tuple[bytes, bytes]:
     return key, key + b"\0"
 
 
-def _permit_lease(view: LiveView, grants: Grants, opcode: int, arguments: list[Any]) -> None:
+def _permit_lease(table: Table, grants: Grants, asked: op.Operation | op.Compare) -> None:
     """Check an operation that names a lease.  No error names a key, because the client may not know the key."""
-    match opcode, *arguments:
-        case (Opcode.PUT, _, _, int(end)) | (Opcode.CAS, _, _, _, int(end)) if end >= OF_LEASE:
-            _permit_holder(view, grants, end)
-        case (Opcode.LEASE_KEEP_ALIVE | Opcode.LEASE_REVOKE, lease) if 0 < lease < OF_LEASE:
-            if not grants.may("write", *_EVERYTHING):
-                _permit_holder(view, grants, OF_LEASE + lease)
-        case (Opcode.LEASE_STATUS, lease, *_) if 0 < lease < OF_LEASE and not grants.may("read", *_EVERYTHING):
-            keys = [grants.may("read", *_only(key)) for key in view.keys_of(OF_LEASE + lease, b"")]
-            if not all(keys or [view.holder(OF_LEASE + lease) in {None, grants.name.encode()}]):
+    match asked:
+        case op.Put(lease=lease) if lease:
+            _permit_holder(table, grants, lease)
+        case op.LeaseKeepAlive(lease) | op.LeaseRevoke(lease) if not grants.may("write", *_EVERYTHING):
+            _permit_holder(table, grants, lease)
+        case op.LeaseStatus(lease) if not grants.may("read", *_EVERYTHING):
+            found = table.expiry.find(lease)
+            has_keys = next(table.expiry.keys_of(lease), None) is not None
+            is_own = found is None or found.holder == grants.name.encode()
+            if not (_may_use_keys(table, grants, "read", lease) if has_keys else is_own):
                 raise OperationRefused(DENIED, f"{grants.name} has no right to read all keys of lease {lease}")
 
 
-def _permit_holder(view: LiveView, grants: Grants, end: int) -> None:
+def _permit_holder(table: Table, grants: Grants, lease: int) -> None:
     """A lease belongs to the name that granted the lease, while the name may write the keys that the name attached.
 
-    So the outcome depends on nothing that another name has written.  A lease without a holder is missing or revoked,
-    and the operation itself refuses such a lease.
+    So the outcome depends on nothing that another name has written.  The operation itself refuses a missing lease.
     """
-    holder = view.holder(end)
-    if holder and holder != grants.name.encode():
-        raise OperationRefused(DENIED, f"lease {end - OF_LEASE} belongs to another name than {grants.name}")
-    if not holder or grants.may("write", *_EVERYTHING):
+    found = table.expiry.find(lease)
+    if found is not None and found.holder != grants.name.encode():
+        raise OperationRefused(DENIED, f"lease {lease} belongs to another name than {grants.name}")
+    if found is None or grants.may("write", *_EVERYTHING):
         return
-    if not all(grants.may("write", *_only(key)) for key in view.keys_of(end, b"", foreign=False)):
-        raise OperationRefused(DENIED, f"{grants.name} has no right to write all keys of lease {end - OF_LEASE}")
+    if not _may_use_keys(table, grants, "write", lease):
+        raise OperationRefused(DENIED, f"{grants.name} has no right to write all keys of lease {lease}")
+
+
+def _may_use_keys(table: Table, grants: Grants, access: Access, lease: int) -> bool:
+    """Whether the client may read all keys of a lease, or write the holder's.  Reads one key of each granted range."""
+    start: bytes | None = b""
+    while start is not None and (key := next(table.expiry.keys_of(lease, start, foreign=access == "read"), None)):
+        if (granted := grants.around(access, key)) is None:
+            return False
+        start = granted[1]
+    return True

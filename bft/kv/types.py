@@ -1,19 +1,47 @@
-"""Entries, operations, results and limits of the key-value service."""
+"""Entries, operations, results and limits of the key-value service.  A result's fields are in the order of the wire."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum, unique
 from typing import Final, Self
 
-KEY_BYTES_MAX: Final = 2048
+from msgspec import Struct
+
+KEY_BYTES_MAX: Final = 4000
 VALUE_BYTES_MAX: Final = 3 << 19  # 1.5 MiB, etcd's default limit
 RANGE_LIMIT_MAX: Final = 1000
 RANGE_BYTES_MAX: Final = 1 << 20  # of a page; a single entry may exceed the limit
-TXN_COMPARES_MAX: Final = 128
-TXN_OPERATIONS_MAX: Final = 128  # in each branch
+TXN_COMPARES_MAX: Final = 128  # of one transaction, without the nested transactions
+TXN_OPERATIONS_MAX: Final = 256  # in each branch: etcd's 128, and for each a read of the previous entry
+TXN_NESTED_MAX: Final = 128
+TXN_DEPTH_MAX: Final = 64
 TXN_RESULT_BYTES_MAX: Final = 7 << 18  # of the results of a transaction's reads, about
-TTL_NS_MAX: Final = 10**18  # 31 years
-LEASE_MAX: Final = (1 << 63) - 1
-OF_LEASE: Final = 1 << 63  # a key's end is a time or, from here on, a lease: OF_LEASE + the lease's number
+REVISION_EVENTS_MAX: Final = 8192
+REVISION_BYTES_MAX: Final = 7 << 18  # of one revision's events; this and ANSWER_BYTES_MAX fit in a result
+ANSWER_BYTES_MAX: Final = 224 << 10  # of events in one answer; the events of a single revision may exceed the limit
+ITEM_OVERHEAD_BYTES: Final = 72  # of an entry or an event in a result, at most
+TTL_NS_MAX: Final = 9 * 10**18  # 285 years
+LEASE_MAX: Final = (1 << 63) - 1  # a lease is a signed number of 64 bits, and not 0
+REVISION_MAX: Final = (1 << 47) - 1
+IMPORTED_REVISION_MAX: Final = 10**13  # a restored cluster counts on from above
+
+# --- positions: a write's place in the history is its revision, and its number within the revision
+
+_WRITE_BITS: Final = 16
+
+
+def first_position(revision: int) -> int:
+    """Return the position of the first write of a revision."""
+    return revision << _WRITE_BITS
+
+
+def last_position(revision: int) -> int:
+    """Return the position after all writes of a revision, and before the next revision."""
+    return (revision + 1 << _WRITE_BITS) - 1
+
+
+def revision_at(position: int) -> int:
+    """Return the revision that a position belongs to."""
+    return position >> _WRITE_BITS
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
@@ -41,6 +69,10 @@ class Opcode(IntEnum):
     LEASES = 13
     DELETE_RANGE = 14
     COMPACT = 15
+    ALARM = 16
+    IMPORT_BEGIN = 17
+    IMPORT = 18
+    IMPORT_END = 19
 
 
 @unique
@@ -51,7 +83,7 @@ class Target(IntEnum):
     VERSION = 1
     CREATE_REVISION = 2
     MOD_REVISION = 3
-    CHANGES = 4  # not of an entry: whether a range of keys has changed
+    LEASE = 4
 
 
 @unique
@@ -70,11 +102,17 @@ class EventKind(IntEnum):
 
     PUT = 0
     DELETE = 1
-    EXPIRE = 2  # the key's ttl or lease expired
+    EXPIRE = 2  # the key's ttl or lease ended
 
 
-@dataclass(frozen=True, slots=True)
-class Entry:
+# --- results ----------------------------------------------------------------------------------------------------------
+
+
+class _Result(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A result's `revision` is the store's revision after the operation: after a write, the revision of that write."""
+
+
+class Entry(_Result, frozen=True):
     """The value and the revisions of a key; `version` counts the writes since the key was created."""
 
     value: bytes
@@ -84,25 +122,16 @@ class Entry:
     expires_ns: int | None = None  # time of the service's clock at which the key expires; None: never
     lease: int = 0  # the key's lease; 0: none
 
-    @classmethod
-    def of(cls, mod_revision: int, create_revision: int, version: int, value: bytes, end: int | None = None) -> Self:
-        """The entry with the given fields; `end` is a time, or a lease from `OF_LEASE` on."""
-        if end is None or end < OF_LEASE:
-            return cls(value, mod_revision, create_revision, version, end)
-        return cls(value, mod_revision, create_revision, version, lease=end - OF_LEASE)
 
-
-@dataclass(frozen=True, slots=True)
-class DeleteResult:
-    """Whether the key existed, and the revision of the deletion (0 if the key did not exist)."""
+class DeleteResult(_Result, frozen=True):
+    """Whether the key existed, and the store's revision."""
 
     deleted: bool
     revision: int
 
 
-@dataclass(frozen=True, slots=True)
-class DeleteRangeResult:
-    """How many keys were removed, and the revision of that (0 if there were none).
+class DeleteRangeResult(_Result, frozen=True):
+    """How many keys were removed, and the store's revision.
 
     `next` is the key at which to go on if one operation could not remove all, otherwise None.
     """
@@ -112,37 +141,19 @@ class DeleteRangeResult:
     next: bytes | None
 
 
-@dataclass(frozen=True, slots=True)
-class LeaseStatus:
-    """A lease's minimum remaining time and granted ttl, both in seconds, and the lease's first keys.
+class RangeResult(_Result, frozen=True):
+    """Entries in key order, as of one moment of the store.
 
-    `next` is the key at which to continue if the lease has more keys, otherwise None.
-    """
-
-    remaining: float
-    ttl: float
-    keys: tuple[bytes, ...]
-    next: bytes | None
-
-
-@dataclass(frozen=True, slots=True)
-class Leases:
-    """Leases by ascending number; `next` is the number at which to continue if there are more, otherwise None."""
-
-    leases: tuple[int, ...]
-    next: int | None
-
-
-@dataclass(frozen=True, slots=True)
-class RangeResult:
-    """Entries in key order, as of one revision of the store.
-
-    `next` is the key at which to go on if the limit or the result's size ended the range early, otherwise None.
+    `next` is the key at which to go on if the limit, the result's size or the work ended the range early, otherwise
+    None.  A range at `position` reads the same moment again.
     """
 
     items: tuple[tuple[bytes, Entry], ...]
     next: bytes | None
-    revision: int  # of the last write to the store; 0: there was none
+    revision: int  # the store's, also if the range is of an older revision
+    position: int
+    count: int | None = None  # of all keys of the range, whatever the limit; None: not asked for
+    uncounted: int = 0  # unless 0, `count` still lacks the count of the same range at this position
 
     @property
     def more(self) -> bool:
@@ -150,14 +161,109 @@ class RangeResult:
         return self.next is not None
 
 
-@dataclass(frozen=True, slots=True)
-class CasResult:
-    """Whether the key had the expected value, the revision of the write (0 if none), and the previous entry."""
+class CasResult(_Result, frozen=True):
+    """Whether the key had the expected value, the store's revision, and the previous entry."""
 
     swapped: bool
     revision: int
     previous: Entry | None
 
+
+class TxnResult(_Result, frozen=True):
+    """The branch that a transaction took, the results of the branch's operations, and the store's revision."""
+
+    succeeded: bool
+    results: "tuple[TxnPart, ...]"
+    revision: int
+
+
+TxnPart = int | Entry | DeleteResult | DeleteRangeResult | RangeResult | TxnResult | None
+
+
+class LeaseResult(_Result, frozen=True):
+    """The ttl with which a lease begins or goes on, and the store's revision."""
+
+    ttl_ns: int
+    revision: int
+
+    @property
+    def ttl(self) -> float:
+        """In seconds."""
+        return self.ttl_ns / 1e9
+
+
+class RevokeResult(_Result, frozen=True):
+    """How many keys of a lease were removed, the store's revision, and whether the lease has more keys."""
+
+    deleted: int
+    revision: int
+    more: bool
+
+
+class LeaseStatus(_Result, frozen=True):
+    """A lease's minimum remaining time and granted ttl, and the lease's first keys.
+
+    `next` is the key at which to continue if the lease has more keys, otherwise None.
+    """
+
+    remaining_ns: int
+    ttl_ns: int
+    keys: tuple[bytes, ...]
+    next: bytes | None
+
+    @property
+    def remaining(self) -> float:
+        """In seconds."""
+        return self.remaining_ns / 1e9
+
+    @property
+    def ttl(self) -> float:
+        """In seconds."""
+        return self.ttl_ns / 1e9
+
+
+class Leases(_Result, frozen=True):
+    """Some leases; `next` is the lease at which to continue if there are more, otherwise None."""
+
+    leases: tuple[int, ...]
+    expires_ns: tuple[int, ...]  # of each lease, on the agreed clock
+    next: int | None
+
+
+class Event(_Result, frozen=True):
+    """A change of one key."""
+
+    revision: int
+    kind: EventKind
+    key: bytes
+    entry: Entry | None  # the written entry; None except for a PUT
+    previous: Entry | None = None  # the key's previous entry, if asked for and not too large: see `encode_events`
+
+
+class Events(_Result, frozen=True):
+    """Events in revision order, all events of a revision together; `next` is the revision to ask for next."""
+
+    events: tuple[Event, ...]
+    next: int
+
+
+class StoreStatus(_Result, frozen=True):
+    """The store's revisions, size and alarms."""
+
+    revision: int  # of the last write; 1: there was none
+    oldest: int  # the first revision from which on all events of the keys in question are known and not compacted
+    compacted: int  # the revision of the last compaction that holds for this client; 0: there was none
+    expiring: int  # keys with a ttl, and leases
+    keys: int
+    size: int  # of the keys and their values, in bytes as the store's limit counts them
+    is_full: bool  # the store has refused a write, and has no more space than it had then
+    alarms: tuple[int, ...]  # the numbers of the alarms that are set; while any is, the store refuses to grow
+    readable: (
+        tuple[bytes, bytes | None] | None
+    )  # the longest range around the keys in question that the client may read
+
+
+# --- the parts of a transaction ---------------------------------------------------------------------------------------
 
 _RELATIONS: Final = {
     "==": Relation.EQUAL,
@@ -169,7 +275,7 @@ _RELATIONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Compare:
-    """One condition of a transaction.  A missing key has no value (None), and 0 as version and revisions.
+    """One condition of a transaction.  A missing key has no value (None), and 0 as version, revisions and lease.
 
     The relations are "==", "!=", "<" and ">"; ValueError for any other.
     """
@@ -178,7 +284,7 @@ class Compare:
     target: Target
     relation: Relation
     operand: bytes | int | None
-    end: bytes | None = None  # of the range that `unchanged` is about
+    end: bytes | None = b""  # see `up_to`; empty: the condition is about the single key
 
     @classmethod
     def exists(cls, key: bytes) -> Self:
@@ -205,13 +311,19 @@ class Compare:
         return cls(key, Target.MOD_REVISION, _relation(relation), operand)
 
     @classmethod
-    def unchanged(cls, start: bytes, end: bytes | None, revision: int) -> Self:
-        """No key of start <= key < end (None: to the last key) was written or removed after ``revision``.
+    def lease(cls, key: bytes, relation: str, operand: int) -> Self:
+        return cls(key, Target.LEASE, _relation(relation), operand)
 
-        Never holds if a key changed.  May fail to hold although no key changed, if the store no longer knows the
-        changes since then, or has to search too many changes: read the range again, and use the new revision.
+    def up_to(self, end: bytes | None) -> Self:
+        """The same condition for every key from this key to before `end` (None: to the last key).
+
+        As in etcd, a range without keys counts as one missing key, and no condition on values holds for such a range.
         """
-        return cls(start, Target.CHANGES, Relation.EQUAL, revision, end)
+        return replace(self, end=end)
+
+    def as_prefix(self) -> Self:
+        """The same condition for every key that begins with this key; see `up_to`."""
+        return self.up_to(prefix_end(self.key))
 
 
 def _relation(text: str) -> Relation:
@@ -222,12 +334,17 @@ def _relation(text: str) -> Relation:
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Part of a transaction: write.  The key is removed after `ttl` seconds, or when `lease` ends, if given."""
+    """Part of a transaction: write.  The key is removed after `ttl` seconds, or when `lease` ends, if given.
+
+    With `keep_value` or `keep_lease` the key must exist before the transaction, and keeps that value or that lease.
+    """
 
     key: bytes
     value: bytes
     ttl: float | None = None
     lease: int = 0
+    keep_value: bool = False
+    keep_lease: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,50 +374,27 @@ class DeleteRange:
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """Part of a transaction: read start <= key < end (None: to the last key)."""
+    """Part of a transaction: read at most `limit` (0..1000) keys of start <= key < end (None: to the last key).
+
+    Reads the present, or the store as it was at `revision`, or at the `position` of an earlier `RangeResult`.
+    """
 
     start: bytes = b""
     end: bytes | None = None
     limit: int = RANGE_LIMIT_MAX
-
-
-TxnOperation = Put | Get | Delete | DeleteRange | Range
-TxnPart = int | Entry | DeleteResult | DeleteRangeResult | RangeResult | None
-
-
-@dataclass(frozen=True, slots=True)
-class TxnResult:
-    """The branch that a transaction took, the operations' results, and the revision (0 if nothing was written)."""
-
-    succeeded: bool
-    results: tuple[TxnPart, ...]
-    revision: int
+    revision: int = 0
+    position: int = 0
+    count: bool = False
+    keys_only: bool = False  # the entries have empty values
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
-    """A change of one key.  The events of an operation have the same revision."""
+class Txn:
+    """Part of a transaction: a nested transaction.  Its conditions too are about the store before the first write."""
 
-    revision: int
-    kind: EventKind
-    key: bytes
-    entry: Entry | None  # the written entry; None except for a PUT
-    previous: Entry | None = None  # the key's previous entry, if asked for and known: see `encode_events`
+    compare: "tuple[Compare, ...] | list[Compare]" = ()
+    then: "tuple[TxnOperation, ...] | list[TxnOperation]" = ()
+    otherwise: "tuple[TxnOperation, ...] | list[TxnOperation]" = ()
 
 
-@dataclass(frozen=True, slots=True)
-class Events:
-    """Events in revision order, all events of a revision together; `next` is the revision to ask for next."""
-
-    events: tuple[Event, ...]
-    next: int
-    expiring: bool  # whether the store holds keys that expire, or leases
-
-
-@dataclass(frozen=True, slots=True)
-class StoreStatus:
-    """The revisions that the store knows, and how many keys and leases expire."""
-
-    revision: int  # of the last write; 0: there was none
-    oldest: int  # the first revision whose events are all still known
-    expiring: int  # keys with a ttl, and leases
+TxnOperation = Put | Get | Delete | DeleteRange | Range | Txn

@@ -191,7 +191,7 @@ class Answers:
         state = self._state.snapshot_at(stable.seq) if stable.seq else None
         if state is None or state.root != stable.root or not self._state.provable(key, client_name=name):
             return b""
-        return StateProof.of(self._cluster, stable, state, key).encode()
+        return StateProof.of(self._cluster, stable, state, key, self._state.referred_key).encode()
 
     def _poll(self, connection: Connection, operation: bytes) -> Poll:
         certificate = connection.certificate

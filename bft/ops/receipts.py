@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
-from bft.client import Client, Consistency, KeyValueClient, NoReceipt, Read, Result, Stored
+from bft.client import Client, Consistency, KeyValueClient, NoReceipt, ProofCheck, Read, Result, Stored
 
 LATE_REPLIES_S: Final = 2.0  # time for more replies, if some had bad signatures
 _PAUSE_S: Final = 0.05
@@ -31,8 +31,10 @@ class RecordingClient(KeyValueClient):
         self.last, self.read = read.result, read
         return read
 
-    async def prove_stored(self, key: bytes, *, max_age: float | None = None, timeout: float | None = None) -> Stored:
-        return await self._client.prove_stored(key, max_age=max_age, timeout=timeout)
+    async def prove_stored(
+        self, key: bytes, *, max_age: float | None = None, check: ProofCheck | None = None, timeout: float | None = None
+    ) -> Stored:
+        return await self._client.prove_stored(key, max_age=max_age, check=check, timeout=timeout)
 
     async def save_receipt(self, path: Path) -> None:
         """Save the last result's receipt; see `save_receipt`."""

@@ -1,9 +1,11 @@
 """Proofs that a stable checkpoint holds a certain value under a key, or none.
 
 A proof has the checkpoint's certificate and two proofs under the certified root (`bft.state.merkle_proof`): of the key,
-and of the agreed time, which tells the value's age.  docs/receipts.md has the file format.
+and of the agreed time, which tells the value's age.  If the value refers to another record of the service, as an entry
+with a long value does, there is a third proof, of that record.  docs/receipts.md has the file format.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
@@ -47,6 +49,7 @@ class ProvenState:
     time_ns: int  # of the checkpoint's last batch, by the primary's wall clock, ns since 1970
     signers: tuple[ReplicaId, ...]  # ascending, a quorum
     retired: tuple[ReplicaId, ...]  # the signers whose keys are known to be replaced or removed since
+    referred: tuple[bytes, bytes] | None = None  # key and value of the record that the replica says the value refers to
 
     def __str__(self) -> str:
         held = "nothing" if self.value is None else repr(self.value)
@@ -64,10 +67,21 @@ class StateProof:
     checkpoints: SignedCheckpoints
     nodes: tuple[bytes, ...]  # prove the key's value, or its absence
     clock: tuple[bytes, ...]  # prove the agreed time
+    referred_key: bytes = b""  # empty: the value refers to no other record
+    referred_nodes: tuple[bytes, ...] = ()
 
     @classmethod
-    def of(cls, config: ClusterConfig, certificate: CheckpointCertificate, state: Snapshot, key: bytes) -> Self:
-        """Make the proof, as a replica does.  `state` is the certified checkpoint's."""
+    def of(
+        cls,
+        config: ClusterConfig,
+        certificate: CheckpointCertificate,
+        state: Snapshot,
+        key: bytes,
+        refers_to: Callable[[bytes, bytes], bytes | None] = lambda *_: None,
+    ) -> Self:
+        """Make the proof, as a replica does.  `state` is the certified checkpoint's; `refers_to` is the service's."""
+        value = state.get(application_key(key))
+        referred = b"" if value is None else refers_to(key, value) or b""
         return cls(
             config.cluster,
             config.epoch,
@@ -75,6 +89,8 @@ class StateProof:
             signed_checkpoints(certificate),
             prove(state, application_key(key)),
             prove(state, _CLOCK),
+            referred,
+            prove(state, application_key(referred)) if referred else (),
         )
 
     # --- from and to bytes
@@ -89,7 +105,10 @@ class StateProof:
         """Read the bytes that `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
         try:
             content = _KIND.unwrap(data)
-            cluster, epoch, key, checkpoints, nodes, clock = flat_items(content, "content", at_least=6, at_most=6)
+            fields = flat_items(content, "content", at_least=6, at_most=8)
+            cluster, epoch, key, checkpoints, nodes, clock, *referred = fields
+            if referred and (len(referred) != 2 or not referred[0]):
+                raise InvalidMessage("the referred record lacks its key or its proof")
             return cls(
                 text(cluster, "cluster", 64),
                 natural(epoch, "epoch"),
@@ -97,6 +116,8 @@ class StateProof:
                 decode_checkpoints(checkpoints),
                 decode_nodes(nodes),
                 decode_nodes(clock),
+                blob(referred[0], "referred key", FILE_BYTES_MAX) if referred else b"",
+                decode_nodes(referred[1]) if referred else (),
             )
         except InvalidMessage as error:
             raise VerificationFailed(f"not a proof: {error}") from error
@@ -104,8 +125,9 @@ class StateProof:
     def encode(self) -> bytes:
         """The file's bytes; one proof has one encoding."""
         checkpoints = encode_checkpoints(self.checkpoints)
-        content = pack((self.cluster, self.epoch, self.key, checkpoints, pack(self.nodes), pack(self.clock)))
-        return _KIND.wrap(content)
+        referred = (self.referred_key, pack(self.referred_nodes)) if self.referred_key else ()
+        fields = self.cluster, self.epoch, self.key, checkpoints, pack(self.nodes), pack(self.clock), *referred
+        return _KIND.wrap(pack(fields))
 
     def save(self, path: str | Path) -> None:
         """Write the proof to a file, whole and durable or not at all; replaces an existing file.  Raises OSError."""
@@ -125,8 +147,17 @@ class StateProof:
         time = proven_value(root, _CLOCK, self.clock)
         if time is None or len(time) != _TIME_BYTES:
             raise VerificationFailed("the certified state has no agreed time")
-        retired = epochs.retired(config, signers)
-        return ProvenState(config.cluster, config.epoch, self.key, value, seq, int.from_bytes(time), signers, retired)
+        retired, time_ns = epochs.retired(config, signers), int.from_bytes(time)
+        referred = self._referred(root)
+        return ProvenState(config.cluster, config.epoch, self.key, value, seq, time_ns, signers, retired, referred)
+
+    def _referred(self, root: bytes) -> tuple[bytes, bytes] | None:
+        if not self.referred_key:
+            return None
+        value = proven_value(root, application_key(self.referred_key), self.referred_nodes)
+        if value is None:
+            raise VerificationFailed("the certified state lacks the referred record")
+        return self.referred_key, value
 
 
 def is_state_proof(path: Path) -> bool:

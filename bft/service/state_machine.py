@@ -5,7 +5,7 @@ keeps nothing between calls except in the store, and reads no clock, randomness 
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from msgspec import Struct
@@ -25,10 +25,22 @@ class ReadStore(Protocol):
     OperationRefused `too_much_work` from the store, at every replica at the same call.  See docs/own-services.md.
     """
 
+    @property
+    def work(self) -> int:
+        """The cost of the operation or query so far."""
+        ...
+
     def get(self, key: bytes) -> bytes | None: ...
 
     def peek(self, key: bytes) -> bytes | None:
         """As `get`, but the value's length costs a quarter, in whole 8 KiB: for a caller that looks at a few bytes."""
+        ...
+
+    def count(self, start: bytes = b"", end: bytes | None = None) -> tuple[int, int]:
+        """Return the number of keys with start <= key < end, and their bytes as the store's limit counts them.
+
+        The cost does not depend on the size of the range.
+        """
         ...
 
     def charge(self, work: int) -> None:
@@ -49,9 +61,12 @@ class ReadStore(Protocol):
 class ReadWriteStore(ReadStore, Protocol):
     """Ordered byte keys; writes last only if the operation returns.  Keys 1..4096 bytes, values up to 2 MiB."""
 
-    work: int  # the operation's cost so far
+    def put(self, key: bytes, value: bytes, counts_as: int | None = None) -> None:
+        """Write `value`.  For the store's limit and for quotas the value counts as `counts_as` bytes, if given.
 
-    def put(self, key: bytes, value: bytes) -> None: ...
+        So a record can stand for data that the service keeps under a prefix in `StateMachine.uncounted`.
+        """
+        ...
 
     def delete(self, key: bytes) -> bool:
         """Remove `key`; False if the key did not exist."""
@@ -72,6 +87,7 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     client: bytes  # raw 32-byte Ed25519 public key
     client_name: str  # as the client's certificate says
     grants: Grants | None  # on keys; None while access control is disabled, when every client may use every key
+    is_full: bool  # the store has refused a write with `no_space`, and has no more space than it had then
     version: int  # of the service's rules, in force at every replica: see `StateMachine.version`
 
     def require(self, role: str) -> None:
@@ -90,6 +106,7 @@ class Context(ReadContext, frozen=True, kw_only=True):
 
     store: ReadWriteStore
     revision: int  # number of this operation in the agreed order, from 1, never reused
+    grants_of: Callable[[str], Grants | None]  # as `grants`, of any certified name: `on_due` has no client
 
 
 class Poll(NamedTuple):
@@ -132,9 +149,9 @@ class StateMachine(ABC):
     def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:
         """Execute several consecutive operations from `start` on in one call, for speed; return the results.
 
-        Returns none by default; then `apply` executes the operation at `start`.  Results, keys and values must be the
-        same as if `apply` executed the operations in turn, with revisions from `ctx.revision` on.  No operation that is
-        executed here may be refused or do much work.  The root depends on which operations are executed together.
+        Returns none by default; then `apply` executes the operation at `start`.  The results must be the same as if
+        `apply` executed the operations in turn, with revisions from `ctx.revision` on.  If the call raises, `apply`
+        executes the request's remaining operations.  The root depends on which operations are executed together.
         """
         return []
 
@@ -177,3 +194,7 @@ class StateMachine(ABC):
         client that may not read all keys gets no proof anyway.
         """
         return False
+
+    def referred_key(self, key: bytes, value: bytes) -> bytes | None:
+        """The key of a record that the record under a provable `key` refers to: a proof then shows both records."""
+        return None

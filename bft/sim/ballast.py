@@ -2,6 +2,9 @@
 
 The clients' short keys fill only a few leaves.  The ballast's keys are so long that a node holds eight, so a hundred
 keys make a tree of three levels.  Each batch writes or deletes some neighbouring keys, so nodes split and disappear.
+
+With ballast the clients also write long values under one key, and the history is so short that its records are removed
+during a run, for their age and for their size.
 """
 
 import random
@@ -10,6 +13,9 @@ from typing import Final
 from bft.state.keyspace import KeySpace
 
 PREFIX: Final = b"~"  # of no key of the service
+SHORT_HISTORY: Final = {"history_seconds": 1, "history_bytes": 20_000}  # options of the service
+KEY_OF_LONG_VALUES: Final = b"key-0"
+LONG_VALUE_BYTES: Final = 600
 _PADDING: Final = bytes(480)  # before the number, so that the keys in inner nodes are long too
 _KEYS: Final = 120
 _NEIGHBOURS_MAX: Final = 10

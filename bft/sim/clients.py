@@ -24,6 +24,7 @@ from bft.protocol.messages import (
     Seq,
 )
 from bft.service.results import Ok, decode_result
+from bft.sim import ballast
 from bft.sim.administrators import SimulatedAdministrator
 from bft.sim.byzantine_clients import ClientBehaviour, ClientContext
 from bft.sim.conspiracy import Conspiracy
@@ -220,10 +221,12 @@ class SimulatedClient:
         """The tag makes every operation unique, as the written value or as the end of the range."""
         key = b"key-%d" % self._random.randrange(_KEYS)
         kind = self._random.random()
+        is_long = self._options.ballast and key == ballast.KEY_OF_LONG_VALUES
+        value = tag.ljust(ballast.LONG_VALUE_BYTES) if is_long else tag
         if kind < 0.5:
-            return PutAction(key, tag)
+            return PutAction(key, value)
         if kind < 0.75:
-            return CasAction(key, self._last_known.get(key), tag)
+            return CasAction(key, self._last_known.get(key), value)
         return (
             RangeAction(key, key + b" " + tag) if kind < 0.95 else RangeAction(b"key-", b"key-~" + tag)
         )  # one key, or all

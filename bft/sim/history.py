@@ -137,10 +137,11 @@ def decoded(action: Action, value: bytes) -> tuple[Observed, int]:
             return _value(kv.decode_get(value)), 0
         case DeleteAction():
             deletion = kv.decode_delete(value)
-            return deletion.deleted, deletion.revision
+            return deletion.deleted, deletion.revision if deletion.deleted else 0
         case CasAction():
             swap = kv.decode_cas(value)
-            return Swap(swap.swapped, _value(swap.previous)), swap.revision
+            has_written = swap.swapped and (action.new is not None or swap.previous is not None)
+            return Swap(swap.swapped, _value(swap.previous)), swap.revision if has_written else 0
         case RangeAction():
             found = kv.decode_range(value)
             return Listing(tuple((key, entry.value) for key, entry in found.items), found.more), 0

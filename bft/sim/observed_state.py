@@ -32,7 +32,8 @@ class ObservedState(ReplicatedState):
     """The replicated state; keeps the executed operations until the checker has read them."""
 
     def __init__(self, store_bytes_max: int, *, old_code: bool, has_ballast: bool) -> None:
-        service: StateMachine = KeyValue() if old_code else _NextKeyValue()
+        options = ballast.SHORT_HISTORY if has_ballast else {}
+        service: StateMachine = (KeyValue if old_code else _NextKeyValue)(**options)
         service.uncounted += (ballast.PREFIX,)  # so that the clients' keys alone fill the store
         super().__init__(service)
         self._has_ballast = has_ballast

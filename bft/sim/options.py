@@ -102,7 +102,7 @@ class SimOptions:
     view_change_timeout_ns: int = 800 * MS
     limits: tuple[tuple[str, Any], ...] = ()  # other fields of `Parameters`
     store_bytes_max: int = STORE_BYTES_MAX
-    ballast: bool = False  # each batch also changes long keys and values, so that the tree has several levels
+    ballast: bool = False  # a tree of several levels, long values and a short history: see `bft.sim.ballast`
     changes: int = 0  # of a replica, one after the other while the clients' requests go on; each begins an epoch
     access_control: bool = False  # clients change access rights, and so get each other refused
     old_code: tuple[int, ...] = ()  # replicas that know version 1 alone until some time; then the cluster upgrades

@@ -23,9 +23,15 @@ _RANGE_WORK: Final = 1024
 _RANGE_KEY_WORK: Final = 512  # also for a key that the range skips, because the operation has deleted the key
 _WRITE_WORK: Final = 2048  # the leaf is hashed, and goes to the disk
 _BYTES_OF_WORK_SHIFT: Final = 1  # two bytes of a value are one unit
-# A large value is read from its block even if the caller looks at no byte of the value, or replaces the value.
+_LONG_KEY_BYTES: Final = 512  # a key counts as another write for each so many bytes, because long keys make large nodes
+_USAGE_WORK: Final = 8192  # two paths, with the sums along them
+# A large value is read from its block even if the caller looks at no byte of the value.
 _LOADED_BYTES: Final = 8192
 _LOAD_WORK: Final = 1024
+_REMEMBERED_BYTES_MAX: Final = 1024
+
+_Record = tuple[bytes, int] | tuple[None, None]  # the value, and the bytes that key and value count as
+_NONE: Final = (None, None)
 
 
 class KeySpace:
@@ -52,9 +58,9 @@ class KeySpace:
         self.work_max = work_max
         self._prefix: Final = prefix
         self._end: Final = _end_of(prefix)
-        self._changed: dict[bytes, bytes | None] = {}  # not in the tree yet; None: deleted
+        self._changed: dict[bytes, _Record] = {}  # not in the tree yet
         self._ordered: list[bytes] = []  # the keys that were changed first, sorted when a range needed them
-        self._last_read: tuple[bytes, bytes | None] = (b"", None)  # from the tree: a write usually follows a read
+        self._read_records: dict[bytes, _Record] = {}  # short ones, in this operation: a write often follows a read
         self._is_open = False  # outside an operation, a service may write nothing
 
     # --- reads ----------------------------------------------------------------------------------------------------
@@ -79,6 +85,18 @@ class KeySpace:
         high = self._end if end is None else self._prefix + end
         return islice(self._records(low, high, reverse=reverse), None if limit is None else max(0, limit))
 
+    def count(self, start: bytes = b"", end: bytes | None = None) -> tuple[int, int]:
+        """See `ReadStore.count`."""
+        low = self._prefix + start
+        high = max(low, self._end if end is None else self._prefix + end)
+        written = self._changed_keys(low, high)
+        self.charge(_USAGE_WORK + _READ_WORK * len(written))
+        size, keys = self._tree.usage(low, high)
+        for key in written:
+            old, new = self._tree.size_of(key), self._changed[key][1]
+            size, keys = size + (new or 0) - (old or 0), keys + (new is not None) - (old is not None)
+        return keys, size + keys * _KEY_OVERHEAD
+
     def charge(self, work: int) -> None:
         """See `ReadStore.charge`."""
         self.work += work
@@ -86,11 +104,16 @@ class KeySpace:
             raise OperationRefused("too_much_work", "one operation reads or writes too much: divide it")
 
     def _read(self, key: bytes) -> bytes | None:
-        if key in self._changed:
-            return self._changed[key]
-        if key != self._last_read[0]:
-            self._last_read = key, self._tree.get(key)
-        return self._last_read[1]
+        record = self._changed.get(key) or self._read_records.get(key)
+        if record is None:
+            record = self._tree.find(key)
+            if self._is_open and len(record[0] or b"") <= _REMEMBERED_BYTES_MAX:
+                self._read_records[key] = record
+        return record[0]
+
+    def _size_of(self, key: bytes) -> int | None:
+        record = self._changed.get(key) or self._read_records.get(key)
+        return self._tree.size_of(key) if record is None else record[1]
 
     def _records(self, low: bytes, high: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
         """Yield the tree's records and the records that were written before the first step, with their values now."""
@@ -107,7 +130,7 @@ class KeySpace:
             if key == previous:
                 continue
             previous = key
-            value = changed[key] if leaf is None or key in changed else tree.value_at(leaf, at)
+            value = changed[key][0] if leaf is None or key in changed else tree.value_at(leaf, at)
             self.charge(_RANGE_KEY_WORK + (len(key) + len(value or b"") >> _BYTES_OF_WORK_SHIFT))
             if value is not None:
                 yield key[strip:], value
@@ -120,37 +143,41 @@ class KeySpace:
 
     # --- writes of an operation -------------------------------------------------------------------------------------
 
-    def put(self, key: bytes, value: bytes) -> None:
+    def put(self, key: bytes, value: bytes, counts_as: int | None = None) -> None:
+        """See `ReadWriteStore.put`."""
         if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
             raise OperationRefused("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes")
         if type(value) is not bytes or (size := len(value)) > VALUE_BYTES_MAX:
             raise OperationRefused("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes")
         if not self._is_open:
             raise RuntimeError("the store is written during `apply` only")
+        if counts_as is not None and (type(counts_as) is not int or not 0 <= counts_as <= VALUE_BYTES_MAX):
+            raise ValueError(f"a value counts as 0..{VALUE_BYTES_MAX} bytes")
         key = self._prefix + key
-        old = self._read(key)
-        self.charge(_WRITE_WORK + (size >> _BYTES_OF_WORK_SHIFT) + len(old or b"") // _LOADED_BYTES * _LOAD_WORK)
-        grown = _size_of(key, value) if old is None else size - len(old)
-        if grown and not key.startswith(self._uncounted):
-            self.size += grown
-            if self._quotas is not None:
-                self._quotas.count(key, grown, old is None)
-        self._changed[key] = value
+        self.charge(_WRITE_WORK * (1 + len(key) // _LONG_KEY_BYTES) + (size >> _BYTES_OF_WORK_SHIFT))
+        size = len(key) + (size if counts_as is None else counts_as)
+        if not key.startswith(self._uncounted):
+            old = self._size_of(key)
+            if grown := size + _KEY_OVERHEAD if old is None else size - old:
+                self.size += grown
+                if self._quotas is not None:
+                    self._quotas.count(key, grown, old is None)
+        self._changed[key] = value, size
 
     def delete(self, key: bytes) -> bool:
         if not self._is_open:
             raise RuntimeError("the store is written during `apply` only")
         key = self._prefix + key
-        old = self._read(key)
-        self.charge(_WRITE_WORK + len(old or b"") // _LOADED_BYTES * _LOAD_WORK)
+        self.charge(_WRITE_WORK * (1 + len(key) // _LONG_KEY_BYTES))
+        old = self._size_of(key)
         if old is None:
             return False
         if not key.startswith(self._uncounted):
-            size = _size_of(key, old)
+            size = old + _KEY_OVERHEAD
             self.size -= size
             if self._quotas is not None:
                 self._quotas.count(key, -size, -1)
-        self._changed[key] = None
+        self._changed[key] = _NONE
         return True
 
     def begin(self) -> None:
@@ -169,11 +196,11 @@ class KeySpace:
     def commit(self) -> None:
         """Close the operation, and give the writes to the tree.  Raises StorageFailure if the disk fails."""
         tree = self._tree
-        for key, value in self.changes():
+        for key, (value, size) in sorted(self._changed.items()):
             if value is None:
                 tree.delete(key)
             else:
-                tree.put(key, value)
+                tree.put(key, value, size)
         self._close()
 
     def rollback(self) -> None:
@@ -185,10 +212,10 @@ class KeySpace:
 
     def changes(self) -> list[tuple[bytes, bytes | None]]:
         """Return the writes that the tree does not have yet, in the order of the prefixed keys."""
-        return sorted(self._changed.items())
+        return [(key, value) for key, (value, _) in sorted(self._changed.items())]
 
     def _close(self) -> None:
-        self._changed, self._ordered, self._last_read, self._is_open = {}, [], (b"", None), False
+        self._changed, self._ordered, self._read_records, self._is_open = {}, [], {}, False
 
     # --- quotas -------------------------------------------------------------------------------------------------------
 
@@ -222,7 +249,7 @@ class KeySpace:
         """Write (None: remove) outside any operation, without limits.  Only a difference to the tree is a change."""
         key = self._prefix + key
         if self._tree.get(key) != value:
-            self._changed[key] = value
+            self._changed[key] = _NONE if value is None else (value, len(key) + len(value))
         elif key in self._changed:
             del self._changed[key]
             self._ordered = []
@@ -239,10 +266,6 @@ class KeySpace:
         self._close()
 
 
-def _size_of(key: bytes, value: bytes) -> int:
-    return len(key) + len(value) + _KEY_OVERHEAD
-
-
 def _end_of(prefix: bytes) -> bytes:
     """The first key after all keys with the prefix, which begins with a key space's prefix."""
     kept = prefix.rstrip(b"\xff")
@@ -252,10 +275,16 @@ def _end_of(prefix: bytes) -> bytes:
 class ReadView:
     """A read-only view of a key space: the store that a query gets."""
 
-    __slots__ = ("charge", "get", "peek", "range")
+    __slots__ = ("_store", "charge", "count", "get", "peek", "range")
 
     def __init__(self, store: ReadStore) -> None:
+        self._store: Final = store
         self.charge: Final = store.charge
+        self.count: Final = store.count
         self.get: Final = store.get
         self.peek: Final = store.peek
         self.range: Final = store.range
+
+    @property
+    def work(self) -> int:
+        return self._store.work

@@ -46,7 +46,7 @@ class Node(Struct, eq=False, gc=False):
     generation: int
     height: int  # 0: a leaf
     keys: list[bytes]  # ascending; in an inner node a prefix of the child's first key, above all keys before
-    sizes: list[int]  # bytes of keys and values
+    sizes: list[int]  # bytes that keys and values count as: `WorkingTree.put`
     values: list[Any]  # of a leaf: a short value, or the generation of the record's block
     counts: list[int]  # of an inner node: the records below each child
     links: list[Any]  # the records' hashes or the children's names; `WorkingTree` has other things here meanwhile

@@ -21,6 +21,7 @@ class SystemRecord(Enum):
     # --- execution
     POSITION = b"execution/position", _KEPT  # the number of executed operations, and the versions in force
     INITIAL_STORE_LIMIT = b"execution/store_bytes_max", _KEPT
+    SPACE_AT_REFUSAL = b"execution/full", _KEPT  # see `Context.is_full`
     LOST_REVISIONS = b"execution/restored", _KEPT  # see `Context.lost_revisions`
     WALL_CLOCK = b"clock", _KEPT
     AGREED_CLOCK = b"agreed-clock", _KEPT

@@ -25,9 +25,21 @@ class Tree:
         self._top = top  # a link: the name of a block, or a node that has changed and has no name yet
 
     def get(self, key: bytes) -> bytes | None:
+        return self.find(key)[0]
+
+    def find(self, key: bytes) -> tuple[bytes, int] | tuple[None, None]:
+        """The value of a key, and the bytes that the record counts as."""
         leaf = self._leaf_for(key)
         at = bisect_left(leaf.keys, key)
-        return self.value_at(leaf, at) if at < len(leaf.keys) and leaf.keys[at] == key else None
+        if at < len(leaf.keys) and leaf.keys[at] == key:
+            return self.value_at(leaf, at), leaf.sizes[at]
+        return None, None
+
+    def size_of(self, key: bytes) -> int | None:
+        """The bytes that the record of a key counts as; None if there is no record.  Reads no long value."""
+        leaf = self._leaf_for(key)
+        at = bisect_left(leaf.keys, key)
+        return leaf.sizes[at] if at < len(leaf.keys) and leaf.keys[at] == key else None
 
     def value_at(self, leaf: Node, at: int) -> bytes:
         value: bytes | int = leaf.values[at]
@@ -44,7 +56,7 @@ class Tree:
         return self._runs(self._top, low, high, -1 if reverse else 1)
 
     def usage(self, low: bytes = b"", high: bytes | None = None) -> Usage:
-        """Count the records in a range and the bytes of their keys and values, by reading two paths."""
+        """Count the records in a range and the bytes that they count as, by reading two paths."""
         before, until = self._usage_before(low), self._usage_before(high)
         return Usage(until.bytes - before.bytes, until.keys - before.keys)
 

@@ -36,8 +36,9 @@ class WorkingTree(Tree):
     A *changed* node is in memory only, and so are its ancestors.  The parent links to the node itself.  In a changed
     leaf, the link of a new short value is None.
 
-    A *hot* key has a short value in a changed leaf.  Another value of the same length changes neither the shape nor any
-    generation, so such a value waits in a map until the leaf is stored, and the key is read and written without a path.
+    A *hot* key has a short value in a changed leaf.  Another value of the same length and size changes neither the
+    shape nor any generation.  So such a value waits in a map until the leaf is stored, and the key is read and written
+    without a path.
     """
 
     def __init__(
@@ -50,32 +51,39 @@ class WorkingTree(Tree):
         self._on_drop: Final = on_drop
         # Each changed node with its parent; the node that has been unchanged for longest comes first.
         self._changed: Final[OrderedDict[Node, Node | None]] = OrderedDict({top: None} if isinstance(top, Node) else {})
-        self._hot: Final[dict[bytes, bytes]] = {}
+        self._hot: Final[dict[bytes, tuple[bytes, int]]] = {}  # value and size
 
     # --- reads
 
-    def get(self, key: bytes) -> bytes | None:
-        return self._hot.get(key) or super().get(key)
+    def find(self, key: bytes) -> tuple[bytes, int] | tuple[None, None]:
+        return self._hot.get(key) or super().find(key)
 
     def value_at(self, leaf: Node, at: int) -> bytes:
-        return self._hot.get(leaf.keys[at]) or super().value_at(leaf, at)
+        hot = self._hot.get(leaf.keys[at])
+        return hot[0] if hot else super().value_at(leaf, at)
 
     # --- writes
 
-    def put(self, key: bytes, value: bytes) -> None:
-        """Set the value of a key; the value that the key has already changes nothing."""
+    def put(self, key: bytes, value: bytes, size: int | None = None) -> None:
+        """Set the value of a key; the value and size that the key has already change nothing.
+
+        In `usage` the record counts as `size` bytes, by default as the length of key and value.
+        """
+        size = len(key) + len(value) if size is None else size
         hot = self._hot
-        if key in hot:
-            if len(hot[key]) == len(value):
-                hot[key] = value
-                return
-            del hot[key]
+        if (held := hot.get(key)) is not None and len(held[0]) == len(value) and held[1] == size:
+            hot[key] = value, size
+            return
         leaf = self._leaf_for(key)
         at = bisect_left(leaf.keys, key)
+        if held is not None:
+            leaf.values[at] = hot.pop(key)[0]
         is_new = at == len(leaf.keys) or leaf.keys[at] != key
         link = sha256(record_outline(key, value)).digest() if len(value) > _SHORT_VALUE_BYTES_MAX else None
-        if not is_new and (leaf.values[at] == value or (link is not None and leaf.links[at] == link)):
+        is_same = not is_new and (leaf.values[at] == value if link is None else leaf.links[at] == link)
+        if is_same and leaf.sizes[at] == size:
             return
+        is_as_long = not is_new and type(leaf.values[at]) is bytes and len(leaf.values[at]) == len(value)
         is_cold = leaf.generation != self.generation
         if leaf not in self._changed:
             leaf = self._open_path(key)
@@ -84,23 +92,27 @@ class WorkingTree(Tree):
             leaf.sizes.insert(at, 0)
             leaf.values.insert(at, b"")
             leaf.links.insert(at, None)
-        elif type(leaf.values[at]) is int:
-            self._on_drop(name_of(leaf.values[at], leaf.links[at]), self.generation)
-        if link is not None:
-            self.blocks.write(name_of(self.generation, link), encode_record(key, value))
-        grown = len(key) + len(value) - leaf.sizes[at]
-        leaf.sizes[at] += grown
-        leaf.values[at], leaf.links[at] = value if link is None else self.generation, link
+        if not is_same:
+            self._replace_value(leaf, at, value, link)
+        grown, leaf.sizes[at] = size - leaf.sizes[at], size
         self._note_change(leaf, key, grown, is_new)
-        if grown or is_new:
+        if not is_as_long:
             self._split_if_large(leaf, at)
         # Most leaves of a large tree do not change again soon, and a node that waits drops out of the CPU's cache.
         if is_cold:
             self._store_node(leaf)
-        elif link is None and not (grown or is_new) and len(hot) < _HOT_KEYS_MAX:
-            hot[key] = value
+        elif is_as_long and not is_same and len(hot) < _HOT_KEYS_MAX:
+            hot[key] = value, size
         if len(self._changed) > CHANGED_NODES_MAX:
             self.store_nodes(CHANGED_NODES_MAX)
+
+    def _replace_value(self, leaf: Node, at: int, value: bytes, link: bytes | None) -> None:
+        """`link` is the hash of a record with a long value, otherwise None."""
+        if type(leaf.values[at]) is int:
+            self._on_drop(name_of(leaf.values[at], leaf.links[at]), self.generation)
+        if link is not None:
+            self.blocks.write(name_of(self.generation, link), encode_record(leaf.keys[at], value))
+        leaf.values[at], leaf.links[at] = value if link is None else self.generation, link
 
     def delete(self, key: bytes) -> None:
         """Remove a key, if the key exists."""
@@ -210,8 +222,9 @@ class WorkingTree(Tree):
         links = node.links
         for at, link in enumerate(links):
             if link is None:
-                value = node.values[at] = self._hot.pop(node.keys[at], node.values[at])
-                links[at] = sha256(record_outline(node.keys[at], value)).digest()
+                if (hot := self._hot.pop(node.keys[at], None)) is not None:
+                    node.values[at] = hot[0]
+                links[at] = sha256(record_outline(node.keys[at], node.values[at])).digest()
             elif type(link) is Node:
                 self._store_node(link)
         name, block = encode_node(node)

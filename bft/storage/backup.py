@@ -30,7 +30,7 @@ from bft.state.snapshot import Snapshot, named_blocks
 from bft.storage.files import sync_directory
 from bft.storage.wal_format import other_format
 
-FORMAT_VERSION: Final = 3
+FORMAT_VERSION: Final = 4
 _MAGIC: Final = b"bft-back"
 _HEADER: Final = struct.Struct(">8sII")
 _NUMBER_BYTES: Final = 4

@@ -39,8 +39,9 @@ UNKNOWN_SESSION: Final = 1  # a request in this session changes nothing, and so 
 RELAYED_BYTES: Final = 1_600_000  # of a large request under a made-up key
 LARGE: Final = bytes(900_000)
 BUNDLE: Final = tuple(kv.encode_put(b"h%d" % number, b"x" * 16) for number in range(1024))
-DELETION: Final = (kv.encode_txn([], [kv.DeleteRange(), kv.Range(limit=1), kv.Put(b"", b"")]),)
-TRANSACTIONS: Final = (kv.encode_txn([], [*[kv.Range()] * 9, kv.Put(b"", b"")]),) * 1024
+_REFUSED: Final = kv.Range(revision=1 << 46)  # a future revision: refused only after the earlier parts were executed
+DELETION: Final = (kv.encode_txn([], [kv.DeleteRange(), kv.Range(limit=1), _REFUSED]),)
+TRANSACTIONS: Final = (kv.encode_txn([], [*[kv.Range()] * 9, _REFUSED]),) * 1024
 
 
 class Connection(asyncio.Protocol):

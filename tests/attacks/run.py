@@ -26,7 +26,6 @@ from statistics import mean
 from typing import Final, NamedTuple
 
 import bft
-from bft.kv.service import HISTORY_BYTES
 from bft.protocol.parameters import Parameters
 from tests.attacks.hostile import LARGE
 from tests.attacks.table import ATTACKS, VICTIM
@@ -34,6 +33,7 @@ from tests.attacks.target import Phase, Target
 
 SHARE_MIN: Final = 0.4
 MEMORY_MAX: Final = 1.5
+WARM_UP_BYTES: Final = 32 << 20
 SAVING_S: Final = 20.0
 ROW: Final = "{:16} {:>6} {:>13} {:>13} {:>7} {:>15}  {}\n"
 
@@ -97,8 +97,8 @@ async def lasting_growth(target: Target, before: list[int]) -> float:
 async def attack(target: Target, *, short: bool) -> Result:
     durations = SHORT if short else FULL
     async with target.victim() as victim:
-        # Any client may leave a full history behind, so that counts as memory of before.
-        for _ in range(HISTORY_BYTES // len(LARGE) + 1):
+        # Any client may fill the caches with large values, so that counts as memory of before.
+        for _ in range(WARM_UP_BYTES // len(LARGE) + 1):
             await victim.put(f"{VICTIM}/large".encode(), LARGE)
         if not short:
             await pass_two_checkpoints(victim)

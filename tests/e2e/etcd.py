@@ -9,6 +9,13 @@ from subprocess import PIPE, Popen
 from bft.ops.ports import free_base_port
 from tests.e2e.harness import ENVIRONMENT, Cluster
 
+# The command `bft`, with progress notifications that no test has to wait seconds for.
+_BFT = """
+import runpy, bft.etcd.watches
+bft.etcd.watches.PROGRESS_S = 0.2
+runpy.run_module("bft.cli.main", run_name="__main__")
+"""
+
 
 @contextmanager
 def gateway(
@@ -17,7 +24,7 @@ def gateway(
     """Yields the address of a gateway that runs until the block ends. A `kept` socket is passed as by systemd."""
     address = address or f"127.0.0.1:{free_base_port(1)}"
     options = ["--listen", address, "--as", identity]
-    command = [sys.executable, "-m", "bft.cli.main", "etcd", str(cluster.directory), *options]
+    command = [sys.executable, "-c", _BFT, "etcd", str(cluster.directory), *options]
     passed = [] if kept is None else [kept.fileno()]
     if kept is not None:
         command = ["bash", "-c", f'LISTEN_FDS=1 LISTEN_PID=$$ exec "$@" 3<&{kept.fileno()}', "bash", *command]

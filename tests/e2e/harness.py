@@ -19,6 +19,7 @@ from bft.errors import BftError
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
 
+_WAIT_MAX_S = 240
 ROOT = Path(__file__).parents[2]
 ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT)}
 ENVIRONMENT.pop("BFT_CLUSTER", None)
@@ -93,8 +94,11 @@ def kill(cluster: Cluster, replica: int) -> None:
 
 
 def wait_until(condition: Callable[[], bool]) -> None:
-    """Wait until the condition holds; the test's timeout bounds the wait."""
+    """Wait until the condition holds.  The test's timeout ends no thread, so the wait has a bound of its own."""
+    deadline = time.monotonic() + _WAIT_MAX_S
     while not condition():
+        if time.monotonic() > deadline:
+            raise TimeoutError("the condition never held")
         time.sleep(0.1)
 
 

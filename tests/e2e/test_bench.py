@@ -109,6 +109,7 @@ def test_a_build_that_forgets_writes_is_refused_a_figure(tmp_path, monkeypatch):
     assert [path.name for path in (tmp_path / "out").iterdir()] == ["result.json"]
 
 
+@pytest.mark.slow
 async def test_two_benchmarks_at_once_find_one_cluster_safe_and_leave_no_key_in_it(tmp_path, running: Cluster):
     outs = [tmp_path / "a", tmp_path / "b"]
     for process in [start(out, "--cluster", str(running.directory), *SHORT) for out in outs]:
@@ -145,6 +146,7 @@ class Files(System):
 """
 
 
+@pytest.mark.slow
 def test_a_store_of_ones_own_is_measured_by_the_same_rules(tmp_path, monkeypatch):
     (tmp_path / "files_store.py").write_text(STORE)
     monkeypatch.chdir(tmp_path)
@@ -154,7 +156,8 @@ def test_a_store_of_ones_own_is_measured_by_the_same_rules(tmp_path, monkeypatch
     assert [check["holds"] for check in document["checks"]] == [True]
 
 
-@pytest.mark.parametrize("how", [signal.SIGKILL, pytest.param(signal.SIGINT, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGINT])
 def test_a_run_that_is_ended_leaves_nothing(tmp_path, scratch, how):
     process = start(tmp_path / "out", *LIGHT, "--duration", "60", "--network", "ms=1")
     assert process.stderr is not None

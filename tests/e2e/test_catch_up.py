@@ -169,16 +169,16 @@ async def test_a_replica_whose_state_is_damaged_on_disk_heals_without_an_operato
     configure(cluster)
     cluster.up()
     async with bft.connect(cluster.directory) as client:
-        await client.put(b"key", LONG)
+        await client.put(b"key", b"to be damaged" + LONG)
         async with load(client) as seen:
             await seen.grows(by=300)
         await asyncio.to_thread(wait_until, lambda: status(cluster, 3)["snapshot_seq"] > 0)
         os.kill(cluster.pid(3), signal.SIGKILL if how == "a read meets it" else signal.SIGSEGV)
         await asyncio.to_thread(wait_until, lambda: launcher.find(cluster.replica(3)) is None)
-        flip_last_byte_of(cluster.replica(3) / "data", b"kkey\x01")
+        flip_last_byte_of(cluster.replica(3) / "data", b"to be damaged")
         cluster.up("--replica", "3")
         pid = cluster.pid(3)
-        await client.put(b"key", b"other")
+        await client.get(b"key")
         await asyncio.to_thread(wait_until, lambda: "state repaired" in [line["event"] for line in log_of(cluster, 3)])
         await asyncio.to_thread(wait_until, lambda: caught_up(cluster, 3))
     assert cluster.pid(3) == pid

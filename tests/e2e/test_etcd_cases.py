@@ -15,8 +15,6 @@ from tests.etcd.client import OPTIONS, Case, normalised
 pytestmark = pytest.mark.e2e
 
 ANSWERS = json.loads((Path(__file__).parents[1] / "etcd" / "answers-3.4.23.json").read_text())
-# Not recorded: etcd 3.4 has no AuthStatus, but clients expect the method of the version that the gateway reports.
-ANSWERS["server_auth_status"] = {"header": {"ids": True, "revision": "r1"}}
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +29,7 @@ def channel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[grpc.Channel]:
         stop(cluster)
 
 
-DIFFERENT = {"large_key": "our keys have at most 2048 bytes"}  # docs/etcd.md
+DIFFERENT = {"large_key": "our keys have at most 4000 bytes"}  # docs/etcd.md
 
 
 @pytest.mark.parametrize(

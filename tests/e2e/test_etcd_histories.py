@@ -3,110 +3,106 @@
 import asyncio
 import random
 import time
+from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import replace
+from typing import Any
 
 import grpc
 import pytest
 
 from bft.etcd import messages as m
-from bft.sim.history import (
-    Action,
-    CasAction,
-    DeleteAction,
-    GetAction,
-    Listing,
-    Observed,
-    Operation,
-    PutAction,
-    RangeAction,
-    Swap,
-    Witness,
-)
-from bft.sim.linearizability import check, check_by_witness
 from tests.e2e.etcd import gateway
 from tests.e2e.harness import Cluster
 from tests.e2e.test_histories import CORRECT, prepare, running, until
-from tests.etcd.client import METHODS
+from tests.etcd.client import METHODS, path_of
+from tests.etcd.histories import Call, outcome_of, violations
 
 pytestmark = pytest.mark.e2e
 
+ALL: dict[str, Any] = {"key": b"a", "range_end": b"z"}
+PLAIN = {"range": "KV/Range", "put": "KV/Put", "delete_range": "KV/DeleteRange"}
+
 
 class Client:
-    """A client of a gateway, and the client's history."""
+    """A client with a lease, which makes each call at either gateway.  No call may be refused."""
 
-    def __init__(self, name: str, channel: grpc.aio.Channel, history: list[Operation]) -> None:
-        self._name, self._channel, self._history = name, channel, history
+    def __init__(self, name: str, channels: list[grpc.aio.Channel], history: list[Call]) -> None:
+        self._name, self._channels, self._history = name, channels, history
         self._chance = random.Random(name)
+        self._revision = 1  # of the last answer
 
     async def use(self, stop: asyncio.Event) -> None:
-        seen: bytes | None = None
-        number = 0
         while not stop.is_set():
-            key, value = self._chance.choice([b"a", b"b", b"c"]), f"{self._name}/{number}".encode()
-            number += 1
-            choices: list[Action] = [PutAction(key, value), GetAction(key), DeleteAction(key), RangeAction(b"a", b"z")]
-            if seen is not None:
-                choices.append(CasAction(key, seen, value))
-            action = self._chance.choice(choices)
-            result = await self._perform(action)
-            if isinstance(action, GetAction) and isinstance(result, bytes):
-                seen = result
+            lease = (await self._call("Lease/LeaseGrant", m.LeaseGrantRequest(TTL=600))).ID
+            for _ in range(self._chance.randint(4, 16)):
+                if not stop.is_set():
+                    await self._perform(self._any_transaction(lease))
+            await self._perform(m.LeaseRequest(ID=lease))
 
-    async def _perform(self, action: Action) -> Observed:
+    def _any_transaction(self, lease: int) -> m.TxnRequest:
+        choice = self._chance.choice
+        key, value = choice([b"a", b"b", b"c"]), f"{self._name} {self._revision}".encode()
+        put = m.RequestOp(request_put=m.PutRequest(key=key, value=value, lease=choice([0, lease, lease])))
+        delete = m.RequestOp(request_delete_range=m.DeleteRangeRequest(key=key))
+        get = m.RequestOp(request_range=m.RangeRequest(key=key))
+        listing = m.RequestOp(request_range=m.RangeRequest(**ALL))
+        if self._chance.random() < 0.6:
+            return m.TxnRequest(success=[choice([put, put, delete, get, listing])])
+        compares = [
+            m.Compare(key=key, target=m.CompareTarget.VALUE, result=m.CompareResult.GREATER, value=value),
+            m.Compare(**ALL, target=m.CompareTarget.MOD, result=m.CompareResult.LESS, mod_revision=self._revision + 3),
+            m.Compare(**ALL, target=m.CompareTarget.VERSION, result=m.CompareResult.LESS, version=4),
+            m.Compare(**ALL, target=m.CompareTarget.LEASE, result=m.CompareResult.NOT_EQUAL, lease=lease),
+        ]
+        return m.TxnRequest(compare=[choice(compares)], success=[listing, put], failure=[listing])
+
+    async def _perform(self, request: m.TxnRequest | m.LeaseRequest) -> None:
         invoked_ns = time.monotonic_ns()
-        answer, result = await self._execute(action)  # no call is refused, whatever happens to the replicas
-        witness = Witness(answer.header.revision)
-        self._history.append(Operation(self._name, action, invoked_ns, time.monotonic_ns(), result, witness))
-        return result
-
-    async def _execute(self, action: Action) -> tuple[m.TxnResponse, Observed]:
-        match action:
-            case PutAction(key, value):
-                return await self._call("KV/Put", m.PutRequest(key=key, value=value)), None
-            case GetAction(key):
-                answer = await self._call("KV/Range", m.RangeRequest(key=key))
-                return answer, answer.kvs[0].value if answer.kvs else None
-            case DeleteAction(key):
-                answer = await self._call("KV/DeleteRange", m.DeleteRangeRequest(key=key))
-                return answer, answer.deleted == 1
-            case RangeAction(start, end):
-                answer = await self._call("KV/Range", m.RangeRequest(key=start, range_end=end or b"\0"))
-                return answer, Listing(tuple([(pair.key, pair.value) for pair in answer.kvs]))
-            case CasAction(key, expected, new):
-                compare = m.Compare(key=key, target=m.CompareTarget.VALUE, value=expected or b"")
-                put = m.RequestOp(request_put=m.PutRequest(key=key, value=new or b""))
-                get = m.RequestOp(request_range=m.RangeRequest(key=key))
-                answer = await self._call("KV/Txn", m.TxnRequest(compare=[compare], success=[get, put], failure=[get]))
-                found = answer.responses[0].response_range.kvs
-                return answer, Swap(answer.succeeded, found[0].value if found else None)
+        if isinstance(request, m.LeaseRequest):
+            answer, outcome = await self._call("Lease/LeaseRevoke", request), []
+        elif request.compare:
+            answer = await self._call("KV/Txn", request)
+            outcome = outcome_of(answer.succeeded, answer.responses)
+        else:  # a single operation is a call of its own
+            kind = next(kind for kind in PLAIN if request.success[0].HasField(f"request_{kind}"))
+            answer = await self._call(PLAIN[kind], getattr(request.success[0], f"request_{kind}"))
+            outcome = outcome_of(succeeded=True, responses=[m.ResponseOp(**{f"response_{kind}": answer})])
+        self._revision = answer.header.revision
+        self._history.append(Call(invoked_ns, time.monotonic_ns(), request, self._revision, outcome))
 
     async def _call(self, method, request):
-        kind = METHODS[method][1]
-        return kind.FromString(await self._channel.unary_unary(f"/etcdserverpb.{method}")(request.SerializeToString()))
+        call = self._chance.choice(self._channels).unary_unary(path_of(method))
+        return METHODS[method][1].FromString(await call(request.SerializeToString()))
 
 
-def in_order(history: list[Operation]) -> list[Operation]:
-    """The history with a distinct position for each operation: a write's revision, with the reads after the write."""
+def forgeries(history: list[Call]) -> Iterator[tuple[str, list[Call]]]:
+    """The history as it would be with one fault of the store."""
 
-    def place(operation: Operation) -> tuple[int, bool, int]:
-        wrote = isinstance(operation.action, PutAction) or operation.result is True
-        wrote = wrote or (isinstance(operation.result, Swap) and operation.result.swapped)
-        return operation.witness.seq if operation.witness else 0, not wrote, operation.invoked_ns
+    def with_changed(call: Call, **fields) -> list[Call]:
+        return [each._replace(**fields) if each is call else each for each in history]
 
-    placed = sorted(history, key=place)
-    return [replace(operation, witness=Witness(seq)) for seq, operation in enumerate(placed, 1)]
+    last_ns = max(call.returned_ns for call in history)
+    transactions = [call for call in history if isinstance(call.request, m.TxnRequest)]
+    on_ranges = [call for call in history if any(compare.range_end for compare in getattr(call.request, "compare", ()))]
+    failed = next(call for call in on_ranges if not call.outcome[0] and call.outcome[1])
+    yield "a stale read", with_changed(failed, invoked_ns=last_ns + 1, returned_ns=last_ns + 2)
+    yield "a range that lacks a key", with_changed(failed, outcome=[False, failed.outcome[1][1:]])
+    held = next(call for call in on_ranges if call.outcome[0])
+    yield "a range compare that holds and is said to fail", with_changed(held, outcome=[False, held.outcome[1]])
+    yield "a write that took no revision", [*history, held._replace()]
+    revocations = [call._replace(request=m.LeaseRequest(ID=-1)) for call in history if not call.outcome]
+    yield "keys that go with another lease", [*transactions, *revocations]
 
 
-async def grows(history: list[Operation], *, by: int) -> None:
+async def grows(history: list[Call], *, by: int) -> None:
     wanted = len(history) + by
     await until(lambda: len(history) >= wanted)
 
 
 @pytest.mark.timeout(300)
-async def test_a_history_through_two_gateways_is_linearizable_and_no_call_is_refused(cluster: Cluster) -> None:
+async def test_a_history_with_range_compares_and_leases_through_two_gateways_is_linearizable(cluster: Cluster) -> None:
     prepare(cluster)
-    history: list[Operation] = []
+    history: list[Call] = []
     async with running(cluster, "equivocate_split + lying_replies") as processes:
         with ExitStack() as gateways:
             addresses = [gateways.enter_context(gateway(cluster, identity=f"c{number}")) for number in range(2)]
@@ -114,8 +110,7 @@ async def test_a_history_through_two_gateways_is_linearizable_and_no_call_is_ref
             stop = asyncio.Event()
             async with asyncio.TaskGroup() as users:
                 for number in range(8):
-                    client = Client(f"client {number}", channels[number % 2], history)
-                    users.create_task(client.use(stop))
+                    users.create_task(Client(f"client {number}", channels, history).use(stop))
                 for victim in (*CORRECT, await processes.primary()):
                     await grows(history, by=60)
                     await processes.down_for([victim], 0.5)
@@ -123,5 +118,6 @@ async def test_a_history_through_two_gateways_is_linearizable_and_no_call_is_ref
                 stop.set()
             for channel in channels:
                 await channel.close()
-    for verdict in (check(history), check_by_witness(in_order(history))):
-        assert verdict, str(verdict)
+    assert not list(violations(history))
+    for fault, forged in forgeries(history):
+        assert any(violations(forged)), fault

@@ -46,7 +46,7 @@ def prepare(cluster: Cluster) -> ClusterConfig:
     config = replace(
         made,
         parameters=replace(made.parameters, **QUICK),
-        service_options={"history_revisions": 1_000_000, "history_bytes": 1 << 30},
+        service_options={"history_seconds": 86_400},
     )
     for config_dir in (cluster.directory, *(cluster.replica(replica) for replica in range(cluster.n))):
         (config_dir / "cluster.toml").write_text(config.dump(ca="ca.crt"))

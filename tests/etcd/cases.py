@@ -789,26 +789,19 @@ def lease_list(c):
 
 
 @case
-def lease_expires(c):
-    lease = c.grant(2).ID
-    watch = c.watch()
-    watch.create(c.prefix, c.end, prev_kv=True)
-    c.put("b", "1", lease=lease), c.put("a", "1", lease=lease)
+def lease_expires_unless_it_is_kept_alive(c):
+    kept, left = c.grant(3).ID, c.grant(3).ID
     began = time.monotonic()
-    events = watch.events(4)
-    return events, time.monotonic() - began > 1, c.all(), c.revoke(lease)
-
-
-@case
-def lease_kept_alive_does_not_expire(c):
-    lease = c.grant(4).ID
-    c.put("a", "1", lease=lease)
-    stream = c.stream("Lease/LeaseKeepAlive")
-    for _ in range(12):
-        stream.send(m.LeaseRequest(ID=lease))
+    watch, stream = c.watch(), c.stream("Lease/LeaseKeepAlive")
+    watch.create(c.prefix, c.end, prev_kv=True)
+    c.put("kept", "1", lease=kept), c.put("b", "1", lease=left), c.put("a", "1", lease=left)
+    for _ in range(200):
+        stream.send(m.LeaseRequest(ID=kept))
         stream.next()
-        time.sleep(0.5)
-    return c.get("a"), c.revoke(lease)
+        if not c.get("b").count:
+            break
+        time.sleep(0.1)
+    return watch.events(5), time.monotonic() - began > 2, c.all(), c.revoke(left), c.revoke(kept)
 
 
 # --- watches ----------------------------------------------------------------------------------------------------------
@@ -1032,14 +1025,17 @@ def watch_progress_request_without_watch(c):
 
 @case
 def progress_notify(c):
-    """Frames of one second, with a server that tells of progress as often: etcd has a flag for that."""
+    """Needs a server that sends notifications often: etcd has a flag for that."""
     watch = c.watch()
     watch.create(c.k("a"), watch_id=3, progress_notify=True)
     watch.create(c.k("a"), watch_id=4)
-    c.fill("b")
-    first = watch.next()
-    c.fill("c")
-    return first, watch.next()
+
+    def after(revision):
+        while isinstance(frame := watch.next(), Message) and frame.watch_id == 3 and frame.header.revision < revision:
+            pass
+        return frame
+
+    return after(c.fill("b")), after(c.fill("c"))
 
 
 @case
@@ -1347,6 +1343,180 @@ def watch_from_compacted_revision(c):
     c.compact(c.fill("a", "b"))
     watch = c.watch()
     return watch.create(c.k("a"), start_revision=1), watch.rest(1)
+
+
+# --- negative lease IDs -----------------------------------------------------------------------------------------------
+
+
+@case
+def lease_with_negative_id(c):
+    granted = c.grant(lease=-7)
+    c.put("a", "1", lease=-7)
+    status = c.call("Lease/LeaseTimeToLive", ID=-7, keys=True)
+    return (
+        [granted, granted.ID, c.grant(lease=-7), c.get("a"), c.get("a").kvs[0].lease],
+        [status.ID, status.grantedTTL, status.keys, c.begin("Lease/LeaseKeepAlive", ID=-7).next()],
+        [c.txn([c.compare("a", "LEASE", result, lease=0)]).succeeded for result in ("LESS", "GREATER")],
+        -7 in [held.ID for held in c.call("Lease/LeaseLeases").leases],
+        [c.revoke(-7), c.get("a"), c.revoke(-7)],
+    )
+
+
+@case
+def lease_with_lowest_and_highest_id(c):
+    return [
+        [c.grant(lease=lease).ID, c.put("a", lease=lease), c.get("a").kvs[0].lease, c.revoke(lease), c.get("a").count]
+        for lease in (-(1 << 63), (1 << 63) - 1)
+    ]
+
+
+# --- Lock and Election: each case has lease IDs of its own, because the IDs are part of the keys ----------------------
+
+
+def _queued(c, method, lease, **fields):
+    """Begin a call of Lock or Campaign with a new lease; return the call when its key is in the queue."""
+    c.grant(lease=lease)
+    watch = c.watch()
+    watch.create(c.k(f"x/{lease:x}"))
+    call = c.begin(method, name=c.k("x"), lease=lease, **fields)
+    watch.events(1)
+    return call
+
+
+@case
+def lock_and_unlock(c):
+    held = _queued(c, "Lock/Lock", 0xA01).next()
+    return held, c.all(), c.call("Lock/Unlock", key=held.key), c.all(), c.call("Lock/Unlock", key=held.key)
+
+
+@case
+def lock_goes_to_the_waiters_in_turn(c):
+    first, second, third = (_queued(c, "Lock/Lock", lease) for lease in (0xB03, 0xB02, 0xB01))
+    held = first.next()
+    c.call("Lock/Unlock", key=held.key)
+    following, early = second.next(), third.next(c.patience)
+    c.revoke(0xB02)
+    return held.key, following.key, early, third.next().key, c.all()
+
+
+@case
+def lock_again_with_the_same_lease(c):
+    held = _queued(c, "Lock/Lock", 0xC01).next()
+    again = c.call("Lock/Lock", name=c.k("x"), lease=0xC01)
+    return again.key, [[kv.key, kv.create_revision - held.header.revision] for kv in c.all().kvs]
+
+
+@case
+def lock_without_lease(c):
+    held = c.call("Lock/Lock", name=c.k("x"))
+    lease = c.get(held.key).kvs[0].lease
+    return held.key == c.k(f"x/{lease:x}"), c.call("Lease/LeaseTimeToLive", ID=lease).grantedTTL, c.revoke(lease)
+
+
+@case
+def lock_with_negative_lease(c):
+    return _queued(c, "Lock/Lock", -0xD01).next(), c.revoke(-0xD01), c.all()
+
+
+@case
+def lock_with_unknown_lease(c):
+    return [c.call(method, name=c.k("x"), lease=123456789) for method in ("Lock/Lock", "Election/Campaign")], c.all()
+
+
+@case
+def lock_waiter_that_gives_up_leaves_the_queue(c):
+    _, waiter = (_queued(c, "Lock/Lock", lease) for lease in (0xE01, 0xE02))
+    watch = c.watch()
+    watch.create(c.prefix, c.end)
+    time.sleep(c.patience)  # until the call waits for the holder
+    waiter.close()
+    return watch.events(1), c.all()
+
+
+@case
+def lock_unlock_without_key(c):
+    return c.call("Lock/Unlock")
+
+
+@case
+def election_campaign_proclaim_resign(c):
+    won = _queued(c, "Election/Campaign", 0x1001, value=b"1").next()
+    return (
+        [won, c.call("Election/Leader", name=c.k("x"))],
+        [c.call("Election/Proclaim", leader=won.leader, value=b"2"), c.call("Election/Leader", name=c.k("x"))],
+        [c.call("Election/Resign", leader=won.leader), c.call("Election/Leader", name=c.k("x"))],
+        [c.call("Election/Proclaim", leader=won.leader, value=b"3"), c.call("Election/Resign", leader=won.leader)],
+    )
+
+
+@case
+def election_campaign_again_with_another_value(c):
+    _queued(c, "Election/Campaign", 0x1101, value=b"1").next()
+    return c.call("Election/Campaign", name=c.k("x"), lease=0x1101, value=b"2").leader, c.all()
+
+
+@case
+def election_with_wrong_or_missing_leader(c):
+    leader = _queued(c, "Election/Campaign", 0x1201, value=b"1").next().leader
+    leader.rev -= 1
+    methods = ("Election/Proclaim", "Election/Resign")
+    return [[c.call(method, leader=leader), c.call(method)] for method in methods], c.all()
+
+
+@case
+def election_observe(c):
+    first = _queued(c, "Election/Campaign", 0x1302, value=b"1").next()
+    observer = c.begin("Election/Observe", name=c.k("x"))
+    seen = [observer.next()]
+    second = _queued(c, "Election/Campaign", 0x1301, value=b"next")
+    c.call("Election/Proclaim", leader=first.leader, value=b"2")
+    seen.append(observer.next())
+    c.call("Election/Resign", leader=first.leader)
+    return seen, observer.next(), second.next().leader
+
+
+@case
+def election_observe_before_the_first_leader(c):
+    observer = c.begin("Election/Observe", name=c.k("x"))
+    early = observer.next(c.patience)
+    _queued(c, "Election/Campaign", 0x1401, value=b"1")
+    return early, observer.next()
+
+
+# --- alarms -----------------------------------------------------------------------------------------------------------
+
+
+def _alarm(c, action, member=0, alarm="NOSPACE"):
+    return c.call("Maintenance/Alarm", action=action, memberID=member, alarm=alarm)
+
+
+@case
+def alarm_set_listed_and_cleared(c):
+    c.fill("a")
+    return (
+        [_alarm(c, "ACTIVATE", 7), _alarm(c, "ACTIVATE", 7), list(c.call("Maintenance/Status").errors)],
+        [_alarm(c, "GET", alarm=alarm) for alarm in ("NONE", "NOSPACE", "CORRUPT")],
+        [_alarm(c, "DEACTIVATE", 8), _alarm(c, "DEACTIVATE", 7), _alarm(c, "DEACTIVATE", 7), _alarm(c, "GET")],
+    )
+
+
+@case
+def alarm_of_the_lowest_and_the_highest_member(c):
+    return [
+        [answer.alarms for answer in (_alarm(c, action, member) for action in ("ACTIVATE", "GET", "DEACTIVATE"))]
+        for member in (0, (1 << 63) - 1)
+    ]
+
+
+@case
+def alarm_refuses_what_makes_the_store_grow(c):
+    c.fill("a", "b")
+    lease = c.grant().ID
+    _alarm(c, "ACTIVATE", 7)
+    refused = c.put("c"), c.txn(success=[c.op_put("c")]), c.grant()
+    served = c.get("a"), c.txn(success=[c.op_get("a")]), c.delete("b"), c.revoke(lease)
+    _alarm(c, "DEACTIVATE", 7)
+    return refused, served, c.put("c")
 
 
 # --- about the server -------------------------------------------------------------------------------------------------

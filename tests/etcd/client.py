@@ -15,7 +15,8 @@ from google.protobuf.message import Message
 from bft.etcd import messages as m
 
 OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
-REVISIONS = {"revision", "create_revision", "mod_revision", "compact_revision"}
+REVISIONS = {"revision", "create_revision", "mod_revision", "compact_revision", "rev"}
+PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}  # of the services that are not in etcdserverpb
 METHODS: dict[str, tuple[Any, Any]] = {
     "KV/Range": (m.RangeRequest, m.RangeResponse),
     "KV/Put": (m.PutRequest, m.PutResponse),
@@ -29,7 +30,14 @@ METHODS: dict[str, tuple[Any, Any]] = {
     "Lease/LeaseTimeToLive": (m.LeaseTimeToLiveRequest, m.LeaseTimeToLiveResponse),
     "Lease/LeaseLeases": (m.Empty, m.LeaseLeasesResponse),
     "Cluster/MemberList": (m.Empty, m.MemberListResponse),
-    "Maintenance/Alarm": (m.Empty, m.AlarmResponse),
+    "Lock/Lock": (m.LockRequest, m.LockResponse),
+    "Lock/Unlock": (m.UnlockRequest, m.HeaderOnly),
+    "Election/Campaign": (m.CampaignRequest, m.CampaignResponse),
+    "Election/Proclaim": (m.ProclaimRequest, m.HeaderOnly),
+    "Election/Leader": (m.LeaderRequest, m.LeaderResponse),
+    "Election/Observe": (m.LeaderRequest, m.LeaderResponse),
+    "Election/Resign": (m.ProclaimRequest, m.HeaderOnly),
+    "Maintenance/Alarm": (m.AlarmRequest, m.AlarmResponse),
     "Maintenance/Status": (m.Empty, m.StatusResponse),
     "Maintenance/Hash": (m.Empty, m.HashKVResponse),
     "Maintenance/HashKV": (m.HashKVRequest, m.HashKVResponse),
@@ -41,6 +49,10 @@ METHODS: dict[str, tuple[Any, Any]] = {
     "Auth/UserList": (m.Empty, m.HeaderOnly),
     "Auth/RoleList": (m.Empty, m.HeaderOnly),
 }
+
+
+def path_of(method):
+    return f"/{PACKAGES.get(method.partition('/')[0], 'etcdserverpb')}.{method}"
 
 
 class Rev(int):
@@ -62,7 +74,7 @@ class Stream:
         self._requests: queue.Queue[Any] = queue.Queue()
         self._answers: queue.Queue[Any] = queue.Queue()
         open_call = channel.stream_stream(
-            f"/etcdserverpb.{name}",
+            path_of(name),
             request_serializer=request.SerializeToString,
             response_deserializer=response.FromString,
         )
@@ -142,7 +154,7 @@ class Watch(Stream):
 class Case:
     """The helpers of a case: short forms of the calls, under the case's key prefix."""
 
-    patience = 0.4  # seconds without an answer that mean there is none
+    patience = 0.1  # seconds without an answer that mean there is none
 
     def __init__(self, channel, number):
         self.channel = channel
@@ -165,7 +177,7 @@ class Case:
         request_type, response_type = METHODS[method]
         message = request_type(**fields) if request is None else request
         rpc = self.channel.unary_unary(
-            f"/etcdserverpb.{method}",
+            path_of(method),
             request_serializer=request_type.SerializeToString,
             response_deserializer=response_type.FromString,
         )
@@ -206,6 +218,13 @@ class Case:
     def fill(self, *names):
         """Put each name with itself as value; the last answer's revision."""
         return [self.put(name, name) for name in names][-1].header.revision
+
+    def begin(self, method, **fields):
+        """Make a call that may wait; its answers are those of the returned stream."""
+        stream = self.stream(method)
+        stream.send(METHODS[method][0](**fields))
+        stream.half_close()
+        return stream
 
     def watch(self):
         watch = Watch(self)

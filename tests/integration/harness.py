@@ -16,10 +16,12 @@ from bft.config import Address, ClusterConfig, ReplicaConfig, ReplicaEntry, dump
 from bft.core.effects import Effect
 from bft.core.events import Event, Instant
 from bft.core.replica import Replica
+from bft.kv import decode_get, encode_get
 from bft.node import Node
 from bft.ops.ports import free_base_port
 from bft.protocol.messages import Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
+from bft.service.results import Ok, decode_result
 from bft.storage.directory import begin
 from bft_crypto import tls
 from bft_crypto.ca import CertificateAuthority
@@ -179,6 +181,13 @@ class RawClient:
         outcome = await self.submit(request)
         assert outcome.status is ReplyStatus.EXECUTED, outcome
         self.session = int.from_bytes(outcome.results[0], "big")
+
+    async def value_of(self, key: bytes) -> bytes | None:
+        """An ordered read of the key-value service."""
+        result = decode_result((await self.call(encode_get(key)))[0])
+        assert isinstance(result, Ok), result
+        entry = decode_get(result.value)
+        return None if entry is None else entry.value
 
     async def call(self, *operations: bytes) -> tuple[bytes, ...]:
         outcome = await self.submit(self.request(*operations))

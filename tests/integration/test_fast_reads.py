@@ -50,8 +50,8 @@ class MakesUp(ReplicatedState):
 
     def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
         if operation[1] == kv.Opcode.GET:
-            return encode_ok(msgpack.packb([1, 1, 1, b"forged"]))
-        return encode_ok(msgpack.packb([[], None, 1]))
+            return encode_ok(msgpack.packb([b"forged", 1, 1, 1, None, 0]))
+        return encode_ok(msgpack.packb([[], None, 1, 1, None, 0]))
 
 
 async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path):

@@ -23,7 +23,7 @@ async def test_the_largest_value_is_written_read_watched_and_proven_and_reaches_
             await stack.enter_async_context(running(replica_config(tmp_path, replica)))
         client = await stack.enter_async_context(client_of(tmp_path))
         first = await client.put(KEY, LARGEST)
-        guarded = [bft.Compare.unchanged(KEY, None, first)]
+        guarded = [bft.Compare.mod_revision(KEY, "<", first + 1).up_to(None)]
         written = await client.txn(guarded, [bft.Put(KEY, LARGEST), bft.Get(KEY)])
         entry = await client.get(KEY)
         assert entry is not None

@@ -20,25 +20,29 @@ from tests.integration.test_sdk_nodes import client_of
 WRITES = 15
 FAR = 1 << 60
 LAST = b"k/last"
-RawEvents = list[list[Any]]  # events as an answer has them: revision, kind, key and, of a put, the entry
+RawEvents = list[list[Any]]  # events as an answer has them: revision, kind, key, entry and previous entry
 Lie = Callable[[RawEvents, int, int], tuple[RawEvents, int]]  # of the true events, the start and the true next revision
+
+
+def forged(revision: int) -> list[Any]:
+    return [revision, 0, b"k/forged", [b"lie", revision, revision, 1, None, 0], None]
 
 
 def invents(events: RawEvents, since: int, following: int) -> tuple[RawEvents, int]:
     """An invented write, before all true events."""
-    return [[since, 0, b"k/forged", since, since, 1, b"lie"], *[e for e in events if e[0] != since]], following
+    return [forged(since), *[e for e in events if e[0] != since]], following
 
 
 def invents_the_future(events: RawEvents, since: int, following: int) -> tuple[RawEvents, int]:
-    return [*events, [following + 5, 0, b"k/forged", following + 5, 1, 1, b"lie"]], following + 6
+    return [*events, forged(following + 5)], following + 6
 
 
 def changes_values(events: RawEvents, since: int, following: int) -> tuple[RawEvents, int]:
-    return [[*e[:6], b"lie", *e[7:]] if e[1] == kv.EventKind.PUT else e for e in events], following
+    return [[*e[:3], [b"lie", *e[3][1:]], e[4]] if e[1] == kv.EventKind.PUT else e for e in events], following
 
 
 def turns_writes_into_deletions(events: RawEvents, since: int, following: int) -> tuple[RawEvents, int]:
-    return [[e[0], int(kv.EventKind.DELETE), e[2]] for e in events], following
+    return [[e[0], int(kv.EventKind.DELETE), e[2], None, None] for e in events], following
 
 
 def withholds_some(events: RawEvents, since: int, following: int) -> tuple[RawEvents, int]:
@@ -78,10 +82,12 @@ class LiesToWatchers(ReplicatedState):
     def poll(self, operation: bytes, *, client: bytes, client_name: str) -> Poll:
         true = decode_result(super().poll(operation, client=client, client_name=client_name).answer)
         assert isinstance(true, Ok)
-        events, following, expiring = msgpack.unpackb(true.value)
+        events, following = msgpack.unpackb(true.value)
         since = msgpack.unpackb(operation)[1]
+        answer = bytes(msgpack.packb(self._lie(events, since, following)))
+        kv.decode_events(answer)  # a malformed lie would test nothing
         self.lied.set()
-        return Poll(encode_ok(bytes(msgpack.packb([*self._lie(events, since, following), expiring]))))
+        return Poll(encode_ok(answer))
 
 
 class Says(ReplicatedState):

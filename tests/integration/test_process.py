@@ -17,7 +17,7 @@ import pytest
 from bft.codec import PROTOCOL_VERSION
 from bft.config import ClusterConfig
 from bft.errors import ExitCode
-from bft.kv import encode_get, encode_put
+from bft.kv import encode_put
 from tests.integration.harness import RawClient, make_cluster
 
 REPOSITORY = Path(__file__).parents[2]
@@ -90,7 +90,7 @@ async def test_four_processes_serve_survive_a_kill_of_the_primary_and_stop_clean
             await client.call(encode_put(b"before", b"1"))
             processes[0].kill()
             await client.call(encode_put(b"after", b"2"))
-            assert (await client.call(encode_get(b"before")))[0].endswith(b"1")
+            assert await client.value_of(b"before") == b"1"
         found = await status(cluster, 1)
         assert found["view"] >= 1
         assert found["primary"] == found["view"] % 4
@@ -128,7 +128,7 @@ async def test_nothing_acknowledged_is_lost_when_all_replicas_are_killed_at_once
     async with cluster_of_processes(tmp_path, cluster), RawClient(tmp_path, cluster) as client:
         client.session, client.number = session, used
         for number in range(20):
-            assert (await client.call(encode_get(b"k%d" % number)))[0].endswith(b"v%d" % number)
+            assert await client.value_of(b"k%d" % number) == b"v%d" % number
 
 
 @pytest.mark.e2e

@@ -112,7 +112,7 @@ async def test_the_command_line_saves_and_verifies_what_it_did(tmp_path, capfd):
                 ("cas", "greeting", "--expect", "x", "--new", "y"),
                 ExitCode.FAILED,
                 "cas 'greeting' 'x' 'y'",
-                "[False, 0",
+                "[False, 2",
             ),
             (("del", "greeting"), ExitCode.OK, "delete 'greeting'", "[True, "),
         ):

@@ -38,13 +38,13 @@ async def test_every_operation_of_the_key_value_service_returns_its_own_type(tmp
         assert await client.get(b"b") is None
         swapped = await client.cas(b"a", b"1", b"2")
         assert (swapped.swapped, swapped.previous) == (True, entry)
-        assert await client.cas(b"b", b"1", b"2") == CasResult(swapped=False, revision=0, previous=None)
+        assert await client.cas(b"b", b"1", b"2") == CasResult(swapped=False, revision=created + 1, previous=None)
         await client.put(b"c", b"3")
         listed = await client.range(b"a", b"z", limit=1)
         assert ([(key, held.value) for key, held in listed.items], listed.more) == ([(b"a", b"2")], True)
         deleted = await client.delete(b"a")
         assert deleted.deleted
-        assert await client.delete(b"a") == DeleteResult(deleted=False, revision=0)
+        assert await client.delete(b"a") == DeleteResult(deleted=False, revision=deleted.revision)
         with pytest.raises(bft.ApplicationError) as caught:
             await client.put(b"", b"x")
         assert caught.value.code == "bad_key"

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, aclosing
 import pytest
 
 import bft
-from bft.client import ClientSettings
+from bft.client import ClientSettings, _watch
 from bft.client._replica_connection import ReplicaConnection
 from bft.client._retry import Backoff
 from bft.node import watches as node_watches
@@ -57,6 +57,20 @@ async def test_a_watch_without_a_revision_begins_now_and_one_key_is_not_its_neig
             told = await watching
         assert [(event.kind.name, event.key) for event in told] == [("PUT", b"k"), ("DELETE", b"k")]
         await until(lambda: not any(len(node.answers.watches) for node in nodes))
+
+
+async def test_a_watch_with_progress_tells_how_far_only_other_keys_have_changed(tmp_path, monkeypatch):
+    monkeypatch.setattr(_watch, "WAIT_S", 0.05)
+    monkeypatch.setattr(_watch, "_CHECK_S", 0.05)
+    make_cluster(tmp_path, durability="memory")
+    async with running_cluster(tmp_path), client_of(tmp_path) as client, asyncio.timeout(60):
+        other = await client.put(b"m", b"")
+        plain = asyncio.ensure_future(take(client.watch(start=b"b", end=b"m", since=other), 1))
+        async with aclosing(client.watch(start=b"b", end=b"m", since=other, progress=True)) as changes:
+            assert await anext(changes) == (other, ())
+            revision = await client.put(b"b", b"")
+            assert [event.revision for event in await take_some(changes, 1)] == [revision]
+        assert [event.revision for event in await plain] == [revision]
 
 
 async def test_a_watch_goes_on_over_the_restart_of_every_replica(tmp_path):
@@ -131,9 +145,11 @@ async def test_a_watch_from_a_revision_that_no_number_can_be_is_refused(tmp_path
 
 
 async def test_a_watch_from_a_revision_that_is_gone_says_what_is_left(tmp_path):
-    make_cluster(tmp_path, durability="memory", service_options={"history_revisions": 10})
+    make_cluster(tmp_path, durability="memory", service_options={"history_bytes": 20_000})
     async with running_cluster(tmp_path), client_of(tmp_path) as client:
-        await asyncio.gather(*(client.put(b"k", bytes(1000)) for _ in range(60)))
+        for _ in range(20):
+            await client.put(b"k", bytes(1000))
+        await client.get(b"k")  # the excess leaves at the beginning of the next batch
         with pytest.raises(bft.Compacted) as caught:
             await take(client.watch(since=1), 1)
         assert caught.value.revision == (await client.store_status()).oldest

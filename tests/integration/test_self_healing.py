@@ -94,7 +94,7 @@ async def test_a_replica_that_goes_wrong_again_stops_and_says_so(tmp_path, monke
             await flaky.close()
         assert caught.group_contains(DivergedError, match="soon after it was repaired.*not deterministic")
         assert flaky.counters.divergences == 1
-        assert (await client.call(encode_get(b"k1")))[0].endswith(b"v1")
+        assert await client.value_of(b"k1") == b"v1"
 
 
 @pytest.mark.parametrize("text", [b"found by nobody else", b"kkey"], ids=["in a value", "in a key"])
@@ -120,7 +120,7 @@ async def test_a_bit_that_flips_on_disk_is_found_by_the_scrub_and_healed_from_th
             assert not healed.core.readable
             await fill(client, 2 * INTERVAL)
             await until(lambda: agree([*nodes, healed]) and healed.status()["snapshot_seq"] > 3 * INTERVAL)
-            assert healed._state.query(encode_get(b"key"), client=b"", client_name="test").endswith(value)
+            assert value in healed._state.query(encode_get(b"key"), client=b"", client_name="test")
             assert not healed.core.is_amnesiac
             assert [each.core.evidence for each in nodes] == [[]] * 3
 
@@ -137,5 +137,5 @@ async def test_replicas_whose_states_were_all_salvaged_for_nothing_go_on_by_them
         report_damage(replica_config(tmp_path, replica).data, StateDamage("Segmentation fault"))
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         client.session, client.number = session, number
-        assert (await client.call(encode_get(b"k8")))[0].endswith(b"v8")
+        assert await client.value_of(b"k8") == b"v8"
         assert [node.counters.divergences for node in nodes] == [0] * 4

@@ -48,6 +48,10 @@ _SLOW_PRIMARY = "bft/core/slow_primary.py"
 _ACCESS_CONTROL = "bft/governance/access_control.py"
 _STATE = "bft/execution/replicated_state.py"
 _KEY_VALUE = "bft/kv/service.py"
+_KEY_VALUE_TABLE = "bft/kv/table.py"
+_HISTORY = "bft/kv/history.py"
+_EXPIRY = "bft/kv/expiry.py"
+_TRANSACTIONS = "bft/kv/transactions.py"
 _KEY_SPACE = "bft/state/keyspace.py"
 _GRANTS = "bft/service/grants.py"
 _QUOTAS = "bft/state/quotas.py"
@@ -851,13 +855,11 @@ MUTANTS = (
     ),
     Mutant(
         "access control: a transaction's branches are not checked",
-        _KEY_VALUE,
-        "return opcode, _permitted(view, opcode, arguments)",
-        "return opcode, _validated(opcode, arguments)",
+        _TRANSACTIONS,
+        "                permit(table, part)\n",
+        "",
     ),
-    Mutant(
-        "access control: a compare reads every key", _KEY_VALUE, "            permit(view, Opcode.GET, [key])\n", ""
-    ),
+    Mutant("access control: a compare reads every key", _TRANSACTIONS, "        permit(table, compare)\n", ""),
     Mutant(
         "access control: puts that are executed together are not checked",
         _KEY_VALUE,
@@ -879,22 +881,22 @@ MUTANTS = (
     Mutant(
         "access control: a key may be put into anybody's lease",
         _PERMISSIONS,
-        "if end >= OF_LEASE:",
-        "if end < 0:",
+        "case op.Put(lease=lease) if lease:",
+        "case op.Put(lease=lease) if False:",
     ),
     Mutant(
         "access control: a lease belongs to every name that may write its keys",
         _PERMISSIONS,
-        "if holder and holder != grants.name.encode():",
+        "if found is not None and found.holder != grants.name.encode():",
         "if False:",
     ),
     Mutant(
         "access control: a holder keeps a key alive after losing the right",
         _PERMISSIONS,
-        'if not holder or grants.may("write", *_EVERYTHING):',
+        'if found is None or grants.may("write", *_EVERYTHING):',
         "if True:",
     ),
-    Mutant("access control: a foreign key blocks a lease", _PERMISSIONS, "foreign=False", "foreign=True"),
+    Mutant("access control: a foreign key blocks a lease", _PERMISSIONS, 'foreign=access == "read"', "foreign=True"),
     Mutant(
         "access control: the last administrator can lock itself out",
         _ACCESS_CONTROL,
@@ -949,12 +951,7 @@ MUTANTS = (
         "name: (keys.total(), max(",
         "name: (0, max(",
     ),
-    Mutant(
-        "names: a lease that is over stays counted",
-        "bft/kv/table.py",
-        "_leases_of(self._writable, holder) - 1",
-        "_leases_of(self._writable, holder)",
-    ),
+    Mutant("names: a lease that is over stays counted", _EXPIRY, "self._changed[found.holder] -= 1", "pass"),
     Mutant(
         "digest: a proposal's digest covers only 64 bytes of its command",
         _PENDING_COMMANDS,
@@ -986,44 +983,69 @@ MUTANTS = (
         "tagged(_TAG, self.encode()[:-1])",
     ),
     Mutant(
-        "range: a merged range condition ends too early",
-        "bft/etcd/transactions.py",
-        "else max(end for end in ends",
-        "else min(end for end in ends",
-    ),
-    Mutant(
-        "range: a merged range condition ends although one range has no end",
-        "bft/etcd/transactions.py",
-        "None if None in ends else max(",
-        "None if not any(ends) else max(",
-    ),
-    Mutant(
-        "range: a merged range condition begins too late",
-        "bft/etcd/transactions.py",
-        "min(start for start, _ in ranges)",
-        "max(start for start, _ in ranges)",
-    ),
-    Mutant(
         "range: a permission inside another one cuts the outer one short", _GRANTS, "else max(last, end)", "else end"
     ),
     Mutant("range: a permission includes the key at its end", _GRANTS, "or key < last else", "or key <= last else"),
     Mutant(
-        "range: a range is unchanged although an expired key of the range is not removed yet",
-        _KEY_VALUE,
-        "if not edit.is_settled or revision",
-        "if revision",
-    ),
-    Mutant(
         "expiry: a lease is released although an operation was too large to remove the lease's keys",
-        "bft/kv/table.py",
-        "if removed == most or self.is_half_spent:",
-        "if removed == most:",
+        _KEY_VALUE_TABLE,
+        "return removed, True",
+        "break",
     ),
     Mutant(
-        "range: a range is unchanged although the search stopped before the last revision",
-        "bft/kv/history.py",
-        "found.next > last\n",
-        "found.next >= last\n",
+        "expiry: a name with a backlog keeps its turn",
+        _EXPIRY,
+        "self._now_ns if has_had_turn else min(turn_ns, self._now_ns)",
+        "min(turn_ns, self._now_ns)",
+    ),
+    Mutant(
+        "expiry: an operation adds keys with a ttl and removes none",
+        _KEY_VALUE,
+        "if table.expiry.added > 0 and not table.head.is_importing:",
+        "if False:",
+    ),
+    Mutant(
+        "history: an old revision is found write by write",
+        _KEY_VALUE_TABLE,
+        "for at in (long, middle, short, written)",
+        "for at in (written,)",
+    ),
+    Mutant(
+        "history: a range at an old revision misses removed keys",
+        _KEY_VALUE_TABLE,
+        "self._under(TOMBSTONES, start, end)",
+        "()",
+    ),
+    Mutant(
+        "history: a tenant compacts all keys",
+        _HISTORY,
+        'if grants is None or grants.may("write", *_ALL_KEYS):',
+        "if True:",
+    ),
+    Mutant(
+        "history: a tenant's overflow raises the floor of all keys",
+        _HISTORY,
+        "if start < high and (end is None or low < end):",
+        "if True:",
+    ),
+    Mutant(
+        "history: a tenant's overflow removes events of keys that the tenant may not write",
+        _HISTORY,
+        "if all(around):",
+        "if True:",
+    ),
+    Mutant("history: a replaced long value counts for no name", _HISTORY, " + sum(map(_bytes_beside_log, events))", ""),
+    Mutant(
+        "history: a young record goes with an old record",
+        _HISTORY,
+        " or now_ns < time_ns + _kept_ns(head, position, self._retention):",
+        ":",
+    ),
+    Mutant(
+        "import: clients are served during an import",
+        _KEY_VALUE,
+        "if table.head.is_importing and not isinstance(asked, _IMPORTS):",
+        "if False:",
     ),
     Mutant("reads: answers below the floor count", _READ_COLLECTOR, " if at >= self.floor]", "]"),
     Mutant(
@@ -1374,7 +1396,7 @@ MUTANTS = (
         "charge(estimate, sent_ns)",
         "charge(estimate, now_ns)",
     ),
-    Mutant("state: a node is never split", _WORKING_TREE, "        if grown or is_new:\n", "        if False:\n"),
+    Mutant("state: a node is never split", _WORKING_TREE, "        if not is_as_long:\n", "        if False:\n"),
     Mutant(
         "state: a split may leave one entry",
         _WORKING_TREE,
@@ -1387,8 +1409,8 @@ MUTANTS = (
     Mutant(
         "state: an operation's writes reach the tree in any order",
         _KEY_SPACE,
-        "sorted(self._changed.items())",
-        "list(self._changed.items())",
+        "sorted(self._changed.items()):",
+        "list(self._changed.items()):",
     ),
     Mutant("state: a proof may have any value", _MERKLE_PROOF, " and sha256(rest[0]).digest() == first.value_hash", ""),
     Mutant("state: any two keys prove absence between them", _MERKLE_PROOF, " and _are_neighbours(first, second)", ""),

@@ -1,323 +1,455 @@
-"""The key-value service against a model of a few dictionaries: whatever clients ask, whenever, refused or not."""
+"""The key-value service against a plain list of snapshots: whatever clients ask, whenever, refused or not."""
 
-from dataclasses import dataclass, field
+import operator
+import random
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import pytest
-from hypothesis import settings
-from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
+from msgspec import structs
 
 from bft import kv
-from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range
+from bft.kv import Compare, Delete, DeleteRange, EventKind, Get, Put, Range, Relation, Target, Txn, records
+from bft.kv.types import first_position, last_position, revision_at
 from bft.service import CLOCK_ERROR_NS
 from bft.service.results import Error, Ok
 from tests.checkpoints import blocks_at
 from tests.unit.kv.kv_client import SECOND, Client
 
-HISTORY = 150
-KEYS = st.sampled_from([b"a", b"b", b"b\xff", b"c", b"\xff"])
-VALUES = st.sampled_from([b"", b"1", b"2", bytes(3000)])
-TTLS = st.sampled_from([None, None, 1, 3, 8, 30])
-LEASES = st.sampled_from([1, 2, kv.LEASE_MAX])
-OPERATIONS = st.one_of(
-    st.builds(Put, KEYS, VALUES, TTLS),
-    st.builds(Put, KEYS, VALUES, st.none(), LEASES),
-    st.builds(Delete, KEYS),
-    st.builds(DeleteRange, KEYS, st.none() | KEYS),
-    st.builds(Get, KEYS),
-    st.builds(Range, KEYS, st.none() | KEYS, st.integers(1, 4)),
-)
-COMPARES = st.one_of(
-    st.builds(Compare.exists, KEYS),
-    st.builds(Compare.absent, KEYS),
-    st.builds(Compare.value, KEYS, st.sampled_from(["==", "!=", "<", ">"]), st.none() | VALUES),
-    st.builds(Compare.version, KEYS, st.sampled_from(["==", "<", ">"]), st.integers(0, 3)),
-)
+ROOT, TENANT = "admin", "bob"
+KEYS = [b"a", b"b", b"b\0", b"b\xff", b"c", b"\xff"]
+TENANT_KEYS = [key for key in KEYS if key.startswith(b"b")]
+SIZES = [0, 1, 1, records.SHORT_VALUE_BYTES_MAX, records.SHORT_VALUE_BYTES_MAX + 1, 3000]
+LEASES = [1, -1, kv.LEASE_MAX]
+HISTORY_SECONDS = 60
+SMALL_HISTORY_BYTES = 30_000
+STEPS = 150
+KEY_COSTS = 512 + 2  # beside key and value
+RELATIONS: dict[Relation, Callable[[Any, Any], bool]] = {
+    Relation.EQUAL: operator.eq,
+    Relation.NOT_EQUAL: operator.ne,
+    Relation.LESS: operator.lt,
+    Relation.GREATER: operator.gt,
+}
+
+Snapshot = dict[bytes, kv.Entry]
 
 
-@dataclass
+class Refused(Exception):
+    """The model expects a refusal with this code."""
+
+
+def within(key: bytes, start: bytes, end: bytes | None) -> bool:
+    return start <= key and (end is None or key < end)
+
+
 class Model:
-    """The entries that the service should hold, and the expected results."""
+    """The keys after every write of every revision, and the results that follow."""
 
-    entries: dict[bytes, kv.Entry] = field(default_factory=dict)
-    leases: dict[int, tuple[int, float]] = field(default_factory=dict)  # expiry and ttl
-    events: list[kv.Event] = field(default_factory=list)
-    revision: int = 0  # of the operation under way
-    last: int = 0  # of the last write
-    now_ns: int = 0
-    oldest: int = 1  # as of the latest compaction
+    def __init__(self) -> None:
+        self.snapshots: list[list[Snapshot]] = [[], [{}]]  # by revision, then by the number of the write
+        self.written_ns = [0, 0]  # by revision
+        self.events: list[kv.Event] = []
+        self.leases: dict[int, tuple[int, int]] = {}  # expiry and ttl; all are root's
+        self.owners: dict[bytes, str] = {}  # the name that set a key's ttl last
+        self.compacted = {ROOT: 0, TENANT: 0}
+        self.name = ROOT
+        self.now_ns = 0
+        self.is_open = False  # whether the next write belongs to the last revision
 
     @property
-    def expiring(self) -> list[tuple[int, bytes]]:
-        return sorted((e.expires_ns, key) for key, e in self.entries.items() if e.expires_ns is not None)
+    def revision(self) -> int:
+        return len(self.snapshots) - 1
 
-    def expire(self, time_ns: int) -> None:
-        self.now_ns = time_ns
-        for expires_ns, key in self.expiring:
-            if expires_ns <= self.now_ns:
-                self._event(kv.EventKind.EXPIRE, key, None)
-        for (expires_ns, _), lease in sorted((when, lease) for lease, when in self.leases.items()):
-            if expires_ns <= self.now_ns:
-                self.revoke(lease)
+    @property
+    def entries(self) -> Snapshot:
+        return self.snapshots[-1][-1]
 
-    def _event(self, kind: kv.EventKind, key: bytes, entry: kv.Entry | None) -> None:
-        previous = self.entries.pop(key, None)
-        if entry is not None:
-            self.entries[key] = entry
-        self.events.append(kv.Event(self.revision, kind, key, entry, previous))
-        self.last = self.revision
+    def keys(self, start: bytes, end: bytes | None) -> list[bytes]:
+        return [key for key in sorted(self.entries) if within(key, start, end)]
+
+    def keys_of(self, lease: int) -> list[bytes]:
+        return sorted(key for key, entry in self.entries.items() if entry.lease == lease)
 
     def after(self, ttl: float) -> int:
         return self.now_ns + round(ttl * SECOND) + CLOCK_ERROR_NS
 
-    def put(self, key: bytes, value: bytes, ttl: float | None, lease: int = 0) -> int:
-        held = self.entries.get(key)
-        expires_ns = None if ttl is None else self.after(ttl)
-        create, version = (self.revision, 1) if held is None else (held.create_revision, held.version + 1)
-        self._event(kv.EventKind.PUT, key, kv.Entry(value, self.revision, create, version, expires_ns, lease))
-        return self.revision
+    def begin_batch(self, name: str, now_ns: int) -> None:
+        """Each name's keys and leases that are over go in one revision, first of the name with the earliest."""
+        self.name, self.now_ns = name, now_ns
+        items: list[Any] = [(e.expires_ns, self.owners[key], key) for key, e in self.entries.items() if e.expires_ns]
+        items += [(expires_ns, ROOT, lease) for lease, (expires_ns, _) in self.leases.items()]
+        due = sorted(item for item in items if item[0] <= now_ns)
+        for owner in dict.fromkeys(owner for _, owner, _ in due):
+            self.is_open = False
+            for item in [item for _, each, item in due if each == owner]:
+                if isinstance(item, bytes):
+                    self._write(EventKind.EXPIRE, item, None)
+                else:
+                    self.revoke(item)
+        self.is_open = False
 
-    def revoke(self, lease: int) -> int:
+    def _write(self, kind: EventKind, key: bytes, entry: kv.Entry | None) -> None:
+        entries = dict(self.entries)
+        previous = entries.pop(key, None)
+        if not self.is_open:
+            self.snapshots.append([])
+            self.written_ns.append(self.now_ns)
+        self.is_open = True
+        self.snapshots[-1].append(entries if entry is None else entries | {key: entry})
+        self.events.append(kv.Event(self.revision, kind, key, entry, previous))
+
+    def put(self, key: bytes, value: bytes, expires_ns: int | None = None, lease: int = 0, owner: str = "") -> int:
+        held, revision = self.entries.get(key), self.revision + (not self.is_open)
+        created, version = (revision, 1) if held is None else (held.create_revision, held.version + 1)
+        self.owners[key] = owner
+        self._write(EventKind.PUT, key, kv.Entry(value, revision, created, version, expires_ns, lease))
+        return revision
+
+    def revoke(self, lease: int) -> kv.RevokeResult:
         del self.leases[lease]
-        keys = sorted(key for key, entry in self.entries.items() if entry.lease == lease)
+        keys = self.keys_of(lease)
         for key in keys:
-            self._event(kv.EventKind.EXPIRE, key, None)
-        return len(keys)
+            self._write(EventKind.EXPIRE, key, None)
+        return kv.RevokeResult(len(keys), self.revision, more=False)
 
-    def delete_range(self, start: bytes, end: bytes | None) -> kv.DeleteRangeResult:
-        keys = [key for key in sorted(self.entries) if start <= key and (end is None or key < end)]
-        for key in keys:
-            self.delete(key)
-        return kv.DeleteRangeResult(len(keys), self.revision if keys else 0, None)
-
-    def changed(self, start: bytes, end: bytes | None, revision: int) -> bool:
-        return any(
-            event.revision > revision and start <= event.key and (end is None or event.key < end)
-            for event in self.events
-        )
-
-    def delete(self, key: bytes) -> kv.DeleteResult:
-        if key not in self.entries:
-            return kv.DeleteResult(deleted=False, revision=0)
-        self._event(kv.EventKind.DELETE, key, None)
-        return kv.DeleteResult(deleted=True, revision=self.revision)
-
-    def range(self, start: bytes, end: bytes | None, limit: int, last: int) -> kv.RangeResult:
-        keys = [key for key in sorted(self.entries) if start <= key and (end is None or key < end)]
-        items = tuple((key, self.entries[key]) for key in keys[:limit])
-        return kv.RangeResult(items, keys[limit] if len(keys) > limit else None, last)
+    def page(self, asked: Range) -> kv.RangeResult:
+        position = asked.position or last_position(asked.revision or self.revision)
+        if self.is_open and not (asked.position or asked.revision):
+            position = first_position(self.revision) + len(self.snapshots[-1]) - 1
+        writes = self.snapshots[revision_at(position)]
+        snapshot = writes[min(position - first_position(revision_at(position)), len(writes) - 1)]
+        keys = [key for key in sorted(snapshot) if within(key, asked.start, asked.end)]
+        items = [(key, snapshot[key]) for key in keys[: asked.limit]]
+        if asked.keys_only:
+            items = [(key, structs.replace(entry, value=b"")) for key, entry in items]
+        following = keys[asked.limit] if len(keys) > asked.limit else None
+        return kv.RangeResult(tuple(items), following, self.revision, position, len(keys) if asked.count else None)
 
     def holds(self, compare: Compare) -> bool:
-        if compare.target is kv.types.Target.CHANGES:
-            assert isinstance(compare.operand, int)
-            return not self.changed(compare.key, compare.end, compare.operand)
-        entry = self.entries.get(compare.key)
-        held: bytes | int | None
-        if compare.target is kv.types.Target.VALUE:
-            held = None if entry is None else entry.value
-        else:
-            held = 0 if entry is None else entry.version
-        operand = compare.operand
-        match compare.relation:
-            case kv.types.Relation.EQUAL:
-                return held == operand
-            case kv.types.Relation.NOT_EQUAL:
-                return held != operand
-        if held is None or operand is None:
-            return False
-        less = compare.relation is kv.types.Relation.LESS
-        return held < operand if less else held > operand  # type: ignore[operator]
+        relation, operand = RELATIONS[compare.relation], compare.operand
+        is_single = compare.end == b""
+        keys = self.keys(compare.key, compare.key + b"\0" if is_single else compare.end)
+        held = [getattr(self.entries[key], compare.target.name.lower()) for key in keys]
+        if compare.target is not Target.VALUE:
+            return all(relation(each, operand) for each in held or [0])
+        if held and operand is not None:
+            return all(relation(each, operand) for each in held)
+        is_comparable = bool(held or is_single) and relation in (operator.eq, operator.ne)
+        return is_comparable and relation(held[0] if held else None, operand)
+
+    def plan(self, part: kv.TxnOperation) -> Any:
+        """Decide all that depends on the store before the first write; return what executes the part."""
+        match part:
+            case Txn(compares, then, otherwise):
+                succeeded = all(map(self.holds, compares))
+                steps = [self.plan(each) for each in (then if succeeded else otherwise)]
+                return lambda: kv.TxnResult(succeeded, tuple([step() for step in steps]), self.revision)
+            case Put():
+                written = self._resolved(part)
+                return lambda: self.put(part.key, *written)
+            case Delete(key):
+                return lambda: kv.DeleteResult(self.delete(key, key + b"\0") > 0, self.revision)
+            case DeleteRange(start, end):
+                return lambda: kv.DeleteRangeResult(self.delete(start, end), self.revision, None)
+            case Get(key):
+                return lambda: self.entries.get(key)
+            case Range():
+                return lambda: self.page(part)
+
+    def delete(self, start: bytes, end: bytes | None) -> int:
+        keys = self.keys(start, end)
+        for key in keys:
+            self._write(EventKind.DELETE, key, None)
+        return len(keys)
+
+    def _resolved(self, put: Put) -> tuple[bytes, int | None, int, str]:
+        held = self.entries.get(put.key)
+        if held is None and (put.keep_value or put.keep_lease):
+            raise Refused("no_key")
+        if put.lease and put.lease not in self.leases:
+            raise Refused("no_lease")
+        value = held.value if held and put.keep_value else put.value
+        if held and put.keep_lease:
+            return value, held.expires_ns, held.lease, self.owners[put.key]
+        return value, None if put.ttl is None else self.after(put.ttl), put.lease, self.name
 
 
-class KeyValueMachine(RuleBasedStateMachine):
-    @initialize()
-    def start(self) -> None:
-        options = {"history_revisions": HISTORY}
+class Run:
+    """Random steps of root and of a tenant with the prefix "b", each compared with the model."""
+
+    def __init__(self, seed: int) -> None:
+        self.random = random.Random(seed)
+        self.evicts = seed % 2 == 1
+        options = {"history_seconds": HISTORY_SECONDS} | ({"history_bytes": SMALL_HISTORY_BYTES} if self.evicts else {})
         self.client = Client(**options)
-        self.twin = Client(**options)  # executes the same, hashes after each operation, is restarted
+        self.twin = Client(**options)  # executes the same, hashes after each batch, is restarted
         self.model = Model()
-
-    def ask(self, operation: bytes) -> Ok | Error:
-        due_ns = self.client.state.due_ns  # may be earlier than the first expiry, if that key was written again
-        answer = self.client.call(operation)
-        self.model.revision += 1
-        self.model.expire(self.client.time_ns)
-        if due_ns is not None and due_ns <= self.client.time_ns:  # the removal had a revision of its own
-            self.model.revision += 1
-        assert self.twin.call(operation) == answer
-        self.twin.state.root()
-        return answer
-
-    def value(self, operation: bytes) -> bytes:
-        answer = self.ask(operation)
-        assert isinstance(answer, Ok), answer
-        return answer.value
-
-    @rule(seconds=st.sampled_from([0.5, 2, 9, 40]))
-    def time_passes(self, seconds: float) -> None:
-        self.client.pass_time(seconds)
-        self.twin.pass_time(seconds)
-
-    @rule(key=KEYS, value=VALUES, ttl=TTLS)
-    def put(self, key: bytes, value: bytes, ttl: float | None) -> None:
-        assert kv.decode_put(self.value(kv.encode_put(key, value, ttl))) == self.model.put(key, value, ttl)
-
-    @rule(key=KEYS)
-    def delete(self, key: bytes) -> None:
-        assert kv.decode_delete(self.value(kv.encode_delete(key))) == self.model.delete(key)
-
-    @rule(key=KEYS)
-    def get(self, key: bytes) -> None:
-        assert kv.decode_get(self.value(kv.encode_get(key))) == self.model.entries.get(key)
-
-    @rule(key=KEYS, expected=st.none() | VALUES, new=st.none() | VALUES, ttl=TTLS)
-    def cas(self, key: bytes, expected: bytes | None, new: bytes | None, ttl: float | None) -> None:
-        result = kv.decode_cas(self.value(kv.encode_cas(key, expected, new, ttl)))
-        held = self.model.entries.get(key)
-        swapped = expected == (None if held is None else held.value)
-        revision = 0
-        if swapped and new is not None:
-            revision = self.model.put(key, new, ttl)
-        elif swapped:
-            revision = self.model.delete(key).revision
-        assert result == kv.CasResult(swapped, revision, held)
-
-    @rule(lease=LEASES, ttl=st.sampled_from([1, 3, 8]))
-    def grant(self, lease: int, ttl: float) -> None:
-        answer = self.ask(kv.encode_lease_grant(lease, ttl))
-        model = self.model
-        if lease in model.leases:
-            assert isinstance(answer, Error)
-            assert answer.code == "lease_exists"
-        else:
-            assert isinstance(answer, Ok)
-            model.leases[lease] = model.after(ttl), ttl
-
-    @rule(lease=LEASES, revoked=st.booleans(), key=KEYS, value=VALUES)
-    def use_a_lease(self, lease: int, revoked: bool, key: bytes, value: bytes) -> None:
-        """Keep the lease alive or revoke the lease, and write a key with the lease."""
-        answer = self.ask((kv.encode_lease_revoke if revoked else kv.encode_lease_keep_alive)(lease))
-        model = self.model
-        if lease not in model.leases:
-            assert isinstance(answer, Error)
-            assert answer.code == "no_lease"
-            return
-        assert isinstance(answer, Ok)
-        if revoked:
-            assert kv.decode_lease_revoke(answer.value).deleted == model.revoke(lease)
-            return
-        ttl = model.leases[lease][1]
-        assert kv.decode_lease_keep_alive(answer.value) == ttl
-        model.leases[lease] = model.after(ttl), ttl
-        assert kv.decode_put(self.value(kv.encode_put(key, value, lease=lease))) == model.put(key, value, None, lease)
-        keys = kv.decode_lease_status(self.value(kv.encode_lease_status(lease))).keys
-        assert keys == tuple(sorted(key for key, entry in model.entries.items() if entry.lease == lease))
-
-    @rule(start=KEYS, end=st.none() | KEYS)
-    def delete_range(self, start: bytes, end: bytes | None) -> None:
-        result = kv.decode_delete_range(self.value(kv.encode_delete_range(start, end)))
-        assert result == self.model.delete_range(start, end)
-
-    @rule(back=st.integers(0, 30))
-    def compact(self, back: int) -> None:
-        revision = self.model.last - back
-        if revision >= 1:
-            self.model.oldest = max(self.model.oldest, revision)
-            assert kv.decode_compact(self.value(kv.encode_compact(revision))) >= self.model.oldest
-
-    @rule(
-        compares=st.lists(COMPARES, max_size=2),
-        unchanged=st.lists(st.tuples(KEYS, st.none() | KEYS, st.integers(0, 5)), max_size=1),
-        then=st.lists(OPERATIONS, max_size=4),
-        otherwise=st.lists(OPERATIONS, max_size=4),
-        refused=st.booleans(),
-    )
-    def transact(self, compares, unchanged, then, otherwise, refused) -> None:
-        if refused:  # all earlier effects of the transaction are undone
-            bad = Put(b"", b"")
-            answer = self.ask(kv.encode_txn(compares, [*then, bad], [*otherwise, bad]))
-            assert isinstance(answer, Error)
-            assert answer.code in ("bad_key", "no_lease")
-            return
-        seen = [max(self.model.last - back, 0) for _, _, back in unchanged]
-        ranges = [Compare.unchanged(start, end, at) for (start, end, _), at in zip(unchanged, seen, strict=True)]
-        answer = self.ask(kv.encode_txn([*compares, *ranges], then, otherwise))
-        model = self.model
-        is_known = all(at >= model.oldest - 1 for at in seen)  # compacted history is never called unchanged
-        succeeded = is_known and all(model.holds(compare) for compare in [*compares, *ranges])
-        branch = then if succeeded else otherwise
-        if any(isinstance(part, Put) and part.lease and part.lease not in model.leases for part in branch):
-            assert isinstance(answer, Error)
-            assert answer.code == "no_lease"
-            return
-        assert isinstance(answer, Ok)
-        result = kv.decode_txn(answer.value, then, otherwise)
-        assert result.succeeded == succeeded
-        told = len(model.events)
-        last = self.history_before(model)
-        for operation, part in zip(branch, result.results, strict=True):
-            match operation:
-                case Put(key, value, ttl, lease):
-                    assert part == model.put(key, value, ttl, lease)
-                case Delete(key):
-                    assert part == model.delete(key)
-                case DeleteRange(start, end):
-                    assert part == model.delete_range(start, end)
-                case Get(key):
-                    assert part == model.entries.get(key)
-                case Range(start, end, limit):
-                    assert part == model.range(start, end, limit, last)
-        assert result.revision == (model.revision if len(model.events) > told else 0)
-
-    @staticmethod
-    def history_before(model: Model) -> int:
-        """The store's revision as running operations see it: the revision of the last operation before."""
-        return max((event.revision for event in model.events if event.revision < model.revision), default=0)
-
-    @rule(start=KEYS, end=st.none() | KEYS, limit=st.integers(1, 5))
-    def range(self, start: bytes, end: bytes | None, limit: int) -> None:
-        result = kv.decode_range(self.value(kv.encode_range(start, end, limit)))
-        assert result == self.model.range(start, end, limit, self.history_before(self.model))
-
-    @rule()
-    def nonsense(self) -> None:
-        assert isinstance(self.ask(b"nonsense"), Error)
-
-    @rule()
-    def checkpoint(self) -> None:
         for each in (self.client, self.twin):
-            each.state.checkpoint(each.seq)
-        self.twin.state.release_below(self.twin.seq)
-        self.twin.state.collect_garbage()
+            each.name = ROOT
+            each.admit(**{TENANT: b"b"})
+            for prefix in (b"", b"b"):
+                each.change_rights("set-quota", prefix, 1 << 30, None)
 
-    @rule()
+    # --- what is drawn
+
+    def chance(self, probability: float) -> bool:
+        return self.random.random() < probability
+
+    def a_value(self) -> bytes:
+        return self.random.choice([b"1", b"2"]) * self.random.choice(SIZES)
+
+    def a_range(self) -> tuple[bytes, bytes | None]:
+        start = self.random.choice([b"", *KEYS])
+        return start, self.random.choice([None, None, start + b"\0", *KEYS])
+
+    def a_put(self, keys: list[bytes] = KEYS) -> Put:
+        return Put(self.random.choice(keys), self.a_value(), self.random.choice([None, None, None, 1, 3, 30]))
+
+    def a_page(self, *, revision: int = 0, position: int = 0) -> Range:
+        limit = self.random.choice([0, 1, 2, 9, 9])
+        return Range(*self.a_range(), limit, revision, position, count=self.chance(0.7), keys_only=self.chance(0.2))
+
+    def a_compare(self) -> Compare:
+        choice, revision = self.random.choice, self.model.revision
+        target = choice(list(Target))
+        operands: dict[Target, list[Any]] = {
+            Target.VALUE: [None, self.a_value(), self.a_value()],
+            Target.VERSION: [0, 1, 2],
+            Target.LEASE: [0, *LEASES],
+        }
+        operand = choice(operands.get(target, [0, revision, revision - 3]))
+        compare = Compare(choice(KEYS), target, choice(list(Relation)), operand)
+        return choice([compare, compare, compare.as_prefix(), compare.up_to(choice([None, *KEYS]))])
+
+    def a_transaction(self, revisions: list[int], depth: int = 0) -> Txn:
+        compares = [self.a_compare() for _ in range(self.random.randrange(3))]
+        then, otherwise = ([self.a_part(revisions, depth) for _ in range(self.random.randrange(6))] for _ in range(2))
+        return Txn(compares, then, otherwise)
+
+    def a_part(self, revisions: list[int], depth: int) -> kv.TxnOperation:
+        choice = self.random.choice
+        key = choice(KEYS)
+        if depth < 3 and self.chance(0.12):
+            return self.a_transaction(revisions, depth + 1)
+        if self.chance(0.12):
+            kept = [Put(key, b"", keep_value=True), Put(key, self.a_value(), keep_lease=True)]
+            return choice([*kept, Put(key, self.a_value(), lease=choice(LEASES))])
+        reads: list[kv.TxnOperation] = [Get(key), self.a_page(), self.a_page(revision=choice(revisions))]
+        return choice([*reads, self.a_put(), self.a_put(), self.a_put(), Delete(key), DeleteRange(*self.a_range())])
+
+    # --- steps
+
+    def batch(self, operations: Sequence[bytes], name: str = ROOT) -> list[Ok | Error]:
+        results, work = self.client.batch(operations, name)
+        assert self.twin.batch(operations, name) == (results, work)
+        self.twin.state.root()
+        self.model.begin_batch(name, self.client.time_ns)
+        return results
+
+    def value(self, operation: bytes, name: str = ROOT) -> bytes:
+        (result,) = self.batch([operation], name)
+        assert isinstance(result, Ok), result
+        return result.value
+
+    def code(self, operation: bytes, name: str = ROOT) -> str:
+        (result,) = self.batch([operation], name)
+        return result.code if isinstance(result, Error) else ""
+
+    def a_client(self) -> tuple[str, list[bytes]]:
+        return (TENANT, TENANT_KEYS) if self.chance(0.6) else (ROOT, KEYS)
+
+    def time_passes(self) -> None:
+        seconds = self.random.choice([0.5, 2, 2, 9, 25])
+        for each in (self.client, self.twin):
+            each.pass_time(seconds)
+
+    def put(self) -> None:
+        name, keys = self.a_client()
+        put = self.a_put(keys)
+        assert kv.decode_put(self.value(kv.encode_put(put.key, put.value, put.ttl), name)) == self.model.plan(put)()
+
+    def bundle(self) -> None:
+        name, keys = self.a_client()
+        keys = self.random.sample(keys, self.random.randint(1, 3))
+        puts = [(self.random.choice(keys), self.a_value()) for _ in range(self.random.choice([2, 5, 20, 70]))]
+        for put, result in zip(puts, self.batch([kv.encode_put(*put) for put in puts], name), strict=True):
+            assert isinstance(result, Ok)
+            self.model.is_open = False
+            assert kv.decode_put(result.value) == self.model.put(*put)
+
+    def delete(self) -> None:
+        name, keys = self.a_client()
+        key = self.random.choice(keys)
+        assert kv.decode_delete(self.value(kv.encode_delete(key), name)) == self.model.plan(Delete(key))()
+
+    def delete_range(self) -> None:
+        keys = self.a_range()
+        result = kv.decode_delete_range(self.value(kv.encode_delete_range(*keys)))
+        assert result == self.model.plan(DeleteRange(*keys))()
+
+    def swap(self) -> None:
+        put, model = self.a_put(), self.model
+        present = getattr(model.entries.get(put.key), "value", None)
+        expected, new = self.random.choice([None, b"", present, present]), self.random.choice([None, put.value])
+        result = kv.decode_cas(self.value(kv.encode_cas(put.key, expected, new, put.ttl)))
+        held = model.entries.get(put.key)
+        if swapped := expected == (held and held.value):
+            model.plan(Delete(put.key) if new is None else put)()
+        assert result == kv.CasResult(swapped, model.revision, held)
+
+    def lease(self) -> None:
+        """Grant a lease or keep the lease alive, and attach a key."""
+        lease, ttl, model = self.random.choice(LEASES), self.random.choice([1, 8, 30]), self.model
+        (result,) = self.batch([kv.encode_lease_keep_alive(lease)])
+        assert isinstance(result, Ok) == (lease in model.leases)
+        if isinstance(result, Ok):
+            ttl = model.leases[lease][1]
+            assert kv.decode_lease_keep_alive(result.value) == kv.LeaseResult(ttl * SECOND, model.revision)
+            model.leases[lease] = model.after(ttl), ttl
+        assert self.code(kv.encode_lease_grant(lease, ttl)) == ("lease_exists" if lease in model.leases else "")
+        model.leases.setdefault(lease, (model.after(ttl), ttl))
+        put = Put(self.random.choice(KEYS), self.a_value(), lease=lease)
+        assert kv.decode_put(self.value(kv.encode_put(put.key, put.value, lease=lease))) == model.plan(put)()
+        assert list(kv.decode_lease_status(self.value(kv.encode_lease_status(lease))).keys) == model.keys_of(lease)
+
+    def revoke(self) -> None:
+        lease = self.random.choice(LEASES)
+        (result,) = self.batch([kv.encode_lease_revoke(lease)])
+        if isinstance(result, Ok):
+            assert kv.decode_lease_revoke(result.value) == self.model.revoke(lease)
+        else:
+            assert (result.code, lease in self.model.leases) == ("no_lease", False)
+
+    def compact(self) -> None:
+        name, model = self.a_client()[0], self.model
+        revision = model.revision - self.random.choice([0, 3, 30, 100])
+        is_new = revision > max(model.compacted[ROOT], model.compacted[name])
+        assert self.code(kv.encode_compact(revision), name) == ("" if is_new else "compacted")
+        if is_new:
+            model.compacted[name] = max(model.compacted[name], revision)
+
+    def transact(self) -> None:
+        while (due_ns := self.client.state.due_ns) is not None and due_ns <= self.client.time_ns + 1:
+            self.batch([])  # so that the transaction's batch removes no history
+        kept = range(min(self.oldest(b"", None), self.model.revision), self.model.revision + 1)
+        asked = self.a_transaction([self.model.revision, self.random.choice(kept)])
+        (result,) = self.batch([kv.encode_txn(asked.compare, asked.then, asked.otherwise)])
+        if isinstance(result, Ok):
+            assert kv.decode_txn(result.value, asked.then, asked.otherwise) == self.model.plan(asked)()
+        else:
+            with pytest.raises(Refused, match=result.code):
+                self.model.plan(asked)
+
+    def fail_after_writes(self) -> None:
+        parts: list[kv.TxnOperation] = [self.a_put(), DeleteRange(), Range(revision=1 << 40)]
+        assert self.code(kv.encode_txn([], parts)) == "future_revision"
+
     def restart(self) -> None:
-        """The twin restarts from a checkpoint with nothing but the state."""
-        self.checkpoint()
-        blocks = blocks_at(self.twin.state, self.twin.seq)
-        again = Client(**self.twin.options)
-        again.seq, again.time_ns = self.twin.seq, self.twin.time_ns
-        again.state.restore(again.seq, blocks)
-        self.twin = again
+        """The twin restarts from a checkpoint with nothing but the state, and so counts size and quotas anew."""
+        old = self.twin
+        for each in (self.client, old):
+            each.state.checkpoint(each.seq)
+        self.twin = Client(**old.options)
+        self.twin.seq, self.twin.time_ns = old.seq, old.time_ns
+        self.twin.state.restore(old.seq, blocks_at(old.state, old.seq))
+        assert self.twin.state.store_bytes == self.client.state.store_bytes
+        assert self.twin.state.quotas == self.client.state.quotas
 
-    @invariant()
-    def the_history_is_that_of_the_model_as_far_as_it_reaches(self) -> None:
-        if not self.model.revision:
-            return
-        answer = self.client.query(kv.encode_status())
-        assert isinstance(answer, Ok)
-        status = kv.decode_status(answer.value)
-        assert status.expiring == len(self.model.expiring) + len(self.model.leases)
-        assert status.revision == self.model.last
-        kept = [event for event in self.model.events if event.revision >= status.oldest]
-        assert self.client.events(status.oldest, previous=True) == kept
-        wanted = {event.revision for event in self.model.events if event.revision >= self.model.oldest}
-        assert len({event.revision for event in kept}) >= min(HISTORY, len(wanted))
+    # --- what holds after any step
 
-    @invariant()
-    def the_root_depends_on_the_operations_and_checkpoints_alone(self) -> None:
+    def oldest(self, start: bytes, end: bytes | None) -> int:
+        return kv.decode_status(self.client.answer(kv.encode_status((start, end)))).oldest
+
+    def check_present(self) -> None:
+        model, status = self.model, kv.decode_status(self.client.answer(kv.encode_status()))
+        model.is_open = False
+        expiring = len(model.leases) + sum(entry.expires_ns is not None for entry in model.entries.values())
+        assert (status.revision, status.compacted) == (model.revision, model.compacted[ROOT])
+        assert (status.keys, status.expiring) == (len(model.entries), expiring)
+        sizes = {key: KEY_COSTS + len(key) + len(entry.value) for key, entry in model.entries.items()}
+        assert status.size == sum(sizes.values())
+        for prefix, usage, _ in self.client.state.quotas:
+            under = [size for key, size in sizes.items() if key.startswith(prefix)]
+            assert usage == (sum(under), len(under))
+        assert kv.decode_range(self.client.answer(kv.encode_range())) == model.page(Range())
         assert self.client.state.root() == self.twin.state.root()
 
+    def check_events(self) -> None:
+        """The history of a range is whole from where the service says, and reaches as far back as was promised."""
+        model, (start, end) = self.model, self.a_range()
+        oldest = self.oldest(start, end)
+        compacted = model.compacted[ROOT]
+        aged = sum(time_ns + HISTORY_SECONDS * SECOND <= model.now_ns for time_ns in model.written_ns)
+        assert compacted <= oldest <= (model.revision + 1 if self.evicts else max(compacted, aged))
+        since = self.random.choice([oldest, self.random.randint(oldest, model.revision + 1)])
+        wanted = [event for event in model.events if event.revision >= since and within(event.key, start, end)]
+        assert self.client.events(since, start, end, previous=True) == wanted
 
-TestKeyValue = pytest.mark.timeout(300)(KeyValueMachine.TestCase)
-TestKeyValue.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+    def check_revision(self, revision: int) -> None:
+        """A page after a revision, and after one of its writes, is the model's.  Only old revisions are refused."""
+        position = first_position(revision) + self.random.randrange(len(self.model.snapshots[revision]))
+        for asked in (self.a_page(revision=revision), self.a_page(position=position)):
+            answer = self.client.query(kv.encode_page(asked))
+            if isinstance(answer, Ok):
+                assert kv.decode_range(answer.value) == self.model.page(asked)
+                assert asked.position or revision >= self.model.compacted[ROOT]
+            else:
+                assert answer.code == "compacted"
+                assert revision < self.oldest(asked.start, asked.end)
+
+    def check_kept_revisions(self, most: int) -> None:
+        oldest = min(self.oldest(key, key + b"\0") for key in KEYS)
+        kept = range(max(oldest - 2, 1), self.model.revision + 1)
+        for revision in self.random.sample(kept, min(most, len(kept))):
+            self.check_revision(revision)
+
+    def check_that_aged_history_leaves_nothing(self) -> None:
+        self.bundle()
+        self.lease()
+        model = self.model
+        for _ in range(3 * HISTORY_SECONDS // 5):  # keys with a ttl expire meanwhile, and their events age too
+            for each in (self.client, self.twin):
+                each.pass_time(5)
+            self.batch([kv.encode_lease_keep_alive(lease) for lease in model.leases])
+            model.leases = {lease: (model.after(ttl), ttl) for lease, (_, ttl) in model.leases.items()}
+        self.restart()
+        self.check_present()
+        entries, leases = model.entries.values(), len(model.leases)
+        counts = {
+            records.HEAD: 1,
+            records.TABLE: len(entries),
+            records.VALUES: sum(len(entry.value) > records.SHORT_VALUE_BYTES_MAX for entry in entries),
+            records.KEYS_OF_LEASE: sum(entry.lease != 0 for entry in entries),
+            records.LEASES: leases,
+            records.EXPIRY_QUEUE: leases,
+            records.TURNS: min(leases, 1),
+            records.NAMES: min(leases, 1),
+        }
+        assert [key[:1] for key in self.client.records()] == sorted(k for k, n in counts.items() for _ in range(n))
+
+
+@pytest.mark.parametrize("seed", [*range(4), *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 24)]])
+def test_the_service_answers_as_a_list_of_snapshots_does(seed):
+    run = Run(seed)
+    steps = {
+        run.put: 12,
+        run.transact: 12,
+        run.time_passes: 6,
+        run.delete: 5,
+        run.lease: 4,
+        run.bundle: 3,
+        run.swap: 3,
+        run.delete_range: 1,
+        run.revoke: 1,
+        run.compact: 1,
+        run.fail_after_writes: 1,
+        run.restart: 1,
+    }
+    for number, step in enumerate(run.random.choices(list(steps), list(steps.values()), k=STEPS), start=1):
+        step()
+        run.check_present()
+        run.check_kept_revisions(most=run.model.revision if number % 50 == 0 else 1)
+        if number % 4 == 0:
+            run.check_events()
+    run.check_that_aged_history_leaves_nothing()

@@ -1,4 +1,4 @@
-"""Puts that the key-value service executes together, for speed, have the results and the state of single puts."""
+"""Puts that the key-value service executes together, for speed, have the results, keys and events of single puts."""
 
 from collections.abc import Callable
 
@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
 from bft.service import Context
+from bft.service.results import Ok, decode_result
 
 SECOND = 10**9
 KEYS = st.sampled_from([b"a", b"b", b"c"])
@@ -44,17 +45,31 @@ class OneByOne(kv.KeyValue):
 
 
 def outcome(service: Callable[..., kv.KeyValue], bundles: list[tuple[list[bytes], int, int]]) -> list[object]:
-    """All results, their work and the root after each bundle."""
-    state = ReplicatedState(service(history_revisions=40))
+    """All results, and what clients can read after each bundle.  The roots differ: the history has other records."""
+    state = ReplicatedState(service())
     time_ns = 1000 * SECOND
     told: list[object] = []
     for seq, (operations, pause_s, budget) in enumerate(bundles, start=1):
         time_ns += pause_s * SECOND
-        done = state.apply_all(operations, client=bytes(32), client_name="ada", seq=seq, time_ns=time_ns, budget=budget)
-        told += [done, state.root()]
+        state.pass_time(seq=seq, time_ns=time_ns)
+        done: list[bytes] = []
+        while left := operations[len(done) :]:
+            done += state.apply_all(left, client=bytes(32), client_name="ada", seq=seq, time_ns=time_ns, budget=budget)[
+                0
+            ]
+        told += [done, state.store_bytes, read(state, kv.encode_range()), read(state, kv.encode_status())]
+    for revision in range(1, kv.decode_status(read(state, kv.encode_status())).revision + 1):
+        told.append(read(state, kv.encode_range(revision=revision)))
+        told.append(read(state, kv.encode_events(revision, previous=True, until=revision)))
     return told
 
 
+def read(state: ReplicatedState, operation: bytes) -> bytes:
+    result = decode_result(state.query(operation, client=bytes(32), client_name="ada"))
+    assert isinstance(result, Ok), result
+    return result.value
+
+
 @given(BUNDLES)
-def test_puts_that_are_executed_together_have_the_results_and_state_of_single_ones(bundles) -> None:
+def test_puts_that_are_executed_together_have_the_results_keys_and_events_of_single_ones(bundles) -> None:
     assert outcome(kv.KeyValue, bundles) == outcome(OneByOne, bundles)

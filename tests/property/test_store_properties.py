@@ -187,6 +187,10 @@ class KeySpaceAgainstDict(RuleBasedStateMachine):
         expected = inside[::-1] if reverse else inside
         assert list(self.space.range(start, end, limit=limit, reverse=reverse)) == expected[:limit]
 
+    @rule(start=FEW_KEYS, end=st.none() | FEW_KEYS)
+    def count(self, start: bytes, end: bytes | None) -> None:
+        assert self.space.count(start, end)[0] == sum(key >= start and (end is None or key < end) for key in self.model)
+
     @precondition(lambda self: self.before is None)
     @rule()
     def checkpoint(self) -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from bft.kv.history import History
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND
 from bft.sim.simulation import Simulation, scenario
@@ -21,6 +22,24 @@ def test_a_replica_that_was_cut_off_fetches_a_tree_of_three_levels_with_long_val
     blocks = list(snapshot.export())
     assert decode_node(blocks[0]).height >= 2
     assert sum(map(is_record, blocks)) > simulation.options.parameters.transfer_nodes_max
+
+
+def test_history_is_removed_for_its_age_and_for_its_size(monkeypatch):
+    calls: set[str] = set()
+
+    def noting(name):
+        remove = getattr(History, name)
+
+        def noted(*arguments):
+            calls.add(name)
+            return remove(*arguments)
+
+        return noted
+
+    for name in ("_remove_aged", "_remove_excess"):
+        monkeypatch.setattr(History, name, noting(name))
+    scenario(1, ballast=True, requests=30)
+    assert calls == {"_remove_aged", "_remove_excess"}
 
 
 def test_a_scrub_that_deletes_blocks_in_use_is_a_violation(monkeypatch):

@@ -35,7 +35,7 @@ def test_seven_replicas_keep_every_promise_under_drawn_faults(seed):
 
 
 @pytest.mark.campaign
-@pytest.mark.parametrize("n", [1, 2, 3, 5, 6, 10, pytest.param(13, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("n", [1, 2, 3, 5, 6, *[pytest.param(n, marks=pytest.mark.slow) for n in (10, 13)]])
 def test_clusters_of_other_sizes_keep_every_promise_under_drawn_faults(n):
     simulate(SimOptions.draw(1, n))
 

@@ -1,13 +1,20 @@
-"""`bft etcd` serves no client without authentication on an address that other machines reach."""
+"""`bft etcd` serves no client without authentication on an address that other machines reach.
 
+`bft etcd import` ends with one line that says what to do next.
+"""
+
+import socket
+from contextlib import nullcontext
 from datetime import datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import grpc
 import pytest
 
 from bft.cli import main
 from bft.errors import ExitCode
+from bft.etcd.importer import Imported
 from bft_crypto import ca
 from tests.unit.etcd.served import served
 
@@ -76,3 +83,58 @@ def test_clients_are_let_in_when_the_old_certificate_of_a_renewed_ca_has_expired
     options = ["--listen", "10.0.0.5:2379", "--certificate", str(certificate), "--key", str(key)]
     assert main.run(["etcd", str(cluster), *options, "--admit", str(tmp_path / "alice.crt")]) == ExitCode.OK
     assert answers
+
+
+# --- bft etcd import
+
+
+@pytest.mark.parametrize(
+    ("options", "advice", "code"),
+    [
+        ("--endpoint 10.0.0.9:2379", "write https://host:port", ExitCode.USAGE),
+        ("--endpoint https://a:1 --cert a.crt", "--cert and --key belong together", ExitCode.USAGE),
+        ("--endpoint http://a:1 --cacert ca.crt", "begins with https://", ExitCode.USAGE),
+        ("--endpoint http://a:1 --holder clients/a", "(see bft etcd import --help)", ExitCode.USAGE),
+        ("--endpoint https://a:1 --cacert missing.crt", "missing.crt: No such file", ExitCode.CONFIGURATION),
+        ("--endpoint https://a:1 --cert a.crt --key a.key", "give --cert and --key", ExitCode.CONFIGURATION),
+    ],
+)
+def test_an_import_that_cannot_work_is_refused(tmp_path: Path, capsys, options: str, advice: str, code: int) -> None:
+    assert main.run(["etcd", "import", str(tmp_path), *options.split()]) == code
+    assert advice in capsys.readouterr().err
+
+
+@pytest.fixture
+def run_import(tmp_path: Path, monkeypatch):
+    """Runs the command without a cluster, on an endpoint where nothing listens."""
+    monkeypatch.setattr("bft.client.connect", lambda *_, **__: nullcontext(SimpleNamespace(call=None)))
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        yield lambda: main.run(["etcd", "import", str(tmp_path), "--endpoint", url])
+
+
+def test_an_etcd_that_does_not_answer_is_one_line(run_import, capsys) -> None:
+    assert run_import() == ExitCode.ENVIRONMENT
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "check --endpoint" in line
+
+
+def test_an_interrupted_import_says_to_run_the_import_again(run_import, capsys, monkeypatch) -> None:
+    async def interrupted(*_, **__) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("bft.etcd.importer.import_store", interrupted)
+    assert run_import() == 130
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "run the import again" in line
+
+
+@pytest.mark.parametrize("later", [0, 2])
+def test_an_import_warns_only_if_etcd_has_changed(run_import, capsys, monkeypatch, later: int) -> None:
+    async def imported(*_, **__) -> Imported:
+        return Imported(revision=5, keys=3, leases=1, later_revisions=later)
+
+    monkeypatch.setattr("bft.etcd.importer.import_store", imported)
+    assert run_import() == ExitCode.OK
+    assert ("warning: etcd went on to revision" in capsys.readouterr().err) is bool(later)

@@ -1,4 +1,4 @@
-"""`bft kv` where no cluster answers; tests/e2e has the rest."""
+"""`bft kv` where no cluster answers; tests/integration and tests/e2e have the rest."""
 
 import json
 
@@ -105,6 +105,10 @@ def test_what_is_not_text_is_base64_in_json():
         (("--then", "put k"), "is none of"),
         (("--then", "put k v ttl=soon"), "could not convert"),
         (("--then", "put k 'v"), "No closing quotation"),
+        (("--if", "exists k everywhere", "--then", "get k"), "may be prefix or end=END"),
+        (("--then", "put k v lease=mine"), "invalid literal"),
+        (("--then", "txn --if 'exists k'"), "at least one --then or --else"),
+        (("--then", "txn --then get k"), "each with one quoted text"),
     ],
 )
 def test_a_transaction_that_makes_no_sense_is_one_line(bft, cluster, options, says):
@@ -124,6 +128,12 @@ def test_a_call_that_cannot_be_made_is_one_line(bft, cluster, options, code):
     assert_one_line(result.err)
 
 
+def test_a_stale_read_is_of_a_checkpoint_and_of_no_revision(bft, cluster):
+    result = bft("kv", "get", "x", "--consistency", "stale", "--revision", "2", "--cluster", cluster)
+    assert result.code == ExitCode.USAGE
+    assert_one_line(result.err)
+
+
 def test_a_watch_of_a_prefix_or_of_a_key(bft, cluster):
     result = bft("kv", "watch", "a", "--key", "b", "--cluster", cluster)
     assert result.code == ExitCode.USAGE
@@ -140,6 +150,7 @@ def test_what_steers_a_terminal_is_escaped_in_a_line():
     [
         ("get", "x", "--timeout", "nan"), ("watch", "--timeout", "nan"), ("put", "x", "1", "--ttl", "nan"),
         ("get", "x", "--consistency", "stale", "--max-age", "nan"), ("watch", "--since", str(1 << 64)),
+        ("lease", "renew", "0"), ("put", "x", "1", "--lease", str(1 << 63)), ("range", "--revision", "0"),
     ],
 )  # fmt: skip
 def test_what_is_no_number_or_none_of_64_bits_is_one_line(bft, cluster, command):

@@ -10,6 +10,8 @@ from bft import kv
 from bft.codec.auth import KeySigner
 from bft.config import load_cluster
 from bft.errors import ExitCode
+from bft.kv.records import next_entry, value_key
+from bft.kv.types import first_position
 from bft.proofs.receipt import Receipt, make_receipt
 from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import BatchResult, Checkpoint, CheckpointCertificate
@@ -108,18 +110,21 @@ def test_a_missing_receipt_is_one_line(bft, cluster, tmp_path):
     assert result.err == f"error: {tmp_path / 'none'}: No such file or directory\n"
 
 
-def write_proof(cluster: Path, key: bytes, *, signers: tuple[int, ...] = (0, 1, 2)) -> Path:
-    """A proof of a state in which `greeting` is hello."""
+def write_proof(cluster: Path, key: bytes, *, signers: tuple[int, ...] = (0, 1, 2), value: bytes = b"hello") -> Path:
+    """A proof of a state in which `greeting` has the value."""
     config = load_cluster(cluster)
-    stored = bytes([1]) + bytes(24) + b"hello"
+    stored = next_entry(None, first_position(2), value, 0, b"")
     held = {application_key(kv.stored_key(b"greeting")): stored, system_key(b"clock"): (10**18).to_bytes(8, "big")}
+    if (place := value_key(stored)) is not None:
+        held[application_key(place)] = value
     state = snapshot_of(held)
     keys = [PrivateKey.load(cluster / f"replica-{replica}" / "replica.key") for replica in signers]
     checkpoints = [
         KeySigner(key, config.domain).sign(Checkpoint(128, state.root, replica))
         for replica, key in zip(signers, keys, strict=True)
     ]
-    StateProof.of(config, CheckpointCertificate(tuple(checkpoints)), state, kv.stored_key(key)).save(cluster / "p")
+    certificate = CheckpointCertificate(tuple(checkpoints))
+    StateProof.of(config, certificate, state, kv.stored_key(key), kv.KeyValue().referred_key).save(cluster / "p")
     return cluster / "p"
 
 
@@ -133,6 +138,15 @@ def test_a_proof_of_what_is_stored_is_verified_as_well(bft, cluster):
     assert "held        nothing\n" in result.out
     found = json.loads(bft("receipt", "verify", write_proof(cluster, b"greeting"), "--cluster", cluster, "--json").out)
     assert (found["valid"], found["seq"], found["value_base64"]) == (True, 128, "aGVsbG8=")
+
+
+def test_a_proof_shows_a_long_value_and_is_refused_without_the_record_of_that_value(bft, cluster):
+    path = write_proof(cluster, b"greeting", value=b"abc" * 200)
+    assert (
+        json.loads(bft("receipt", "verify", path, "--cluster", cluster, "--json").out)["value_base64"] == "YWJj" * 200
+    )
+    replace(StateProof.load(path), referred_key=b"", referred_nodes=()).save(path)
+    assert bft("receipt", "verify", path, "--cluster", cluster).code == ExitCode.VERIFICATION
 
 
 def test_a_proof_with_too_few_signers_exits_with_8(bft, cluster):

@@ -19,7 +19,7 @@ def changes(*events: Event) -> list[Change]:
 
 
 def answer(*events: Event, following: int) -> Events:
-    return Events(events, following, expiring=False)
+    return Events(events, following)
 
 
 def merger(since: int = 1, n: int = 4) -> EventMerger:
@@ -175,5 +175,5 @@ def test_the_merged_changes_are_the_whole_history_whatever_f_replicas_say(seed, 
                     following = 10**6
                 case _:
                     events = [put(since, b"lie"), *(event for event in events if event.revision > since)]
-        believed += merging.add(replica, since, Events(tuple(events), following, expiring=False))
+        believed += merging.add(replica, since, Events(tuple(events), following))
     assert [event for change in believed for event in change.events] == history

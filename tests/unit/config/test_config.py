@@ -25,7 +25,7 @@ def home(tmp_path):
     cluster = ClusterConfig("c-1", 0, "a.b:C", tmp_path / "ca.crt", tuple(entry(i) for i in range(4)), parameters)
     cluster = replace(
         cluster,
-        service_options={"history_revisions": 7},
+        service_options={"history_seconds": 7},
         store_bytes_max=1 << 33,
         administrators=Administrators.of(2, {"north": entry(0).public_key, "south": entry(1).public_key}),
     )
@@ -44,7 +44,7 @@ def replace_in(path, old, new):
 def test_a_dumped_cluster_reads_back_equal(home):
     found = load_cluster(home)
     assert found == load_cluster(home / "cluster.toml")
-    assert found.service_options == {"history_revisions": 7}
+    assert found.service_options == {"history_seconds": 7}
     assert found.store_bytes_max == 1 << 33
     assert found.administrators.threshold == 2
     assert found.administrators.decides("south", entry(1).public_key)
@@ -91,7 +91,7 @@ def test_environment_variables_override_the_file(home):
         ("cluster.toml", entry(2).public_key.hex(), entry(1).public_key.hex(), "the same public_key"),
         ("cluster.toml", entry(2).public_key.hex(), "00" * 32, '"public_key" is not usable'),
         ("cluster.toml", 'cluster = "c-1"', "", '"cluster" is missing'),
-        ("cluster.toml", "history_revisions = 7", "size = 1.5", "size must be a whole number, a text, true or false"),
+        ("cluster.toml", "history_seconds = 7", "size = 1.5", "size must be a whole number, a text, true or false"),
         ("cluster.toml", "service = ", "service = = ", "not valid TOML"),
         ("cluster.toml", "threshold = 2", "threshold = 3", "3 of 2 administrators can never approve anything"),
         ("cluster.toml", "threshold = 2", "", '"threshold" is missing'),

@@ -4,8 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from bft import kv
+from bft.errors import ApplicationError
 from bft.etcd.checks import check_transaction
 from bft.etcd.errors import KEY_MISSING, KEY_NOT_FOUND, KEY_TWICE, TOO_MANY_OPERATIONS, Refused
+from bft.etcd.kv import KVService
 from bft.etcd.messages import (
     Compare,
     DeleteRangeRequest,
@@ -13,11 +16,8 @@ from bft.etcd.messages import (
     RangeRequest,
     RequestOp,
     TxnRequest,
-    TxnResponse,
 )
-from bft.etcd.mirror import Mirror
-from bft.etcd.transactions import TxnPlan, TxnResponseBuilder
-from bft.kv import Entry, Event, EventKind
+from tests.unit.etcd.cluster import HarnessCluster, gateway_on
 
 KEYS = st.sampled_from([b"", b"\0", b"a", b"b", b"c"])
 NUMBERS = st.sampled_from([-1, 0, 1, 2, 3, 99])
@@ -64,17 +64,18 @@ OPERATIONS = st.recursive(
 
 
 @given(transactions(OPERATIONS))
-def test_any_transaction_is_refused_or_worked_out(request):
-    mirror = Mirror()
-    mirror.apply(1, [Event(1, EventKind.PUT, key, Entry(b"1", 1, 1, 1)) for key in (b"a", b"b")])
-    mirror.apply(2, [Event(2, EventKind.DELETE, b"a", None)])
-    try:
-        check_transaction(request)
-        plan = TxnPlan(mirror, request)
-    except Refused:
-        return
-    answer = TxnResponse()
-    TxnResponseBuilder(plan, mirror.view(), 2, 3).fill(request, answer)
+async def test_any_transaction_is_refused_or_executed(request):
+    cluster = HarnessCluster()
+    cluster.execute(kv.encode_txn([], [kv.Put(b"a", b"1"), kv.Put(b"b", b"1")]))
+    cluster.execute(kv.encode_delete(b"a"))
+    async with gateway_on(cluster) as gateway:
+        try:
+            answer = await KVService(gateway).txn(request)
+        except Refused:
+            return
+        except ApplicationError as error:
+            assert error.code in {"no_key", "no_lease", "future_revision", "compacted"}  # noqa: PT017 (or no error)
+            return
     assert len(answer.responses) == len(request.success if answer.succeeded else request.failure)
 
 

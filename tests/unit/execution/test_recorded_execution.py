@@ -17,7 +17,7 @@ from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.access_control import encode_access_command
 from bft.governance.ports import CertifiedClient, RevokedCertificates
-from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range
+from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range, Txn
 from bft.protocol.messages import (
     Batch,
     ClientKey,
@@ -37,6 +37,7 @@ START_NS = 1_800_000_000 * SECOND
 NAMES = ("admin", "ada", "bob", "eve")
 KEYS = {name: PrivateKey(name.encode().ljust(32)) for name in NAMES}
 REPLICA = KeySigner(PrivateKey(b"replica".ljust(32)), DOMAIN)
+LONG = b"v" * 449
 BIG = b"v" * (1 << 20)
 CHECKPOINT_INTERVAL = 8
 
@@ -67,7 +68,7 @@ class Script:
     """Executes one batch after the other."""
 
     def __init__(self) -> None:
-        self.state = ReplicatedState(kv.KeyValue(history_revisions=300))
+        self.state = ReplicatedState(kv.KeyValue(history_seconds=100, history_bytes=400_000))
         limits = Parameters(
             n=4,
             checkpoint_interval=CHECKPOINT_INTERVAL,
@@ -75,7 +76,7 @@ class Script:
             session_window=16,
             sessions_max=6,
             sessions_per_client_max=2,
-            result_bytes_max=16 << 10,
+            result_bytes_max=128 << 10,
             batch_cost_max=1 << 20,
             session_reply_bytes_max=16 << 10,
         )
@@ -129,23 +130,58 @@ def lines() -> Iterator[str]:
     yield batch("a certificate is refused", register("eve", certificate=b""))
     yield batch("a session is unknown", call("eve", kv.encode_get(b"a")))
     yield batch("eve comes again", register("eve", 2))
+    yield from _import(script)
     yield batch("plain writes", call("ada", *[kv.encode_put(b"a%d" % i, b"%d" % i) for i in range(40)]))
     yield batch("reads", call("bob", kv.encode_get(b"a1"), kv.encode_get(b"none"), kv.encode_range(b"a1", b"a3", 5)))
     yield batch("no operations", call("bob", b"", b"\x93\x01", b"\x92\x63\x00", kv.encode_get(b"")))
     # An opcode, alone and with two arguments: no client may reach with it what only a later version has.
-    later = [bytes((0x91, code)) for code in range(16, 26)] + [bytes((0x93, code, 1, 1)) for code in range(16, 26)]
+    later = [bytes((0x91, code)) for code in range(20, 30)] + [bytes((0x93, code, 1, 1)) for code in range(20, 30)]
     yield batch("operations of later versions", call("bob", *later))
     yield from _keys_and_values(script)
+    yield from _old_revisions(script)
     yield from _leases(script)
     yield from _limits(script)
     yield from _access_control(script)
     yield from _at_random(script)
+    for number in range(3):
+        yield batch(f"the history ages {number}", call("ada", kv.encode_status()), wait_s=60)
     yield from _sessions(script)
     first, second = (REPLICA.sign(Commit(0, 3, bytes([digest]) * 32, 0)) for digest in (1, 2))
     yield batch("a conviction", evidence=(Evidence(first, second),))
     yield batch("a revocation", call("bob", b"revoked 1 2", kind=RequestKind.REVOKE), call("eve", kv.encode_status()))
     yield batch("older lists, and none", *[call("bob", b, kind=RequestKind.REVOKE) for b in (b"revoked 0 1", b"x")])
     yield batch("the revoked come again", register("eve", 2))
+
+
+def _import(script: Script) -> Iterator[str]:
+    batch, call = script.batch, script.call
+    items = [(b"i1", kv.Entry(b"short", 4, 2, 2)), (b"i2", kv.Entry(LONG, 5, 5, 1, None, -9))]
+    begin, end = kv.encode_import_begin(6), kv.encode_import_end(6)
+    yield batch(
+        "an import that is not finished", call("admin", begin, kv.encode_import(6, items, (), holder="ada"), end)
+    )
+    yield batch("nothing else meanwhile", call("ada", kv.encode_get(b"i1"), kv.encode_put(b"i1", b"")))
+    yield batch("an import", call("admin", begin, kv.encode_import(6, items, [(-9, 3)], holder="ada"), end, begin))
+    yield batch("imported keys", call("ada", kv.encode_range(b"i"), kv.encode_range(b"i", revision=5)))
+
+
+def _old_revisions(script: Script) -> Iterator[str]:
+    batch, call = script.batch, script.call
+    yield batch("many versions", call("ada", *[kv.encode_put(b"o", b"%d" % i) for i in range(40)]))
+    yield batch("long values", call("ada", *[kv.encode_put(b"o%d" % (i % 2), LONG + bytes(i)) for i in range(3)]))
+    yield batch("a long key", call("ada", kv.encode_put(b"o" * kv.KEY_BYTES_MAX, b""), kv.encode_delete(b"o0")))
+    for revision in (20, 45, 60, 96, 10**9):
+        reads = [
+            kv.encode_range(b"o", b"oo", 2, revision=revision),
+            kv.encode_range(b"a", None, 1, revision=revision, count=True, keys_only=True),
+            kv.encode_events(revision, b"o", b"oo", previous=True, until=revision + 1),
+        ]
+        yield batch(f"reads at revision {revision}", call("bob", *reads))
+    kept = Put(b"o1", b"", keep_value=True), Put(b"i2", b"new", keep_lease=True)
+    inner = Txn([Compare.lease(b"i2", "==", -9), Compare.absent(b"n")], kept, [Get(b"n")])
+    yield batch("a nested transaction", call("bob", kv.encode_txn((), (Put(b"n", b""), inner, Range(b"n", b"o2")))))
+    alarm = [kv.encode_put(b"n", b"1"), kv.encode_lease_grant(5, 5), kv.encode_delete(b"n"), kv.encode_status()]
+    yield batch("an alarm", call("ada", kv.encode_alarm(3, is_set=True), *alarm, kv.encode_alarm(3, is_set=False)))
 
 
 def _keys_and_values(script: Script) -> Iterator[str]:
@@ -158,7 +194,7 @@ def _keys_and_values(script: Script) -> Iterator[str]:
         (Compare.version(b"a1", ">", 1),),
         (Compare.absent(b"a1"),),
         (Compare.create_revision(b"a3", "<", 9), Compare.mod_revision(b"a3", "!=", 9)),
-        (Compare.unchanged(b"a", b"b", 45), Compare.value(b"none", "==", None)),
+        (Compare.mod_revision(b"a", "<", 99).as_prefix(), Compare.value(b"none", "==", None)),
     )
     then = (Put(b"t", b"1"), Get(b"a1"), Delete(b"a39"), Range(b"a", b"a2", 3), DeleteRange(b"a38", b"a4"))
     for number, compares in enumerate(conditions):
@@ -196,7 +232,7 @@ def _limits(script: Script) -> Iterator[str]:
     batch, call, state = script.batch, script.call, script.state
     yield batch("results that fill a request", call("ada", *[kv.encode_range()] * 9, kv.encode_put(b"late", b"")))
     yield batch(
-        "a key and a value too long", call("ada", kv.encode_put(b"k" * 2049, b""), kv.encode_put(b"k", BIG + BIG))
+        "a key and a value too long", call("ada", kv.encode_put(b"k" * 4001, b""), kv.encode_put(b"k", BIG + BIG))
     )
     yield batch("large values", call("ada", *[kv.encode_put(b"big%d" % i, BIG) for i in range(2)]))
     rows = [call(name, kv.encode_get(b"big0")) for name in ("bob", "bob", "eve")]
@@ -205,12 +241,15 @@ def _limits(script: Script) -> Iterator[str]:
     yield batch("results too large", call("ada", kv.encode_txn((), (Get(b"big0"), Get(b"big1")))))
     compares = [Compare.value(b"big0", "!=", b"other")] * 100
     yield batch("conditions on a large value", call("ada", kv.encode_txn(compares)))
-    state.initial_store_bytes_max = state.store_bytes + 500
+    state.initial_store_bytes_max = state.store_bytes + 1500
     yield batch("a full store", *[call("ada", kv.encode_put(b"f%d" % i, b"f" * 200)) for i in range(4)])
+    yield batch("the status of a full store", call("ada", kv.encode_status()))
     yield batch(
         "what makes room",
         call("ada", kv.encode_delete(b"big0"), kv.encode_delete_range(b"big"), kv.encode_put(b"f9", b"")),
     )
+    yield batch("too much history", call("ada", kv.encode_status(), kv.encode_events(50)))
+    state.initial_store_bytes_max += 1 << 20
 
 
 def _access_control(script: Script) -> Iterator[str]:
@@ -226,7 +265,7 @@ def _access_control(script: Script) -> Iterator[str]:
         ("grant-role", "ada", "clerk"),
         ("grant-role", "bob", "guest"),
         ("revoke-role", "eve", "guest"),
-        ("set-quota", b"a", 4000, 60),
+        ("set-quota", b"a", 18_000, 60),
         ("enable",),
         ("grant-role", "admin", "root"),
         ("enable",),
@@ -244,6 +283,10 @@ def _access_control(script: Script) -> Iterator[str]:
         kv.encode_lease_revoke(3),
     ]
     yield batch("leases and rights", call("ada", *leases), call("bob", *leases), call("eve", kv.encode_delete_range()))
+    status = kv.encode_status((b"a", b"b"))
+    yield batch(
+        "a tenant compacts", call("ada", kv.encode_compact(120), status), call("bob", kv.encode_status((b"b", None)))
+    )
     later = (
         ("revoke-permission", "clerk", b"a", b"b"),
         ("revoke-permission", "clerk", b"a", b"b"),
@@ -269,20 +312,22 @@ def _at_random(script: Script) -> Iterator[str]:
         lambda: kv.encode_put(key(), b"%d" % below(99)),
         lambda: kv.encode_put(key(), b"", ttl=1 + below(4)),
         lambda: kv.encode_put(key(), b"", lease=1 + below(4)),
+        lambda: kv.encode_put(key(), LONG + bytes(below(9))),
         lambda: kv.encode_get(key()),
+        lambda: kv.encode_range(b"r", b"s", below(4), revision=100 + below(200), count=True),
         lambda: kv.encode_delete(key()),
         lambda: kv.encode_range(key(), key(), 1 + below(9)),
         lambda: kv.encode_cas(key(), None, b"new"),
         lambda: kv.encode_cas(key(), b"new", None),
         lambda: kv.encode_delete_range(key(), key()),
-        lambda: kv.encode_events(1 + below(900), previous=bool(below(2))),
+        lambda: kv.encode_events(100 + below(200), previous=bool(below(2))),
         lambda: kv.encode_lease_grant(1 + below(4), 1 + below(4)),
         lambda: kv.encode_lease_keep_alive(1 + below(4)),
         lambda: kv.encode_lease_revoke(1 + below(4)),
         lambda: kv.encode_txn(
-            (Compare.unchanged(b"r", b"s", 300 + below(500)),), (Put(key(), b"t"),), (Delete(key()),)
+            (Compare.mod_revision(b"r", "<", 100 + below(200)).as_prefix(),), (Put(key(), b"t"),), (Delete(key()),)
         ),
-        lambda: kv.encode_compact(1 + below(600)),
+        lambda: kv.encode_compact(1 + below(200)),
     )
     for number in range(60):
         requests = [

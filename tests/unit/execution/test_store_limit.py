@@ -40,7 +40,7 @@ def test_a_full_store_can_be_read_and_its_keys_written_anew(full):
     assert len(full.range().items) == 10
     full.put(b"0", bytes(999))
     full.put(b"0", bytes(1000))
-    for _ in range(100):  # more events than a segment of the history holds
+    for _ in range(100):  # the history grows, and does not count
         full.pass_time(1)
         full.put(b"lease", b"alice", ttl=100)
 
@@ -67,6 +67,33 @@ def test_keys_that_expire_free_space(full):
     full.pass_time(2)
     full.call(kv.encode_status())
     full.put(b"new", b"")
+
+
+def test_a_store_counts_as_full_from_a_refusal_until_the_store_has_more_space(full):
+    assert not full.status().is_full
+    assert full.call(kv.encode_put(b"new", b"")) == NO_SPACE
+    assert full.status().is_full
+    full.put(b"0", bytes(1050))
+    assert full.status().is_full
+    full.put(b"0", bytes(999))
+    assert not full.status().is_full
+
+
+def test_a_store_with_a_raised_limit_no_longer_counts_as_full(full):
+    assert full.call(kv.encode_put(b"new", b"")) == NO_SPACE
+    set_limit(full, full.state.store_bytes_max + 1)
+    assert not full.status().is_full
+
+
+def test_a_replica_that_loads_a_state_knows_whether_the_store_was_full_then(full):
+    states = []
+    for seq in (1, 2):
+        full.state.checkpoint(seq)
+        states.append(blocks_at(full.state, seq))
+        assert full.call(kv.encode_put(b"new", b"")) == NO_SPACE
+    for blocks, is_full in zip(states, (False, True), strict=True):
+        full.state.restore(3, blocks)
+        assert kv.decode_status(full.query(kv.encode_status()).value).is_full == is_full
 
 
 def test_puts_that_are_executed_together_stop_where_the_store_is_full():

@@ -9,7 +9,7 @@ import pytest
 from msgpack import packb
 
 from bft import kv
-from bft.execution.replicated_state import ReplicatedState
+from bft.execution.replicated_state import _FREE_WORK, ReplicatedState
 from bft.kv import KeyValue
 from bft.protocol.parameters import Parameters
 from bft.service import OPERATION_WORK_MAX, Context, StateMachine
@@ -28,6 +28,7 @@ SMALL = [kv.encode_put(b"k%d" % i, b"") for i in range(3000)]
 MANY = [kv.encode_put(b"k%d" % i, b"") for i in range(9000)]
 OF_ONE_LEASE = [kv.encode_lease_grant(7, 60), *[kv.encode_put(b"k%d" % i, b"", lease=7) for i in range(3000)]]
 REFUSED = kv.encode_put(b"", b"")
+REFUSED_LATE: list[object] = [4, b"", None, 1, 1 << 62]  # a range at a future revision: the parts before are executed
 
 
 class Replica:
@@ -69,6 +70,10 @@ def transaction(*parts: list[object], compares: list[object] | None = None) -> b
     return bytes(packb([6, compares or [], list(parts), []]))
 
 
+def long_keys(number: int) -> bytes:
+    return kv.encode_txn([], [kv.Put((b"%d.%d" % (number, i)).rjust(kv.KEY_BYTES_MAX), b"") for i in range(128)])
+
+
 def nested(width: int, depth: int) -> bytes:
     """Arrays of arrays; the innermost hold a number."""
     encoded = b"\x01"
@@ -82,7 +87,7 @@ MOST_EXPENSIVE: dict[str, tuple[list[bytes], Callable[[], Iterator[bytes]]]] = {
     "compares a large value's version": ([LARGE], lambda: repeat(transaction(compares=[[1, 3, b"large", 0]] * 128))),
     "reads too much and is refused": ([LARGE], lambda: repeat(transaction([2, b"large"], [2, b"large"]))),
     "asks for ranges in which nothing is": (SMALL, lambda: repeat(transaction(*[[4, b"z", None, 1]] * 128))),
-    "ranges and is refused": (SMALL, lambda: repeat(transaction(*[[4, b"", None, 1000]] * 9, [1, b"", b""]))),
+    "ranges and is refused": (SMALL, lambda: repeat(transaction(*[[4, b"", None, 1000]] * 9, REFUSED_LATE))),
     "writes many keys": (
         [],
         lambda: (transaction(*[[1, b"%d.%d" % (n, i), b""] for i in range(128)]) for n in range(1024)),
@@ -95,12 +100,17 @@ MOST_EXPENSIVE: dict[str, tuple[list[bytes], Callable[[], Iterator[bytes]]]] = {
     "asks for events": (SMALL * 3, lambda: repeat(kv.encode_events(1, b"z"))),
     "asks for all events": (SMALL * 3, lambda: repeat(kv.encode_events(1))),
     "asks for all events and what was there before": (SMALL * 3, lambda: repeat(kv.encode_events(1, previous=True))),
-    "asks whether ranges changed": (SMALL * 3, lambda: repeat(transaction(compares=[[4, b"z", None, 5000]] * 128))),
-    "removes a range and is refused": (SMALL, lambda: repeat(transaction([14, b"", None], [1, b"", b""]))),
+    "compares all keys": (SMALL, lambda: repeat(transaction(compares=[[1, 3, b"k", 0, None]] * 128))),
+    "ranges at an old revision": (SMALL * 3, lambda: repeat(kv.encode_range(revision=2))),
+    "counts at an old revision": (SMALL * 3, lambda: repeat(kv.encode_range(limit=0, revision=3000, count=True))),
+    "keeps a large value": ([LARGE], lambda: repeat(kv.encode_txn([], [kv.Put(b"large", b"", keep_value=True)]))),
+    "nests transactions": ([], lambda: repeat(kv.encode_txn([], [kv.Txn([kv.Compare.absent(b"k")])] * 128))),
+    "writes long keys": ([], lambda: map(long_keys, range(1024))),
+    "removes a range and is refused": (SMALL, lambda: repeat(transaction([14, b"", None], REFUSED_LATE))),
     "removes all keys": (SMALL, lambda: repeat(kv.encode_delete_range())),
     "removes many keys, ranges and is refused": (
         MANY,
-        lambda: repeat(transaction([14, b"", b"k8"], [4, b"z", None, 1], [1, b"", b""])),
+        lambda: repeat(transaction([14, b"", b"k8"], [4, b"z", None, 1], REFUSED_LATE)),
     ),
     "is malformed at its end": ([], lambda: repeat(packb([6, [[0]] * 128, [[0]] * 128, [*[[0]] * 127, *[[[0]]] * 9]]))),
     "nests half a million arrays in an operation": ([], lambda: iter([b"\x92\x01" + nested(2, 18)])),
@@ -136,11 +146,16 @@ def test_a_put_with_half_a_million_arrays_for_a_key_is_not_read_to_its_end():
 
 
 @pytest.mark.parametrize("write", [lambda key: kv.encode_put(key, b""), kv.encode_delete])
-def test_a_request_that_replaces_many_large_values_is_bounded(write):
-    """The history keeps what was there before: a thousand small puts copied a gigabyte, which took more than 1 s."""
+def test_a_request_that_replaces_many_large_values_copies_none(write):
+    """The history keeps the old values: a thousand small puts once copied a gigabyte, which took more than 1 s."""
     keys = [b"%d" % i for i in range(20)]
     replica = Replica(KeyValue(), [kv.encode_put(key, bytes(500_000)) for key in keys])
-    assert 1 < len(replica.execute(list(map(write, keys)))) < 10
+    tracemalloc.start()
+    try:
+        assert len(replica.execute(list(map(write, keys)))) == len(keys)
+        assert tracemalloc.get_traced_memory()[1] < 500_000
+    finally:
+        tracemalloc.stop()
 
 
 def test_small_values_are_replaced_in_one_request_as_long_as_they_are_no_more_work_than_new_ones():
@@ -174,6 +189,7 @@ ENDLESS = {
     "get": count(10**9, lambda ctx, i: ctx.store.get(b"k")),
     "peek": count(10**9, lambda ctx, i: ctx.store.peek(b"k")),
     "range": count(10**9, lambda ctx, i: list(ctx.store.range(limit=1))),
+    "count": count(10**9, lambda ctx, i: ctx.store.count()),
     "put": count(10**9, lambda ctx, i: ctx.store.put(b"%d" % i, bytes(1 << 20))),
     "delete": count(10**9, lambda ctx, i: ctx.store.delete(b"k")),
 }
@@ -220,6 +236,51 @@ def test_a_service_that_gives_more_results_than_there_are_operations_gets_them_o
     assert Replica(Generous(lambda ctx: None)).execute([b"", b""]) == [b"\0done"] * 2
 
 
+class Together(Service):
+    """Executes two operations in one call, with the work that the test says."""
+
+    def __init__(self, work: int) -> None:
+        super().__init__(lambda ctx: None)
+        self.work = work
+
+    def apply_many(self, ctx, operations, start):
+        ctx.store.charge(self.work)
+        return [b"together"] * 2
+
+
+def executed_together(work: int, budget: int, work_max: int | None = None) -> tuple[list[bytes], int]:
+    return ReplicatedState(Together(work)).apply_all(
+        [b""] * 6, client=bytes(32), client_name="mallory", seq=1, time_ns=1, budget=budget, work_max=work_max
+    )
+
+
+def test_operations_that_are_executed_together_count_for_their_work_beyond_the_free_work():
+    assert executed_together(2 * _FREE_WORK, 1000) == ([b"\0together"] * 6, 0)
+    assert executed_together(2 * _FREE_WORK + 100, 1000) == ([b"\0together"] * 6, 300)
+
+
+def test_the_work_of_operations_that_are_executed_together_ends_their_request():
+    assert executed_together(2 * _FREE_WORK + 600, 1000) == ([b"\0together"] * 4, 1200)
+
+
+@pytest.mark.parametrize("work_max", [None, 100_000])
+def test_operations_that_are_too_much_work_together_are_executed_one_by_one(work_max):
+    assert executed_together((work_max or OPERATION_WORK_MAX) + 1, 1000, work_max) == ([b"\0done"] * 6, 0)
+
+
+def test_a_query_sees_its_own_work():
+    seen: list[int] = []
+
+    def do(ctx: Context) -> None:
+        ctx.store.charge(7)
+        seen.append(ctx.store.work)
+
+    state = ReplicatedState(Service(do))
+    for _ in range(2):
+        state.query(b"", client=bytes(32), client_name="ada")
+    assert seen == [7, 7]
+
+
 def test_keys_expire_after_an_operation_that_did_too_much():
     """Replicas answer different queries, so nothing that was counted before may decide when a key expires."""
 
@@ -240,9 +301,8 @@ def test_a_batch_with_requests_begins_with_the_work_that_is_due_even_if_the_requ
     script = Script()
     script.batch("session", script.register("ada"))
     script.batch("put", script.call("ada", kv.encode_put(b"k", b"v", 1)))
-    assert script.state.due_ns is not None
     script.batch("refused", script.call("ada", REFUSED), wait_s=5)
-    assert script.state.due_ns is None
+    assert decode_result(script.state.query(kv.encode_get(b"k"), client=b"", client_name="ada")) == Ok(packb(None))
 
 
 def test_the_framework_may_always_read_its_own_records():
@@ -264,7 +324,6 @@ def test_the_largest_transaction_on_large_values_is_within_the_limit():
 
 
 def test_a_value_is_compared_whole():
-    """Only as much of it is copied as decides the compare."""
     replica = Replica(KeyValue(), [kv.encode_put(b"k", b"abc")])
 
     def holds(relation: str, operand: bytes) -> bool:

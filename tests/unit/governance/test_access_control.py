@@ -10,7 +10,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-import msgpack
 import pytest
 
 from bft.execution.executor import BatchExecutor
@@ -21,14 +20,16 @@ from bft.kv import (
     DeleteRange,
     Get,
     KeyValue,
-    Opcode,
     Put,
+    Txn,
+    encode_alarm,
     encode_cas,
     encode_compact,
     encode_delete,
     encode_delete_range,
     encode_events,
     encode_get,
+    encode_import_begin,
     encode_lease_grant,
     encode_lease_keep_alive,
     encode_lease_revoke,
@@ -36,14 +37,14 @@ from bft.kv import (
     encode_leases,
     encode_put,
     encode_range,
+    encode_status,
     encode_txn,
     stored_key,
 )
-from bft.kv.types import OF_LEASE
 from bft.node.identity import CertificateAdmission
 from bft.protocol.messages import Batch, Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
-from bft.service import Context, OperationRefused, StateMachine
+from bft.service import Context, OperationRefused, ReadStore, StateMachine
 from bft.service.results import Error, Ok, decode_result
 from bft.sim.symbolic import ClientSigner, Registry
 from bft_crypto.ca import CertificateAuthority
@@ -225,8 +226,13 @@ ORDERED = {
     "txn": encode_txn([Compare.exists(MINE)], [Get(MINE)], [Put(MINE, b"")]),
     "txn with a forbidden key in the branch not taken": FORBIDDEN_PART,
     "txn that compares a forbidden key": encode_txn([Compare.exists(b"salary")], [Get(MINE)]),
-    "txn that compares a range": encode_txn([Compare.unchanged(b"order/", b"order0", 1)]),
-    "txn that compares a range over an edge": encode_txn([Compare.unchanged(b"order/", None, 1)]),
+    "txn that compares a range": encode_txn([Compare.exists(b"order/").as_prefix()]),
+    "txn that compares a range over an edge": encode_txn([Compare.exists(b"order/").up_to(None)]),
+    "txn with a forbidden key in a nested txn": encode_txn([], [Get(MINE)], [Txn([], [Put(b"salary", b"")])]),
+    "txn that compares a forbidden key in a nested txn": encode_txn([], [Txn([Compare.exists(b"salary")])]),
+    "status of a range": encode_status((b"order/", b"order0")),
+    "status of a range over an edge": encode_status((b"order/", b"order1")),
+    "clear an alarm": encode_alarm(1, is_set=False),
     "delete a range": encode_delete_range(b"order/", b"order0"),
     "delete a range over an edge": encode_delete_range(b"order/", b"order1"),
     "txn that deletes a range over an edge": encode_txn([], [], [DeleteRange(b"order/", b"order1")]),
@@ -251,16 +257,16 @@ UNORDERED: dict[str, Callable[[ReplicatedState, dict[str, Any]], bytes | bool]] 
     "backup": lambda state, who: state.may_read_all_state(**who),
 }
 READS = {
-    *("get", "range", "txn that compares a range", "ask for a lease"),
+    *("get", "range", "txn that compares a range", "status of a range", "ask for a lease"),
     *("watch", "watch with the values before", "fast read", "fast read of a lease"),
 }
-WRITES = {"put", "delete", "delete a range", "grant a lease"}  # the lease that exists is the administrator's
+WRITES = {"put", "delete", "delete a range", "grant a lease", "compact"}  # the existing lease is the administrator's
 ALLOWED = {
     "nobody": set(),
     "reader": READS,
     "writer": WRITES,
     "owner": {*READS, *WRITES, "cas", "txn", "own service"},
-    "neighbour": {"grant a lease"},
+    "neighbour": {"grant a lease", "compact"},
     "revoked": set(),
     "barred": set(),
     "expired": set(),
@@ -332,7 +338,7 @@ def test_a_lease_with_keys_belongs_to_the_client_that_began_it(cluster: Cluster)
     for refused in (
         put,
         encode_txn([], [], [Put(MINE, b"", lease=7)]),
-        msgpack.packb([Opcode.CAS, MINE, b"v", b"w", OF_LEASE + 7]),
+        encode_txn([], [Txn([], [], [Put(MINE, b"", lease=7)])]),
         encode_lease_keep_alive(7),
         encode_lease_revoke(7),
         encode_lease_status(7),
@@ -368,11 +374,10 @@ def test_a_refused_lease_does_not_tell_which_keys_it_has(cluster: Cluster) -> No
 
 
 def test_what_touches_everybody_takes_the_right_on_everything(cluster: Cluster) -> None:
-    for operation in (encode_compact(1), encode_leases(), encode_delete_range(b"order/"), encode_range(b"order/")):
+    for operation in (encode_import_begin(1), encode_leases(), encode_delete_range(b"order/"), encode_range(b"order/")):
         assert code(cluster.call("owner", operation)) == "permission_denied"
     assert code(cluster.call("reader", encode_lease_grant(8, 60))) == "permission_denied"
-    unchanged = encode_txn([Compare.unchanged(b"order/", None, 1)])
-    assert code(cluster.call("owner", unchanged)) == "permission_denied"
+    assert code(cluster.call("owner", encode_txn([Compare.exists(b"order/").up_to(None)]))) == "permission_denied"
     assert code(cluster.call("owner", encode_delete_range(b"order/x", b"order/y"))) == ""
 
 
@@ -491,3 +496,30 @@ def test_all_rights_together_are_bounded(fresh: Cluster) -> None:
     keys = (b"%04d" % number + bytes(4000) for number in range(300))
     codes = [code(fresh.change("admin", "grant-permission", "clerk", "read", key, None)) for key in keys]
     assert codes.count("") == codes.index("too_many_rights") > 200, set(codes)
+
+
+class Inspector(StateMachine):
+    """Notes whether two names may write an order, whenever time passes."""
+
+    def __init__(self) -> None:
+        self.seen: list[object] = []
+
+    def apply(self, ctx: Context, operation: bytes) -> bytes:
+        return b""
+
+    def due_ns(self, store: ReadStore) -> int:
+        return 0
+
+    def on_due(self, ctx: Context) -> None:
+        self.seen = [
+            grants and grants.may("write", MINE, MINE + b"\0") for grants in map(ctx.grants_of, ("owner", "reader"))
+        ]
+
+
+def test_work_that_is_due_sees_the_present_rights_of_any_name(authority: CertificateAuthority) -> None:
+    cluster = with_rights(authority, service := Inspector())
+    cluster.call("admin", b"")
+    assert service.seen == [True, False]
+    cluster.change("admin", "disable")
+    cluster.call("admin", b"")
+    assert service.seen == [None, None]

@@ -1,10 +1,8 @@
 """A lease belongs to the name that granted the lease.  A name has so many leases, and takes no place from another."""
 
-import msgpack
 import pytest
 
 from bft import kv
-from bft.kv.types import OF_LEASE
 from bft.service.results import Error, Ok
 from bft_crypto.ca import CertificateAuthority
 from tests.unit.governance.test_access_control import CLUSTER, Cluster, code, with_rights
@@ -31,7 +29,7 @@ def test_no_other_name_attaches_a_key_to_a_lease(cluster, name):
         kv.encode_put(b"order/shared", b"", lease=7),
         kv.encode_txn([], [kv.Put(FOREIGN, b"", lease=7)]),
         kv.encode_txn([kv.Compare.exists(FOREIGN)], [], [kv.Delete(LOCK), kv.Put(FOREIGN, b"", lease=7)]),
-        msgpack.packb([kv.Opcode.CAS, FOREIGN, None, b"", OF_LEASE + 7]),
+        kv.encode_txn([], [kv.Txn([], [kv.Put(FOREIGN, b"", lease=7)])]),
     ):
         assert cluster.call(name, attach) == Error("permission_denied", f"lease 7 belongs to another name than {name}")
     assert [code(cluster.call("owner", operation)) for operation in (RENEW, REVOKE)] == ["", ""]

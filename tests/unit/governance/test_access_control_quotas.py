@@ -11,7 +11,7 @@ from bft.service.results import Error, Ok, decode_result
 from tests.checkpoints import blocks_at
 from tests.unit.kv.kv_client import SECOND, Client
 
-KEY_COSTS = 512 + 2 + 25  # beside key and value: memory, the prefixes of space and table, the entry's header
+KEY_COSTS = 512 + 2  # beside key and value: memory, and the prefixes of space and table
 
 
 def set_quota(client: Client, prefix: bytes, size: int | None, keys: int | None) -> None:
@@ -108,3 +108,4 @@ def test_the_usage_is_what_a_replica_counts_that_fetches_the_state(seed):
     other.restore(client.seq, blocks_at(client.state, client.seq))
     assert other.quotas == client.state.quotas
     assert other.quotas[0][1].keys == present
+    assert other.store_bytes == client.state.store_bytes

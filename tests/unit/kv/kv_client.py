@@ -1,11 +1,17 @@
 """A key-value service with hands: operations in the encodings that clients use, time moved by the test."""
 
+from collections.abc import Sequence
+
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.access_control import encode_access_command
 from bft.service import CLOCK_ERROR_NS
 from bft.service.results import Error, Ok, decode_result
+from bft.state.store import application_key
+from tests.checkpoints import content_at
 
 SECOND = 10**9
+EXPIRED_A_BATCH = 256  # keys and leases that the service removes at the beginning of a batch
 
 
 class Client:
@@ -27,6 +33,62 @@ class Client:
         """The next batch is that much later, and by the error of the agreed clock."""
         self.time_ns += round(seconds * SECOND) + CLOCK_ERROR_NS
 
+    def wait(self, seconds: float) -> None:
+        """Let exactly that much time pass, with the empty batches that an idle cluster orders for what is due."""
+        end_ns = self.time_ns + round(seconds * SECOND)
+        for _ in range(1000):
+            due_ns = self.state.due_ns
+            self.seq += 1
+            self.time_ns = end_ns if due_ns is None else min(max(due_ns, self.time_ns), end_ns)
+            self.state.pass_time(seq=self.seq, time_ns=self.time_ns)
+            if due_ns is None or due_ns > end_ns:
+                return
+        raise AssertionError("something stays due for ever")
+
+    def batch(self, operations: Sequence[bytes], name: str | None = None) -> tuple[list[Ok | Error], int]:
+        """Begin a batch with a request; see `request`."""
+        self.seq += 1
+        self.time_ns += 1
+        self.state.pass_time(seq=self.seq, time_ns=self.time_ns)
+        return self.request(operations, name)
+
+    def request(self, operations: Sequence[bytes], name: str | None = None) -> tuple[list[Ok | Error], int]:
+        """Execute a request in the present batch; return the results, and the work that the request is charged."""
+        results, work = self.state.apply_all(
+            operations,
+            client=bytes(32),
+            client_name=name or self.name,
+            seq=self.seq,
+            time_ns=self.time_ns,
+            budget=1 << 40,
+        )
+        return [decode_result(result) for result in results], work
+
+    def work(self, operations: Sequence[bytes], name: str | None = None) -> int:
+        """As `batch`, for operations that have to succeed; return the work."""
+        results, work = self.batch(operations, name)
+        assert [result for result in results if isinstance(result, Error)] == []
+        return work
+
+    def change_rights(self, *words: str | bytes | int | None) -> None:
+        result = self.state.change_rights(encode_access_command(*words), client_name="admin", is_administrator=True)
+        assert decode_result(result) == Ok(b"")
+
+    def admit(self, **prefixes: bytes) -> None:
+        """Enable access control: `admin` is root, and each given name reads and writes the keys with its prefix."""
+        for name, prefix in prefixes.items():
+            self.change_rights("add-role", name)
+            self.change_rights("grant-permission", name, "readwrite", prefix, kv.prefix_end(prefix))
+            self.change_rights("grant-role", name, name)
+        self.change_rights("grant-role", "admin", "root")
+        self.change_rights("enable")
+
+    def records(self) -> dict[bytes, bytes]:
+        """All that the service has in the store (`bft.kv.records`)."""
+        self.state.checkpoint(self.seq)
+        prefix, content = application_key(b""), content_at(self.state, self.seq)
+        return {key.removeprefix(prefix): value for key, value in content.items() if key.startswith(prefix)}
+
     def value(self, operation: bytes) -> bytes:
         result = self.call(operation)
         assert isinstance(result, Ok), result
@@ -39,6 +101,12 @@ class Client:
 
     def query(self, operation: bytes) -> Ok | Error:
         return decode_result(self.state.query(operation, client=bytes(32), client_name=self.name))
+
+    def answer(self, operation: bytes) -> bytes:
+        """The answer to a query, which has to succeed.  Unlike an operation, a query lets nothing expire."""
+        result = self.query(operation)
+        assert isinstance(result, Ok), result
+        return result.value
 
     def put(self, key: bytes, value: bytes = b"v", ttl: float | None = None, lease: int = 0) -> int:
         return kv.decode_put(self.value(kv.encode_put(key, value, ttl, lease)))
@@ -53,13 +121,13 @@ class Client:
         return kv.decode_delete_range(self.value(kv.encode_delete_range(start, end)))
 
     def grant(self, lease: int, ttl: float) -> None:
-        assert kv.decode_lease_grant(self.value(kv.encode_lease_grant(lease, ttl))) == ttl
+        assert kv.decode_lease_grant(self.value(kv.encode_lease_grant(lease, ttl))).ttl == ttl
 
-    def revoke(self, lease: int) -> kv.DeleteRangeResult:
+    def revoke(self, lease: int) -> kv.RevokeResult:
         return kv.decode_lease_revoke(self.value(kv.encode_lease_revoke(lease)))
 
-    def range(self, *args) -> kv.RangeResult:
-        return kv.decode_range(self.value(kv.encode_range(*args)))
+    def range(self, *args, **options) -> kv.RangeResult:
+        return kv.decode_range(self.value(kv.encode_range(*args, **options)))
 
     def cas(self, key: bytes, expected: bytes | None, new: bytes | None, ttl: float | None = None) -> kv.CasResult:
         return kv.decode_cas(self.value(kv.encode_cas(key, expected, new, ttl)))
@@ -67,8 +135,11 @@ class Client:
     def txn(self, compares, then=(), otherwise=()) -> kv.TxnResult:
         return kv.decode_txn(self.value(kv.encode_txn(compares, then, otherwise)), then, otherwise)
 
-    def status(self) -> kv.StoreStatus:
-        return kv.decode_status(self.value(kv.encode_status()))
+    def compact(self, revision: int) -> int:
+        return kv.decode_compact(self.value(kv.encode_compact(revision)))
+
+    def status(self, keys: tuple[bytes, bytes | None] | None = None) -> kv.StoreStatus:
+        return kv.decode_status(self.value(kv.encode_status(keys)))
 
     def events(
         self, since: int = 1, start: bytes = b"", end: bytes | None = None, *, previous: bool = False
@@ -76,9 +147,7 @@ class Client:
         """All of them, as a client asks for them: answer by answer."""
         found: list[kv.Event] = []
         while True:
-            answer = self.query(kv.encode_events(since, start, end, previous=previous))
-            assert isinstance(answer, Ok), answer
-            events = kv.decode_events(answer.value)
+            events = kv.decode_events(self.answer(kv.encode_events(since, start, end, previous=previous)))
             assert isinstance(events, kv.Events), events
             found += events.events
             if events.next == since:

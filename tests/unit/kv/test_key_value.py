@@ -1,12 +1,15 @@
 """The built-in key-value service, through the encodings that clients use."""
 
+from collections.abc import Iterator
+
 import msgpack
 import pytest
 
 from bft import kv
+from bft.kv.records import SHORT_VALUE_BYTES_MAX
+from bft.kv.types import last_position
+from bft.kv.writes import ALARMS_MAX
 from bft.service.results import Error
-from bft.state.store import application_key
-from tests.checkpoints import content_at
 from tests.unit.kv.kv_client import Client
 
 
@@ -18,6 +21,15 @@ def client() -> Client:
 def test_a_value_that_was_put_is_read(client):
     revision = client.put(b"k", b"value")
     assert client.get(b"k") == kv.Entry(b"value", mod_revision=revision, create_revision=revision, version=1)
+
+
+def test_an_empty_store_is_at_revision_1_and_only_a_change_takes_the_next_revision(client):
+    assert client.status().revision == 1
+    assert client.put(b"a") == 2
+    client.get(b"a")
+    client.grant(7, 5)
+    client.call(b"nonsense")
+    assert client.put(b"b") == 3
 
 
 def test_a_key_that_was_never_put_is_absent(client):
@@ -43,7 +55,7 @@ def test_a_delete_says_whether_there_was_something(client):
     result = client.delete(b"k")
     assert result.deleted
     assert result.revision > revision
-    assert client.delete(b"k") == kv.DeleteResult(deleted=False, revision=0)
+    assert client.delete(b"k") == kv.DeleteResult(deleted=False, revision=result.revision)
     assert client.get(b"k") is None
 
 
@@ -70,7 +82,7 @@ def test_a_range_is_ordered_and_half_open(client):
 def test_a_range_carries_entries(client):
     revision = client.put(b"k", b"value")
     items = ((b"k", kv.Entry(b"value", revision, revision, 1)),)
-    assert client.range() == kv.RangeResult(items, next=None, revision=revision)
+    assert client.range() == kv.RangeResult(items, next=None, revision=revision, position=last_position(revision))
 
 
 def test_a_range_cut_by_its_limit_says_so(client):
@@ -104,7 +116,7 @@ def test_a_range_exceeds_its_size_only_if_one_entry_does(client):
     assert len(kv.decode_range(last).items) == 1
 
 
-@pytest.mark.parametrize("limit", [0, -1, 1001, 1 << 40, True])
+@pytest.mark.parametrize("limit", [-1, 1001, 1 << 40, True])
 def test_a_range_with_a_limit_out_of_bounds_is_refused(client, limit):
     assert client.code(msgpack.packb([4, b"", None, limit])) == "bad_operation"
 
@@ -112,7 +124,7 @@ def test_a_range_with_a_limit_out_of_bounds_is_refused(client, limit):
 def test_a_swap_happens_only_where_the_expected_value_is(client):
     first = client.put(b"k", b"1")
     held = kv.Entry(b"1", first, first, 1)
-    assert client.cas(b"k", b"other", b"2") == kv.CasResult(swapped=False, revision=0, previous=held)
+    assert client.cas(b"k", b"other", b"2") == kv.CasResult(swapped=False, revision=first, previous=held)
     result = client.cas(b"k", b"1", b"2")
     assert (result.swapped, result.previous) == (True, held)
     assert client.get(b"k") == kv.Entry(b"2", result.revision, first, 2)
@@ -136,7 +148,7 @@ def test_a_swap_to_absence_deletes(client):
 
 
 def test_a_swap_from_absence_to_absence_writes_nothing(client):
-    assert client.cas(b"k", None, None) == kv.CasResult(swapped=True, revision=0, previous=None)
+    assert client.cas(b"k", None, None) == kv.CasResult(swapped=True, revision=1, previous=None)
 
 
 def test_an_empty_value_is_not_absence_to_a_swap(client):
@@ -145,14 +157,27 @@ def test_an_empty_value_is_not_absence_to_a_swap(client):
     assert client.cas(b"k", b"", b"1").swapped
 
 
-@pytest.mark.parametrize("operation", [kv.encode_get(b"k"), kv.encode_range()], ids=["get", "range"])
+@pytest.mark.parametrize(
+    "operation",
+    [kv.encode_get(b"k"), kv.encode_range(), kv.encode_txn([], [kv.Txn([], [kv.Get(b"k")])])],
+    ids=["get", "range", "transaction"],
+)
 def test_a_query_answers_as_the_ordered_read_does(client, operation):
     client.put(b"k")
     assert client.query(operation) == client.call(operation)
 
 
 @pytest.mark.parametrize(
-    "operation", [kv.encode_put(b"k", b"v"), kv.encode_delete(b"k"), kv.encode_cas(b"k", None, b"")]
+    "operation",
+    [
+        kv.encode_put(b"k", b"v"),
+        kv.encode_delete(b"k"),
+        kv.encode_cas(b"k", None, b""),
+        kv.encode_txn([], [], [kv.Txn([], [], [kv.Put(b"k", b"v")])]),
+        kv.encode_compact(1),
+        kv.encode_alarm(1, is_set=True),
+        kv.encode_import_begin(5),
+    ],
 )
 def test_a_write_is_no_query(client, operation):
     result = client.query(operation)
@@ -182,6 +207,10 @@ def test_a_write_is_no_query(client, operation):
         msgpack.packb([True, b"k", b"v"]),
         msgpack.packb([1.0, b"k", b"v"]),
         msgpack.packb([0]),
+        msgpack.packb([1, b"k", b"v", None, 0, False, False, 0]),
+        msgpack.packb([2, b"k", b"more"]),
+        b"\x93\x02\xc4\x01k" + b"\x91" * 100_000 + b"\x00",
+        b"\x94\x06\x90\x91" * 100_000,
         msgpack.packb([6, b"k"]),
         msgpack.packb([-1, b"k"]),
         msgpack.packb([2, None]),
@@ -197,9 +226,68 @@ def test_a_write_is_no_query(client, operation):
         kv.encode_put(b"k", b"v") + b"\x00",
         kv.encode_put(b"k", b"v")[:-1],
     ],
+    ids=lambda operation: operation[:24].hex(),
 )
 def test_hostile_operation_bytes_are_refused(client, operation):
     assert client.code(operation) == "bad_operation"
+
+
+PARTS: list[kv.TxnOperation] = [
+    kv.Put(b"k", b"", keep_value=True, keep_lease=True),
+    kv.Txn([kv.Compare.value(b"k", "<", b"v").as_prefix()], [], [kv.Range(revision=2, count=True), kv.Delete(b"j")]),
+]
+IMPORT = kv.encode_import(9, [(b"j", kv.Entry(bytes(500), 3, 2, 2, None, 8))], [(8, 5)], holder="ada")
+VALID = [
+    kv.encode_put(b"k", b"v", 5),
+    kv.encode_put(b"k", b"v", lease=7),
+    kv.encode_get(b"k"),
+    kv.encode_delete(b"j"),
+    kv.encode_range(limit=0, revision=2, count=True),
+    kv.encode_cas(b"j", None, None, 5),
+    kv.encode_txn([kv.Compare.mod_revision(b"k", ">", 0)], PARTS),
+    kv.encode_events(1, previous=True, until=3),
+    kv.encode_status((b"a", b"z")),
+    kv.encode_lease_grant(8, 5),
+    kv.encode_lease_keep_alive(7),
+    kv.encode_lease_revoke(7),
+    kv.encode_lease_status(7),
+    kv.encode_leases(),
+    kv.encode_delete_range(b"a", b"b"),
+    kv.encode_compact(2),
+    kv.encode_alarm(1, is_set=True),
+    kv.encode_import_begin(9),
+    IMPORT,
+    kv.encode_import_end(9),
+]
+NUMBERS = [0, 1, -1, 1 << 16, 1 << 47, (1 << 63) - 1, 1 << 63, (1 << 64) - 1, -(1 << 63)]
+HOSTILE: list[object] = [*NUMBERS, None, True, 0.5, "text", b"", b"\xff" * (kv.KEY_BYTES_MAX + 1), [], [[[]]], {0: 0}]
+
+
+def spoiled(fields: list[object]) -> Iterator[list[object]]:
+    """Yield the fields with one more, with one less, and with each hostile value in each place."""
+    yield from ([*fields, 0], fields[:-1])
+    for at, field in enumerate(fields):
+        for other in [*HOSTILE, *(spoiled(field) if isinstance(field, list) else ())]:
+            yield [*fields[:at], other, *fields[at + 1 :]]
+
+
+@pytest.mark.parametrize("valid", VALID, ids=lambda valid: kv.Opcode(valid[1]).name)
+def test_no_hostile_value_in_any_field_makes_the_service_fail(valid):
+    bugs: list[BaseException] = []
+    client = None
+    for fields in spoiled(msgpack.unpackb(valid)):
+        if client is None:
+            client = Client()
+            client.state.on_bug = bugs.append
+            if valid[1] >= kv.Opcode.IMPORT_BEGIN:
+                client.value(kv.encode_import_begin(9))
+            else:
+                client.work([kv.encode_lease_grant(7, 5), *[kv.encode_put(b"k", bytes(500), lease=7)] * 2])
+        client.query(msgpack.packb(fields))
+        if not isinstance(client.call(msgpack.packb(fields)), Error):
+            client.wait(400)  # what was taken has to expire and age without a failure too
+            client = None
+        assert bugs == [], fields
 
 
 @pytest.mark.parametrize(
@@ -228,14 +316,49 @@ def test_a_value_over_the_limit_is_refused(client):
     assert client.put(b"k", bytes(kv.VALUE_BYTES_MAX))
 
 
+def test_the_longest_key_of_the_longest_name_may_have_a_ttl_or_a_lease(client):
+    client.name, key = "n" * 64, bytes(kv.KEY_BYTES_MAX)
+    client.grant(7, 5)
+    client.put(key, lease=7)
+    client.put(key, ttl=5)
+    assert client.delete(key).deleted
+
+
 def test_a_stored_entry_can_be_read_from_a_proven_value(client):
     revision = client.put(b"k", b"value")
-    client.state.checkpoint(1)
-    stored = content_at(client.state, 1)[application_key(kv.stored_key(b"k"))]
-    assert kv.decode_entry(stored) == kv.Entry(b"value", revision, revision, 1)
+    assert kv.decode_entry(client.records()[kv.stored_key(b"k")]) == kv.Entry(b"value", revision, revision, 1)
 
 
-@pytest.mark.parametrize("stored", [b"", b"\x01" * 24, b"\x02" + bytes(31), b"\x03" + bytes(40)])
+def test_an_entry_with_a_long_value_is_read_only_with_the_record_of_that_value(client):
+    old, new = (letter * (SHORT_VALUE_BYTES_MAX + 1) for letter in (b"o", b"n"))
+    client.put(b"k", old)
+    client.put(b"k", new)
+    records = client.records()
+    places = {value: key for key, value in records.items()}
+    stored = records[kv.stored_key(b"k")]
+    assert kv.KeyValue().referred_key(kv.stored_key(b"k"), stored) == places[new]
+    assert kv.decode_entry(stored, (places[new], new)) == client.get(b"k")
+    for referred in (None, (places[old], old)):
+        with pytest.raises(ValueError, match="does not show the entry's value"):
+            kv.decode_entry(stored, referred)
+
+
+@pytest.mark.parametrize(
+    "operation",
+    [kv.encode_put(b"k", b"v"), kv.encode_delete(b"k"), kv.encode_range(keys_only=True)],
+    ids=["put", "delete", "keys only"],
+)
+def test_an_operation_that_needs_no_long_value_neither_reads_nor_copies_the_value(operation):
+    def cost(size: int) -> tuple[int, int]:
+        client = Client()
+        client.put(b"k", bytes(size))
+        work = client.work([kv.encode_txn([kv.Compare.value(b"k", "==", b"v")] * 9), operation])
+        return work, sum(map(len, client.records().values())) - size
+
+    assert cost(1_000_000) == cost(1000)
+
+
+@pytest.mark.parametrize("stored", [b"", b"\x01" * 24, b"\x02" + bytes(31), b"\x03" + bytes(40), bytes(64)])
 def test_bytes_that_are_no_stored_entry_do_not_decode(stored):
     with pytest.raises(ValueError, match="not a stored entry"):
         kv.decode_entry(stored)
@@ -246,3 +369,57 @@ def test_bytes_that_are_no_stored_entry_do_not_decode(stored):
 def test_the_result_of_another_operation_does_not_decode(decode, result):
     with pytest.raises(ValueError, match=r"^not "):
         decode(result)
+
+
+# --- alarms -----------------------------------------------------------------------------------------------------------
+
+
+def alarm(client: Client, number: int, *, is_set: bool) -> bool:
+    return kv.decode_alarm(client.value(kv.encode_alarm(number, is_set=is_set)))
+
+
+def test_the_store_takes_no_put_and_no_lease_until_the_last_alarm_is_cleared(client):
+    growing = [
+        kv.encode_put(b"k", b"v"),
+        kv.encode_put(b"k", b"v", 5),
+        kv.encode_cas(b"j", None, b"v"),
+        kv.encode_txn([], [kv.Txn([], [kv.Put(b"k", b"v")])]),
+        kv.encode_lease_grant(7, 5),
+    ]
+    assert [alarm(client, number, is_set=True) for number in (2, 1, 2)] == [False, False, True]
+    assert client.status().alarms == (1, 2)
+    assert alarm(client, 2, is_set=False)
+    assert {client.code(operation) for operation in growing} == {"no_space"}
+    assert alarm(client, 1, is_set=False)
+    client.work(growing)
+
+
+def test_an_alarm_stops_no_read_no_delete_and_no_renewal(client):
+    client.grant(7, 5)
+    client.put(b"k")
+    alarm(client, 1, is_set=True)
+    client.work([kv.encode_get(b"k"), kv.encode_lease_keep_alive(7), kv.encode_compact(2), kv.encode_lease_revoke(7)])
+    assert client.delete(b"k").deleted
+
+
+def test_the_number_of_alarms_is_bounded(client):
+    for number in range(ALARMS_MAX):
+        alarm(client, number, is_set=True)
+    assert client.code(kv.encode_alarm(ALARMS_MAX, is_set=True)) == "bad_operation"
+
+
+@pytest.mark.parametrize("is_set", [True, False])
+def test_only_root_sets_or_clears_an_alarm(client, is_set):
+    client.admit(ada=b"")
+    assert client.code(kv.encode_alarm(1, is_set=is_set)) == "permission_denied"
+    client.work([kv.encode_alarm(1, is_set=is_set)], "admin")
+
+
+def test_the_store_is_full_from_a_refused_write_until_there_is_more_space(client):
+    client.put(b"k")
+    client.state.initial_store_bytes_max = client.state.store_bytes
+    assert not client.status().is_full
+    assert client.code(kv.encode_put(b"j", b"v")) == "no_space"
+    assert client.status().is_full
+    client.delete(b"k")
+    assert not client.status().is_full

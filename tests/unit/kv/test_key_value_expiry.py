@@ -3,10 +3,9 @@
 import pytest
 
 from bft import kv
-from bft.kv.table import EXPIRE_MAX
+from bft.kv.records import HEAD, TABLE
 from bft.service import CLOCK_ERROR_NS
-from tests.checkpoints import content_at
-from tests.unit.kv.kv_client import SECOND, Client
+from tests.unit.kv.kv_client import EXPIRED_A_BATCH, SECOND, Client
 
 
 @pytest.fixture
@@ -28,6 +27,16 @@ def test_a_key_is_there_until_its_time_has_come(client):
     client.pass_time(0.2)
     assert client.get(b"k") is None
     assert keys(client) == []
+
+
+@pytest.mark.parametrize("with_lease", [False, True])
+def test_nothing_expires_early_even_if_the_agreed_clock_lagged_at_the_write(client, with_lease):
+    client.work([kv.encode_lease_grant(7, 5), kv.encode_put(b"k", b"", *([None, 7] if with_lease else [5]))])
+    end_ns = client.time_ns + 5 * SECOND + CLOCK_ERROR_NS
+    client.time_ns = end_ns - 2
+    client.put(b"other", ttl=9)  # such a write removes expired keys too
+    assert (client.time_ns, client.events(1, b"k", b"l")[-1].kind) == (end_ns - 1, kv.EventKind.PUT)
+    assert client.get(b"k") is None
 
 
 def test_a_query_sees_no_key_that_has_expired_by_the_last_agreed_time(client):
@@ -68,7 +77,7 @@ def test_an_expired_key_can_be_neither_deleted_nor_swapped(client):
     client.put(b"b", b"1", 1)
     client.pass_time(2)
     assert not client.delete(b"a").deleted
-    assert client.cas(b"b", b"1", b"2") == kv.CasResult(swapped=False, revision=0, previous=None)
+    assert client.cas(b"b", b"1", b"2") == kv.CasResult(swapped=False, revision=4, previous=None)
 
 
 def test_keys_are_removed_when_they_expire_in_whatever_order_they_were_written(client):
@@ -89,29 +98,15 @@ def test_reads_alone_let_the_clock_go_on(client):
     assert client.get(b"k") is None
 
 
-def test_a_batch_removes_a_bounded_number_and_the_others_are_gone_for_every_reader(client):
-    count = 3 * EXPIRE_MAX
-    for number in range(count):
-        client.put(b"%04d" % number, b"v", 1)
-    client.put(b"x", b"lasts")
+def test_a_batch_removes_a_bounded_number_and_the_others_are_there_until_a_revision_removes_them(client):
+    count = 3 * EXPIRED_A_BATCH
+    client.work([kv.encode_put(b"%04d" % number, b"v", 1) for number in range(count)])
     client.pass_time(2)
-    assert keys(client) == [b"x"]
-    assert client.status().expiring == count - 2 * EXPIRE_MAX
-    assert client.get(b"%04d" % (count - 1)) is None
-    assert client.status().expiring == 0
-
-
-def test_a_range_passes_over_a_bounded_number_of_expired_keys_and_says_where_to_go_on():
-    client = Client()
-    for number in range(1100 + EXPIRE_MAX):
-        client.put(b"%04d" % number, b"v", 1)
-    client.put(b"x", b"lasts")
-    client.pass_time(2)
-    page = client.range()
-    assert (page.items, page.more) == ((), True)
-    while page.next is not None:
-        page = client.range(page.next)
-    assert [key for key, _ in page.items] == [b"x"]
+    pages = [client.range() for _ in range(3)]
+    assert [len(page.items) for page in pages] == [2 * EXPIRED_A_BATCH, EXPIRED_A_BATCH, 0]
+    for page in pages:
+        assert client.range(revision=page.revision).items == page.items
+        assert [event.key for event in client.events(page.revision + 1)] == [key for key, _ in page.items]
 
 
 def test_the_removal_of_an_expired_key_is_an_event(client):
@@ -123,33 +118,35 @@ def test_the_removal_of_an_expired_key_is_an_event(client):
     assert (second.kind, second.key, second.entry) == (kv.EventKind.EXPIRE, b"k", None)
 
 
-def test_a_removal_that_a_write_comes_before_is_an_event_all_the_same(client):
-    """The batch removes as many as a batch may; the delete finds the last key, and says that there was nothing."""
-    for number in range(EXPIRE_MAX + 1):
-        client.put(b"%04d" % number, b"v", 1)
-    last = b"%04d" % EXPIRE_MAX
+def test_a_key_that_is_written_again_before_its_removal_stays(client):
+    client.work([kv.encode_put(b"%04d" % number, b"v", 1) for number in range(EXPIRED_A_BATCH + 1)])
+    last = b"%04d" % EXPIRED_A_BATCH
     client.pass_time(2)
-    assert not client.delete(last).deleted
-    assert [event.kind for event in client.events(start=last)] == [kv.EventKind.PUT, kv.EventKind.EXPIRE]
+    client.put(last)
+    client.wait(1)
+    assert keys(client) == [last]
 
 
-def test_a_transaction_that_only_reads_has_no_revision_though_keys_expired_in_its_batch(client):
-    client.put(b"k", b"v", 1)
+def test_keys_that_expire_have_a_revision_apart_from_the_write_in_their_batch(client):
+    first = client.put(b"k", b"v", 1)
     client.pass_time(2)
-    assert client.txn([], [kv.Get(b"k")]).revision == 0
+    client.put(b"other")
+    assert [(event.revision, event.key) for event in client.events(first + 1)] == [
+        (first + 1, b"k"),
+        (first + 2, b"other"),
+    ]
 
 
-def test_where_nothing_expires_any_more_no_clock_is_kept(client):
+def test_where_nothing_expires_any_more_nothing_is_due_or_stored_for_expiry(client):
     client.put(b"a")
-    client.state.checkpoint(1)
-    client.put(b"k", b"v", 1)
+    client.put(b"k", b"v", 1000)
     client.delete(b"k")
-    client.state.checkpoint(2)
-    kinds = [{key[1:2] for key in content_at(client.state, seq) if key[:1] == b"a"} for seq in (1, 2)]
-    assert kinds[0] == kinds[1] == {b"k", b"t"}
+    client.wait(400)
+    assert client.state.due_ns is None
+    assert list(client.records()) == [HEAD, TABLE + b"a"]
 
 
-@pytest.mark.parametrize("ttl", [0, -1, float("nan"), float("inf"), 4e9])
+@pytest.mark.parametrize("ttl", [0, -1, float("nan"), float("inf"), 1e10])
 def test_a_ttl_that_makes_no_sense_is_refused_before_it_is_sent(ttl):
     with pytest.raises(ValueError, match="seconds"):
         kv.encode_put(b"k", b"v", ttl)
@@ -169,5 +166,4 @@ def test_a_batch_without_operations_removes_what_has_expired(client):
     assert client.query(kv.encode_get(b"lock")) != client.query(kv.encode_get(b"none"))
     client.state.pass_time(seq=3, time_ns=due_ns)
     assert client.query(kv.encode_get(b"lock")) == client.query(kv.encode_get(b"none"))
-    assert client.state.due_ns is None
     assert [event.kind for event in client.events()] == [kv.EventKind.PUT, kv.EventKind.EXPIRE]

@@ -5,16 +5,15 @@ import pytest
 
 from bft import kv
 from bft.kv import EventKind, Put
-from bft.kv.history import REVISION_EVENTS_MAX
-from bft.kv.table import EXPIRE_MAX
+from bft.kv.records import HEAD, TABLE
+from bft.kv.types import REVISION_EVENTS_MAX
 from bft.service.results import Ok, decode_result
-from tests.checkpoints import content_at
-from tests.unit.kv.kv_client import Client
+from tests.unit.kv.kv_client import EXPIRED_A_BATCH, Client
 
 
 @pytest.fixture
 def client() -> Client:
-    return Client(history_revisions=200)
+    return Client()
 
 
 def test_every_change_is_an_event_in_its_order(client):
@@ -26,7 +25,7 @@ def test_every_change_is_an_event_in_its_order(client):
         kv.Event(second, EventKind.PUT, b"a", kv.Entry(b"2", second, first, 2)),
         kv.Event(third, EventKind.DELETE, b"a", None),
     ]
-    assert client.status() == kv.StoreStatus(revision=third, oldest=1, expiring=0)
+    assert (client.status().revision, client.status().oldest) == (third, 1)
 
 
 def test_an_operation_that_changes_nothing_is_no_event(client):
@@ -47,25 +46,57 @@ def test_events_can_be_had_of_a_range_and_since_a_revision(client):
     assert client.events(10**18) == []
 
 
+def test_events_can_be_had_up_to_a_revision(client):
+    revisions = [client.put(b"k") for _ in range(4)]
+    answer = kv.decode_events(client.answer(kv.encode_events(1, until=revisions[1])))
+    assert isinstance(answer, kv.Events)
+    assert ([event.revision for event in answer.events], answer.next) == (revisions[:2], revisions[2])
+
+
 def test_the_history_of_many_writes_is_the_whole_of_them(client):
-    everything = Client(history_revisions=10_000)
-    revisions = [everything.put(b"%d" % (number % 7), bytes(number % 300)) for number in range(2000)]
-    assert [event.revision for event in everything.events()] == revisions
-    for since in (1, 2, 77, 1000, 1999):
-        assert [event.revision for event in everything.events(since)] == revisions[since - 1 :]
+    for first in range(0, 2000, 100):
+        client.work([kv.encode_put(b"%d" % (n % 7), bytes(n % 300)) for n in range(first, first + 100)])
+    revisions = list(range(2, 2002))
+    assert [event.revision for event in client.events()] == revisions
+    for since in (2, 3, 77, 1000, 2001):
+        assert [event.revision for event in client.events(since)] == revisions[since - 2 :]
 
 
-def test_a_bounded_number_of_revisions_is_kept_and_what_is_older_is_said_to_be_gone(client):
-    revisions = [client.put(b"k%d" % number) for number in range(2000)]
-    status = client.status()
-    kept = [event.revision for event in client.events(status.oldest)]
-    assert kept == revisions[-len(kept) :]
-    assert 200 <= len(kept) < 600
-    answer = client.query(kv.encode_events(status.oldest - 1))
-    assert isinstance(answer, Ok)
-    assert kv.decode_events(answer.value) == status.oldest
-    client.state.checkpoint(1)
-    assert sum(key[1:2] == b"h" for key in content_at(client.state, 1)) < 20
+def test_a_revision_stays_readable_for_the_retention_time_after_the_next_revision_was_written():
+    client = Client(history_seconds=100)
+    old = client.put(b"k", bytes(1000))
+    client.wait(98)
+    client.put(b"k", b"new")
+    client.wait(99.999)
+    assert client.range(revision=old).items == ((b"k", kv.Entry(bytes(1000), old, old, 1)),)
+    assert len(client.events(old + 1, previous=True)) == 1
+    client.wait(10)
+    assert client.code(kv.encode_range(revision=old)) == "compacted"
+
+
+def test_the_present_revision_stays_readable_however_old(client):
+    revision = client.put(b"k")
+    client.wait(10_000)
+    client.put(b"k", b"new")
+    assert client.range(revision=revision).items == ((b"k", kv.Entry(b"v", revision, revision, 1)),)
+
+
+def test_old_events_are_said_to_be_gone_and_leave_nothing_in_the_store(client):
+    for number in range(200):
+        client.put(b"%d" % (number % 7), bytes(number * 5))
+    client.delete_range(b"1")
+    last = client.put(b"0")
+    client.wait(310)
+    assert client.status().oldest == last + 1
+    assert kv.decode_events(client.answer(kv.encode_events(last))) == last + 1
+    assert list(client.records()) == [HEAD, TABLE + b"0"]
+    assert client.state.due_ns is None
+
+
+def test_a_batch_removes_a_bounded_part_of_the_old_history(client):
+    last = [client.put(b"k") for _ in range(300)][-1]
+    client.pass_time(310)
+    assert 10 < client.status().oldest < last
 
 
 def test_a_bounded_number_of_bytes_is_kept():
@@ -90,13 +121,12 @@ def test_the_events_of_one_operation_are_never_parted(client):
 
 
 def test_the_largest_value_is_taken_while_long_keys_expire(client):
-    keys = [b"%04d" % number + bytes(2044) for number in range(EXPIRE_MAX + 50)]
-    for key in keys:
-        client.put(key, ttl=1)
+    keys = [b"%04d" % number + bytes(3996) for number in range(EXPIRED_A_BATCH + 50)]
+    client.work([kv.encode_put(key, b"", 1) for key in keys])
     client.pass_time(2)
-    since = client.put(b"large", bytes(kv.VALUE_BYTES_MAX), ttl=9) - 1
-    client.put(b"x")
-    assert [event.key for event in client.events(since)] == [*keys[:EXPIRE_MAX], b"large", *keys[EXPIRE_MAX:], b"x"]
+    client.put(b"large", bytes(kv.VALUE_BYTES_MAX), ttl=9)
+    client.wait(0)
+    assert sorted(event.key for event in client.events(len(keys) + 2)) == [*keys, b"large"]
 
 
 def test_the_largest_transaction_is_taken_and_its_events_are_never_parted(client):
@@ -109,14 +139,12 @@ def test_the_largest_transaction_is_taken_and_its_events_are_never_parted(client
     assert answer.next == written + 1
 
 
-def test_a_revision_in_several_segments_counts_once(client):
-    for _ in range(3):
-        client.txn([], [Put(b"%d" % number, bytes(8179)) for number in range(128)])
-    for _ in range(197):
-        client.put(b"a", bytes(5000))
-    assert client.status().oldest == 1
-    client.put(b"a", bytes(5000))
-    assert client.status().oldest == 2
+def test_a_revision_of_which_some_events_were_removed_is_not_given_in_part():
+    client = Client(history_bytes=20_000)
+    revision = client.txn([], [Put(b"%d" % number, bytes(100)) for number in range(200)]).revision
+    client.wait(0)
+    assert len(client.records()) > 201  # some of the events are still there
+    assert kv.decode_events(client.answer(kv.encode_events(revision))) == revision + 1
 
 
 def test_a_question_to_be_asked_later_does_not_look_at_the_same_events_again(client):
@@ -143,38 +171,33 @@ def test_only_a_question_for_events_is_ever_asked_later(client):
 @pytest.mark.parametrize(
     "arguments",
     [[0, b"", None], [-1, b"", None], [1, b""], [1, None, None], [b"", b"", b""], [True, b"", None],
-     [1, bytes(2049), None], [1, b"", bytes(2049)]],
+     [1, bytes(4002), None], [1, b"", bytes(4002)]],
 )  # fmt: skip
 def test_a_question_for_events_that_makes_no_sense_is_refused(client, arguments):
     assert client.code(msgpack.packb([7, *arguments])) == "bad_operation"
 
 
-@pytest.mark.parametrize("event", [[1, EventKind.DELETE, b""], [], {}])
+@pytest.mark.parametrize("event", [[1, EventKind.DELETE, b"", None], [], {}])
 def test_an_answer_with_more_events_than_any_has_is_refused_early(event):
     """A liar's 4 MiB of them held up a client that watches for seconds, again and again."""
-    with pytest.raises(ValueError, match="not a result") as refused:
-        kv.decode_events(msgpack.packb([[event] * 100_000, 2, False]))
-    assert "too many arrays" in str(refused.value.__cause__)
+    with pytest.raises(ValueError, match="not events") as refused:
+        kv.decode_events(msgpack.packb([[event] * 100_000, 2]))
+    assert "length <=" in str(refused.value.__cause__)
 
 
-def test_the_longest_answers_are_taken():
-    client = Client()
-    keys = [b"%d" % number for number in range(128)]
-    for _ in range(40):
-        client.txn([], [Put(key, b"") for key in keys])
-        client.txn([], [kv.Delete(key) for key in keys])
+def test_the_longest_answers_are_taken(client):
+    count = 3 * REVISION_EVENTS_MAX // 4
+    for first in range(3):
+        client.work([kv.encode_put(b"%d.%d" % (first, number), b"") for number in range(count // 3)])
     answer = kv.decode_events(client.value(kv.encode_events(1)))
     assert isinstance(answer, kv.Events)
-    assert len(answer.events) > 3000
-    client.txn([], [kv.DeleteRange()])
-    for number in range(3 * REVISION_EVENTS_MAX // 4):
-        client.put(b"%d" % number, b"")
+    assert 1000 < len(answer.events) < count
     removed = client.txn([], [kv.DeleteRange()]).revision
     for previous in (False, True):
-        answer = kv.decode_events(client.value(kv.encode_events(removed - 2000, previous=previous)))
+        answer = kv.decode_events(client.value(kv.encode_events(removed - 1000, previous=previous)))
         assert isinstance(answer, kv.Events)
         assert answer.events[-1].revision == removed
-        assert len(answer.events) == 2000 + 3 * REVISION_EVENTS_MAX // 4
+        assert len(answer.events) == 1000 + count
 
 
 # --- what was there before --------------------------------------------------------------------------------------------
@@ -195,10 +218,11 @@ def test_an_event_has_what_its_key_had_before_if_that_is_asked_for(client):
 
 def test_every_event_can_be_undone_however_little_is_left_of_the_history(client):
     client.put(b"cold", b"long ago")
-    for number in range(1000):
+    for number in range(100):
         client.put(b"hot", b"%d" % number)
     client.delete(b"cold")
-    kv.decode_compact(client.value(kv.encode_compact(client.status().revision)))
+    client.compact(client.status().revision)
+    client.wait(20)
     (event,) = client.events(client.status().oldest, previous=True)
     assert event.previous is not None
     assert event.previous.value == b"long ago"
@@ -215,3 +239,35 @@ def test_an_operation_that_replaces_more_than_an_answer_holds_says_that_it_does_
     assert [event.previous for event in events] == [None] * 5
     assert events[1].entry is not None
     assert events[1].entry.version == 2
+
+
+# --- compaction -------------------------------------------------------------------------------------------------------
+
+
+def test_a_compaction_refuses_reads_of_earlier_revisions_at_once(client):
+    *_, before, kept, last = [client.put(b"k") for _ in range(4)]
+    assert client.compact(kept) == last
+    assert (client.status().oldest, client.status().compacted) == (kept, kept)
+    assert client.code(kv.encode_range(revision=before)) == "compacted"
+    assert client.range(revision=kept).items == ((b"k", kv.Entry(b"v", kept, 2, 3)),)
+
+
+def test_a_running_watch_gets_compacted_events_for_some_seconds_and_then_the_events_go(client):
+    revisions = [client.put(b"k") for _ in range(4)]
+    client.compact(revisions[2])
+    client.wait(9)
+    assert [event.revision for event in client.events()] == revisions
+    client.wait(9)
+    assert kv.decode_events(client.answer(kv.encode_events(revisions[1]))) == revisions[2]
+    assert [event.revision for event in client.events(revisions[2])] == revisions[2:]
+
+
+def test_a_compaction_is_never_taken_back(client):
+    last = [client.put(b"k") for _ in range(4)][-1]
+    client.compact(last)
+    assert {client.code(kv.encode_compact(revision)) for revision in (last, last - 1, 0, -1)} == {"compacted"}
+    assert client.status().oldest == last
+
+
+def test_a_revision_that_was_not_written_yet_cannot_be_compacted(client):
+    assert client.code(kv.encode_compact(client.put(b"k") + 1)) == "future_revision"

@@ -1,14 +1,13 @@
-"""Leases: keys that end together, for all readers at once, never early, and with bounded work."""
+"""Leases: keys that end together, never early, and with bounded work."""
 
 import pytest
 
 from bft import kv
 from bft.kv import EventKind
-from bft.kv.table import EXPIRE_MAX
+from bft.kv.records import HEAD
 from bft.kv.types import TTL_NS_MAX
-from bft.service.results import Ok
-from tests.checkpoints import content_at
-from tests.unit.kv.kv_client import SECOND, Client
+from bft.service.results import Error
+from tests.unit.kv.kv_client import EXPIRED_A_BATCH, SECOND, Client
 
 
 @pytest.fixture
@@ -43,7 +42,7 @@ def test_a_lease_that_is_kept_alive_lasts_its_whole_time_again(client):
     client.put(b"a", lease=7)
     for _ in range(4):
         client.pass_time(7)
-        assert kv.decode_lease_keep_alive(client.value(kv.encode_lease_keep_alive(7))) == 10
+        assert kv.decode_lease_keep_alive(client.value(kv.encode_lease_keep_alive(7))).ttl == 10
     assert client.get(b"a") is not None
     client.pass_time(11)
     assert client.get(b"a") is None
@@ -54,7 +53,7 @@ def test_a_revoked_lease_takes_its_keys_with_it_in_one_revision(client):
         client.put(key, lease=7)
     client.put(b"b", b"lasts")
     revoked = client.revoke(7)
-    assert (revoked.deleted, revoked.next) == (2, None)
+    assert (revoked.deleted, revoked.more) == (2, False)
     assert keys(client) == [b"b"]
     assert [event.key for event in client.events(revoked.revision)] == [b"a", b"c"]
 
@@ -67,8 +66,8 @@ def test_a_key_belongs_to_the_lease_or_ttl_of_its_latest_write_only(client):
     client.put(b"b", ttl=30)
     client.put(b"c")
     client.put(b"d", ttl=1)
-    client.put(b"d", lease=8)
-    assert client.revoke(7) == kv.DeleteRangeResult(0, 0, None)
+    last = client.put(b"d", lease=8)
+    assert client.revoke(7) == kv.RevokeResult(0, last, more=False)
     assert keys(client) == [b"a", b"b", b"c", b"d"]
     assert client.revoke(8).deleted == 2
     assert keys(client) == [b"b", b"c"]
@@ -108,47 +107,48 @@ def test_a_lease_says_how_long_it_lasts_and_which_keys_it_has(client):
 
 
 def test_leases_are_listed_in_pages_without_those_that_are_over(client):
-    for number in (3, kv.LEASE_MAX, 1):
+    for number in (3, -kv.LEASE_MAX - 1, -1, kv.LEASE_MAX, 1):
         client.grant(number, 30)
     client.grant(5, 1)
-    operation = kv.encode_leases(1, 2)
-    client.state.pass_time(seq=9, time_ns=client.time_ns + 3 * SECOND)
-    answer = client.query(operation)
-    assert isinstance(answer, Ok)
-    assert kv.decode_leases(answer.value) == kv.Leases((1, 3), 7)
-    assert kv.decode_leases(client.value(kv.encode_leases(7))) == kv.Leases((7, kv.LEASE_MAX), None)
+    client.wait(3)
+    first = kv.decode_leases(client.answer(kv.encode_leases(1, 2)))
+    assert (first.leases, first.next) == ((1, 3), 7)
+    rest = kv.decode_leases(client.value(kv.encode_leases(7)))
+    assert (rest.leases, rest.next) == ((7, kv.LEASE_MAX, -kv.LEASE_MAX - 1, -1), None)
 
 
-def test_many_keys_of_a_lease_that_is_over_are_removed_little_by_little_and_gone_for_every_reader(client):
-    count = 4 * EXPIRE_MAX
-    for number in range(count):
-        client.put(b"%04d" % number, lease=7)
-    client.put(b"x")
+def test_many_keys_of_a_lease_that_is_over_are_removed_little_by_little(client):
+    count = 4 * EXPIRED_A_BATCH + 1
+    client.work([kv.encode_put(b"%04d" % number, b"", lease=7) for number in range(count)])
+    last = client.put(b"x")
     client.pass_time(11)
+    assert client.status().keys == count + 1 - EXPIRED_A_BATCH
+    assert client.code(kv.encode_lease_keep_alive(7)) == "no_lease"
+    assert client.code(kv.encode_lease_grant(7, 5)) == "lease_exists"  # otherwise the new lease would have old keys
+    client.wait(0)
     assert keys(client) == [b"x"]
-    assert client.get(b"%04d" % (count - 1)) is None
-    assert client.code(kv.encode_lease_grant(7, 5)) == "lease_exists"  # otherwise old keys would come back with it
-    due_ns = client.state.due_ns
-    assert due_ns is not None
-    assert due_ns <= client.time_ns
-    for _ in range(4):
-        client.get(b"x")
     assert client.status().expiring == 0
-    assert len(client.events()) == 2 * count + 1
+    assert len(client.events(last + 1)) == count
 
 
-def test_a_revoked_lease_with_more_keys_than_one_operation_removes_is_over_at_once(client):
-    count = 1000
-    for number in range(count):
-        client.put(b"%04d" % number + bytes(2000), b"", lease=7)
-    client.put(b"x")
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_a_revoked_lease_with_more_keys_than_one_operation_removes_is_over_at_once(client, is_repeated):
+    """The other keys go when the client repeats the revocation, and also if the client does not."""
+    count = 700
+    client.work([kv.encode_put(b"%04d" % number + bytes(3990), b"", lease=7) for number in range(count)])
+    last = client.put(b"x")
     revoked = client.revoke(7)
-    assert 300 < revoked.deleted < count
+    assert revoked.more
+    assert 100 < revoked.deleted < count
+    assert kv.decode_status(client.answer(kv.encode_status())).keys == count + 1 - revoked.deleted
+    assert client.query(kv.encode_lease_status(7)) == Error("no_lease", "there is no lease 7, or it is over")
+    if is_repeated:
+        assert not client.revoke(7).more
+    else:
+        client.wait(0)
+    assert kv.decode_status(client.answer(kv.encode_status())).expiring == 0
     assert keys(client) == [b"x"]
-    assert client.code(kv.encode_put(b"k", b"v", lease=7)) == "no_lease"
-    while client.state.due_ns is not None:
-        client.get(b"x")
-    assert len(client.events()) == 2 * count + 1
+    assert len(client.events(last + 1)) == count
 
 
 def test_leases_can_be_kept_alive_and_revoked_while_the_store_is_full(client):
@@ -161,12 +161,11 @@ def test_leases_can_be_kept_alive_and_revoked_while_the_store_is_full(client):
 
 
 def test_numbers_and_times_that_make_no_sense_are_refused(client):
-    for lease in (0, -1, kv.LEASE_MAX + 1):
+    for lease in (0, kv.LEASE_MAX + 1):
         assert client.code(kv.encode_lease_grant(lease, 5)) == "bad_operation"
-        assert client.code(kv.encode_leases(lease)) == "bad_operation"
-        if lease:
-            with pytest.raises(ValueError, match="lease"):
-                kv.encode_put(b"k", b"v", lease=lease)
+    assert client.code(kv.encode_leases(kv.LEASE_MAX + 1)) == "bad_operation"
+    with pytest.raises(ValueError, match="lease"):
+        kv.encode_put(b"k", b"v", lease=kv.LEASE_MAX + 1)
     with pytest.raises(ValueError, match="a ttl, or a lease"):
         kv.encode_put(b"k", b"v", 5, 7)
     with pytest.raises(ValueError, match="ttl"):
@@ -179,7 +178,5 @@ def test_where_no_lease_is_left_nothing_of_it_is_stored():
     client.grant(8, 5)
     client.put(b"a", lease=7)
     client.revoke(7)
-    client.pass_time(6)
-    client.get(b"a")
-    client.state.checkpoint(1)
-    assert {key[1:2] for key in content_at(client.state, 1) if key[:1] == b"a"} == {b"t"}
+    client.wait(400)
+    assert list(client.records()) == [HEAD]

@@ -1,11 +1,10 @@
-"""Ranges of keys that are removed in one operation, or that must not have changed, and the history given up."""
+"""Ranges of keys that are removed in one operation, counted, or read as they were at an old revision."""
 
 import pytest
 
 from bft import kv
-from bft.kv import Compare, DeleteRange, EventKind, Put
-from bft.kv.table import EXPIRE_MAX
-from bft.service.results import Ok
+from bft.kv import Compare, DeleteRange, EventKind, Put, Range
+from bft.kv.types import REVISION_EVENTS_MAX
 from tests.unit.kv.kv_client import Client
 
 
@@ -21,10 +20,6 @@ def keys(client: Client) -> list[bytes]:
     return [key for key, _ in client.range().items]
 
 
-def unchanged(client: Client, start: bytes, end: bytes | None, revision: int) -> bool:
-    return client.txn([Compare.unchanged(start, end, revision)]).succeeded
-
-
 # --- removed ranges ---------------------------------------------------------------------------------------------------
 
 
@@ -36,25 +31,27 @@ def test_a_range_is_removed_in_one_revision(client):
         (b"b", EventKind.DELETE),
         (b"c", EventKind.DELETE),
     ]
-    assert client.delete_range(b"b", b"d") == kv.DeleteRangeResult(0, 0, None)
+    assert client.delete_range(b"b", b"d") == kv.DeleteRangeResult(0, removed.revision, None)
     assert client.delete_range().deleted == 2
 
 
 def test_a_range_that_is_too_large_for_one_operation_is_removed_in_several(client):
-    for number in range(100):
-        client.put(b"e%02d" % number, bytes(900_000))
+    client.work([kv.encode_put(b"e%04d" % number, b"") for number in range(REVISION_EVENTS_MAX * 7 // 8)])
     assert client.code(kv.encode_txn([], [DeleteRange(b"e")])) == "too_much_work"
     removed = client.delete_range(b"b")
     assert removed.next is not None
-    while removed.next is not None:
-        assert removed.deleted > 10
-        removed = client.delete_range(removed.next)
+    assert removed.deleted > 1000
+    assert client.delete_range(removed.next).next is None
     assert keys(client) == [b"a"]
 
 
+def test_a_range_of_long_values_is_removed_in_one_operation(client):
+    client.work([kv.encode_put(b"e%02d" % number, bytes(100_000)) for number in range(30)])
+    assert client.work([kv.encode_txn([], [DeleteRange(b"e")])]) < 30 * 10_000
+
+
 def test_the_events_of_a_removed_range_fit_in_an_answer(client):
-    for number in range(2000):
-        client.put(b"e%04d" % number + bytes(2040), b"")
+    client.work([kv.encode_put(b"e%04d" % number + bytes(3990), b"") for number in range(500)])
     assert client.code(kv.encode_txn([], [DeleteRange(b"e")])) == "too_much_work"
     assert client.delete_range(b"e").next is not None
     assert client.events()
@@ -69,110 +66,76 @@ def test_a_transaction_removes_a_range_as_it_stands_at_that_place(client):
     assert entry.version == 1
 
 
-# --- unchanged ranges -------------------------------------------------------------------------------------------------
+# --- old revisions ----------------------------------------------------------------------------------------------------
 
 
-def test_a_range_is_unchanged_until_one_of_its_keys_is_written(client):
-    seen = client.put(b"b")
-    client.put(b"a")
-    client.put(b"d")
-    assert unchanged(client, b"b", b"d", seen)
-    assert not unchanged(client, b"b", b"d", seen - 1)
-    assert not unchanged(client, b"b", None, seen)
-    client.put(b"c")
-    assert not unchanged(client, b"b", b"d", seen)
+def test_a_range_at_a_revision_has_the_keys_as_they_were(client):
+    then = client.range()
+    client.put(b"a", b"new")
+    client.delete(b"b")
+    client.put(b"bb")
+    client.delete(b"c")
+    last = client.put(b"c", b"again")
+    assert client.range(revision=then.revision) == kv.RangeResult(then.items, None, last, then.position)
+    assert client.range(revision=1).items == ()
 
 
-def test_a_removed_key_changes_its_range_though_nothing_is_left_of_it(client):
-    seen = client.status().revision
-    removed = client.delete(b"b").revision
-    assert not unchanged(client, b"b", b"c", seen)
-    assert unchanged(client, b"b", b"c", removed)
+def test_a_revision_that_was_not_written_yet_cannot_be_read(client):
+    following = client.status().revision + 1
+    assert client.code(kv.encode_range(revision=following)) == "future_revision"
+    assert client.code(kv.encode_txn([], [Put(b"a", b""), Range(revision=following)])) == "future_revision"
 
 
-@pytest.mark.parametrize("with_lease", [False, True])
-def test_a_key_that_is_over_has_changed_its_range_also_before_it_is_removed(client, with_lease):
-    client.grant(7, 1)
-    for number in range(2 * EXPIRE_MAX):
-        client.put(b"e%03d" % number, ttl=None if with_lease else 1, lease=7 * with_lease)
-    seen = client.put(b"f", ttl=None if with_lease else 1, lease=7 * with_lease)
-    assert unchanged(client, b"f", None, seen)
-    client.pass_time(2)
-    while client.status().expiring:
-        assert not unchanged(client, b"f", None, seen)
-    assert not unchanged(client, b"f", None, seen)
-    assert unchanged(client, b"a", b"b", seen)
+def test_a_key_that_was_written_thousands_of_times_is_read_at_an_old_revision_with_bounded_work():
+    client, count = Client(), 9000
+    for first in range(0, count, 1000):
+        client.work([kv.encode_put(b"k", b"%d" % number) for number in range(first, first + 1000)])
+    one_step = client.work([kv.encode_range(revision=count)])
+    for number in (0, 1, 15, 16, 255, 256, 4095, 4096, 4097, 5000, 8191, 8192, count - 1):
+        ((_, entry),) = client.range(revision=number + 2).items
+        assert (entry.value, entry.version) == (b"%d" % number, number + 1)
+        assert client.work([kv.encode_range(revision=number + 2)]) < 50 * one_step  # the log has 144 records
 
 
-@pytest.mark.parametrize(("start", "end", "holds"), [(b"e", b"f", False), (b"d", b"e", True), (b"e\0", None, True)])
-def test_a_key_that_expires_just_now_changes_a_range_that_begins_at_the_key_and_none_that_ends_there(start, end, holds):
-    client = Client()
-    seen = client.put(b"e", ttl=1)
-    client.pass_time(2)
-    assert unchanged(client, start, end, seen) == holds
+def test_a_page_at_a_revision_passes_over_a_bounded_number_of_newer_keys_and_says_where_to_go_on(client):
+    then = client.range()
+    for first in range(0, 8000, 1000):
+        client.work([kv.encode_put(b"b%04d" % number, bytes(100)) for number in range(first, first + 1000)])
+    page = client.range(position=then.position)
+    assert page.next is not None
+    rest = client.range(page.next, position=page.position)
+    assert (page.items + rest.items, rest.next) == (then.items, None)
 
 
-def test_a_change_in_the_last_revision_counts_wherever_the_search_stops():
-    for large_values in range(5):
+# --- counts -----------------------------------------------------------------------------------------------------------
+
+
+def test_a_count_is_of_the_whole_range_whatever_the_limit(client):
+    assert [client.range(b"b", None, limit, count=True).count for limit in (0, 1, 3, 9)] == [3] * 4
+    assert client.range(b"b", None, 1).count is None
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_the_work_of_a_page_with_a_count_does_not_grow_with_the_range(is_old):
+    def work(count: int) -> int:
         client = Client()
-        seen = client.put(b"a")
-        for _ in range(large_values):
-            client.put(b"x", bytes(100_000))
-        client.put(b"a")
-        assert not unchanged(client, b"a", b"b", seen)
+        client.work([kv.encode_put(b"%04d" % number, b"v") for number in range(count)])
+        revision = is_old * client.status().revision
+        client.txn([], [kv.Delete(b"0001"), kv.Delete(b"0030"), Put(b"0002", b"new"), Put(b"x", b"")])
+        assert client.range(limit=10, revision=revision, count=True).count == count - (not is_old)
+        return client.work([kv.encode_range(limit=10, revision=revision, count=True)])
+
+    assert work(2000) == pytest.approx(work(50), abs=10)  # larger numbers take more bytes
 
 
-def test_a_range_whose_history_is_lost_is_never_called_unchanged():
-    client = Client(history_revisions=50)
-    first = client.put(b"a")
+def test_a_count_that_has_too_many_changes_to_undo_adds_up_in_several_operations(client):
+    then = client.range()
+    filler = [kv.encode_put(b"z" * kv.KEY_BYTES_MAX, bytes(400))] * 700
+    for number in range(10):
+        client.work([*filler, kv.encode_put(b"b%d" % number, b"")])
     client.delete(b"a")
-    while client.status().oldest <= first + 2:
-        client.put(b"b", bytes(500))
-    assert not unchanged(client, b"a", b"b", first)
-    oldest = client.status().oldest
-    assert unchanged(client, b"a", b"b", oldest - 1)
-    assert not unchanged(client, b"a", b"b", oldest - 2)
-
-
-def test_a_range_is_not_called_unchanged_after_more_changes_than_are_searched(client):
-    seen = client.status().revision
-    for _ in range(5):
-        client.put(b"x", bytes(100_000))
-    assert not unchanged(client, b"a", b"b", seen)
-    assert unchanged(client, b"a", b"b", client.status().revision)
-
-
-# --- compaction -------------------------------------------------------------------------------------------------------
-
-
-def compacted(client: Client, revision: int) -> int:
-    return kv.decode_compact(client.value(kv.encode_compact(revision)))
-
-
-def test_what_was_compacted_is_given_to_nobody_any_more(client):
-    last = client.status().revision
-    assert compacted(client, last - 1) == client.status().oldest == last - 1
-    assert [event.key for event in client.events(last - 1)] == [b"c", b"d"]
-    answer = client.query(kv.encode_events(last - 2))
-    assert isinstance(answer, Ok)
-    assert kv.decode_events(answer.value) == last - 1
-    assert not unchanged(client, b"x", None, last - 3)
-    assert unchanged(client, b"x", None, last - 2)
-
-
-def test_a_compaction_is_never_taken_back():
-    client = Client(history_revisions=100)
-    for _ in range(150):
-        client.put(b"a", bytes(1000))
-    assert compacted(client, 140) == 140
-    assert compacted(client, 100) == 140
-    for _ in range(60):
-        client.put(b"a", bytes(1000))
-        assert client.status().oldest >= 140
-    while client.status().oldest == 140:
-        client.put(b"a", bytes(1000))
-
-
-def test_a_revision_that_was_not_written_yet_cannot_be_compacted(client):
-    for revision in (0, -1, client.status().revision + 1):
-        assert client.code(kv.encode_compact(revision)) == "bad_operation"
+    page = client.range(b"", b"z", 0, position=then.position, count=True)
+    assert page.uncounted
+    rest = client.range(b"", b"z", 0, position=page.uncounted, count=True)
+    assert page.count is not None
+    assert (rest.count, rest.uncounted) == (len(then.items) - page.count, 0)

@@ -1,34 +1,23 @@
-"""No tenant makes another tenant's operation count as more work, and expired keys are removed under any load."""
+"""No tenant costs another tenant work, history or time, and history and expired keys stay bounded under any load."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import pytest
 
 from bft import kv
-from bft.governance.access_control import encode_access_command
-from bft.kv.table import EXPIRE_MAX
-from bft.service.results import Ok, decode_result
-from tests.unit.kv.kv_client import Client
+from bft.kv import history
+from bft.kv.records import UNCOUNTED
+from bft.service.results import Ok
+from tests.unit.kv.kv_client import EXPIRED_A_BATCH, Client
 
-BACKLOG = 3 * EXPIRE_MAX
-
-
-def batch(client: Client, operations: Sequence[bytes], name: str = "ada") -> int:
-    """Execute a batch of one request, all of which has to succeed; return the work that the request is charged."""
-    client.seq += 1
-    client.state.pass_time(seq=client.seq, time_ns=client.time_ns)
-    results, work = client.state.apply_all(
-        operations, client=bytes(32), client_name=name, seq=client.seq, time_ns=client.time_ns, budget=1 << 40
-    )
-    assert [type(decode_result(result)) for result in results] == [Ok] * len(operations)
-    return work
+BACKLOG = 3 * EXPIRED_A_BATCH
+HISTORY_BYTES = 100_000
+ADAS, MALLORYS = (b"a", b"b"), (b"m", b"n")
 
 
 def expiring(client: Client) -> int:
     """Ask without a batch, which would remove expired keys."""
-    answer = client.query(kv.encode_status())
-    assert isinstance(answer, Ok)
-    return kv.decode_status(answer.value).expiring
+    return kv.decode_status(client.answer(kv.encode_status())).expiring
 
 
 def with_ttl(count: int, value: bytes = b"", prefix: bytes = b"m") -> list[bytes]:
@@ -46,7 +35,7 @@ def leases(count: int, first: int) -> list[bytes]:
 
 HOSTILE = {
     "lets keys expire": with_ttl(BACKLOG),
-    "lets large values expire": with_ttl(EXPIRE_MAX) + with_ttl(20, bytes(100_000), b"n"),
+    "lets large values expire": with_ttl(EXPIRED_A_BATCH) + with_ttl(20, bytes(100_000), b"mn"),
     "lets leases expire": leases(BACKLOG, 100),
     "lets a lease with many keys expire": with_lease(BACKLOG, 100),
     "fills the history with large events": [kv.encode_put(b"m", bytes(4000))] * 200,
@@ -60,29 +49,30 @@ ORDINARY = {
 }
 
 
-@pytest.mark.parametrize("ordinary", ORDINARY)
 @pytest.mark.parametrize("hostile", HOSTILE)
-def test_a_request_counts_as_the_same_work_whatever_another_tenant_did(hostile, ordinary):
-    def work(before: list[bytes]) -> int:
-        client = Client(history_revisions=100)
-        client.state.change_rights(
-            encode_access_command("set-quota", b"", 1 << 30, None), client_name="admin", is_administrator=True
-        )
+def test_a_request_counts_as_the_same_work_whatever_another_tenant_did(hostile):
+    def works(before: list[bytes]) -> dict[str, int]:
+        client = Client(history_bytes=HISTORY_BYTES)
+        client.change_rights("set-quota", b"", 1 << 30, None)
         client.grant(7, 60)
         client.put(b"a0", lease=7)
-        batch(client, before, "mallory")
+        client.work(before, "mallory")
         client.pass_time(2)
-        return batch(client, ORDINARY[ordinary])
+        client.batch([])  # the requests follow in the same batch, so each meets the same backlog
+        done = {name: client.request(operations) for name, operations in ORDINARY.items()}
+        assert all(isinstance(result, Ok) for results, _ in done.values() for result in results)
+        return {name: work for name, (_, work) in done.items()}
 
-    assert work(HOSTILE[hostile]) == work([])
+    # Larger revisions make the records that a write stores longer by a few bytes.
+    assert works(HOSTILE[hostile]) == pytest.approx(works([]), rel=0.001)
 
 
 def test_plain_puts_are_executed_together_while_expired_keys_are_left(monkeypatch):
     client = Client()
-    batch(client, with_ttl(BACKLOG), "mallory")
+    client.work(with_ttl(BACKLOG), "mallory")
     client.pass_time(2)
     monkeypatch.setattr(kv.KeyValue, "apply", None)
-    batch(client, ORDINARY["plain puts"])
+    client.work(ORDINARY["plain puts"])
 
 
 LOADS: dict[str, Callable[[int], list[bytes]]] = {
@@ -100,42 +90,209 @@ def test_removal_keeps_up_with_batches_that_add_more_than_a_batch_removes(load):
     client = Client()
     sizes = set()
     for turn in range(3):
-        batch(client, LOADS[load](turn))
+        client.work(LOADS[load](turn))
         sizes.add(client.state.store_bytes)
         client.pass_time(2)
     assert len(sizes) == 1
 
 
-def test_an_operation_removes_only_as_many_expired_keys_as_the_operation_adds():
+@pytest.mark.parametrize(("name", "left"), [("mallory", 0), ("ada", 3)])
+def test_an_operation_removes_only_expired_keys_of_its_own_name_and_only_as_many_as_it_adds(name, left):
     client = Client()
-    batch(client, with_ttl(BACKLOG), "mallory")
+    client.work(with_ttl(BACKLOG), "mallory")
     client.pass_time(2)
-    batch(client, [*with_ttl(3, prefix=b"a") * 2, kv.encode_put(b"b", b""), kv.encode_get(b"b")])
-    assert expiring(client) == BACKLOG - EXPIRE_MAX
+    client.work([*with_ttl(3, prefix=b"a") * 2, kv.encode_put(b"b", b""), kv.encode_get(b"b")], name)
+    assert expiring(client) == BACKLOG - EXPIRED_A_BATCH + left
 
 
-def test_an_operation_copies_no_large_expired_value_into_the_history():
+@pytest.mark.parametrize(
+    ("backlog", "batches"),
+    [(with_ttl(BACKLOG), 0), (leases(BACKLOG, 100), 0), (with_lease(BACKLOG, 100), 1)],
+    ids=["keys", "leases", "keys of a lease"],
+)
+def test_the_backlog_of_one_name_delays_the_lease_of_another_by_one_turn_at_most(backlog, batches):
+    """The turn of a lease with many keys takes a whole batch."""
     client = Client()
-    batch(client, with_ttl(EXPIRE_MAX) + with_ttl(1, bytes(100_000), b"n") + with_ttl(1, b"small", b"o"), "mallory")
-    client.pass_time(2)
-    batch(client, with_ttl(2, prefix=b"a"))
-    large, small = [event for event in client.events(1, b"n", previous=True) if event.kind == kv.EventKind.EXPIRE]
-    assert large.previous is None
-    assert small.previous is not None
+    client.work(backlog, "mallory")
+    client.grant(7, 2)
+    client.put(b"a", lease=7)
+    client.pass_time(3)
+    for _ in range(batches):
+        client.batch([])
+    assert client.get(b"a") is None
+    assert expiring(client)
 
 
-def test_an_operation_too_large_to_remove_the_keys_of_an_expired_lease_leaves_the_lease():
-    """Otherwise the keys would stay for ever, and come back with the next lease of that number."""
+def test_every_name_gets_its_turn_if_more_names_have_a_backlog_than_a_batch_serves():
     client = Client()
-    batch(client, with_lease(EXPIRE_MAX + 9, 7), "mallory")
-    client.pass_time(2)
-    client.put(b"a", bytes(kv.VALUE_BYTES_MAX), ttl=9)
-    client.grant(7, 5)
-    assert client.range(b"m").items == ()
+    for number in range(20):
+        client.work(with_ttl(60, prefix=b"m%d." % number), f"mallory{number}")
+    client.put(b"a", ttl=2)
+    client.pass_time(3)
+    client.batch([])
+    assert client.get(b"a") is None
+    assert expiring(client) > 2 * EXPIRED_A_BATCH
 
 
 def test_a_name_at_its_limit_gets_a_lease_in_the_first_batch_after_its_leases_expired():
     client = Client(leases_per_name=2)
-    batch(client, leases(2, 1))
+    client.work(leases(2, 1))
     client.pass_time(2)
-    batch(client, leases(2, 3))
+    client.work(leases(2, 3))
+
+
+# --- history ----------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def tenants() -> Client:
+    client = Client(history_bytes=HISTORY_BYTES)
+    client.admit(ada=b"a", mallory=b"m")
+    return client
+
+
+def overflow(client: Client, name: str, key: bytes) -> None:
+    client.work([kv.encode_put(key, bytes(4000))] * 100, name)
+    client.wait(0)
+
+
+def oldest(client: Client, keys: tuple[bytes, bytes | None]) -> int:
+    name, client.name = client.name, "admin"
+    status = client.status(keys)
+    client.name = name
+    return status.oldest
+
+
+@pytest.mark.parametrize("harm", ["overflow", "compaction"])
+def test_a_tenant_shortens_only_its_own_history(tenants, harm):
+    first = tenants.put(b"a", bytes(1000))
+    tenants.work([kv.encode_put(b"m", b"")], "mallory")
+    tenants.delete(b"a")
+    events = tenants.events(1, *ADAS, previous=True)
+    if harm == "overflow":
+        overflow(tenants, "mallory", b"m")
+    else:
+        tenants.work([kv.encode_compact(tenants.status().revision)], "mallory")
+    tenants.wait(290)
+    assert tenants.events(1, *ADAS, previous=True) == events
+    assert tenants.range(*ADAS, revision=first).items == ((b"a", events[0].entry),)
+    assert oldest(tenants, ADAS) == 1
+    tenants.name = "mallory"
+    assert tenants.status(MALLORYS).oldest > first + 1
+    assert tenants.code(kv.encode_range(*MALLORYS, revision=first + 1)) == "compacted"
+
+
+def test_a_tenant_does_not_shorten_the_history_of_keys_that_it_may_not_write_any_more(tenants):
+    tenants.change_rights("grant-role", "mallory", "ada")
+    tenants.work([kv.encode_put(b"a", bytes(1000))] * 2, "mallory")
+    tenants.change_rights("revoke-role", "mallory", "ada")
+    overflow(tenants, "mallory", b"m")
+    assert len(tenants.events(1, *ADAS, previous=True)) == 2
+
+
+def test_a_tenant_that_compacts_ends_no_read_of_all_keys(tenants):
+    first = tenants.put(b"a")
+    tenants.work([kv.encode_put(b"m", b"")] * 2, "mallory")
+    tenants.work([kv.encode_compact(tenants.status().revision)], "mallory")
+    tenants.name = "admin"
+    assert tenants.range(revision=first).items[0][0] == b"a"
+
+
+def test_root_that_overflows_shortens_only_the_history_of_the_keys_that_it_wrote(tenants):
+    first = tenants.put(b"a")
+    overflow(tenants, "admin", b"m")
+    assert oldest(tenants, ADAS) == 1 < first < oldest(tenants, MALLORYS)
+
+
+def test_a_name_far_beyond_its_limit_of_history_may_delete_but_not_put(tenants, monkeypatch):
+    monkeypatch.setattr(history, "OVERSHOOT_BYTES_MAX", HISTORY_BYTES)
+    results, _ = tenants.batch(
+        [kv.encode_txn([], [kv.Put(b"m", bytes(HISTORY_BYTES))])] * 4 + [kv.encode_delete(b"m")], "mallory"
+    )
+    assert [getattr(result, "code", "") for result in results] == ["", "", "", "history_full", ""]
+    tenants.name = "mallory"
+    assert tenants.put(b"m")
+
+
+def test_the_worst_expiry_and_the_worst_excess_of_history_fit_in_one_batch():
+    client = Client(history_bytes=1 << 20)
+    for lease in (1, 2):
+        client.grant(lease, 5)
+        for first in range(0, 256, 64):
+            keys = [b"%d %03d" % (lease, first + i) + bytes(kv.KEY_BYTES_MAX - 5) for i in range(64)]
+            client.txn([], [kv.Put(key, b"", lease=lease) for key in keys])
+    client.batch([kv.encode_txn([], [kv.Put(b"k", b"")])] * 2500)
+    client.wait(6)
+    client.wait(1)
+    assert expiring(client) == 0
+
+
+def test_counts_at_an_old_revision_pay_for_the_writes_of_their_own_transaction():
+    def work(counts: int) -> int:
+        client = Client()
+        client.batch([kv.encode_put(b"%04d" % i, b"") for i in range(1000)])
+        count = kv.Range(limit=0, count=True, revision=client.status().revision)
+        return client.work([kv.encode_txn([], [kv.DeleteRange(), *[count] * counts])])
+
+    assert work(10) - work(0) > 10 * 1000 * 100
+
+
+def test_a_range_with_expiring_keys_of_very_many_names_can_be_deleted():
+    client = Client()
+    for name in range(1500):
+        client.batch([kv.encode_put(b"a%04d" % name, b"", 1000)], f"name-{name}")
+    client.batch([kv.encode_put(b"b%04d" % i, b"") for i in range(4000)])
+    assert client.delete_range().deleted > 0
+
+
+def test_a_compaction_does_not_end_a_read_that_has_begun():
+    client = Client()
+    client.batch([kv.encode_put(key, b"") for key in (b"a", b"b")])
+    page = client.range(limit=1)
+    client.compact(client.delete(b"b").revision)
+    assert [key for key, _ in client.range(page.next, position=page.position).items] == [b"b"]
+
+
+def test_a_client_that_may_write_nothing_compacts_nothing(tenants):
+    revision = tenants.put(b"a")
+    tenants.name = "nobody"
+    assert tenants.code(kv.encode_compact(revision)) == "permission_denied"
+
+
+def puts(count: int, size: int, prefix: bytes = b"m") -> list[bytes]:
+    return [kv.encode_put(prefix + b"%d" % number, bytes(size)) for number in range(count)]
+
+
+REMOVE_ALL = kv.encode_delete_range(*MALLORYS)
+HISTORY_LOADS: dict[str, Callable[[int], list[tuple[str, list[bytes]]]]] = {
+    "short values": lambda _: [("mallory", puts(200, 400))],
+    "long values": lambda _: [("mallory", puts(10, 20_000))],
+    "new long keys": lambda turn: [("mallory", [*puts(15, 0, b"m%d" % turn + bytes(3900)), REMOVE_ALL])],
+    "values that expire": lambda turn: [("mallory", with_ttl(10, bytes(20_000), b"m%d" % turn))],
+    "deletes of another name's values": lambda _: [("admin", puts(10, 20_000)), ("mallory", [REMOVE_ALL])],
+    "overwrites of another name's values": lambda _: [("admin", puts(10, 20_000)), ("mallory", puts(10, 0))],
+}
+
+
+@pytest.mark.parametrize("load", HISTORY_LOADS)
+def test_the_history_of_a_tenant_stays_bounded_under_any_load(tenants, load):
+    for turn in range(8):
+        for name, operations in HISTORY_LOADS[load](turn):
+            tenants.work(operations, name)
+        tenants.pass_time(2)
+    tenants.work([REMOVE_ALL], "mallory")
+    tenants.batch([])
+    history = [len(key) + len(value) for key, value in tenants.records().items() if key.startswith(UNCOUNTED)]
+    assert sum(history) <= HISTORY_BYTES
+    assert oldest(tenants, ADAS) == 1
+
+
+def test_deletes_work_in_a_full_store_at_the_limit_of_the_history(tenants):
+    tenants.work(puts(20, 50_000, b"a"))
+    overflow(tenants, "ada", b"a")
+    tenants.state.initial_store_bytes_max = 1
+    tenants.change_rights("set-quota", b"a", 1, 1)
+    assert tenants.code(kv.encode_put(b"a-new", b"")) == "no_space"
+    tenants.work([kv.encode_delete(b"a%d" % number) for number in range(10)])
+    assert tenants.delete_range(*ADAS).deleted == 11
+    assert tenants.state.store_bytes == 0

@@ -4,7 +4,8 @@ import msgpack
 import pytest
 
 from bft import kv
-from bft.kv import Compare, Delete, Get, Put, Range
+from bft.kv import Compare, Delete, Get, Put, Range, Txn
+from bft.kv.types import TXN_DEPTH_MAX, TXN_NESTED_MAX, TXN_RESULT_BYTES_MAX, first_position
 from tests.unit.kv.kv_client import Client
 
 
@@ -34,8 +35,8 @@ def test_all_operations_of_a_transaction_have_one_revision_and_see_one_another(c
         kv.Entry(b"1", revision, revision, 1),
         revision,
         kv.DeleteResult(deleted=True, revision=revision),
-        kv.DeleteResult(deleted=False, revision=0),
-        kv.RangeResult(((b"a", held),), None, revision - 1),
+        kv.DeleteResult(deleted=False, revision=revision),
+        kv.RangeResult(((b"a", held),), None, revision, first_position(revision) + 2),
     )
     assert [event.revision for event in client.events(revision)] == [revision] * 3
 
@@ -51,13 +52,21 @@ def test_all_operations_of_a_transaction_have_one_revision_and_see_one_another(c
         (Compare.value(b"none", "==", None), True), (Compare.value(b"none", "!=", b"x"), True),
         (Compare.value(b"none", "<", b"x"), False), (Compare.value(b"none", ">", b""), False),
         (Compare.version(b"k", "==", 2), True), (Compare.version(b"none", "==", 0), True),
-        (Compare.create_revision(b"k", "==", 1), True), (Compare.create_revision(b"k", ">", 1), False),
-        (Compare.mod_revision(b"k", "==", 2), True), (Compare.mod_revision(b"k", "<", 3), True),
+        (Compare.create_revision(b"k", "==", 2), True), (Compare.create_revision(b"k", ">", 2), False),
+        (Compare.mod_revision(b"k", "==", 3), True), (Compare.mod_revision(b"k", "<", 4), True),
+        (Compare.lease(b"k", "==", -7), True), (Compare.lease(b"l", "==", 0), True),
+        (Compare.exists(b"a").up_to(None), True), (Compare.exists(b"a").up_to(b"k"), False),
+        (Compare.absent(b"m").as_prefix(), True), (Compare.absent(b"").as_prefix(), False),
+        (Compare.mod_revision(b"k", "<", 4).up_to(b"l"), True), (Compare.mod_revision(b"k", "<", 4).up_to(None), False),
+        (Compare.value(b"k", ">", b"l").up_to(None), True), (Compare.value(b"k", "==", b"m").up_to(None), False),
+        (Compare.value(b"m", "!=", b"x").as_prefix(), False), (Compare.value(b"m", "==", None).as_prefix(), False),
     ],
 )  # fmt: skip
 def test_a_condition_holds_where_it_should(client, compare, holds):
+    client.grant(-7, 5)
     client.put(b"k", b"l")
-    client.put(b"k", b"m")
+    client.put(b"k", b"m", lease=-7)
+    client.put(b"l", b"n")
     assert client.txn([compare]).succeeded == holds
 
 
@@ -66,9 +75,46 @@ def test_all_conditions_must_hold(client):
     assert not client.txn([Compare.absent(b"a"), Compare.exists(b"b")]).succeeded
 
 
-def test_a_transaction_that_only_reads_has_no_revision(client):
-    client.put(b"k")
-    assert client.txn([], [Get(b"k")]).revision == 0
+def test_a_transaction_that_only_reads_takes_no_revision(client):
+    revision = client.put(b"k")
+    assert client.txn([], [Get(b"k")]).revision == revision
+
+
+def test_the_conditions_of_a_nested_transaction_are_about_the_store_before_the_first_write(client):
+    result = client.txn([], [Put(b"k", b"v"), Txn([Compare.exists(b"k")], [Delete(b"k")], [Get(b"k")])])
+    assert result.results == (2, kv.TxnResult(succeeded=False, results=(kv.Entry(b"v", 2, 2, 1),), revision=2))
+
+
+def test_a_put_may_keep_the_value_or_the_lease_of_a_key_that_exists(client):
+    client.grant(7, 5)
+    client.put(b"k", bytes(1000))
+    client.txn([], [Put(b"k", b"", lease=7, keep_value=True)])
+    assert client.get(b"k") == kv.Entry(bytes(1000), 3, 2, 2, None, 7)
+    client.txn([], [Put(b"k", b"new", keep_lease=True)])
+    assert client.get(b"k") == kv.Entry(b"new", 4, 2, 3, None, 7)
+    assert client.code(kv.encode_txn([], [Put(b"none", b"", keep_lease=True)])) == "no_key"
+    for both in (Put(b"k", b"v", keep_value=True), Put(b"k", b"v", lease=7, keep_lease=True)):
+        assert client.code(kv.encode_txn([], [both])) == "bad_operation"
+
+
+def test_transactions_are_nested_so_deep_and_no_deeper(client):
+    parts: list[kv.TxnOperation] = [Put(b"k", b"v")]
+    for _ in range(TXN_DEPTH_MAX):
+        parts = [Txn([], parts)]
+    assert client.txn([], parts).revision == 2
+    assert client.code(kv.encode_txn([], [], [Txn([], parts)])) == "bad_transaction"
+    with pytest.raises(ValueError, match="at most 128 nested"):
+        kv.encode_txn([], [Txn()] * (TXN_NESTED_MAX + 1))
+
+
+@pytest.mark.parametrize(
+    "hidden",
+    [Txn([Compare.exists(b"b")]), Txn([Compare.exists(b"a").up_to(None)]), Txn([], [], [Get(b"b")]), Put(b"b", b"")],
+)
+def test_a_part_that_the_client_has_no_right_to_is_refused_even_in_the_branch_that_is_not_taken(client, hidden):
+    client.admit(ada=b"a")
+    assert client.txn([Compare.absent(b"a").as_prefix()], [Put(b"a", b"")]).succeeded
+    assert client.code(kv.encode_txn([], [], [hidden])) == "permission_denied"
 
 
 def test_of_a_transaction_of_which_one_operation_is_refused_nothing_remains(client):
@@ -91,7 +137,18 @@ def test_a_transaction_that_reads_too_much_is_refused(client):
     client.put(b"k", bytes(800_000))
     assert len(client.txn([], [Get(b"k"), Get(b"k")]).results) == 2
     assert client.code(kv.encode_txn([], [Get(b"k")] * 3)) == "result_too_large"
-    assert client.code(kv.encode_txn([], [Range()] * 3)) == "result_too_large"
+
+
+def test_the_ranges_of_a_transaction_that_reads_too_much_end_early_and_can_be_read_on_as_they_were(client):
+    client.put(b"k", bytes(800_000))
+    parts: list[kv.TxnOperation] = [Put(b"k", b"1" * 800_000), Range(), Range(), Range(), Delete(b"k")]
+    result = client.value(kv.encode_txn([], parts))
+    assert len(result) <= TXN_RESULT_BYTES_MAX
+    whole, cut = kv.decode_txn(result, parts).results[2:4]
+    assert isinstance(whole, kv.RangeResult)
+    assert isinstance(cut, kv.RangeResult)
+    assert (len(whole.items), cut.items, cut.next) == (1, (), b"k")
+    assert client.range(cut.next, position=cut.position).items == whole.items
 
 
 def test_a_transaction_that_is_too_long_is_refused(client):
@@ -105,7 +162,7 @@ def test_a_transaction_that_is_too_long_is_refused(client):
         ([], [], [*most, Delete(b"k")]),
         (too_many, [], []),
     ):
-        with pytest.raises(ValueError, match="at most 128 compares and 128 operations a branch"):
+        with pytest.raises(ValueError, match="at most 128 compares and 256 operations a branch"):
             kv.encode_txn(compares, then, otherwise)
 
 
@@ -121,9 +178,14 @@ PUT = [1, b"k", b"v"]
     "operation",
     [
         [6, [], []],
-        [6, [], [], [], []],
+        [6, [], [], [], [], []],
+        [6, [], [PUT, [6]], []],
+        [6, [], [PUT], [], [[[], [], []]]],
+        [6, [], [PUT, [6]], [], [[[], [[6]], []]]],
+        [6, [], [PUT, [6]], [], [[[], [], [], []]]],
+        [6, [], [PUT, *[[6]] * 129], [], [[[], [], []]] * 129],
         [6, [[0, 0, b"k"]], [], []],
-        [6, [[4, 0, b"k", 1]], [], []],
+        [6, [[5, 0, b"k", 1]], [], []],
         [6, [[0, 4, b"k", b"v"]], [], []],
         [6, [[True, 0, b"k", b"v"]], [], []],
         [6, [[0, 0, b"k", 1]], [], []],

@@ -39,6 +39,7 @@ def proof_of(key: bytes, *signers: int) -> StateProof:
 
 
 PROOF = proof_of(b"k7")
+REFERRING = StateProof.of(CLUSTER, certificate(0, 1, 2), STATE, b"k7", lambda *_: b"k30")
 
 
 @pytest.mark.parametrize(
@@ -61,7 +62,7 @@ def test_a_saved_proof_is_a_small_file_that_tells_itself_from_a_receipt(tmp_path
 
 @given(data=st.data())
 def test_a_proof_with_one_byte_changed_is_refused(data):
-    encoded = bytearray(PROOF.encode())
+    encoded = bytearray(data.draw(st.sampled_from([PROOF, REFERRING])).encode())
     encoded[data.draw(st.integers(0, len(encoded) - 1))] ^= data.draw(st.integers(1, 255))
     with pytest.raises(VerificationFailed):
         StateProof.decode(bytes(encoded)).verify(CLUSTER)
@@ -125,3 +126,23 @@ def test_the_time_has_to_be_that_of_the_certified_state():
     later = snapshot_of(CONTENT | {CLOCK: (2 * TIME_NS).to_bytes(8, "big")})
     with pytest.raises(VerificationFailed, match="do not lead"):
         replace(PROOF, clock=prove(later, CLOCK)).verify(CLUSTER)
+
+
+# --- a value that refers to another record
+
+
+def test_a_proof_shows_the_record_that_the_value_refers_to():
+    proven = StateProof.decode(REFERRING.encode()).verify(CLUSTER)
+    assert (proven.value, proven.referred) == (b"value 7", (b"k30", b"value 30"))
+
+
+def test_the_referred_record_has_to_be_that_of_the_certified_state():
+    other = snapshot_of(CONTENT | {application_key(b"k30"): b"forged"})
+    for nodes in (prove(other, application_key(b"k30")), ()):
+        with pytest.raises(VerificationFailed, match="do not lead"):
+            replace(REFERRING, referred_nodes=nodes).verify(CLUSTER)
+
+
+def test_a_referred_record_has_to_exist():
+    with pytest.raises(VerificationFailed, match="lacks the referred record"):
+        StateProof.of(CLUSTER, certificate(0, 1, 2), STATE, b"k7", lambda *_: b"nothing").verify(CLUSTER)

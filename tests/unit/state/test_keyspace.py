@@ -69,6 +69,63 @@ def test_a_read_after_a_commit_sees_the_committed_value(space):
     assert space.get(b"b") == b"older"
 
 
+def test_a_count_has_the_writes_of_the_open_operation(space):
+    space.put(b"c", b"new")
+    space.put(b"d", b"longer")
+    space.delete(b"f")
+    space.put(b"g", b"gone")
+    space.delete(b"g")
+    space.put(b"z", b"outside")
+    counted = space.count(b"c", b"z"), space.count()
+    assert (counted[0][0], counted[1]) == (3, (5, space.size))
+    space.commit()
+    assert (space.count(b"c", b"z"), space.count()) == counted
+
+
+def test_a_range_that_ends_before_its_start_counts_nothing(space):
+    assert space.count(b"h", b"b") == (0, 0)
+
+
+def test_a_count_costs_the_same_for_any_range():
+    store = Store()
+    operate(store, content_of(100))
+    space, costs = store.application, set()
+    for end in (key(1), None):
+        space.work = 0
+        space.count(end=end)
+        costs.add(space.work)
+    assert len(costs) == 1
+
+
+@pytest.mark.parametrize("value", [b"new", LONG])
+def test_a_value_counts_as_the_given_size_also_after_a_restart(value):
+    plain, store, restarted = Store(), Store(), Store()
+    operate(plain, {b"k": bytes(9000)})
+    store.application.begin()
+    store.application.put(b"k", value, counts_as=9000)
+    store.application.commit()
+    restarted.load(copy_of(store.checkpoint(), restarted.blocks))
+    for each in (store, restarted):
+        assert (each.application.size, each.application.count()) == (plain.application.size, plain.application.count())
+        assert each.application.get(b"k") == value
+        operate(each, {b"k": None})
+        assert each.application.size == 0
+
+
+@pytest.mark.parametrize("size", [-1, VALUE_BYTES_MAX + 1, 1.5, True])
+def test_a_value_counts_as_no_impossible_size(space, size):
+    with pytest.raises(ValueError, match="counts as"):
+        space.put(b"k", b"", counts_as=size)
+
+
+def test_a_long_key_is_more_work_than_a_short_key(space):
+    space.work = 0
+    space.put(b"k", b"")
+    short, space.work = space.work, 0
+    space.put(bytes(KEY_BYTES_MAX), b"")
+    assert space.work > 4 * short
+
+
 def test_nothing_is_written_outside_an_operation(space):
     space.commit()
     with pytest.raises(RuntimeError, match="during `apply` only"):

@@ -55,6 +55,30 @@ def test_every_snapshot_is_well_formed_and_keeps_its_content_through_later_write
         assert dict(snapshot.items()) == content
 
 
+@pytest.mark.parametrize("seed", some_of(4))
+def test_records_that_count_as_other_sizes_have_these_sizes_and_one_root_whether_or_not_their_keys_are_hot(seed):
+    """Few keys, values and sizes, so that a write often changes only the value, only the size, or nothing."""
+    chance, hot, stored = random.Random(seed), WorkingTree(Blocks()), WorkingTree(Blocks())
+    model: dict[bytes, tuple[bytes, int]] = {}
+    for _ in range(4):
+        for _ in range(150):
+            each = key(chance.randrange(chance.choice((2, 20))))
+            value = chance.choice((b"1", b"2", b"1", b"2", b"", bytes(512), LONG, None))
+            size = chance.choice((0, 9000, 9000, 9000))
+            for tree in (hot, stored):
+                tree.delete(each) if value is None else tree.put(each, value, size)
+            stored.store_nodes(0)
+            model.pop(each, None)
+            model |= {} if value is None else {each: (value, size)}
+            assert hot.find(each) == model.get(each, (None, None))
+            assert hot.size_of(each) == hot.find(each)[1]
+            assert hot.usage() == (sum(size for _, size in model.values()), len(model))
+        snapshot = hot.snapshot()
+        check_structure(snapshot, {each: size for each, (_, size) in model.items()})
+        assert dict(snapshot.items()) == {each: value for each, (value, _) in model.items()}
+        assert snapshot.root == stored.snapshot().root
+
+
 @pytest.mark.parametrize("step", [1, -1, 37])
 def test_a_tree_shrinks_to_one_empty_leaf_and_grows_again(step):
     tree = WorkingTree(Blocks())

@@ -105,8 +105,11 @@ def names_of_kind(snapshot: Snapshot, kind: str) -> list[bytes]:
     return sorted(name for name in reachable(snapshot) if kind_of(name) == kind)
 
 
-def check_structure(snapshot: Snapshot) -> None:
-    """Keys are in order and below the right child, sums are right, leaves are equally deep, no node is empty."""
+def check_structure(snapshot: Snapshot, sizes: Mapping[bytes, int] | None = None) -> None:
+    """Keys are in order and below the right child, sums are right, leaves are equally deep, no node is empty.
+
+    A record counts as the length of key and value, unless `sizes` says otherwise.
+    """
 
     def records_below(name: bytes, height: int, generation: int) -> list[tuple[bytes, int]]:
         node = snapshot.blocks.node(name)
@@ -115,7 +118,8 @@ def check_structure(snapshot: Snapshot) -> None:
         assert node.keys == sorted(set(node.keys))
         assert len(node.keys) >= (1 if name != snapshot.name else 2 if height else 0)
         if not height:
-            assert node.sizes == [len(each) + len(snapshot.value_at(node, at)) for at, each in enumerate(node.keys)]
+            lengths = {each: len(each) + len(snapshot.value_at(node, at)) for at, each in enumerate(node.keys)}
+            assert node.sizes == [(sizes or lengths)[each] for each in node.keys]
             return list(zip(node.keys, node.sizes, strict=True))
         records: list[tuple[bytes, int]] = []
         for low, size, count, link in zip(node.keys, node.sizes, node.counts, node.links, strict=True):

@@ -1,0 +1,217 @@
+"""Leases and the ttl of keys: what expires when, and whose turn it is.
+
+Time is the agreed clock (`ctx.time_ns`), which advances only as time passes at correct replicas.  The clock's error is
+added to every ttl, so a key or a lease lives as long as was asked for, or a little longer.
+
+Each certified name has a queue of its own, and the names with something due take turns.  So the backlog of one name
+does not delay the expiry of another name's lease.  `bft.kv.table` removes the keys.
+"""
+
+import struct
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from bft.kv.records import EXPIRY_QUEUE, KEYS_OF_LEASE, LEASES, NAMES, NUMBER, TURNS, within
+from bft.kv.types import TTL_NS_MAX, prefix_end
+from bft.service import CLOCK_ERROR_NS, OperationRefused, ReadStore, ReadWriteStore
+
+_LEASE: Final = struct.Struct(">q")
+_PAIR: Final = struct.Struct(">QQ")
+_A_LEASE: Final = b"l"  # the first byte of a queued item
+_A_KEY: Final = b"k"
+_FOREIGN: Final = b"f"  # not the lease's holder attached the key, which happens only while access control is disabled
+_UPDATE_WORK: Final = 12 << 10
+_TIME_NS_MAX: Final = (1 << 63) - 1
+
+
+class Lease(NamedTuple):
+    """A lease, from the grant until its last key is removed."""
+
+    expires_ns: int
+    ttl_ns: int
+    holder: bytes  # the certified name that granted the lease
+
+
+def next_turn_ns(store: ReadStore) -> int | None:
+    """When something expires next."""
+    for place, _ in store.range(*within(TURNS), limit=1):
+        return int.from_bytes(place[len(TURNS) :][: NUMBER.size])
+    return None
+
+
+def leases_by_name(store: ReadStore) -> Iterator[tuple[str, int]]:
+    """Yield each name that has something that expires, and the number of the name's leases."""
+    for place, record in store.range(*within(NAMES)):
+        yield place[len(NAMES) :].decode(), _PAIR.unpack(record)[1]
+
+
+def no_lease(lease: int) -> OperationRefused:
+    """The refusal of an operation with a lease that does not exist."""
+    return OperationRefused("no_lease", f"there is no lease {lease}, or it is over")
+
+
+class Expiry:
+    """The leases and queues as one operation or query sees them.  An operation ends with `close`."""
+
+    __slots__ = ("_changed", "_now_ns", "_store", "added")
+
+    def __init__(self, store: ReadWriteStore, now_ns: int) -> None:
+        self._store = store
+        self._now_ns = now_ns
+        self._changed: dict[bytes, int] = {}  # the names whose queues changed, and how many more leases each has
+        self.added = 0  # leases, and keys with a ttl or a lease: how many more there are than before
+
+    def after(self, ttl_ns: int) -> int:
+        """Return the expiry time of a ttl that begins now.  Raises OperationRefused if the ttl is out of bounds."""
+        if not 1 <= ttl_ns <= TTL_NS_MAX:
+            raise OperationRefused("bad_ttl", f"a ttl is 1..{TTL_NS_MAX} ns")
+        return min(self._now_ns + ttl_ns + CLOCK_ERROR_NS, _TIME_NS_MAX)
+
+    # --- leases -------------------------------------------------------------------------------------------------------
+
+    def find(self, lease: int) -> Lease | None:
+        """Return a lease, also a lease that is over and still has keys."""
+        record = self._store.peek(LEASES + _LEASE.pack(lease))
+        if record is None:
+            return None
+        expires_ns, ttl_ns = _PAIR.unpack_from(record)
+        return Lease(expires_ns, ttl_ns, record[_PAIR.size :])
+
+    def live(self, lease: int) -> Lease:
+        """Return a lease.  Raises OperationRefused if the lease is missing or over."""
+        found = self.find(lease)
+        if found is None or found.expires_ns <= self._now_ns:
+            raise no_lease(lease)
+        return found
+
+    def remaining_ns(self, lease: Lease) -> int:
+        """Return how long a lease lasts at least."""
+        return max(lease.expires_ns - self._now_ns - CLOCK_ERROR_NS, 0)
+
+    def leases(self, first: int) -> Iterator[tuple[int, int]]:
+        """Yield each lease that is not over, and its expiry time, from `first` on: the positive numbers first."""
+        for place, record in self._store.range(*within(LEASES, _LEASE.pack(first))):
+            if (expires_ns := _PAIR.unpack_from(record)[0]) > self._now_ns:
+                yield _LEASE.unpack_from(place, len(LEASES))[0], expires_ns
+
+    def grant(self, lease: int, ttl_ns: int, name: str, *, leases_max: int) -> None:
+        """Grant a lease.  Raises OperationRefused if the lease exists, or if the name has `leases_max` leases.
+
+        A lease is under no key, so no quota counts leases.
+        """
+        if not lease:
+            raise OperationRefused("bad_operation", "a lease has a number other than 0")
+        if self.find(lease) is not None:
+            raise OperationRefused("lease_exists", f"there is a lease {lease}, or a few of its keys are left")
+        holder = name.encode()
+        held = self._account(holder)[1] + self._changed.get(holder, 0)
+        if held >= leases_max:
+            raise OperationRefused(
+                "too_many_leases", f"{name} has {held} leases, and may have {leases_max}: revoke some"
+            )
+        self._put(lease, Lease(self.after(ttl_ns), ttl_ns, holder))
+        self._changed[holder] += 1
+        self.added += 1
+
+    def move(self, lease: int, found: Lease, expires_ns: int) -> None:
+        """Give a lease another expiry time."""
+        self._dequeue(found.holder, found.expires_ns, _A_LEASE + _LEASE.pack(lease))
+        self._put(lease, found._replace(expires_ns=expires_ns))
+
+    def release(self, lease: int, found: Lease) -> None:
+        """Forget a lease that has no keys."""
+        self._dequeue(found.holder, found.expires_ns, _A_LEASE + _LEASE.pack(lease))
+        self._store.delete(LEASES + _LEASE.pack(lease))
+        self._changed[found.holder] -= 1
+
+    def _put(self, lease: int, fields: Lease) -> None:
+        self._store.put(LEASES + _LEASE.pack(lease), _PAIR.pack(fields.expires_ns, fields.ttl_ns) + fields.holder)
+        self._enqueue(fields.holder, fields.expires_ns, _A_LEASE + _LEASE.pack(lease))
+
+    # --- keys ---------------------------------------------------------------------------------------------------------
+
+    def keys_of(self, lease: int, start: bytes = b"", *, foreign: bool = True) -> Iterator[bytes]:
+        """Yield the keys of a lease, from `start` on; without `foreign`, only the keys that the holder attached."""
+        prefix = KEYS_OF_LEASE + _LEASE.pack(lease)
+        for place, mark in self._store.range(prefix + start, prefix_end(prefix)):
+            if foreign or mark != _FOREIGN:
+                yield place[len(prefix) :]
+
+    def attach(self, key: bytes, end: int, owner: bytes, *, is_foreign: bool = False) -> None:
+        """Let a key expire: with an `owner` at the time `end`, otherwise with the lease `end`."""
+        self.added += 1
+        if owner:
+            self._enqueue(owner, end, _A_KEY + key)
+        else:
+            self._store.put(KEYS_OF_LEASE + _LEASE.pack(end) + key, _FOREIGN if is_foreign else b"")
+
+    def detach(self, key: bytes, end: int, owner: bytes) -> None:
+        """Undo `attach`."""
+        self.added -= 1
+        if owner:
+            self._dequeue(owner, end, _A_KEY + key)
+        else:
+            self._store.delete(KEYS_OF_LEASE + _LEASE.pack(end) + key)
+
+    # --- queues and turns ---------------------------------------------------------------------------------------------
+
+    @property
+    def count(self) -> int:
+        """The number of leases and of keys with a ttl."""
+        return self._store.count(*within(EXPIRY_QUEUE))[0]
+
+    def due_names(self, limit: int) -> list[bytes]:
+        """Return the names whose turn has come, the name that has waited longest first."""
+        turns = self._store.range(*within(TURNS, b"", NUMBER.pack(self._now_ns + 1)), limit=limit)
+        return [place[len(TURNS) + NUMBER.size :] for place, _ in turns]
+
+    def due_items(self, name: bytes) -> Iterator[bytes | int]:
+        """Yield the keys and the leases of a name that are over, the earliest first."""
+        queue = EXPIRY_QUEUE + name + b"\0"
+        for place, _ in self._store.range(queue, queue + NUMBER.pack(self._now_ns + 1)):
+            item = place[len(queue) + NUMBER.size :]
+            yield item[1:] if item.startswith(_A_KEY) else _LEASE.unpack_from(item, 1)[0]
+
+    def end_turn(self, name: bytes) -> None:
+        """Let the names that are waiting go before this name, even if more is due."""
+        self._update(name, self._changed.pop(name, 0), has_had_turn=True)
+
+    @property
+    def closing_work(self) -> int:
+        """The work that `close` would take now, at most."""
+        return _UPDATE_WORK * len(self._changed)
+
+    def close(self) -> None:
+        """Write the turns and the numbers of leases that have changed."""
+        for name, granted in self._changed.items():
+            self._update(name, granted, has_had_turn=False)
+        self._changed.clear()
+
+    def _update(self, name: bytes, granted: int, *, has_had_turn: bool) -> None:
+        store, queue = self._store, EXPIRY_QUEUE + name + b"\0"
+        turn_ns, leases = self._account(name)
+        first = next(store.range(queue, prefix_end(queue)), None)
+        if first is None:
+            store.delete(TURNS + NUMBER.pack(turn_ns) + name)
+            store.delete(NAMES + name)
+            return
+        waiting_since_ns = self._now_ns if has_had_turn else min(turn_ns, self._now_ns)
+        next_ns = max(NUMBER.unpack_from(first[0], len(queue))[0], waiting_since_ns)
+        if next_ns != turn_ns:
+            store.delete(TURNS + NUMBER.pack(turn_ns) + name)
+            store.put(TURNS + NUMBER.pack(next_ns) + name, b"")
+        if next_ns != turn_ns or granted:
+            store.put(NAMES + name, _PAIR.pack(next_ns, leases + granted))
+
+    def _account(self, name: bytes) -> tuple[int, int]:
+        """The time of the name's turn, and the number of the name's leases, before this operation."""
+        record = self._store.peek(NAMES + name)
+        return (0, 0) if record is None else _PAIR.unpack(record)
+
+    def _enqueue(self, name: bytes, time_ns: int, item: bytes) -> None:
+        self._store.put(b"".join((EXPIRY_QUEUE, name, b"\0", NUMBER.pack(time_ns), item)), b"")
+        self._changed.setdefault(name, 0)
+
+    def _dequeue(self, name: bytes, time_ns: int, item: bytes) -> None:
+        self._store.delete(b"".join((EXPIRY_QUEUE, name, b"\0", NUMBER.pack(time_ns), item)))
+        self._changed.setdefault(name, 0)

@@ -1,0 +1,87 @@
+"""Takes over another store's keys with their revisions, versions and leases, into a store that was never written.
+
+An import takes many operations.  From the first to the last the store refuses everything else, so no client sees a part
+of the keys.  The imported store has no history: a watch goes on after the imported revision, or is told to read anew.
+"""
+
+from bft.kv import operations as op
+from bft.kv.records import (
+    EXPIRY_QUEUE,
+    HEADER,
+    KEYS_OF_LEASE,
+    LEASES,
+    MISSING_LEASES,
+    NAMES,
+    NUMBER,
+    SHORT_VALUE_BYTES_MAX,
+    TABLE,
+    TURNS,
+    VALUES,
+    within,
+)
+from bft.kv.table import Table
+from bft.kv.types import first_position, last_position
+from bft.service import OperationRefused
+
+
+def begin(table: Table, asked: op.ImportBegin) -> bool:
+    """Begin an import; return False if the operation has to be repeated, to remove more of an unfinished import."""
+    head = table.head
+    if table.ctx.lost_revisions or (not head.is_importing and (head.revision > 1 or table.expiry.count)):
+        raise OperationRefused("not_empty", "only a store that was never written takes an import: found a new cluster")
+    head.is_importing, head.revision, head.floor = True, asked.revision, last_position(asked.revision)
+    head.compacted = 0
+    for prefix in (TABLE, VALUES, KEYS_OF_LEASE, MISSING_LEASES, LEASES, EXPIRY_QUEUE, TURNS, NAMES):
+        for place, _ in table.store.range(*within(prefix)):
+            if table.is_spent:
+                return False
+            table.store.delete(place)
+    return True
+
+
+def add(table: Table, asked: op.Import, *, leases_max: int) -> None:
+    """Add keys and leases.  A key may come before its lease, so that the ttl begins as late as possible."""
+    _require_import(table, asked.revision)
+    store = table.store
+    taken: dict[int, int] = {}  # by revision: how many positions have a long value
+    for each in asked.keys:
+        if not each.create_revision <= each.mod_revision <= asked.revision or table.get(each.key) is not None:
+            raise OperationRefused("bad_operation", "an imported key comes twice, or has impossible revisions")
+        position, size = first_position(each.mod_revision), len(each.value)
+        if size > SHORT_VALUE_BYTES_MAX:
+            position = _take_position(table, each.mod_revision, taken)
+            store.put(VALUES + NUMBER.pack(position), each.value)
+        header = HEADER.pack(position, each.create_revision, each.version, each.lease, size, 0, 0, *[position] * 3)
+        store.put(TABLE + each.key, header + each.value if size <= SHORT_VALUE_BYTES_MAX else header, size)
+        if each.lease:
+            table.expiry.attach(each.key, each.lease, b"")
+            if table.expiry.find(each.lease) is None:
+                store.put(MISSING_LEASES + each.lease.to_bytes(8, signed=True), b"")
+    for lease, ttl_ns in asked.leases:
+        table.expiry.grant(lease, ttl_ns, asked.holder, leases_max=leases_max)
+        store.delete(MISSING_LEASES + lease.to_bytes(8, signed=True))
+
+
+def end(table: Table, asked: op.ImportEnd) -> None:
+    """Open the store.  Raises OperationRefused if a key's lease was not imported."""
+    _require_import(table, asked.revision)
+    if next(table.store.range(*within(MISSING_LEASES)), None) is not None:
+        raise OperationRefused("no_lease", "an imported key has a lease that was not imported")
+    table.head.is_importing = False
+
+
+def _require_import(table: Table, revision: int) -> None:
+    if not table.head.is_importing or table.head.revision != revision:
+        raise OperationRefused("bad_operation", f"no import of revision {revision} is under way")
+
+
+def _take_position(table: Table, revision: int, taken: dict[int, int]) -> int:
+    """A position of the revision that no long value has yet."""
+    if revision not in taken:  # counted once, because a count pays for each of the operation's own writes
+        first, last = (NUMBER.pack(position) for position in (first_position(revision), last_position(revision)))
+        taken[revision] = table.store.count(*within(VALUES, first, last))[0]
+    position = first_position(revision) + taken[revision]
+    taken[revision] += 1
+    if position == last_position(revision):
+        raise OperationRefused("bad_operation", "too many imported keys have one revision")
+    return position

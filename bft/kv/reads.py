@@ -1,0 +1,155 @@
+"""The operations that change nothing, and so can also be queries."""
+
+from collections.abc import Iterator
+from itertools import groupby, islice
+from typing import Final
+
+from bft.kv import operations as op
+from bft.kv.history import Change
+from bft.kv.records import TABLE, entry_of, header_of, is_tombstone, position_of, size_of, within
+from bft.kv.table import Table
+from bft.kv.types import (
+    ANSWER_BYTES_MAX,
+    ITEM_OVERHEAD_BYTES,
+    RANGE_BYTES_MAX,
+    REVISION_BYTES_MAX,
+    Entry,
+    Event,
+    EventKind,
+    Events,
+    Leases,
+    LeaseStatus,
+    RangeResult,
+    StoreStatus,
+    first_position,
+    last_position,
+    revision_at,
+)
+from bft.service import OPERATION_WORK_MAX
+
+ITEM_WORK: Final = 256  # for an entry or an event of a result, or a part of a transaction
+_PAGE_WORK_MAX: Final = OPERATION_WORK_MAX // 4
+_SEARCH_WORK_MAX: Final = 1 << 20  # for the events of one answer; a single revision may take more
+
+
+def get(table: Table, asked: op.Get) -> Entry | None:
+    """Return the entry of a key."""
+    stored = table.get(asked.key)
+    return None if stored is None else table.entry(stored)
+
+
+def page(table: Table, asked: op.Range, bytes_max: int | None = None) -> RangeResult:
+    """Return a page of a range, with at least one key or step unless `bytes_max`, a transaction's rest, forbids."""
+    start, end = asked.start, asked.end
+    position = asked.position or (last_position(asked.revision) if asked.revision else table.position)
+    if asked.position or asked.revision:
+        table.require_known(start, end, position, has_begun=bool(asked.position))
+    items: list[tuple[bytes, Entry]] = []
+    store, size, following = table.store, 0, None
+    for step, (key, stored) in enumerate(table.range_at(start, end, position)):
+        if store.work > _PAGE_WORK_MAX and (step or bytes_max is not None):
+            following = key
+            break
+        if stored is None:
+            continue
+        size += len(key) + ITEM_OVERHEAD_BYTES + (0 if asked.keys_only else size_of(stored))
+        if (
+            len(items) == asked.limit
+            or (items and size > RANGE_BYTES_MAX)
+            or (bytes_max is not None and size > bytes_max)
+        ):
+            following = key
+            break
+        items.append((key, entry_of(stored, b"") if asked.keys_only else table.entry(stored)))
+    store.charge(ITEM_WORK * len(items))
+    count, uncounted = len(items), 0
+    if asked.count and following is not None:
+        count, uncounted = table.count_at(start, end, position)
+    return RangeResult(
+        tuple(items), following, table.head.revision, position, count if asked.count else None, uncounted
+    )
+
+
+def events(table: Table, asked: op.Events) -> Events | tuple[int]:
+    """Return some events, all of a revision or none; or, if events were removed, the first revision that is whole.
+
+    A compaction alone ends no watch: the events are given for as long as they are there.
+    """
+    last = min(asked.until or table.head.revision, table.head.revision)
+    if asked.since > last:
+        return Events((), asked.since)
+    floor = table.history.floor(asked.start, asked.end)
+    if first_position(asked.since) < floor:
+        return (_first_whole(floor),)
+    found: list[Event] = []
+    size = 0
+    for revision, group in groupby(
+        _changes(table, asked.since), key=lambda change: revision_at(position_of(change[1]))
+    ):
+        if revision > last:
+            break
+        if revision > asked.since and (size > ANSWER_BYTES_MAX or table.store.work > _SEARCH_WORK_MAX):
+            return Events(tuple(found), revision)
+        if changes := [each for each in group if asked.start <= each[0] and (asked.end is None or each[0] < asked.end)]:
+            new = sum([len(key) + size_of(stored) + ITEM_OVERHEAD_BYTES for key, stored, _ in changes])
+            old = sum([size_of(previous) + ITEM_OVERHEAD_BYTES for _, _, previous in changes if previous])
+            has_previous = asked.previous and new + old <= REVISION_BYTES_MAX
+            size += new + old * has_previous
+            table.store.charge(ITEM_WORK * len(changes))
+            found += [
+                _event(table, revision, key, stored, each if has_previous else None) for key, stored, each in changes
+            ]
+    return Events(tuple(found), last + 1)
+
+
+def _changes(table: Table, since: int) -> Iterator[Change]:
+    first = first_position(since).to_bytes(8)
+    return (
+        change for record in table.history.records_from(first_position(since)) for change in record if change[1] > first
+    )
+
+
+def _event(table: Table, revision: int, key: bytes, stored: bytes, previous: bytes | None) -> Event:
+    before = None if previous is None or is_tombstone(previous) else table.entry(previous)
+    if is_tombstone(stored):
+        return Event(revision, EventKind(header_of(stored).end), key, None, before)
+    return Event(revision, EventKind.PUT, key, table.entry(stored), before)
+
+
+def _first_whole(floor: int) -> int:
+    """The first revision of which no event is below the floor."""
+    return revision_at(floor + last_position(0))
+
+
+def status(table: Table, asked: op.Status) -> StoreStatus:
+    """Return the store's status."""
+    head, grants = table.head, table.ctx.grants
+    start, end = asked.keys or (b"", None)
+    readable = None if asked.keys is None else (b"", None) if grants is None else grants.around("read", start)
+    oldest = _first_whole(table.readable_from(start, end))
+    compacted = table.history.compacted(grants)
+    keys, size = table.store.count(*within(TABLE))
+    return StoreStatus(
+        head.revision, oldest, compacted, table.expiry.count, keys, size, table.ctx.is_full, head.alarms, readable
+    )
+
+
+def lease_status(table: Table, asked: op.LeaseStatus) -> LeaseStatus:
+    """Return how long a lease lasts, and a page of its keys."""
+    lease = table.expiry.live(asked.lease)
+    keys: list[bytes] = []
+    size, following = 0, None
+    for key in table.expiry.keys_of(asked.lease, asked.start):
+        size += len(key) + ITEM_OVERHEAD_BYTES
+        if len(keys) == asked.limit or size > RANGE_BYTES_MAX:
+            following = key
+            break
+        keys.append(key)
+    return LeaseStatus(table.expiry.remaining_ns(lease), lease.ttl_ns, tuple(keys), following)
+
+
+def leases(table: Table, asked: op.Leases) -> Leases:
+    """Return a page of the leases."""
+    found = table.expiry.leases(asked.first)
+    page = dict(islice(found, asked.limit))
+    return Leases(tuple(page), tuple(page.values()), next((lease for lease, _ in found), None))

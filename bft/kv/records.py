@@ -1,0 +1,187 @@
+"""The records that the key-value service keeps in the store, and the format of a stored entry.
+
+Numbers in keys have 8 bytes, big-endian.  A *position* is a write's revision and its number within the revision.
+
+    c                       the `Head`
+    k key                   the key's entry
+    d key                   a tombstone: the key was removed, and the history still has earlier entries
+    v position              a long value, written once, for as long as an entry or the history needs the value
+    h position              the events up to that position, after those of the record before (`bft.kv.history`)
+    q name 0 position       the bytes of history that the name holds with that record
+    u name                  the sum of those bytes
+    f name                  the ranges of keys whose history the name has shortened
+    p name                  the revision of the name's last compaction, if that was not of all keys
+    l lease                 expiry time, ttl and holder (`bft.kv.expiry`)
+    x lease key             the key belongs to the lease
+    m lease                 during an import: the lease has keys, and has not come yet
+    y name 0 time item      the name's leases and keys with a ttl, by expiry time
+    z time name             when it is the name's turn to have something expire
+    n name                  that time, and the number of the name's leases
+
+A stored entry is a header, then the name of the client that set the key's ttl, if any, and then the value, if the value
+is short.  So a write never reads or copies a long value, and reads of keys alone never load a value.
+
+Each event of the history has the entry that the event replaced, so the entries of a key form a chain back in time.  To
+skip along that chain, the header has the positions of the writes that began the key's current runs of 16, 256 and 4096
+writes.  A key that was written n times since some revision is found at that revision in at most 48 + n / 4096 steps.
+"""
+
+import struct
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from bft.kv.types import Entry, EventKind, revision_at
+from bft.messagepack import typed_reader
+
+HEAD: Final = b"c"
+TABLE: Final = b"k"
+TOMBSTONES: Final = b"d"
+VALUES: Final = b"v"
+LOG: Final = b"h"
+LOG_OF_NAME: Final = b"q"
+HISTORY_BYTES_OF_NAME: Final = b"u"
+FLOORS_OF_NAME: Final = b"f"
+COMPACTION_OF_NAME: Final = b"p"
+LEASES: Final = b"l"
+KEYS_OF_LEASE: Final = b"x"
+MISSING_LEASES: Final = b"m"
+EXPIRY_QUEUE: Final = b"y"
+TURNS: Final = b"z"
+NAMES: Final = b"n"
+# The history is bounded for each name, and an entry counts for its long value.
+UNCOUNTED: Final = (
+    HEAD,
+    TOMBSTONES,
+    VALUES,
+    LOG,
+    LOG_OF_NAME,
+    HISTORY_BYTES_OF_NAME,
+    FLOORS_OF_NAME,
+    COMPACTION_OF_NAME,
+)
+
+SHORT_VALUE_BYTES_MAX: Final = 448  # with the header, a leaf of the store's tree still holds the entry
+NUMBER: Final = struct.Struct(">Q")
+HEADER: Final = struct.Struct(">QQQqIHBQQQ")
+_SIZE: Final = struct.Struct(">32xI")
+
+
+class Head(Struct, array_like=True, gc=False):
+    """The state that is about the whole store."""
+
+    revision: int = 1
+    floor: int = 0  # the position before which events were removed
+    compacted: int = 0  # the revision of the last compaction of all keys
+    oldest: int = 0  # the position of the oldest record of the log, or an earlier position; 0: the log is empty
+    oldest_ns: int = 0  # when that record was written
+    over_limit: tuple[str, ...] = ()  # the names that hold too much history
+    lost_from: int = 0  # in a restored cluster, the first revision that the backup lacks
+    alarms: tuple[int, ...] = ()
+    is_importing: bool = False
+
+
+read_head: Final = typed_reader(Head)
+
+
+class Header(NamedTuple):
+    """The beginning of a stored entry.  A tombstone has version 0, and the `EventKind` in place of `end`."""
+
+    position: int
+    create_revision: int
+    version: int
+    end: int  # with an owner, the time at which the key expires; otherwise the key's lease, or 0
+    size: int  # of the value
+    writes: int  # of the key, deletions too, modulo 4096
+    owner_bytes: int
+    run_of_16: int
+    run_of_256: int
+    run_of_4096: int
+
+
+def header_of(stored: bytes) -> Header:
+    """Decode the header of a stored entry."""
+    return Header._make(HEADER.unpack_from(stored))
+
+
+def next_entry(previous: bytes | None, position: int, value: bytes, end: int, owner: bytes) -> bytes:
+    """Return the stored entry that follows `previous`, which may be a tombstone."""
+    if previous is None:
+        created, version, writes, short, middle, long = 0, 0, -1, 0, 0, 0
+    else:
+        _, created, version, _, _, writes, _, short, middle, long = HEADER.unpack_from(previous)
+    writes = writes + 1 & 0xFFF
+    if not writes & 0xF:
+        short, middle, long = position, middle if writes & 0xFF else position, long if writes else position
+    size = len(value)
+    created = created or revision_at(position)
+    header = HEADER.pack(position, created, version + 1, end, size, writes, len(owner), short, middle, long)
+    return header + owner + value if size <= SHORT_VALUE_BYTES_MAX else header + owner
+
+
+def tombstone(previous: bytes, position: int, kind: EventKind) -> bytes:
+    """Return the stored entry that marks the removal of `previous`."""
+    return HEADER.pack(position, 0, 0, kind, *HEADER.unpack(next_entry(previous, position, b"", 0, b""))[4:])
+
+
+def is_tombstone(stored: bytes) -> bool:
+    """Whether a stored entry has version 0."""
+    return stored[16:24] == b"\0\0\0\0\0\0\0\0"
+
+
+def position_of(stored: bytes) -> int:
+    """Return the position of the write that made a stored entry."""
+    return int.from_bytes(stored[:8])
+
+
+def size_of(stored: bytes) -> int:
+    """Return the length of the value of a stored entry."""
+    size: int = _SIZE.unpack_from(stored)[0]
+    return size
+
+
+def owner_of(stored: bytes) -> bytes:
+    """Return the name of the client that set the ttl; empty without a ttl."""
+    return stored[HEADER.size : HEADER.size + header_of(stored).owner_bytes]
+
+
+def value_key(stored: bytes) -> bytes | None:
+    """Return the store key of a stored entry's value; None if the value is short."""
+    return VALUES + stored[:8] if _SIZE.unpack_from(stored)[0] > SHORT_VALUE_BYTES_MAX else None
+
+
+def entry_of(stored: bytes, long_value: bytes | None) -> Entry:
+    """Return the entry as clients see it; `long_value` takes the place of the value, if given."""
+    position, created, version, end, _, _, owner_bytes, _, _, _ = HEADER.unpack_from(stored)
+    value = stored[HEADER.size + owner_bytes :] if long_value is None else long_value
+    if owner_bytes:
+        return Entry(value, revision_at(position), created, version, end, 0)
+    return Entry(value, revision_at(position), created, version, None, end)
+
+
+def within(prefix: bytes, start: bytes = b"", end: bytes | None = None) -> tuple[bytes, bytes]:
+    """Return the store's range for start <= key < end under a prefix of one byte."""
+    return prefix + start, bytes((prefix[0] + 1,)) if end is None else prefix + end
+
+
+# --- for proofs
+
+
+def stored_key(key: bytes) -> bytes:
+    """Return the service's store key of `key`, for proofs."""
+    return TABLE + key
+
+
+def decode_entry(stored: bytes, referred: tuple[bytes, bytes] | None = None) -> Entry:
+    """Return the entry that a proof shows; `referred` is key and value of the proof's second record, if any.
+
+    Raises ValueError if the bytes are no entry, or if the entry's value is not the value that the proof shows.
+    """
+    if len(stored) < HEADER.size:
+        raise ValueError("not a stored entry")
+    if value_key(stored) != (referred and referred[0]):
+        raise ValueError("the proof does not show the entry's value")
+    entry = entry_of(stored, referred and referred[1])
+    if len(entry.value) != size_of(stored):
+        raise ValueError("not a stored entry")
+    return entry

@@ -1,0 +1,173 @@
+"""Transactions, with etcd's meaning: all conditions, nested ones too, are about the store before the first write."""
+
+from collections.abc import Callable, Iterator
+from operator import eq, gt, lt, ne
+from typing import Any, Final, NamedTuple
+
+from bft.kv import operations as op
+from bft.kv import reads, writes
+from bft.kv.permissions import permit
+from bft.kv.records import entry_of, size_of
+from bft.kv.table import Table
+from bft.kv.types import (
+    ITEM_OVERHEAD_BYTES,
+    TXN_DEPTH_MAX,
+    TXN_RESULT_BYTES_MAX,
+    Entry,
+    RangeResult,
+    Relation,
+    Target,
+    TxnPart,
+    TxnResult,
+)
+from bft.service import OperationRefused
+
+_RELATIONS: Final[dict[Relation, Callable[[Any, Any], bool]]] = {
+    Relation.EQUAL: eq,
+    Relation.NOT_EQUAL: ne,
+    Relation.LESS: lt,
+    Relation.GREATER: gt,
+}
+_ORDERS: Final = (Relation.LESS, Relation.GREATER)
+_FIELDS: Final = {
+    Target.VERSION: "version",
+    Target.CREATE_REVISION: "create_revision",
+    Target.MOD_REVISION: "mod_revision",
+    Target.LEASE: "lease",
+}
+_PART_WORK: Final = 1024
+
+
+class _Node(NamedTuple):
+    """A transaction with the nested transactions in their places."""
+
+    compares: list[op.Compare]
+    then: "list[op.Part | _Node]"
+    otherwise: "list[op.Part | _Node]"
+
+
+class _Plan(NamedTuple):
+    """The branch that a transaction takes."""
+
+    succeeded: bool
+    steps: "list[op.Part | writes.Write | _Plan]"
+
+
+def is_read_only(asked: op.Txn) -> bool:
+    """Whether no branch writes."""
+    branches = [asked.then, asked.otherwise, *[each[side] for each in asked.nested for side in (1, 2)]]
+    return all(isinstance(part, op.Get | op.Range | op.Nested) for branch in branches for part in branch)
+
+
+def execute(table: Table, asked: op.Txn) -> TxnResult:
+    """Execute the branch that the conditions choose."""
+    nested = iter(asked.nested)
+    root = _checked(table, (asked.compares, asked.then, asked.otherwise), nested, 0)
+    if next(nested, None) is not None:
+        raise OperationRefused("bad_transaction", "a nested transaction has no place")
+    return _Execution(table).run(_plan(table, root))
+
+
+def _checked(table: Table, branches: op.Branches, nested: Iterator[op.Branches], depth: int) -> _Node:
+    """Check both branches, so that a mistake or a missing right shows at once, and not when the other is taken."""
+    compares, *both = branches
+    if depth > TXN_DEPTH_MAX:
+        raise OperationRefused("bad_transaction", f"transactions are nested at most {TXN_DEPTH_MAX} deep")
+    table.store.charge(_PART_WORK * (len(compares) + len(branches[1]) + len(branches[2])))
+    for compare in compares:
+        if isinstance(compare.operand, int) is (compare.target is Target.VALUE):
+            raise OperationRefused("bad_transaction", "a value is compared with bytes or nil, the rest with a number")
+        permit(table, compare)
+    node = _Node(compares, [], [])
+    for parts, checked in zip(both, (node.then, node.otherwise), strict=True):
+        for part in parts:
+            if not isinstance(part, op.Nested):
+                permit(table, part)
+                checked.append(part)
+            elif (inner := next(nested, None)) is None:
+                raise OperationRefused("bad_transaction", "a nested transaction is missing")
+            else:
+                checked.append(_checked(table, inner, nested, depth + 1))
+    return node
+
+
+def _plan(table: Table, node: _Node) -> _Plan:
+    plan = _Plan(all(_holds(table, compare) for compare in node.compares), [])
+    for part in node.then if plan.succeeded else node.otherwise:
+        if isinstance(part, _Node):
+            plan.steps.append(_plan(table, part))
+        else:
+            plan.steps.append(writes.resolve(table, part) if isinstance(part, op.Put) else part)
+    return plan
+
+
+def _holds(table: Table, compare: op.Compare) -> bool:
+    operand, lost_from = compare.operand, table.head.lost_from
+    is_ordered_revision = (
+        compare.target in {Target.CREATE_REVISION, Target.MOD_REVISION} and compare.relation in _ORDERS
+    )
+    if is_ordered_revision and lost_from and operand in range(lost_from, table.ctx.lost_revisions.stop - 1):
+        text = f"revision {operand!r} is from before the cluster was restored from a backup: read anew"
+        raise OperationRefused("restored", text)
+    if compare.end == b"":
+        return _entry_fits(table, compare, table.get(compare.key))
+    is_empty = True
+    for _, stored in table.range(compare.key, compare.end):
+        if not _entry_fits(table, compare, stored):
+            return False
+        is_empty = False
+    return not is_empty or (compare.target is not Target.VALUE and _entry_fits(table, compare, None))
+
+
+def _entry_fits(table: Table, compare: op.Compare, stored: bytes | None) -> bool:
+    relation, operand = compare.relation, compare.operand
+    table.store.charge(reads.ITEM_WORK)
+    if compare.target is not Target.VALUE:
+        held = 0 if stored is None else getattr(entry_of(stored, b""), _FIELDS[compare.target])
+        return _RELATIONS[relation](held, operand)
+    if stored is None or not isinstance(operand, bytes):  # a missing value equals nil alone, and has no order
+        return relation is (Relation.EQUAL if stored is None and operand is None else Relation.NOT_EQUAL)
+    if relation not in _ORDERS and size_of(stored) != len(operand):
+        return relation is Relation.NOT_EQUAL  # without loading the value
+    return _RELATIONS[relation](table.entry(stored).value, operand)
+
+
+class _Execution:
+    """Runs a plan, and bounds the size of the results."""
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+        self._bytes_left = TXN_RESULT_BYTES_MAX
+
+    def run(self, plan: _Plan) -> TxnResult:
+        results = tuple([self._step(step) for step in plan.steps])
+        return TxnResult(plan.succeeded, results, self._table.head.revision)
+
+    def _step(self, step: "op.Part | writes.Write | _Plan") -> TxnPart:
+        table = self._table
+        self._bytes_left -= ITEM_OVERHEAD_BYTES
+        match step:
+            case writes.Write():
+                return step.apply(table)
+            case op.Range():
+                return self._counted_page(reads.page(table, step, max(self._bytes_left, 0)))
+            case op.Delete():
+                return writes.delete(table, step)
+            case op.DeleteRange():
+                return writes.delete_range(table, step, whole=True)
+            case op.Get():
+                return self._counted_entry(reads.get(table, step))
+            case _Plan():
+                return self.run(step)
+        raise TypeError("a step of a transaction was not planned")
+
+    def _counted_page(self, page: RangeResult) -> RangeResult:
+        sizes = [len(key) + len(entry.value) + ITEM_OVERHEAD_BYTES for key, entry in page.items]
+        self._bytes_left -= sum(sizes) + len(page.next or b"")
+        return page
+
+    def _counted_entry(self, entry: Entry | None) -> Entry | None:
+        self._bytes_left -= 0 if entry is None else len(entry.value)
+        if self._bytes_left < 0:
+            raise OperationRefused("result_too_large", f"a transaction reads at most {TXN_RESULT_BYTES_MAX} bytes")
+        return entry

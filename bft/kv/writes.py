@@ -1,0 +1,135 @@
+"""The operations that may change the store, but for transactions and imports."""
+
+from typing import Final, NamedTuple
+
+from bft.kv import operations as op
+from bft.kv.expiry import no_lease
+from bft.kv.records import header_of, owner_of
+from bft.kv.table import Table
+from bft.kv.types import (
+    KEY_BYTES_MAX,
+    VALUE_BYTES_MAX,
+    CasResult,
+    DeleteRangeResult,
+    DeleteResult,
+    LeaseResult,
+    RevokeResult,
+)
+from bft.service import OperationRefused
+
+ALARMS_MAX: Final = 16
+_KEPT_BYTE_WORK: Final = 8  # a value that is kept is written again, and costs as much as a value in a request
+
+
+class Write(NamedTuple):
+    """A put that cannot be refused any more, with the arguments of `Table.put`."""
+
+    key: bytes
+    value: bytes
+    end: int
+    owner: bytes
+    is_foreign: bool
+
+    def apply(self, table: Table) -> int:
+        """Return the revision."""
+        table.put(self.key, self.value, self.end, self.owner, is_foreign=self.is_foreign)
+        return table.head.revision
+
+
+def resolve(table: Table, put: op.Put) -> Write:
+    """Check a put, and look up what the put keeps.  Raises OperationRefused."""
+    if not 0 < len(put.key) <= KEY_BYTES_MAX:
+        raise OperationRefused("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes, not {len(put.key)}")
+    if len(put.value) > VALUE_BYTES_MAX:
+        raise OperationRefused("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes, not {len(put.value)}")
+    if (put.ttl_ns is not None) + bool(put.lease) + put.keep_lease > 1 or (put.keep_value and put.value):
+        raise OperationRefused("bad_operation", "a put gives or keeps one value, and at most one ttl or lease")
+    require_no_alarm(table)
+    value, name = put.value, table.ctx.client_name.encode()
+    end, owner = (put.lease, b"") if put.ttl_ns is None else (table.expiry.after(put.ttl_ns), name)
+    if put.keep_value or put.keep_lease:
+        stored = table.get(put.key)
+        if stored is None:
+            raise OperationRefused("no_key", "a put keeps the value or the lease of a key that does not exist")
+        if put.keep_value:
+            value = table.entry(stored).value
+            table.store.charge(_KEPT_BYTE_WORK * len(value))
+        if put.keep_lease:
+            end, owner = header_of(stored).end, owner_of(stored)
+    return Write(put.key, value, end, owner, bool(end and not owner) and table.expiry.live(end).holder != name)
+
+
+def require_no_alarm(table: Table) -> None:
+    """Raise OperationRefused while an alarm is set."""
+    if table.head.alarms:
+        raise OperationRefused("no_space", "an alarm is set: clear it with `etcdctl alarm disarm`")
+
+
+def put(table: Table, asked: op.Put) -> int:
+    """Write a key; return the revision."""
+    return resolve(table, asked).apply(table)
+
+
+def delete(table: Table, asked: op.Delete) -> DeleteResult:
+    """Remove a key."""
+    return DeleteResult(table.delete(asked.key, table.get(asked.key)), table.head.revision)
+
+
+def delete_range(table: Table, asked: op.DeleteRange, *, whole: bool = False) -> DeleteRangeResult:
+    """Remove as many keys as one operation may; if `whole`, remove all or let the store refuse the operation."""
+    deleted = 0
+    for key, stored in table.range(asked.start, asked.end):
+        if not whole and table.is_spent:
+            return DeleteRangeResult(deleted, table.head.revision, key)
+        deleted += table.delete(key, stored)
+    return DeleteRangeResult(deleted, table.head.revision, None)
+
+
+def compare_and_swap(table: Table, asked: op.Cas) -> CasResult:
+    """Replace the expected value."""
+    stored = table.get(asked.key)
+    previous = None if stored is None else table.entry(stored)
+    is_expected = asked.expected == (None if previous is None else previous.value)
+    if is_expected and asked.new is None:
+        table.delete(asked.key, stored)
+    elif is_expected and asked.new is not None:
+        put(table, op.Put(asked.key, asked.new, asked.ttl_ns))
+    return CasResult(is_expected, table.head.revision, previous)
+
+
+def keep_alive(table: Table, asked: op.LeaseKeepAlive) -> LeaseResult:
+    """Begin a lease's ttl anew."""
+    found = table.expiry.live(asked.lease)
+    table.expiry.move(asked.lease, found, table.expiry.after(found.ttl_ns))
+    return LeaseResult(found.ttl_ns, table.head.revision)
+
+
+def revoke(table: Table, asked: op.LeaseRevoke) -> RevokeResult:
+    """End a lease, or go on with a lease that is over, and remove as many of its keys as one operation may."""
+    found = table.expiry.find(asked.lease)
+    if found is None:
+        raise no_lease(asked.lease)
+    removed, more = table.end_lease(asked.lease, found)
+    return RevokeResult(removed, table.head.revision, more)
+
+
+def compact(table: Table, asked: op.Compact) -> int:
+    """Give up the history before a revision; return the store's revision."""
+    revision, head = asked.revision, table.head
+    if revision > head.revision:
+        raise OperationRefused(
+            "future_revision", f"revision {revision} is not reached: the store is at {head.revision}"
+        )
+    if revision <= (compacted := table.history.compacted(table.ctx.grants)):
+        raise OperationRefused("compacted", f"revision {revision} is compacted: the oldest revision is {compacted}")
+    table.history.compact(revision, table.ctx.grants)
+    return head.revision
+
+
+def alarm(table: Table, asked: op.Alarm) -> bool:
+    """Set or clear an alarm; return whether the alarm was set before."""
+    before = table.head.alarms
+    table.head.alarms = tuple(sorted({*before, asked.number} if asked.is_set else {*before} - {asked.number}))
+    if len(table.head.alarms) > ALARMS_MAX:
+        raise OperationRefused("bad_operation", f"at most {ALARMS_MAX} alarms are set at a time")
+    return asked.number in before

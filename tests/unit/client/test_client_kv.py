@@ -1,0 +1,102 @@
+"""The SDK's key-value methods on a state in this process: old revisions, counts, and proofs of long values."""
+
+import asyncio
+
+import pytest
+
+from bft import kv
+from bft.client import Compacted, KeyValueClient, Read
+from bft.errors import ApplicationError
+from bft.kv import table
+from bft.proofs.state_proof import StateProof
+from bft.service.results import Error
+from bft.state.system_records import SystemRecord
+from tests.unit.client.test_client_stale_reads import Replicas
+from tests.unit.kv.kv_client import Client
+from tests.unit.proofs.test_state_proof import CLUSTER, TIME_NS, certificate
+
+LONG = b"long" * 200
+
+
+class Sdk(KeyValueClient):
+    """Takes results from `store`, and proofs from `replicas`."""
+
+    def __init__(self) -> None:
+        self.store = Client()
+        self.replicas = Replicas()
+        self.calls = 0
+
+    async def call(self, operation, *, timeout=None):
+        self.calls += 1
+        result = self.store.call(operation)
+        if isinstance(result, Error):
+            raise ApplicationError(result.code, result.message)
+        return Read(result.value, self.store.seq, "ordered", None)
+
+    async def query(self, operation, *, consistency="linearizable", timeout=None):
+        return await self.call(operation)
+
+    async def prove_stored(self, key, *, max_age=None, check=None, timeout=None):
+        deadline = asyncio.get_running_loop().time() + 30
+        return await self.replicas.proofs.prove(key, max_age=max_age, check=check, deadline=deadline)
+
+
+@pytest.fixture
+def sdk() -> Sdk:
+    return Sdk()
+
+
+async def test_all_pages_of_a_scan_at_a_revision_show_that_revision(sdk):
+    revision = [await sdk.put(key, b"old") for key in (b"a", b"b", b"c")][-1]
+    scan = sdk.scan(limit=1, revision=revision)
+    found = [await anext(scan)]
+    await sdk.txn([], [kv.Delete(b"b"), kv.Put(b"c", b"new"), kv.Put(b"d", b"new")])
+    found += [item async for item in scan]
+    assert [(key, entry.value) for key, entry in found] == [(b"a", b"old"), (b"b", b"old"), (b"c", b"old")]
+
+
+async def test_a_count_that_takes_several_operations_is_that_of_the_whole_range(sdk, monkeypatch):
+    revision = [await sdk.put(b"k%d" % number, b"") for number in range(5)][-1]
+    await sdk.delete(b"k3")
+    for number in range(5, 25):
+        await sdk.put(b"k%d" % number, b"")
+    monkeypatch.setattr(table, "OPERATION_WORK_MAX", 20_000)
+    sdk.calls = 0
+    page = await sdk.range(prefix=b"k", limit=1, revision=revision, count=True)
+    assert (len(page.items), page.count, page.uncounted) == (1, 5, 0)
+    assert sdk.calls > 1
+
+
+async def test_a_range_before_a_compaction_raises_compacted_with_a_revision_that_can_be_read(sdk):
+    first, second = await sdk.put(b"k", b"1"), await sdk.put(b"k", b"2")
+    await sdk.compact(second)
+    with pytest.raises(Compacted) as caught:
+        await sdk.range(revision=first)
+    assert caught.value.revision == second
+    assert (await sdk.range(revision=second)).items[0][1].value == b"2"
+
+
+async def test_a_range_at_a_future_revision_is_refused(sdk):
+    with pytest.raises(ApplicationError, match="not reached"):
+        await sdk.range(revision=await sdk.put(b"k", b"") + 1)
+
+
+@pytest.mark.parametrize("lie", ["leaves the value out", "shows the previous value"])
+async def test_a_replica_whose_true_proof_lacks_the_long_value_is_passed_over(sdk, lie):
+    state = sdk.store.state
+    state.records.put(SystemRecord.WALL_CLOCK, TIME_NS.to_bytes(8))
+
+    def proof_at(seq: int, refers_to) -> StateProof:
+        state.checkpoint(seq)
+        snapshot = state.snapshot_at(seq)
+        return StateProof.of(CLUSTER, certificate(0, 1, 2, state=snapshot), snapshot, kv.stored_key(b"k"), refers_to)
+
+    await sdk.put(b"k", LONG.upper())
+    previous = proof_at(1, state.referred_key).referred_key
+    await sdk.put(b"k", LONG)
+    good = proof_at(2, state.referred_key)
+    bad = proof_at(3, lambda *_: None if lie == "leaves the value out" else previous)
+    bad.verify(CLUSTER)
+    sdk.replicas = Replicas(bad.encode(), good.encode())
+    assert (await sdk.prove(b"k")).entry.value == LONG
+    assert sdk.replicas.asked == [1, 2]

@@ -91,7 +91,8 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
 def etcd(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Path) -> None:
     """Make a key and a certificate for an etcd gateway that other machines reach, or for a gateway's client.
 
-    The replicas do not accept such certificates. The certificates cannot be revoked, and are therefore short-lived.
+    The replicas do not accept such certificates. A gateway lets in only the clients that `bft etcd --admit` names:
+    to revoke a client's certificate, restart the gateway without that file.
     """
     from bft.ops.certificates import CertificateRegistry
     from bft_crypto.certificates import is_name

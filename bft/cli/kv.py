@@ -328,9 +328,10 @@ def cas(
 @click.argument("revision", type=_REVISION)
 @operation_options
 def compact(revision: int, *, as_json: bool, **where: Any) -> None:
-    """Give up the history before REVISION, of the keys that you may write; reads at an earlier revision then fail.
+    """Give up the history before REVISION; reads at an earlier revision then fail.
 
-    The cluster also removes old history by itself, so a compaction only frees the space sooner.
+    Unless you may write all keys, only the clients with your name lose the history. The cluster also removes old
+    history by itself.
     """
     with operation_result(where, lambda client: client.compact(revision)):
         if as_json:

@@ -287,7 +287,7 @@ class KeyValueClient(ABC):
     async def store_status(
         self, *, consistency: Consistency = "linearizable", timeout: float | None = None
     ) -> StoreStatus:
-        """The revision of the last write, and the oldest revision that `watch` can still begin with.
+        """The store's revision, size and alarms, and the oldest revision that `watch` can still begin with.
 
         >>> revision = await client.put(b"greeting", b"hello")
         >>> (await client.store_status()).revision == revision

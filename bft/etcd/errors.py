@@ -72,7 +72,6 @@ _OF_SERVICE: Final = {
     "quota_exceeded": NO_SPACE,
     "no_lease": LEASE_NOT_FOUND,
     "lease_exists": LEASE_EXISTS,
-    "no_permission": PERMISSION_DENIED,
     "permission_denied": PERMISSION_DENIED,
 }
 

@@ -208,7 +208,7 @@ def import_(
         raise click.UsageError("--cert and --key belong together")
     if (cacert or cert) and not endpoint.startswith("https:"):
         raise click.UsageError("--cacert and --cert need an --endpoint that begins with https://")
-    if not re.fullmatch(r"[A-Za-z0-9._-]{1,64}", holder):
+    if not re.fullmatch(r"(?=.{1,64}\Z)([a-z][a-z0-9-]*/)?[A-Za-z0-9._-]+", holder):
         raise click.UsageError(f'"{holder}" is no name: give --holder the name in the certificate of the gateway')
     with _needing_extra():
         from bft.etcd import importer

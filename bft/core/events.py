@@ -40,7 +40,7 @@ class ClientRequest(Struct, frozen=True, gc=False):
     """A request came on the client's own authenticated connection."""
 
     request: Authenticated[Request]
-    tenant: Tenant  # the name in the connection's certificate
+    tenant: Tenant  # of the name in the connection's certificate
 
 
 class ClientGone(Struct, frozen=True, gc=False):

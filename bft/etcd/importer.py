@@ -36,7 +36,7 @@ _REMEDIES: Final = {  # by the code of the store's refusal
     "permission_denied": "act as a name with the role root, or give the role with `bft rights grant-role NAME root`",
     "no_space": f"with a higher limit, {_AGAIN}",
     "quota_exceeded": f"raise the quota with `bft rights set-quota`, then {_AGAIN}",
-    "too_many_leases": "or found a cluster with a higher leases_per_name",
+    "too_many_leases": "or found a cluster with a higher leases_per_tenant",
     "bad_operation": f"let only one import run, and {_AGAIN}",
 }
 

@@ -122,7 +122,7 @@ class BatchExecutor:
     def tenant_of(self, request: Request) -> Tenant | None:
         """The tenant whose session the request names; None if the request's client has no such session."""
         session = None if request.kind is RequestKind.REGISTER else self.sessions.find(request)
-        return None if session is None else session.name
+        return None if session is None else session.tenant
 
     @property
     def due_ns(self) -> int | None:

@@ -16,6 +16,7 @@ from bft.messagepack import bytes_of, pack_strict, unpack
 from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
 from bft.protocol.parameters import Parameters
 from bft.state.system_records import SystemRecord, SystemRecords
+from bft_crypto.names import tenant_of
 
 _OUTCOME_BYTES = 128  # the overhead that a cached outcome counts besides the results
 _RECORD_BYTES = 1024  # to write a record takes as long as to write so many more bytes
@@ -37,6 +38,10 @@ class Session:
     outcomes: dict[int, Outcome] = field(default_factory=dict)  # cached, by number; 0 is the registration
     outcome_bytes: int = 0
     flushed: set[int] = field(default_factory=set, compare=False)  # the numbers whose outcomes have records
+    tenant: str = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.tenant = tenant_of(self.name)
 
     def prefix_given(self, request: Request) -> int:
         """``contiguous`` after the request's ``acked``, because the client gives up every number up to there."""
@@ -75,7 +80,7 @@ class Session:
 class Sessions:
     """All sessions, least recently used first, bounded in all and for each client.
 
-    When the table is full, the certified name with the most sessions loses a session, however many keys the name has.
+    When the table is full, the tenant with the most sessions loses a session, however many names and keys it has.
     """
 
     def __init__(self, parameters: Parameters) -> None:
@@ -176,10 +181,10 @@ class Sessions:
         self._dirty[session.id] = session
         self._count(session, session.outcome_bytes - before)
         self.recorded_bytes += _RECORD_BYTES + outcome.result_bytes
-        self._forget_outcomes(session.name, most=limits.tenant_reply_bytes_max)
+        self._forget_outcomes(session.tenant, most=limits.tenant_reply_bytes_max)
         excess = self.outcome_bytes - limits.reply_bytes_max
         if excess > 0:
-            most, largest_tenant = max([(held, name) for name, held in self._outcome_bytes_of.items()])
+            most, largest_tenant = max([(held, tenant) for tenant, held in self._outcome_bytes_of.items()])
             self._forget_outcomes(largest_tenant, most=most - excess)
 
     def close(self, revoked: frozenset[int]) -> None:
@@ -236,7 +241,7 @@ class Sessions:
         """Forget the tenant's results, least recently used session first, until at most ``most`` bytes remain."""
         if self._outcome_bytes_of[tenant] <= most:
             return
-        for session in [each for each in self._by_id.values() if each.name == tenant and each.outcomes]:
+        for session in [each for each in self._by_id.values() if each.tenant == tenant and each.outcomes]:
             self._count(session, -session.outcome_bytes)
             session.forget_all()
             self._dirty[session.id] = session
@@ -245,34 +250,34 @@ class Sessions:
 
     def _count(self, session: Session, more_bytes: int) -> None:
         self.outcome_bytes += more_bytes
-        self._outcome_bytes_of[session.name] += more_bytes
-        if not self._outcome_bytes_of[session.name]:
-            del self._outcome_bytes_of[session.name]
+        self._outcome_bytes_of[session.tenant] += more_bytes
+        if not self._outcome_bytes_of[session.tenant]:
+            del self._outcome_bytes_of[session.tenant]
 
     def _insert(self, session: Session) -> None:
         self._by_id[session.id] = session
         self._count(session, session.outcome_bytes)
-        self._of_tenant.setdefault(session.name, Counter())[session.client] += 1
+        self._of_tenant.setdefault(session.tenant, Counter())[session.client] += 1
         self._of_client.setdefault(session.client, []).append(session.id)
 
     def _eviction_victim(self) -> Session:
-        """The least recently used session of the names that hold most, and of their keys that hold most."""
-        held = {name: (keys.total(), max(keys.values())) for name, keys in self._of_tenant.items()}
+        """The least recently used session of the tenants that hold most, and of their keys that hold most."""
+        held = {tenant: (keys.total(), max(keys.values())) for tenant, keys in self._of_tenant.items()}
         most = max(held.values())
-        largest = {name: self._of_tenant[name] for name, counts in held.items() if counts == most}
-        return next(s for s in self._by_id.values() if s.name in largest and largest[s.name][s.client] == most[1])
+        largest = {tenant: self._of_tenant[tenant] for tenant, counts in held.items() if counts == most}
+        return next(s for s in self._by_id.values() if s.tenant in largest and largest[s.tenant][s.client] == most[1])
 
     def _evict(self, session: Session) -> None:
         del self._by_id[session.id]
         self._dirty[session.id] = session
         self._count(session, -session.outcome_bytes)
         session.forget_all()
-        client, keys = session.client, self._of_tenant[session.name]
+        client, keys = session.client, self._of_tenant[session.tenant]
         keys[client] -= 1
         if not keys[client]:
             del keys[client]
         if not keys:
-            del self._of_tenant[session.name]
+            del self._of_tenant[session.tenant]
         own = self._of_client[client]
         own.remove(session.id)
         if own:

@@ -3,17 +3,17 @@
 Time is the agreed clock (`ctx.time_ns`), which advances only as time passes at correct replicas.  The clock's error is
 added to every ttl, so a key or a lease lives as long as was asked for, or a little longer.
 
-Each certified name has a queue of its own, and the names with something due take turns.  So the backlog of one name
-does not delay the expiry of another name's lease.  `bft.kv.table` removes the keys.
+Each tenant has a queue of its own, and the tenants with something due take turns.  So the backlog of one tenant does
+not delay the expiry of another tenant's lease.  `bft.kv.table` removes the keys.
 """
 
 import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from bft.kv.records import EXPIRY_QUEUE, KEYS_OF_LEASE, LEASES, NAMES, NUMBER, TURNS, within
+from bft.kv.records import EXPIRY_QUEUE, KEYS_OF_LEASE, LEASES, NUMBER, TENANTS, TURNS, within
 from bft.kv.types import TTL_NS_MAX, prefix_end
-from bft.service import CLOCK_ERROR_NS, OperationRefused, ReadStore, ReadWriteStore
+from bft.service import CLOCK_ERROR_NS, OperationRefused, ReadStore, ReadWriteStore, tenant_of
 
 _LEASE: Final = struct.Struct(">q")
 _PAIR: Final = struct.Struct(">QQ")
@@ -39,10 +39,10 @@ def next_turn_ns(store: ReadStore) -> int | None:
     return None
 
 
-def leases_by_name(store: ReadStore) -> Iterator[tuple[str, int]]:
-    """Yield each name that has something that expires, and the number of the name's leases."""
-    for place, record in store.range(*within(NAMES)):
-        yield place[len(NAMES) :].decode(), _PAIR.unpack(record)[1]
+def leases_by_tenant(store: ReadStore) -> Iterator[tuple[str, int]]:
+    """Yield each tenant that has something that expires, and the number of the tenant's leases."""
+    for place, record in store.range(*within(TENANTS)):
+        yield place[len(TENANTS) :].decode(), _PAIR.unpack(record)[1]
 
 
 def no_lease(lease: int) -> OperationRefused:
@@ -58,7 +58,7 @@ class Expiry:
     def __init__(self, store: ReadWriteStore, now_ns: int) -> None:
         self._store = store
         self._now_ns = now_ns
-        self._changed: dict[bytes, int] = {}  # the names whose queues changed, and how many more leases each has
+        self._changed: dict[bytes, int] = {}  # the tenants whose queues changed, and how many more leases each has
         self.added = 0  # leases, and keys with a ttl or a lease: how many more there are than before
 
     def after(self, ttl_ns: int) -> int:
@@ -95,7 +95,7 @@ class Expiry:
                 yield _LEASE.unpack_from(place, len(LEASES))[0], expires_ns
 
     def grant(self, lease: int, ttl_ns: int, name: str, *, leases_max: int) -> None:
-        """Grant a lease.  Raises OperationRefused if the lease exists, or if the name has `leases_max` leases.
+        """Grant a lease.  Raises OperationRefused if the lease exists, or if the name's tenant has `leases_max` leases.
 
         A lease is under no key, so no quota counts leases.
         """
@@ -104,13 +104,14 @@ class Expiry:
         if self.find(lease) is not None:
             raise OperationRefused("lease_exists", f"there is a lease {lease}, or a few of its keys are left")
         holder = name.encode()
-        held = self._account(holder)[1] + self._changed.get(holder, 0)
+        tenant = _tenant(holder)
+        held = self._account(tenant)[1] + self._changed.get(tenant, 0)
         if held >= leases_max:
             raise OperationRefused(
-                "too_many_leases", f"{name} has {held} leases, and may have {leases_max}: revoke some"
+                "too_many_leases", f"{tenant.decode()} has {held} leases, and may have {leases_max}: revoke some"
             )
         self._put(lease, Lease(self.after(ttl_ns), ttl_ns, holder))
-        self._changed[holder] += 1
+        self._changed[tenant] += 1
         self.added += 1
 
     def move(self, lease: int, found: Lease, expires_ns: int) -> None:
@@ -122,7 +123,7 @@ class Expiry:
         """Forget a lease that has no keys."""
         self._dequeue(found.holder, found.expires_ns, _A_LEASE + _LEASE.pack(lease))
         self._store.delete(LEASES + _LEASE.pack(lease))
-        self._changed[found.holder] -= 1
+        self._changed[_tenant(found.holder)] -= 1
 
     def _put(self, lease: int, fields: Lease) -> None:
         self._store.put(LEASES + _LEASE.pack(lease), _PAIR.pack(fields.expires_ns, fields.ttl_ns) + fields.holder)
@@ -160,21 +161,21 @@ class Expiry:
         """The number of leases and of keys with a ttl."""
         return self._store.count(*within(EXPIRY_QUEUE))[0]
 
-    def due_names(self, limit: int) -> list[bytes]:
-        """Return the names whose turn has come, the name that has waited longest first."""
+    def due_tenants(self, limit: int) -> list[bytes]:
+        """Return the tenants whose turn has come, the tenant that has waited longest first."""
         turns = self._store.range(*within(TURNS, b"", NUMBER.pack(self._now_ns + 1)), limit=limit)
         return [place[len(TURNS) + NUMBER.size :] for place, _ in turns]
 
-    def due_items(self, name: bytes) -> Iterator[bytes | int]:
-        """Yield the keys and the leases of a name that are over, the earliest first."""
-        queue = EXPIRY_QUEUE + name + b"\0"
+    def due_items(self, tenant: bytes) -> Iterator[bytes | int]:
+        """Yield the keys and the leases of a tenant that are over, the earliest first."""
+        queue = EXPIRY_QUEUE + tenant + b"\0"
         for place, _ in self._store.range(queue, queue + NUMBER.pack(self._now_ns + 1)):
             item = place[len(queue) + NUMBER.size :]
             yield item[1:] if item.startswith(_A_KEY) else _LEASE.unpack_from(item, 1)[0]
 
-    def end_turn(self, name: bytes) -> None:
-        """Let the names that are waiting go before this name, even if more is due."""
-        self._update(name, self._changed.pop(name, 0), has_had_turn=True)
+    def end_turn(self, tenant: bytes) -> None:
+        """Let the tenants that are waiting go before this tenant, even if more is due."""
+        self._update(tenant, self._changed.pop(tenant, 0), has_had_turn=True)
 
     @property
     def closing_work(self) -> int:
@@ -183,35 +184,41 @@ class Expiry:
 
     def close(self) -> None:
         """Write the turns and the numbers of leases that have changed."""
-        for name, granted in self._changed.items():
-            self._update(name, granted, has_had_turn=False)
+        for tenant, granted in self._changed.items():
+            self._update(tenant, granted, has_had_turn=False)
         self._changed.clear()
 
-    def _update(self, name: bytes, granted: int, *, has_had_turn: bool) -> None:
-        store, queue = self._store, EXPIRY_QUEUE + name + b"\0"
-        turn_ns, leases = self._account(name)
+    def _update(self, tenant: bytes, granted: int, *, has_had_turn: bool) -> None:
+        store, queue = self._store, EXPIRY_QUEUE + tenant + b"\0"
+        turn_ns, leases = self._account(tenant)
         first = next(store.range(queue, prefix_end(queue)), None)
         if first is None:
-            store.delete(TURNS + NUMBER.pack(turn_ns) + name)
-            store.delete(NAMES + name)
+            store.delete(TURNS + NUMBER.pack(turn_ns) + tenant)
+            store.delete(TENANTS + tenant)
             return
         waiting_since_ns = self._now_ns if has_had_turn else min(turn_ns, self._now_ns)
         next_ns = max(NUMBER.unpack_from(first[0], len(queue))[0], waiting_since_ns)
         if next_ns != turn_ns:
-            store.delete(TURNS + NUMBER.pack(turn_ns) + name)
-            store.put(TURNS + NUMBER.pack(next_ns) + name, b"")
+            store.delete(TURNS + NUMBER.pack(turn_ns) + tenant)
+            store.put(TURNS + NUMBER.pack(next_ns) + tenant, b"")
         if next_ns != turn_ns or granted:
-            store.put(NAMES + name, _PAIR.pack(next_ns, leases + granted))
+            store.put(TENANTS + tenant, _PAIR.pack(next_ns, leases + granted))
 
-    def _account(self, name: bytes) -> tuple[int, int]:
-        """The time of the name's turn, and the number of the name's leases, before this operation."""
-        record = self._store.peek(NAMES + name)
+    def _account(self, tenant: bytes) -> tuple[int, int]:
+        """The time of the tenant's turn, and the number of the tenant's leases, before this operation."""
+        record = self._store.peek(TENANTS + tenant)
         return (0, 0) if record is None else _PAIR.unpack(record)
 
     def _enqueue(self, name: bytes, time_ns: int, item: bytes) -> None:
-        self._store.put(b"".join((EXPIRY_QUEUE, name, b"\0", NUMBER.pack(time_ns), item)), b"")
-        self._changed.setdefault(name, 0)
+        tenant = _tenant(name)
+        self._store.put(b"".join((EXPIRY_QUEUE, tenant, b"\0", NUMBER.pack(time_ns), item)), b"")
+        self._changed.setdefault(tenant, 0)
 
     def _dequeue(self, name: bytes, time_ns: int, item: bytes) -> None:
-        self._store.delete(b"".join((EXPIRY_QUEUE, name, b"\0", NUMBER.pack(time_ns), item)))
-        self._changed.setdefault(name, 0)
+        tenant = _tenant(name)
+        self._store.delete(b"".join((EXPIRY_QUEUE, tenant, b"\0", NUMBER.pack(time_ns), item)))
+        self._changed.setdefault(tenant, 0)
+
+
+def _tenant(name: bytes) -> bytes:
+    return tenant_of(name.decode()).encode()

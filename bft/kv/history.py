@@ -1,12 +1,12 @@
 """The history: every change of a key, in the order of positions, for watches and for reads at an old revision.
 
-The log holds the events in records of up to 64.  A record belongs to the certified name that caused the events, and
-leaves the log in one of three ways, at the beginning of a batch:
+The log holds the events in records of up to 64.  A record has the certified name that caused the events, and counts for
+that name's tenant.  A record leaves the log in one of three ways, at the beginning of a batch:
 
 - The record is older than the retention time.  The floor rises for all keys.
 - The record is before a compaction of all keys, and some seconds old, so that running watches have read the record.
-- The record is the oldest of a name that holds too much.  The floor rises only for the keys of those records,
-  and for the keys between them that the name may write.
+- The record is the oldest of a tenant that holds too much.  The floor rises only for the keys of those records,
+  and for the keys between them that the records' names may write.
 
 The *floor* of a range of keys is the position from which on all events of those keys are still in the log.  Removing an
 event also removes what only that event needs: the long value that the event replaced, and the tombstone.
@@ -18,11 +18,11 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from bft.kv.records import (
-    COMPACTION_OF_NAME,
-    FLOORS_OF_NAME,
-    HISTORY_BYTES_OF_NAME,
+    COMPACTION_OF_TENANT,
+    FLOORS_OF_TENANT,
+    HISTORY_BYTES_OF_TENANT,
     LOG,
-    LOG_OF_NAME,
+    LOG_OF_TENANT,
     NUMBER,
     SHORT_VALUE_BYTES_MAX,
     TOMBSTONES,
@@ -35,15 +35,15 @@ from bft.kv.records import (
 )
 from bft.kv.types import first_position
 from bft.messagepack import pack, typed_reader
-from bft.service import OPERATION_WORK_MAX, Grants, OperationRefused, ReadWriteStore
+from bft.service import OPERATION_WORK_MAX, Grants, OperationRefused, ReadWriteStore, tenant_of
 
-OVERSHOOT_BYTES_MAX: Final = 256 << 20  # beyond the limit of a name's history
+OVERSHOOT_BYTES_MAX: Final = 256 << 20  # beyond the limit of a tenant's history
 _RECORD_EVENTS_MAX: Final = 64
 _RECORD_OVERHEAD_BYTES: Final = 512  # on the disk, of each store key that the history needs
 _COMPACTED_GRACE_NS: Final = 10 * 10**9
 _SLACK_NS: Final = 5 * 10**9  # records go in groups, so that an idle cluster does not order a batch for each record
 _AGED_WORK: Final = 1 << 19  # of one batch, for records that are old or compacted
-_EXCESS_WORK: Final = 12 << 20  # likewise, for names that hold too much: as much as a batch of writes may cost
+_EXCESS_WORK: Final = 12 << 20  # likewise, for tenants that hold too much: as much as a batch of writes may cost
 _BATCH_WORK_MAX: Final = OPERATION_WORK_MAX * 3 // 4  # with expiry; the rest is enough for one more record
 _EVENT_WORK: Final = 256  # to decode an event and look at it
 _ALL_KEYS: Final = (b"", None)
@@ -53,12 +53,12 @@ _Record = tuple[int, str, list[Change]]  # when, and for which name
 
 
 class _Floor(NamedTuple):
-    """A name has shortened the history of start <= key < end."""
+    """A tenant has shortened the history of start <= key < end."""
 
     start: bytes
     end: bytes
     position: int
-    granted: bytes  # the beginning of the name's range around the keys
+    granted: bytes  # the beginning of the range around the keys that the writer was granted
 
 
 _read_record: Final = typed_reader(tuple[int, str, list[Change]])
@@ -67,7 +67,7 @@ _stored: Final = itemgetter(1)
 
 
 class Retention(NamedTuple):
-    """How long events stay, and how many bytes of history one name holds at most."""
+    """How long events stay, and how many bytes of history one tenant holds at most."""
 
     time_ns: int
     bytes_max: int
@@ -102,7 +102,7 @@ class History:
     def floor(self, start: bytes, end: bytes | None) -> int:
         """Return the floor of a range of keys."""
         floor = max(self._head.floor, first_position(1))
-        for _, record in self._store.range(*within(FLOORS_OF_NAME)):
+        for _, record in self._store.range(*within(FLOORS_OF_TENANT)):
             floors = _read_floors(record)
             self._store.charge(_EVENT_WORK * len(floors))
             for low, high, position, _ in floors:
@@ -112,7 +112,7 @@ class History:
 
     def compacted(self, grants: Grants | None) -> int:
         """Return the revision before which a client reads nothing, although the events may still be there."""
-        own = None if grants is None else self._store.peek(COMPACTION_OF_NAME + grants.name.encode())
+        own = None if grants is None else self._store.peek(COMPACTION_OF_TENANT + tenant_of(grants.name).encode())
         return max(self._head.compacted, int.from_bytes(own or b""))
 
     def replaced_at(self, position: int) -> bytes | None:
@@ -145,45 +145,46 @@ class History:
     # --- writes -------------------------------------------------------------------------------------------------------
 
     def append(self, name: str, now_ns: int) -> None:
-        """Put the pending events into the log, as history that `name` holds.
+        """Put the pending events into the log, as history that `name` caused.
 
-        Raises OperationRefused for a put of a name that writes faster than its history is removed.
+        Raises OperationRefused for a put of a tenant that writes faster than its history is removed.
         """
-        store, head, owner = self._store, self._head, name.encode()
+        tenant = tenant_of(name)
+        store, head, owner = self._store, self._head, tenant.encode()
         held = self._held_by(owner)
         if held > self._retention.bytes_max + OVERSHOOT_BYTES_MAX and not all(
             map(is_tombstone, map(_stored, self.pending))
         ):
-            raise OperationRefused("history_full", f"{name} writes faster than its old history is removed: try again")
+            raise OperationRefused("history_full", f"{tenant} writes faster than its old history is removed: try again")
         for first in range(0, len(self.pending), _RECORD_EVENTS_MAX):
             events = self.pending[first : first + _RECORD_EVENTS_MAX]
             position, record = events[-1][1][:8], pack((now_ns, name, events))
             size = len(record) + 2 * _RECORD_OVERHEAD_BYTES + sum(map(_bytes_beside_log, events))
             store.put(LOG + position, record)
-            store.put(LOG_OF_NAME + owner + b"\0" + position, NUMBER.pack(size))
+            store.put(LOG_OF_TENANT + owner + b"\0" + position, NUMBER.pack(size))
             held += size
             if not head.oldest:
                 head.oldest, head.oldest_ns = int.from_bytes(position), now_ns
-        store.put(HISTORY_BYTES_OF_NAME + owner, NUMBER.pack(held))
-        if held > self._retention.bytes_max and name not in head.over_limit:
-            head.over_limit += (name,)
+        store.put(HISTORY_BYTES_OF_TENANT + owner, NUMBER.pack(held))
+        if held > self._retention.bytes_max and tenant not in head.over_limit:
+            head.over_limit += (tenant,)
         self.pending = []
 
     def compact(self, revision: int, grants: Grants | None) -> None:
-        """Refuse reads before `revision` from now on: of all clients if this client may write all keys, or its own."""
+        """Refuse reads before `revision`: of all clients if this client may write all keys, otherwise of its tenant."""
         if grants is None or grants.may("write", *_ALL_KEYS):
             self._head.compacted = revision
         else:
-            self._store.put(COMPACTION_OF_NAME + grants.name.encode(), NUMBER.pack(revision))
+            self._store.put(COMPACTION_OF_TENANT + tenant_of(grants.name).encode(), NUMBER.pack(revision))
 
     def remove_due(self, now_ns: int, grants_of: Callable[[str], Grants | None]) -> None:
         """Remove records that are due, with bounded work."""
         head = self._head
         work_max = min(self._store.work + _EXCESS_WORK, _BATCH_WORK_MAX)
         while head.over_limit and self._store.work <= work_max:
-            name, *others = head.over_limit
-            is_done = self._remove_excess(name, grants_of(name), work_max)
-            head.over_limit = (*others,) if is_done else (*others, name)
+            tenant, *others = head.over_limit
+            is_done = self._remove_excess(tenant, grants_of, work_max)
+            head.over_limit = (*others,) if is_done else (*others, tenant)
         if head.oldest and now_ns >= head.oldest_ns + _kept_ns(head, head.oldest, self._retention):
             self._remove_aged(now_ns)
 
@@ -197,37 +198,37 @@ class History:
             if store.work > work_max or now_ns < time_ns + _kept_ns(head, position, self._retention):
                 head.oldest, head.oldest_ns = position, time_ns
                 break
-            self._release(name.encode(), position)
+            self._release(tenant_of(name).encode(), position)
             self._remove(position, events)
             head.floor = max(head.floor, position + 1)
-        for place, record in store.range(*within(FLOORS_OF_NAME)):
+        for place, record in store.range(*within(FLOORS_OF_TENANT)):
             if all(floor.position <= head.floor for floor in _read_floors(record)):
                 store.delete(place)
-        for place, revision in store.range(*within(COMPACTION_OF_NAME)):
+        for place, revision in store.range(*within(COMPACTION_OF_TENANT)):
             if first_position(int.from_bytes(revision)) <= head.floor:
                 store.delete(place)
 
-    def _remove_excess(self, name: str, grants: Grants | None, work_max: int) -> bool:
-        """Remove the oldest records of a name; return whether the name is within the limit now.
+    def _remove_excess(self, tenant: str, grants_of: Callable[[str], Grants | None], work_max: int) -> bool:
+        """Remove the oldest records of a tenant; return whether the tenant is within the limit now.
 
-        A record about keys that the name may not write any more stays until the record is old, and counts for no name.
-        Otherwise the name would shorten the history of keys that are another name's by now.
+        A record about keys that the record's name may not write any more stays until the record is old, and counts for
+        no tenant.  Otherwise the tenant would shorten the history of keys that are another tenant's by now.
         """
-        store, owner = self._store, name.encode()
-        queue, held = LOG_OF_NAME + owner + b"\0", self._held_by(owner)
+        store, owner = self._store, tenant.encode()
+        queue, held = LOG_OF_TENANT + owner + b"\0", self._held_by(owner)
         floors: list[_Floor] = []
         for place, _ in store.range(queue, queue[:-1] + b"\1"):
             if held <= self._retention.bytes_max or store.work > work_max:
                 break
             position = position_of(place[len(queue) :])
-            _, _, events = self._decoded(store.get(LOG + NUMBER.pack(position)) or b"")
-            held = self._release(owner, position)
+            _, name, events = self._decoded(store.get(LOG + NUMBER.pack(position)) or b"")
+            held, grants = self._release(owner, position), grants_of(name)
             around = [_ALL_KEYS if grants is None else grants.around("write", key) for key, _, _ in events]
             if all(around):
                 self._remove(position, events)
                 floors += _floors_above(position, events, [keys[0] for keys in around if keys])
         if floors:
-            self._raise_floors(name, floors)
+            self._raise_floors(tenant, floors)
         return held <= self._retention.bytes_max
 
     def _remove(self, position: int, events: list[Change]) -> None:
@@ -240,22 +241,22 @@ class History:
                 store.delete(TOMBSTONES + key)
 
     def _release(self, owner: bytes, position: int) -> int:
-        """Take a record off the name's account, if the record is on it; return the bytes that the name still holds."""
-        place, held = LOG_OF_NAME + owner + b"\0" + NUMBER.pack(position), self._held_by(owner)
+        """Take a record off the tenant's account, if the record is on it; return the bytes that the tenant holds."""
+        place, held = LOG_OF_TENANT + owner + b"\0" + NUMBER.pack(position), self._held_by(owner)
         if (size := self._store.peek(place)) is not None:
             self._store.delete(place)
             if held := held - int.from_bytes(size):
-                self._store.put(HISTORY_BYTES_OF_NAME + owner, NUMBER.pack(held))
+                self._store.put(HISTORY_BYTES_OF_TENANT + owner, NUMBER.pack(held))
             else:
-                self._store.delete(HISTORY_BYTES_OF_NAME + owner)
+                self._store.delete(HISTORY_BYTES_OF_TENANT + owner)
         return held
 
     def _held_by(self, owner: bytes) -> int:
-        return int.from_bytes(self._store.peek(HISTORY_BYTES_OF_NAME + owner) or b"")
+        return int.from_bytes(self._store.peek(HISTORY_BYTES_OF_TENANT + owner) or b"")
 
-    def _raise_floors(self, name: str, raised: list[_Floor]) -> None:
-        """Keep one floor for each of the name's ranges."""
-        place = FLOORS_OF_NAME + name.encode()
+    def _raise_floors(self, tenant: str, raised: list[_Floor]) -> None:
+        """Keep one floor for each of the tenant's ranges."""
+        place = FLOORS_OF_TENANT + tenant.encode()
         record = self._store.get(place)
         floors: dict[bytes, _Floor] = {}
         for floor in (*(_read_floors(record) if record else ()), *raised):

@@ -11,10 +11,10 @@ from bft.kv.records import (
     KEYS_OF_LEASE,
     LEASES,
     MISSING_LEASES,
-    NAMES,
     NUMBER,
     SHORT_VALUE_BYTES_MAX,
     TABLE,
+    TENANTS,
     TURNS,
     VALUES,
     within,
@@ -31,7 +31,7 @@ def begin(table: Table, asked: op.ImportBegin) -> bool:
         raise OperationRefused("not_empty", "only a store that was never written takes an import: found a new cluster")
     head.is_importing, head.revision, head.floor = True, asked.revision, last_position(asked.revision)
     head.compacted = 0
-    for prefix in (TABLE, VALUES, KEYS_OF_LEASE, MISSING_LEASES, LEASES, EXPIRY_QUEUE, TURNS, NAMES):
+    for prefix in (TABLE, VALUES, KEYS_OF_LEASE, MISSING_LEASES, LEASES, EXPIRY_QUEUE, TURNS, TENANTS):
         for place, _ in table.store.range(*within(prefix)):
             if table.is_spent:
                 return False

@@ -200,7 +200,7 @@ class Import(_Fields, tag=Opcode.IMPORT.value):
     revision: _Imported
     keys: Annotated[list[ImportedKey], Meta(max_length=RANGE_LIMIT_MAX)]
     leases: Annotated[list[tuple[_Lease, int]], Meta(max_length=RANGE_LIMIT_MAX)]
-    holder: Annotated[str, Meta(pattern=r"\A[A-Za-z0-9._-]{1,64}\Z")]
+    holder: Annotated[str, Meta(pattern=r"\A([a-z][a-z0-9-]*/)?[A-Za-z0-9._-]+\Z", max_length=64)]
 
 
 class ImportEnd(_Fields, tag=Opcode.IMPORT_END.value):

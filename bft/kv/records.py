@@ -7,16 +7,16 @@ Numbers in keys have 8 bytes, big-endian.  A *position* is a write's revision an
     d key                   a tombstone: the key was removed, and the history still has earlier entries
     v position              a long value, written once, for as long as an entry or the history needs the value
     h position              the events up to that position, after those of the record before (`bft.kv.history`)
-    q name 0 position       the bytes of history that the name holds with that record
-    u name                  the sum of those bytes
-    f name                  the ranges of keys whose history the name has shortened
-    p name                  the revision of the name's last compaction, if that was not of all keys
+    q tenant 0 position     the bytes of history that the tenant holds with that record
+    u tenant                the sum of those bytes
+    f tenant                the ranges of keys whose history the tenant has shortened
+    p tenant                the revision of the tenant's last compaction, if that was not of all keys
     l lease                 expiry time, ttl and holder (`bft.kv.expiry`)
     x lease key             the key belongs to the lease
     m lease                 during an import: the lease has keys, and has not come yet
-    y name 0 time item      the name's leases and keys with a ttl, by expiry time
-    z time name             when it is the name's turn to have something expire
-    n name                  that time, and the number of the name's leases
+    y tenant 0 time item    the tenant's leases and keys with a ttl, by expiry time
+    z time tenant           when it is the tenant's turn to have something expire
+    n tenant                that time, and the number of the tenant's leases
 
 A stored entry is a header, then the name of the client that set the key's ttl, if any, and then the value, if the value
 is short.  So a write never reads or copies a long value, and reads of keys alone never load a value.
@@ -39,26 +39,26 @@ TABLE: Final = b"k"
 TOMBSTONES: Final = b"d"
 VALUES: Final = b"v"
 LOG: Final = b"h"
-LOG_OF_NAME: Final = b"q"
-HISTORY_BYTES_OF_NAME: Final = b"u"
-FLOORS_OF_NAME: Final = b"f"
-COMPACTION_OF_NAME: Final = b"p"
+LOG_OF_TENANT: Final = b"q"
+HISTORY_BYTES_OF_TENANT: Final = b"u"
+FLOORS_OF_TENANT: Final = b"f"
+COMPACTION_OF_TENANT: Final = b"p"
 LEASES: Final = b"l"
 KEYS_OF_LEASE: Final = b"x"
 MISSING_LEASES: Final = b"m"
 EXPIRY_QUEUE: Final = b"y"
 TURNS: Final = b"z"
-NAMES: Final = b"n"
-# The history is bounded for each name, and an entry counts for its long value.
+TENANTS: Final = b"n"
+# The history is bounded for each tenant, and an entry counts for its long value.
 UNCOUNTED: Final = (
     HEAD,
     TOMBSTONES,
     VALUES,
     LOG,
-    LOG_OF_NAME,
-    HISTORY_BYTES_OF_NAME,
-    FLOORS_OF_NAME,
-    COMPACTION_OF_NAME,
+    LOG_OF_TENANT,
+    HISTORY_BYTES_OF_TENANT,
+    FLOORS_OF_TENANT,
+    COMPACTION_OF_TENANT,
 )
 
 SHORT_VALUE_BYTES_MAX: Final = 448  # with the header, a leaf of the store's tree still holds the entry
@@ -75,7 +75,7 @@ class Head(Struct, array_like=True, gc=False):
     compacted: int = 0  # the revision of the last compaction of all keys
     oldest: int = 0  # the position of the oldest record of the log, or an earlier position; 0: the log is empty
     oldest_ns: int = 0  # when that record was written
-    over_limit: tuple[str, ...] = ()  # the names that hold too much history
+    over_limit: tuple[str, ...] = ()  # the tenants that hold too much history
     lost_from: int = 0  # in a restored cluster, the first revision that the backup lacks
     alarms: tuple[int, ...] = ()
     is_importing: bool = False

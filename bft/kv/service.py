@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from bft.kv import imports, reads, transactions, writes
 from bft.kv import operations as op
-from bft.kv.expiry import leases_by_name, next_turn_ns
+from bft.kv.expiry import leases_by_tenant, next_turn_ns
 from bft.kv.history import Retention, removal_due_ns
 from bft.kv.permissions import permit
 from bft.kv.records import TABLE, UNCOUNTED, value_key
@@ -20,7 +20,7 @@ from bft.service import Context, OperationRefused, Poll, ReadContext, ReadStore,
 
 HISTORY_SECONDS: Final = 300
 HISTORY_BYTES: Final = 1 << 30
-LEASES_PER_NAME: Final = 20_000  # 25 MB
+LEASES_PER_TENANT: Final = 20_000  # 25 MB
 
 _Handler = Callable[[Table, Any], Any]
 _READS: Final[dict[type, _Handler]] = {
@@ -37,8 +37,8 @@ _IMPORTS: Final = (op.ImportBegin, op.Import, op.ImportEnd)
 class KeyValue(StateMachine):
     """The built-in service; all state is in the store.
 
-    Old revisions stay for `history_seconds`.  All clients of one certified name hold at most about `history_bytes` of
-    history, and have at most `leases_per_name` leases.  Raises ValueError for invalid options.
+    Old revisions stay for `history_seconds`.  All clients of one tenant hold at most about `history_bytes` of history,
+    and have at most `leases_per_tenant` leases.  Raises ValueError for invalid options.
     """
 
     uncounted = UNCOUNTED
@@ -49,11 +49,11 @@ class KeyValue(StateMachine):
         *,
         history_seconds: int = HISTORY_SECONDS,
         history_bytes: int = HISTORY_BYTES,
-        leases_per_name: int = LEASES_PER_NAME,
+        leases_per_tenant: int = LEASES_PER_TENANT,
     ) -> None:
-        if not all(type(each) is int and each > 0 for each in (history_seconds, history_bytes, leases_per_name)):
-            raise ValueError("history_seconds, history_bytes and leases_per_name must be whole numbers above 0")
-        self._leases_max: Final = leases_per_name
+        if not all(type(each) is int and each > 0 for each in (history_seconds, history_bytes, leases_per_tenant)):
+            raise ValueError("history_seconds, history_bytes and leases_per_tenant must be whole numbers above 0")
+        self._leases_max: Final = leases_per_tenant
         self._retention: Final = Retention(history_seconds * 10**9, history_bytes)
         self._applies_many: Final = type(self).apply is KeyValue.apply  # a subclass may override `apply`
         self._handlers: Final[dict[type, _Handler]] = {
@@ -69,7 +69,7 @@ class KeyValue(StateMachine):
             op.Compact: writes.compact,
             op.Alarm: writes.alarm,
             op.ImportBegin: imports.begin,
-            op.Import: partial(imports.add, leases_max=leases_per_name),
+            op.Import: partial(imports.add, leases_max=leases_per_tenant),
             op.ImportEnd: imports.end,
         }
 
@@ -79,9 +79,9 @@ class KeyValue(StateMachine):
         asked = op.decode(operation)
         table = Table(ctx, self._retention)
         result = self._execute(table, asked)
-        # A name removes as much of what has expired as the name adds, so that expiry keeps up with any load.
+        # A tenant removes as much of what has expired as the tenant adds, so that expiry keeps up with any load.
         if table.expiry.added > 0 and not table.head.is_importing:
-            table.expire(ctx.client_name.encode(), table.expiry.added)
+            table.expire(ctx.tenant.encode(), table.expiry.added)
         table.close()
         return pack(result)
 
@@ -154,10 +154,10 @@ class KeyValue(StateMachine):
         return self._execute(table, asked)
 
     def nearly_full(self, store: ReadStore) -> Iterator[tuple[str, str, int, int]]:
-        """The names that hold more than half of the allowed leases."""
-        for name, held in leases_by_name(store):
+        """The tenants that hold more than half of the allowed leases."""
+        for tenant, held in leases_by_tenant(store):
             if 2 * held > self._leases_max:
-                yield name, "leases", held, self._leases_max
+                yield tenant, "leases", held, self._leases_max
 
     def provable(self, key: bytes) -> bool:
         """Entries are provable: a client that gets proofs may read all entries."""

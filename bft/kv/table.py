@@ -44,7 +44,7 @@ from bft.messagepack import pack
 from bft.service import OPERATION_WORK_MAX, OperationRefused, ReadContext, ReadStore, ReadWriteStore
 
 _EXPIRED_MAX: Final = 256  # keys and leases that a batch removes; a lease that is begun may have as many keys again
-_NAMES_A_BATCH: Final = 16
+_TENANTS_A_BATCH: Final = 16
 _EXPIRY_WORK_MAX: Final = OPERATION_WORK_MAX // 4  # of a batch
 
 
@@ -57,7 +57,18 @@ def head_of(store: ReadStore) -> Head:
 class Table:
     """The store as one operation or query sees it.  An operation ends with `close`; a query calls no write."""
 
-    __slots__ = ("_event_bytes", "_head_record", "_position", "_written", "ctx", "expiry", "head", "history", "store")
+    __slots__ = (
+        "_event_bytes",
+        "_head_record",
+        "_position",
+        "_writer",
+        "_written",
+        "ctx",
+        "expiry",
+        "head",
+        "history",
+        "store",
+    )
 
     def __init__(self, ctx: ReadContext, retention: Retention) -> None:
         self.ctx = ctx
@@ -69,6 +80,7 @@ class Table:
             head.floor = last_position(head.revision)
         self.history = History(store, head, retention)
         self.expiry = Expiry(store, ctx.time_ns)
+        self._writer = ctx.client_name  # of the events that are not in the log yet
         self._written = 0  # events of the open revision; 0: no revision is open
         self._event_bytes = 0
         self._position = 0  # of the last of those events
@@ -202,12 +214,15 @@ class Table:
 
     def close(self) -> None:
         """End the operation."""
-        if self.history.pending:
-            self.history.append(self.ctx.client_name, self.ctx.time_ns)
+        self._log_events()
         self.expiry.close()
         record = pack(self.head)
         if record != (self._head_record or _FIRST_HEAD):
             self.store.put(HEAD, record)
+
+    def _log_events(self) -> None:
+        if self.history.pending:
+            self.history.append(self._writer, self.ctx.time_ns)
 
     def _detach(self, key: bytes, stored: bytes) -> None:
         if end := HEADER.unpack_from(stored)[3]:
@@ -245,31 +260,43 @@ class Table:
         self.expiry.release(lease, found)
         return removed, False
 
-    def expire(self, name: bytes, most: int) -> int:
-        """Remove, in a revision of their own, about `most` keys and leases of a name that are over; return how many."""
+    def expire(self, tenant: bytes, most: int) -> int:
+        """Remove, in a revision of their own, about `most` of a tenant's expired keys and leases; return how many."""
         self.end_revision()
         removed = 0
-        for item in self.expiry.due_items(name):
+        for item in self.expiry.due_items(tenant):
             if removed >= most or self.is_spent or self.store.work > _EXPIRY_WORK_MAX:
                 break
             if isinstance(item, bytes):
-                self.delete(item, self.get(item), EventKind.EXPIRE)
+                if (stored := self.get(item)) is not None:
+                    self._write_as(owner_of(stored).decode())
+                    self.delete(item, stored, EventKind.EXPIRE)
             elif (found := self.expiry.find(item)) is not None:
+                self._write_as(found.holder.decode())
                 removed += self.end_lease(item, found, _EXPIRED_MAX, _EXPIRY_WORK_MAX)[0]
             removed += 1
         return removed
 
     def expire_in_turn(self) -> None:
-        """Do a batch's share of expiry, for the names whose turn has come."""
-        names = self.expiry.due_names(_NAMES_A_BATCH)
+        """Do a batch's share of expiry, for the tenants whose turn has come."""
+        tenants = self.expiry.due_tenants(_TENANTS_A_BATCH)
         removed = 0
-        for name in names:
+        for tenant in tenants:
             if removed >= _EXPIRED_MAX or self.store.work > _EXPIRY_WORK_MAX:
                 break
-            removed += self.expire(name, _EXPIRED_MAX // len(names))
-            self.expiry.end_turn(name)
-            if self.history.pending:
-                self.history.append(name.decode(), self.ctx.time_ns)
+            removed += self.expire(tenant, _EXPIRED_MAX // len(tenants))
+            self.expiry.end_turn(tenant)
+            self._log_events()
+
+    def _write_as(self, name: str) -> None:
+        """Log the next events under `name`.
+
+        An expiry is logged under the name that set the ttl or holds the lease.  Another name of the tenant may lack the
+        right to the keys, and the tenant's limit would then not remove those events.
+        """
+        if name != self._writer:
+            self._log_events()
+            self._writer = name
 
 
 _FIRST_HEAD: Final = pack(Head())

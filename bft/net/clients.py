@@ -16,6 +16,7 @@ from bft.net.listener import Listener
 from bft.net.warning_log import WarningLog
 from bft.protocol.messages import Refusal
 from bft_crypto.certificates import Certificate, Role
+from bft_crypto.names import member_of, tenant_of
 
 CONNECTIONS_MAX: Final = 512
 CONNECTIONS_PER_CLIENT_MAX: Final = 64  # the default session limit: a connection for each process of a pool
@@ -25,7 +26,7 @@ OUTBOUND_BYTES_MAX: Final = 8 << 20  # of one connection, when there are few con
 OUTBOUND_ALL_BYTES_MAX: Final = 32 << 20
 _LARGE_BYTES: Final = 4096
 _SENDING_NS: Final = 5  # a byte, to encrypt and to copy, which happens later
-_EVICTED: Final = "evicted: the connection limit is reached, and this client had the most connections"
+_EVICTED: Final = "evicted: the connection limit is reached, and this tenant had the most connections"
 _TELL_REFUSED: Final = {  # for each reason to refuse a certificate, the frame that tells the client
     reason: encode_frame(Refusal(0, 0, reason))
     for reason in (Rejection.REVOKED, Rejection.NOT_ADMITTED, Rejection.ADMISSION_UNKNOWN)
@@ -38,10 +39,9 @@ _SESSIONS_PER_CLIENT_MAX: Final = 256  # answers to further sessions go to all c
 class _Client:
     """A client identity, with all its connections."""
 
-    __slots__ = ("connections", "name", "sessions")
+    __slots__ = ("connections", "sessions")
 
-    def __init__(self, name: str) -> None:
-        self.name: Final = name
+    def __init__(self) -> None:
         self.connections: list[Connection] = []
         self.sessions: OrderedDict[int, Connection] = OrderedDict()  # where each session last sent from
 
@@ -64,15 +64,13 @@ class ClientPort:
         on_closed: Callable[[Connection], None],
     ) -> None:
         self.traffic: Final = settings.traffic
-        self._settings = settings
         self._outbound_bytes_max: Final = settings.waiting_bytes_max
         self._inbox = inbox
         self._warning_log = warning_log
         self._on_closed = on_closed  # of an admitted connection
         self._clients: dict[bytes, _Client] = {}
-        self._tenants: WeakValueDictionary[str, Sender] = WeakValueDictionary()  # all keys of a name share one queue
+        self._tenants: WeakValueDictionary[str, Sender] = WeakValueDictionary()  # a tenant's clients share a queue
         self._senders: dict[Connection, Sender] = {}
-        self._connections = 0
         self._unflushed: dict[Connection, None] = {}
         self._revoked: frozenset[int] = frozenset()
         self._administrators = CA_DECIDES
@@ -83,7 +81,7 @@ class ClientPort:
         self.closed_for_cause = 0  # connections closed for input that no client of this version sends
 
     def __len__(self) -> int:
-        return self._connections
+        return len(self._senders)
 
     # --- answering
 
@@ -127,7 +125,7 @@ class ClientPort:
     def send_on(self, connection: Connection, frame: bytes) -> None:
         """Queue an answer on one connection, and charge the tenant."""
         if len(frame) >= _LARGE_BYTES:
-            self._inbox.charge(connection.certificate.subject_identity.name, len(frame) * _SENDING_NS)
+            self._inbox.charge(tenant_at(connection), len(frame) * _SENDING_NS)
         connection.send(frame)
         self._unflushed[connection] = None
 
@@ -192,24 +190,28 @@ class ClientPort:
                 f"{subject.role} {subject.name} has {CONNECTIONS_PER_CLIENT_MAX} connections already",
                 final_frame=_TELL_CLIENT_FULL,
             )
-        if self._connections >= CONNECTIONS_MAX:
-            self._make_capacity(subject.name)
-        self._count(1)
+        tenant = tenant_at(connection)
+        if len(self) >= CONNECTIONS_MAX:
+            self._make_capacity(tenant)
         key = connection.certificate.public_key.raw
-        client = self._clients.setdefault(key, known or _Client(subject.name))
+        client = self._clients.setdefault(key, known or _Client())
         client.connections.append(connection)
-        sender = Sender(replica=None, name=subject.name, items_max=INBOUND_ITEMS_MAX, bytes_max=INBOUND_BYTES_MAX)
-        self._senders[connection] = self._tenants.setdefault(subject.name, sender)
+        sender = Sender(replica=None, name=tenant, items_max=INBOUND_ITEMS_MAX, bytes_max=INBOUND_BYTES_MAX)
+        self._senders[connection] = self._tenants.setdefault(tenant, sender)
+        self._share_memory()
 
-    def _make_capacity(self, name: str) -> None:
-        """All places are taken: let the name with most connections give one up, or raise ConnectionRefused."""
-        held: Counter[str] = Counter()
-        for client in self._clients.values():
-            held[client.name] += len(client.connections)
+    def _make_capacity(self, tenant: str) -> None:
+        """All places are taken: let the tenant with most connections give one up, or raise ConnectionRefused.
+
+        The connection is the oldest of that tenant's name with most connections.
+        """
+        held = Counter(sender.name for sender in self._senders.values())
         top_holder, most = held.most_common(1)[0]
-        if most <= held[name] + 1:
+        if most <= held[tenant] + 1:
             raise ConnectionRefused(f"there are {CONNECTIONS_MAX} connections already", final_frame=_TELL_ALL_FULL)
-        next(client for client in self._clients.values() if client.name == top_holder).connections[0].abort(_EVICTED)
+        names = {each: name_at(each) for each, sender in self._senders.items() if sender.name == top_holder}
+        of_name = Counter(names.values())
+        max(names, key=lambda each: of_name[names[each]]).abort(_EVICTED)
 
     def opened(self, connection: Connection) -> None:
         pass
@@ -223,9 +225,9 @@ class ClientPort:
     def closed(self, connection: Connection, reason: str) -> None:
         key = connection.certificate.public_key.raw
         client = self._clients[key]
-        self._count(-1)
         self._unflushed.pop(connection, None)
         self._inbox.forget(self._senders.pop(connection), connection)
+        self._share_memory()
         client.connections.remove(connection)
         for session in [session for session, at in client.sessions.items() if at is connection]:
             del client.sessions[session]
@@ -235,14 +237,29 @@ class ClientPort:
         if reason:
             self.closed_for_cause += reason not in (_EVICTED, *_TELL_REFUSED)
             self._warning_log.warn(
-                f"client {client.name}", "client connection closed", client=client.name, reason=reason
+                f"client {tenant_at(connection)}", "client connection closed", client=name_at(connection), reason=reason
             )
 
-    def _count(self, connections: int) -> None:
-        """Count connections, and give each connection an equal share of the memory for unread answers."""
-        self._connections += connections
-        share = OUTBOUND_ALL_BYTES_MAX // max(self._connections, 1)
-        self._settings.waiting_bytes_max = min(self._outbound_bytes_max, share)
+    def _share_memory(self) -> None:
+        """Divide the memory for unread answers equally among the members, and then among each member's connections."""
+        members = {connection: member_of(sender.name) for connection, sender in self._senders.items()}
+        held = Counter(members.values())
+        shares = {
+            member: min(self._outbound_bytes_max, OUTBOUND_ALL_BYTES_MAX // len(held) // connections)
+            for member, connections in held.items()
+        }
+        for connection, member in members.items():
+            connection.waiting_bytes_max = shares[member]
+
+
+def name_at(connection: Connection) -> str:
+    """The certified name of the connection's client, which has the rights."""
+    return connection.certificate.subject_identity.name
+
+
+def tenant_at(connection: Connection) -> str:
+    """The tenant of the connection's client, which has the limits and the fair share."""
+    return tenant_of(name_at(connection))
 
 
 def _refuse(connection: Connection, reason: Rejection) -> None:

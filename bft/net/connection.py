@@ -80,7 +80,7 @@ class ConnectionSettings:
         self.hello: Final = encode_frame(Hello(domain.cluster, domain.epoch, own.role, own.name))
         self.limits: Final = limits
         self.bounds: Final = bounds  # frame types taken, and how long
-        self.waiting_bytes_max = waiting_bytes_max  # frames kept for an end that does not read
+        self.waiting_bytes_max: Final = waiting_bytes_max  # frames kept for an end that does not read
         # The epoch-change proofs from an earlier epoch to the local epoch; empty if unknown.
         self.epoch_proofs_since: Final = epoch_proofs_since
         self.traffic: Final = Traffic()
@@ -111,6 +111,7 @@ class Connection(asyncio.Protocol):
         self._writable = True
         self._waiting: deque[bytes] = deque()
         self._waiting_bytes = 0
+        self.waiting_bytes_max = settings.waiting_bytes_max  # the handler may lower the bound
         self._in_transit = InTransit()
         self._frame_began_ns = 0  # the incomplete frame, monotonic
         self.receiving_ns = 0  # how long the first of the latest frames took, from the first byte to the last
@@ -149,9 +150,9 @@ class Connection(asyncio.Protocol):
             return
         self._waiting.append(frame)
         self._waiting_bytes += len(frame)
-        if self._waiting_bytes > self._settings.waiting_bytes_max:
+        if self._waiting_bytes > self.waiting_bytes_max:
             self.flush()
-        while self._waiting_bytes > self._settings.waiting_bytes_max and len(self._waiting) > 1:
+        while self._waiting_bytes > self.waiting_bytes_max and len(self._waiting) > 1:
             evicted = self._waiting.popleft()
             self._waiting_bytes -= len(evicted)
             self._in_transit.dropped(evicted)

@@ -49,10 +49,10 @@ class Frame(Struct, frozen=True):
 
 @dataclass(slots=True, weakref_slot=True, eq=False, kw_only=True)
 class Sender:
-    """A replica, or a tenant with all its keys and connections."""
+    """A replica, or a tenant with all its names, keys and connections."""
 
     replica: int | None  # None: a tenant
-    name: str  # certified
+    name: str  # of the replica or the tenant
     items_max: int
     bytes_max: int
     frames: deque[Frame] = field(default_factory=deque)
@@ -108,9 +108,9 @@ class Inbox:
         )
         return max(0, until_ns - time.monotonic_ns())
 
-    def charge(self, client: str, took_ns: int) -> None:
-        """Charge the clients of this name for work other than handling frames."""
-        self._shares.charge(client, took_ns, now_ns=time.monotonic_ns(), asked=False)
+    def charge(self, tenant: str, took_ns: int) -> None:
+        """Charge the tenant for work other than handling frames."""
+        self._shares.charge(tenant, took_ns, now_ns=time.monotonic_ns(), asked=False)
 
     def put(self, source: Sender, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
         """Queue a sender's frames; stops reading the connection when the queue is full."""

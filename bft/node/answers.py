@@ -11,7 +11,7 @@ from bft.core.effects import Rejection
 from bft.core.events import Instant
 from bft.core.replica import Replica
 from bft.execution.replicated_state import ReplicatedState
-from bft.net.clients import ClientPort
+from bft.net.clients import ClientPort, name_at, tenant_at
 from bft.net.connection import Connection
 from bft.node.gate import ClientQuery, StateQuestion
 from bft.node.outgoing import Round
@@ -143,10 +143,10 @@ class Answers:
             if self._core.readable:
                 self._answer_query(connection, query, round_)
             now_ns = time.monotonic_ns()
-            self._shares.charge(_name(connection), time.thread_time_ns() - cpu_ns, now_ns=now_ns)
+            self._shares.charge(tenant_at(connection), time.thread_time_ns() - cpu_ns, now_ns=now_ns)
 
     def _throttled_until_ns(self, connection: Connection) -> int:
-        return self._shares.throttled_until_ns(_name(connection))
+        return self._shares.throttled_until_ns(tenant_at(connection))
 
     def _answer_query(self, connection: Connection, query: Query, round_: Round) -> None:
         certificate = connection.certificate
@@ -171,7 +171,7 @@ class Answers:
             del self._questions[connection]
             # Checked only now, because the replica may have executed a change of access rights while the question
             # waited.
-            is_permitted = self._state.may_read_all_state(_name(connection))
+            is_permitted = self._state.may_read_all_state(name_at(connection))
             self._clients.send_on(
                 connection, encode_frame(self._core.read_state(question, now)) if is_permitted else _PERMISSION_DENIED
             )
@@ -186,7 +186,7 @@ class Answers:
 
     def _proof(self, connection: Connection, key: bytes) -> bytes:
         """A proof of the key at the latest stable checkpoint; empty if there is no such state or the key is private."""
-        name = _name(connection)
+        name = name_at(connection)
         stable = self._core.stable
         state = self._state.snapshot_at(stable.seq) if stable.seq else None
         if state is None or state.root != stable.root or not self._state.provable(key, client_name=name):
@@ -201,7 +201,3 @@ class Answers:
 
 def _size(query: Query) -> int:
     return _QUERY_OVERHEAD_BYTES + _OPERATION_OVERHEAD_BYTES * len(query.operations) + sum(map(len, query.operations))
-
-
-def _name(connection: Connection) -> str:
-    return connection.certificate.subject_identity.name

@@ -34,7 +34,7 @@ from bft.errors import ConfigurationError
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.net.clients import OUTBOUND_BYTES_MAX as CLIENT_OUTBOUND_BYTES_MAX
-from bft.net.clients import ClientPort
+from bft.net.clients import ClientPort, tenant_at
 from bft.net.connection import Connection, ConnectionSettings
 from bft.net.inbox import Frame, Inbox
 from bft.net.peers import OUTBOUND_BYTES_MAX as PEER_OUTBOUND_BYTES_MAX
@@ -497,7 +497,7 @@ class Node:
         self.answers.forget(connection)
         certificate = connection.certificate
         if not self.clients.is_connected(certificate.public_key.raw):
-            self._post(ClientGone(certificate.public_key.raw, certificate.subject_identity.name))
+            self._post(ClientGone(certificate.public_key.raw, tenant_at(connection)))
 
     # --- the next epoch
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from bft.codec import Watch, WatchAnswer, encode_frame
-from bft.net.clients import ClientPort
+from bft.net.clients import ClientPort, name_at, tenant_at
 from bft.net.connection import Connection
 from bft.protocol.messages import Seq
 from bft.scheduling.fair_share import FairShare
@@ -21,7 +21,7 @@ from bft.service.results import encode_error
 
 WAIT_MAX_S: Final = 30.0
 WATCHES_MAX: Final = 4096
-WATCHES_PER_NAME_MAX: Final = 1024  # of all clients with one certified name
+WATCHES_PER_TENANT_MAX: Final = 1024
 WATCHES_PER_CONNECTION_MAX: Final = 128
 ASKED_AGAIN_MAX: Final = 32  # a round
 SERVING_NS: Final = 10_000_000  # a round's budget; the next round serves the remaining watches
@@ -51,7 +51,7 @@ class Watches:
         self._shares = shares
         self.waiting: OrderedDict[tuple[Connection, int], _Waiting] = OrderedDict()  # asked longest ago first
         self._of_connection: dict[Connection, set[int]] = {}
-        self._of_name: Counter[str] = Counter()
+        self._of_tenant: dict[str, Counter[str]] = {}  # how many watches each name of each tenant has
         self._skipped: set[tuple[Connection, int]] = set()  # of throttled clients; polled after the next sweep
         self._sweep: asyncio.TimerHandle | None = None
         self._is_sweep_due = False
@@ -107,7 +107,7 @@ class Watches:
             key, waiting = next(iter(self.waiting.items()))
             if waiting.asked_at == executed or time.monotonic_ns() > until_ns:
                 break
-            if self._shares.throttled_until_ns(_name(key[0])) > time.monotonic_ns():
+            if self._shares.throttled_until_ns(tenant_at(key[0])) > time.monotonic_ns():
                 waiting.asked_at = executed
                 self.waiting.move_to_end(key)
                 self._skipped.add(key)
@@ -129,7 +129,7 @@ class Watches:
         deadline = asyncio.get_running_loop().time() + wait_s
         self.waiting[connection, watch.watch] = _Waiting(watch.nonce, operation, deadline, asked_at)
         self._of_connection.setdefault(connection, set()).add(watch.watch)
-        self._of_name[_name(connection)] += 1
+        self._of_tenant.setdefault(tenant_at(connection), Counter())[name_at(connection)] += 1
         self._arm()
 
     def _ask_again(self, key: tuple[Connection, int], executed: Seq, *, is_last: bool = False) -> None:
@@ -137,7 +137,8 @@ class Watches:
         waiting = self.waiting[key]
         cpu_ns = time.thread_time_ns()
         answer, later = self._ask(connection, waiting.operation)
-        self._shares.charge(_name(connection), time.thread_time_ns() - cpu_ns, now_ns=time.monotonic_ns(), asked=False)
+        took_ns = time.thread_time_ns() - cpu_ns
+        self._shares.charge(tenant_at(connection), took_ns, now_ns=time.monotonic_ns(), asked=False)
         if later is None or is_last:
             self._forget(connection, watch)
             self._answer(connection, waiting.nonce, executed, answer)
@@ -149,20 +150,28 @@ class Watches:
         self._clients.send_on(connection, encode_frame(WatchAnswer(nonce, executed, result)))
 
     def _may_wait(self, connection: Connection) -> bool:
-        """Whether the clients of this name, and this connection, may have one more watch."""
-        held = self._of_name[_name(connection)]
-        return held < WATCHES_PER_NAME_MAX and len(self._of_connection.get(connection, ())) < WATCHES_PER_CONNECTION_MAX
+        """Whether the connection and its tenant may have one more watch."""
+        own = len(self._of_connection.get(connection, ()))
+        return own < WATCHES_PER_CONNECTION_MAX and self._held_by(tenant_at(connection)) < WATCHES_PER_TENANT_MAX
+
+    def _held_by(self, tenant: str) -> int:
+        names = self._of_tenant.get(tenant)
+        return 0 if names is None else names.total()
 
     def _make_capacity(self, connection: Connection, executed: Seq) -> bool:
-        """Whether `connection` may add a watch. At the limit, evicts a watch of the name with the most watches."""
+        """Whether `connection` may add a watch.
+
+        At the limit, the tenant with the most watches loses a watch: a watch of that tenant's name with the most.
+        """
         if not self._may_wait(connection):
             return False
         if len(self.waiting) < WATCHES_MAX:
             return True
-        top_holder, most = self._of_name.most_common(1)[0]
-        if most <= self._of_name[_name(connection)] + 1:
+        top_holder = max(self._of_tenant, key=self._held_by)
+        if self._held_by(top_holder) <= self._held_by(tenant_at(connection)) + 1:
             return False
-        other, watch = next(key for key in self.waiting if _name(key[0]) == top_holder)
+        name, _ = self._of_tenant[top_holder].most_common(1)[0]
+        other, watch = next(key for key in self.waiting if name_at(key[0]) == name)
         self._answer(other, self.waiting[other, watch].nonce, executed, _TOO_MANY)
         self._forget(other, watch)
         self.refused += 1
@@ -175,10 +184,13 @@ class Watches:
         of_connection.remove(watch)
         if not of_connection:
             del self._of_connection[connection]
-        name = _name(connection)
-        self._of_name[name] -= 1
-        if not self._of_name[name]:
-            del self._of_name[name]
+        name, tenant = name_at(connection), tenant_at(connection)
+        names = self._of_tenant[tenant]
+        names[name] -= 1
+        if not names[name]:
+            del names[name]
+        if not names:
+            del self._of_tenant[tenant]
 
     def _arm(self) -> None:
         if self.waiting and self._sweep is None:
@@ -188,7 +200,3 @@ class Watches:
         self._sweep = None
         self._is_sweep_due = True
         self._wake()
-
-
-def _name(connection: Connection) -> str:
-    return connection.certificate.subject_identity.name

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from bft.protocol.messages import Authenticated, Request, RequestKind
 
-Tenant: TypeAlias = str  # a certified name.  Otherwise an organisation with ten keys would count ten times.
+Tenant: TypeAlias = str  # see `bft_crypto.names.tenant_of`: more keys or names give a member no more shares
 
 UNIT_NS: Final = 5
 SMALL: Final = 1 << 19  # the highest cost of a small request: a value of 60 kB, or a bundle of 100 short operations

@@ -12,6 +12,7 @@ from bft.service.state_machine import (
     ReadWriteStore,
     StateMachine,
 )
+from bft_crypto.names import tenant_of
 
 __all__ = [
     "CLOCK_ERROR_NS",
@@ -26,4 +27,5 @@ __all__ = [
     "ReadStore",
     "ReadWriteStore",
     "StateMachine",
+    "tenant_of",
 ]

@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from bft.service.errors import OperationRefused
 from bft.service.grants import Grants
+from bft_crypto.names import tenant_of
 
 NO_QUERIES: Final = "no_queries"
 OPERATION_WORK_MAX: Final = 32 << 20  # of one operation or query; see `ReadStore`
@@ -89,6 +90,14 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     grants: Grants | None  # on keys; None while access control is disabled, when every client may use every key
     is_full: bool  # the store has refused a write with `no_space`, and has no more space than it had then
     version: int  # of the service's rules, in force at every replica: see `StateMachine.version`
+
+    @property
+    def tenant(self) -> str:
+        """Whose limits the client uses: `north/` for `north/alice`, and `alice` for `alice`.
+
+        Count a limit for the tenant and not for `client_name`, because a member issues any number of names.
+        """
+        return tenant_of(self.client_name)
 
     def require(self, role: str) -> None:
         """Refuse the operation unless the client has `role`, by OperationRefused `permission_denied`.
@@ -182,7 +191,7 @@ class StateMachine(ABC):
     def nearly_full(self, store: ReadStore) -> Iterable[tuple[str, str, int, int]]:
         """For operators: the service's own limits that are half used up.
 
-        Yields the name or prefix that has the limit, the unit, how many are used, and how many there may be.
+        Yields the tenant or prefix that has the limit, the unit, how many are used, and how many there may be.
         """
         return ()
 

@@ -948,10 +948,13 @@ MUTANTS = (
     Mutant(
         "names: a name with many keys closes the sessions of others",
         _SESSIONS,
-        "name: (keys.total(), max(",
-        "name: (0, max(",
+        "tenant: (keys.total(), max(",
+        "tenant: (0, max(",
     ),
-    Mutant("names: a lease that is over stays counted", _EXPIRY, "self._changed[found.holder] -= 1", "pass"),
+    Mutant("names: each name of a member has sessions of its own", _SESSIONS, "= tenant_of(self.name)", "= self.name"),
+    Mutant("names: each name of a member has leases of its own", _EXPIRY, "tenant_of(name.decode()).encode()", "name"),
+    Mutant("names: an expiry is logged under another name", _KEY_VALUE_TABLE, "if name != self._writer:", "if False:"),
+    Mutant("names: a lease that is over stays counted", _EXPIRY, "self._changed[_tenant(found.holder)] -= 1", "pass"),
     Mutant(
         "digest: a proposal's digest covers only 64 bytes of its command",
         _PENDING_COMMANDS,
@@ -1034,7 +1037,9 @@ MUTANTS = (
         "if all(around):",
         "if True:",
     ),
-    Mutant("history: a replaced long value counts for no name", _HISTORY, " + sum(map(_bytes_beside_log, events))", ""),
+    Mutant(
+        "history: a replaced long value counts for no tenant", _HISTORY, " + sum(map(_bytes_beside_log, events))", ""
+    ),
     Mutant(
         "history: a young record goes with an old record",
         _HISTORY,

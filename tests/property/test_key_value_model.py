@@ -424,7 +424,7 @@ class Run:
             records.LEASES: leases,
             records.EXPIRY_QUEUE: leases,
             records.TURNS: min(leases, 1),
-            records.NAMES: min(leases, 1),
+            records.TENANTS: min(leases, 1),
         }
         assert [key[:1] for key in self.client.records()] == sorted(k for k, n in counts.items() for _ in range(n))
 

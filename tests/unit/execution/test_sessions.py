@@ -119,6 +119,12 @@ def test_all_keys_of_a_certified_name_are_one_tenant() -> None:
     assert {executor.tenant_of(request(session, 1)) for session in own} == {"x"}
 
 
+def test_all_names_of_a_member_are_one_tenant() -> None:
+    executor = Stage(n=4, me=1).executor
+    own = [opened(executor.sessions, client=bytes([n]) * 32, name=f"north/{n}", position=n) for n in (1, 2, 3)]
+    assert {executor.tenant_of(request(session, 1)) for session in own} == {"north/"}
+
+
 def test_only_a_request_in_a_session_of_its_own_client_has_a_tenant() -> None:
     """Otherwise a made-up key could have its requests charged to another tenant."""
     executor = Stage(n=4, me=1).executor
@@ -153,6 +159,14 @@ def test_a_name_with_many_keys_loses_a_session_before_another_name_does() -> Non
     only = opened(sessions, client=b"a" * 32, position=1 << 16)
     for position, key in enumerate((b"b", b"c", b"d"), start=2):
         opened(sessions, client=key * 32, name="north", position=position << 16)
+    assert sessions.judge(request(only, 1)) is Disposition.FRESH
+
+
+def test_a_member_with_a_hundred_names_cannot_evict_another_members_only_session() -> None:
+    sessions = table(sessions_max=3)
+    only = opened(sessions, name="south/alice")
+    for number in range(2, 102):
+        opened(sessions, client=number.to_bytes(32), name=f"north/{number}", position=number << 16)
     assert sessions.judge(request(only, 1)) is Disposition.FRESH
 
 
@@ -257,6 +271,14 @@ def test_a_tenant_with_many_keys_keeps_no_more_results_than_a_tenant_with_one_ke
     sessions = table(tenant_reply_bytes_max=3_000)
     for number in range(1, 6):
         session = opened(sessions, client=bytes([number]) * 32, name="north", position=number << 16)
+        execute(sessions, session, request(session, 1), position=(10 + number) << 16, result=bytes(1000))
+    assert sessions.outcome_bytes <= 3_000
+
+
+def test_a_member_with_many_names_keeps_no_more_results_than_one_name() -> None:
+    sessions = table(tenant_reply_bytes_max=3_000)
+    for number in range(1, 6):
+        session = opened(sessions, client=bytes([number]) * 32, name=f"north/{number}", position=number << 16)
         execute(sessions, session, request(session, 1), position=(10 + number) << 16, result=bytes(1000))
     assert sessions.outcome_bytes <= 3_000
 

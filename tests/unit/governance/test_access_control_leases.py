@@ -1,4 +1,4 @@
-"""A lease belongs to the name that granted the lease.  A name has so many leases, and takes no place from another."""
+"""A lease belongs to the name that granted the lease.  A tenant has so many leases, whatever others have."""
 
 import pytest
 
@@ -69,7 +69,7 @@ def test_a_holder_that_lost_the_right_to_a_key_neither_keeps_nor_removes_the_key
 
 
 def test_the_clients_of_a_name_have_so_many_leases_and_get_another_when_one_is_revoked_or_over():
-    client = Client(leases_per_name=3)
+    client = Client(leases_per_tenant=3)
     for lease, ttl in ((1, 100), (2, 100), (3, 5)):
         client.grant(lease, ttl)
     refused = client.call(kv.encode_lease_grant(4, 5))
@@ -85,7 +85,7 @@ def test_the_clients_of_a_name_have_so_many_leases_and_get_another_when_one_is_r
 
 
 def test_the_leases_of_one_name_take_no_place_from_another():
-    client = Client(leases_per_name=1)
+    client = Client(leases_per_tenant=1)
     client.grant(1, 100)
     for name, lease in (("bob", 2), ("bob", 3)):
         client.name = name
@@ -96,7 +96,7 @@ def test_the_leases_of_one_name_take_no_place_from_another():
 
 
 def test_operators_see_whose_leases_are_half_used_up():
-    client = Client(leases_per_name=3)
+    client = Client(leases_per_tenant=3)
     client.grant(1, 100)
     assert client.state.nearly_full == []
     client.grant(2, 100)

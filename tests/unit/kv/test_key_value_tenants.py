@@ -135,7 +135,7 @@ def test_every_name_gets_its_turn_if_more_names_have_a_backlog_than_a_batch_serv
 
 
 def test_a_name_at_its_limit_gets_a_lease_in_the_first_batch_after_its_leases_expired():
-    client = Client(leases_per_name=2)
+    client = Client(leases_per_tenant=2)
     client.work(leases(2, 1))
     client.pass_time(2)
     client.work(leases(2, 3))

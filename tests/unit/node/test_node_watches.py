@@ -167,14 +167,14 @@ async def test_a_round_asks_a_bounded_number_and_the_next_goes_on_with_the_other
 
 
 async def test_a_connection_a_client_and_a_replica_have_so_many_watches_and_no_more(world, monkeypatch):
-    for limit, most in (("WATCHES_MAX", 70), ("WATCHES_PER_NAME_MAX", 64), ("WATCHES_PER_CONNECTION_MAX", 16)):
+    for limit, most in (("WATCHES_MAX", 70), ("WATCHES_PER_TENANT_MAX", 64), ("WATCHES_PER_CONNECTION_MAX", 16)):
         monkeypatch.setattr(module, limit, most)
     connections = [connection() for _ in range(6)]
     for a in connections:
         for number in range(20):
             world.take(a, number)
-    assert len(world.watches) == module.WATCHES_PER_NAME_MAX
-    assert world.watches.refused == len(world.sent) == 120 - module.WATCHES_PER_NAME_MAX
+    assert len(world.watches) == module.WATCHES_PER_TENANT_MAX
+    assert world.watches.refused == len(world.sent) == 120 - module.WATCHES_PER_TENANT_MAX
     others = [connection(str(number)) for number in range(20)]
     for other in others:
         world.take(other, 0)
@@ -186,7 +186,34 @@ async def test_a_connection_a_client_and_a_replica_have_so_many_watches_and_no_m
     for a in connections:
         world.watches.drop(a)
     assert len(world.watches) == 20
-    assert world.watches._of_name.total() == 20
+    assert len(world.watches._of_tenant) == 20
+
+
+async def test_a_member_with_a_hundred_names_has_the_watches_of_one_tenant(world, monkeypatch):
+    monkeypatch.setattr(module, "WATCHES_PER_TENANT_MAX", 3)
+    for number in range(100):
+        world.take(connection(f"north/{number}"), 1)
+    assert len(world.watches) == 3
+
+
+async def test_the_member_with_most_watches_loses_a_watch_of_its_name_with_most(world, monkeypatch):
+    monkeypatch.setattr(module, "WATCHES_MAX", 7)
+    south, north = connection("south/a"), connection("north/many")
+    for number, each in enumerate([*[south] * 3, connection("north/a"), connection("north/b"), north, north]):
+        world.take(each, number)
+    world.take(connection("west/a"), 1)
+    assert [to for to, _ in world.sent] == [north]
+
+
+async def test_another_name_does_not_end_the_throttling_of_a_members_watches(world):
+    world.take(connection("north/fresh"), 1, nonce=1)
+    world.take(connection("south/a"), 1, nonce=2)
+    now_ns = time.monotonic_ns()
+    world.shares.charge("south/", 1_000_000, now_ns=now_ns)
+    world.shares.charge("north/", 10_000_000_000, now_ns=now_ns)
+    world.news = {b"x"}
+    world.watches.serve(2)
+    assert world.nonces() == [2]
 
 
 async def test_a_closed_connection_takes_no_place(world):

@@ -1,0 +1,107 @@
+"""A member's names share one tenant's limits in the key-value service, and each name keeps its own rights."""
+
+import pytest
+
+from bft import kv
+from bft.kv import history
+from bft.kv.records import UNCOUNTED
+from bft.service.results import Error
+from tests.unit.kv.kv_client import EXPIRED_A_BATCH, Client
+
+HISTORY_BYTES = 100_000
+NORTH = [f"north/{number:02}" for number in range(40)]
+SOUTH = "south/ada"
+
+
+def key_of(name: str) -> bytes:
+    return name.encode() + b"/key"
+
+
+@pytest.fixture
+def client() -> Client:
+    """Each name may use only the keys that begin with the name."""
+    client = Client(history_bytes=HISTORY_BYTES, leases_per_tenant=3)
+    client.admit(**{name: name.encode() for name in (*NORTH, SOUTH)})
+    client.name = SOUTH
+    return client
+
+
+def history_bytes(client: Client) -> int:
+    return sum(len(key) + len(value) for key, value in client.records().items() if key.startswith(UNCOUNTED))
+
+
+def test_a_member_with_many_names_has_the_leases_of_one_tenant_and_takes_none_from_another_member(client):
+    results = [client.batch([kv.encode_lease_grant(1 + at, 60)], name)[0][0] for at, name in enumerate(NORTH)]
+    assert set(results[3:]) == {Error("too_many_leases", "north/ has 3 leases, and may have 3: revoke some")}
+    assert client.state.nearly_full == [("north/", "leases", 3, 3)]
+    client.grant(100, 60)
+
+
+def test_a_lease_that_one_name_revokes_is_free_for_another_name_of_the_member(client):
+    client.work([kv.encode_lease_grant(lease, 60) for lease in (1, 2, 3)] + [kv.encode_lease_revoke(1)], NORTH[0])
+    client.work([kv.encode_lease_grant(4, 60)], NORTH[1])
+
+
+def test_a_lease_belongs_to_its_name_and_not_to_the_member(client):
+    client.work([kv.encode_lease_grant(7, 60)], NORTH[0])
+    client.name = NORTH[1]
+    for operation in (kv.encode_lease_keep_alive(7), kv.encode_put(key_of(NORTH[1]), b"", lease=7)):
+        assert client.code(operation) == "permission_denied"
+
+
+def test_the_backlog_of_a_member_with_many_names_does_not_delay_the_expiry_of_another_member(client):
+    for name in NORTH:
+        client.work([kv.encode_put(key_of(name) + b"%d" % i, b"", 1) for i in range(EXPIRED_A_BATCH // 16)], name)
+    client.put(key_of(SOUTH), ttl=2)
+    client.pass_time(3)
+    assert client.get(key_of(SOUTH)) is None
+
+
+def test_a_write_removes_as_many_expired_keys_of_the_member_as_the_write_adds(client):
+    client.work([kv.encode_put(key_of(NORTH[0]) + b"%d" % i, b"", 1) for i in range(EXPIRED_A_BATCH + 1)], NORTH[0])
+    client.pass_time(2)
+    client.work([kv.encode_put(key_of(NORTH[1]), b"", 1)], NORTH[1])
+    assert kv.decode_status(client.answer(kv.encode_status())).expiring == 1
+
+
+@pytest.mark.parametrize("end", ["delete", "ttl", "lease"])
+def test_a_member_with_many_names_holds_the_history_of_one_tenant_and_shortens_no_other(client, end):
+    client.put(key_of(SOUTH))
+    for lease, name in enumerate(NORTH, start=1):
+        key, value = key_of(name), bytes(HISTORY_BYTES // 4)
+        operations = {
+            "delete": [kv.encode_put(key, value), kv.encode_delete(key)],
+            "ttl": [kv.encode_put(key, value, 1)],
+            "lease": [kv.encode_lease_grant(lease, 1), kv.encode_put(key, value, lease=lease)],
+        }
+        client.work(operations[end], name)
+        client.pass_time(lease % 2)  # the keys of several names expire together
+    client.wait(5)
+    assert history_bytes(client) <= HISTORY_BYTES
+    assert len(client.events(1, key_of(SOUTH), key_of(SOUTH) + b"\0")) == 1
+
+
+def test_a_member_far_beyond_its_history_is_refused_under_every_name_and_another_member_is_not(client, monkeypatch):
+    monkeypatch.setattr(history, "OVERSHOOT_BYTES_MAX", 0)
+    client.work([kv.encode_txn([], [kv.Put(key_of(NORTH[0]), bytes(2 * HISTORY_BYTES))])] * 2, NORTH[0])
+    results = [client.request([kv.encode_put(key_of(name), b"")], name)[0][0] for name in (NORTH[1], SOUTH)]
+    assert [getattr(result, "code", "") for result in results] == ["history_full", ""]
+
+
+def test_the_compactions_of_many_names_leave_one_record_and_refuse_no_read_of_another_member(client):
+    """Each removal of old history reads all such records, so a record for each name could stop expiry for all."""
+    first = client.put(key_of(SOUTH))
+    revisions = [client.put(key_of(SOUTH)) for _ in NORTH]
+    before = len(client.records())
+    for name, revision in zip(NORTH, revisions, strict=True):
+        client.work([kv.encode_compact(revision)], name)
+    assert len(client.records()) == before + 1
+    assert client.range(key_of(SOUTH), key_of(SOUTH) + b"\0", revision=first).items
+
+
+def test_a_name_of_a_member_holds_imported_leases():
+    client = Client(leases_per_tenant=1)
+    imported = kv.encode_import(9, [], [(7, 60)], holder=NORTH[0])
+    client.work([kv.encode_import_begin(9), imported, kv.encode_import_end(9)])
+    client.name = NORTH[1]
+    assert client.code(kv.encode_lease_grant(8, 60)) == "too_many_leases"

@@ -17,11 +17,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from bft_crypto.passphrases import SECRET_VARIABLES
+
 PID_FILE: Final = "replica.pid"
 LOG_FILE: Final = "replica.log"
 REPLICA_MODULE: Final = "bft.node"
 # In a user's shell BFT_CLUSTER names the cluster for clients; a replica would mistake the variable for a setting.
-_NOT_INHERITED: Final = "BFT_CLUSTER"
+# The passphrase or PIN of a member's keys must not outlive the command in a process that faces the network.
+_NOT_INHERITED: Final = SECRET_VARIABLES | {"BFT_CLUSTER"}
 # The child calls `setsid`, because the `posix_spawn` of some Pythons (conda-forge's) cannot start a session.
 _IN_A_NEW_SESSION: Final = "import os, sys; os.setsid(); os.execv(sys.executable, [sys.executable, *sys.argv[1:]])"
 _POLL_S: Final = 0.02
@@ -83,7 +86,7 @@ def start(
 
 def replica_environment() -> dict[str, str]:
     """The environment that `start` gives to a replica."""
-    return {name: value for name, value in os.environ.items() if name != _NOT_INHERITED}
+    return {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
 
 
 def find(directory: Path) -> ReplicaProcess | None:

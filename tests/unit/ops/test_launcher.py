@@ -125,6 +125,13 @@ def test_a_started_process_does_not_inherit_the_clients_cluster(directory, monke
     assert b"BFT_CLUSTER=" not in Path(f"/proc/{pid}/environ").read_bytes()
 
 
+def test_a_started_process_inherits_no_passphrase_and_no_pin(directory, monkeypatch):
+    for variable in ("BFT_PASSPHRASE", "BFT_NEW_PASSPHRASE", "BFT_PIN"):
+        monkeypatch.setenv(variable, "open sesame")
+    pid = start(directory).process.pid
+    assert b"open sesame" not in Path(f"/proc/{pid}/environ").read_bytes()
+
+
 def test_a_stopped_process_is_gone_with_its_pid_file(directory):
     start(directory)
     assert launcher.stop([directory]) == {directory: False}

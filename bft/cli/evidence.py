@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bft.cli.options import PATH, cluster_directory, offline
-from bft.cli.output import Group, examples, print_json, print_table, short
+from bft.cli.output import Group, examples, print_json, print_table, short, warn_of_retired
 
 if TYPE_CHECKING:
     from bft.ops.evidence import VerifiedEvidence
@@ -71,15 +71,15 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     from bft.ops.evidence import describe, verify_file
     from bft.proofs.epochs import public_epochs
 
-    epochs = public_epochs(cluster)
-    config = epochs.current
-    proof = verify_file(file, epochs)
+    proven = verify_file(file, public_epochs(cluster))
+    warn_of_retired(proven.retired)
+    proof = proven.evidence
     found = describe(proof)
     if as_json:
-        print_json({"valid": True, "cluster": config.cluster} | found)
+        print_json({"valid": True, "cluster": proven.cluster, "epoch": proven.epoch, "retired": proven.retired} | found)
         return
     at = f"view {found['view']}" + ("" if found["seq"] is None else f", sequence number {found['seq']}")
-    click.echo(f"valid: replica {proof.accused} of {config.cluster} signed {_what(proof)} for {at}")
+    click.echo(f"valid: replica {proof.accused} of {proven.cluster} signed {_what(proof)} for {at}")
     click.echo(f"  one says       {found['first']}")
     click.echo(f"  the other says {found['second']}")
 

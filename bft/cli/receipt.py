@@ -1,6 +1,7 @@
 """`bft receipt`: checks files that `bft kv ... --receipt FILE` or the SDK's `result.receipt` saved."""
 
 import base64
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -35,7 +36,8 @@ def receipt() -> None:
 def verify(file: Path, cluster: Path, as_json: bool) -> None:
     """Check a receipt, or a proof of a stored value, without asking any replica.
 
-    Needs only cluster.toml and any cluster.epochs. Warns of retired signers. Exits with 8 when FILE proves nothing.
+    Needs only cluster.toml. With cluster.epochs beside that file, also warns of signers that were retired later. Exits
+    with 8 when FILE proves nothing.
     """
     from bft.cli.output import print_json
     from bft.proofs.epochs import public_epochs
@@ -61,15 +63,14 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     signers = ", ".join(map(str, verified.signers))
     asked = _operation_text(verified.operation) if config.service == KEY_VALUE else _shown(verified.operation)
     click.echo(f"valid: replicas {signers} of {verified.cluster} signed this, at least one of them a correct one")
-    click.echo(f"  client           {verified.client.hex()}")
+    click.echo(f"  client           {_plain(verified.name)}, with key {verified.client.hex()}")
     click.echo(f"  asked            {asked}")
     click.echo(f"  and was told     {said}")
+    click.echo(f"  at               {_moment(verified.time_ns)} by the cluster's clock")
     click.echo(f"  sequence number  {verified.seq}")
 
 
 def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
-    from datetime import UTC, datetime
-
     from bft.cli.output import print_json
     from bft.kv import decode_entry, stored_key
 
@@ -87,11 +88,10 @@ def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
         held = {"key_base64": base64.b64encode(key).decode(), "value_base64": encoded}
         print_json({"valid": True} | fields | held | {"signers": list(proven.signers), "retired": proven.retired})
         return
-    moment = datetime.fromtimestamp(proven.time_ns // 10**9, UTC).isoformat()
     click.echo(f"valid: replicas {', '.join(map(str, proven.signers))} of {proven.cluster} signed this, a quorum")
     click.echo(f"  key         {_cut(_plain(key))}")
     click.echo(f"  held        {'nothing' if value is None else _cut(_plain(value))}")
-    click.echo(f"  checkpoint  {proven.seq}, at {moment} by the cluster's clock")
+    click.echo(f"  checkpoint  {proven.seq}, at {_moment(proven.time_ns)} by the cluster's clock")
 
 
 def document(verified: "Verified") -> dict[str, Any]:
@@ -103,6 +103,7 @@ def document(verified: "Verified") -> dict[str, Any]:
         "cluster": verified.cluster,
         "epoch": verified.epoch,
         "client": verified.client.hex(),
+        "name": verified.name,
         "session": verified.session,
         "number": verified.number,
         "position": verified.position,
@@ -110,6 +111,7 @@ def document(verified: "Verified") -> dict[str, Any]:
         "result_base64": base64.b64encode(result.value).decode() if isinstance(result, Ok) else None,
         "error": None if isinstance(result, Ok) else {"code": result.code, "message": result.message},
         "seq": verified.seq,
+        "time_ns": verified.time_ns,
         "signers": list(verified.signers),
         "retired": list(verified.retired),
     }
@@ -157,6 +159,10 @@ def _plain(value: Any, depth: int = 0) -> str:
         except UnicodeDecodeError:
             return repr(value)
     return repr(value)
+
+
+def _moment(time_ns: int) -> str:
+    return datetime.fromtimestamp(time_ns // 10**9, UTC).isoformat()
 
 
 def _cut(text: str) -> str:

@@ -56,6 +56,7 @@ from bft.kv import (
     TxnOperation,
     TxnResult,
 )
+from bft.proofs.envelope import Provenance
 from bft.proofs.receipt import Receipt, Verified
 from bft.proofs.state_proof import ProvenState, StateProof
 from bft.service.results import Error, Ok
@@ -98,6 +99,7 @@ __all__ = [
     "ProofCheck",
     "ProvenEntry",
     "ProvenState",
+    "Provenance",
     "Put",
     "Range",
     "RangeResult",

@@ -52,7 +52,7 @@ class ClusterConnection:
         self._limits = Limits.of(cluster.parameters)
         self._authenticator = Authenticator(cluster.domain, cluster.replica_keys, self._limits)
         self.dispatcher: Final = Dispatcher(
-            cluster=cluster,
+            epochs=epochs,
             settings=settings,
             client=identity.key.public.raw,
             certificate=identity.certificate,
@@ -63,7 +63,7 @@ class ClusterConnection:
         quorums = Quorums.of(cluster.parameters.n)
         self.watches: Final = ClientWatches(quorums, self, watches_max=settings.watches_max)
         self.fast_reads: Final = FastReader(quorums, self)
-        self.stale_reads: Final = StaleReader(cluster, self, self.watches.nonces)
+        self.stale_reads: Final = StaleReader(epochs, self, self.watches.nonces)
         self._connections: tuple[ReplicaConnection, ...] = ()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._running: asyncio.Task[None] | None = None
@@ -214,10 +214,10 @@ class ClusterConnection:
         self._limits = Limits.of(cluster.parameters)
         self._authenticator = Authenticator(cluster.domain, cluster.replica_keys, self._limits)
         quorums = Quorums.of(cluster.parameters.n)
-        self.dispatcher.enter_epoch(cluster, KeySigner(self._identity.key, cluster.domain))
+        self.dispatcher.enter_epoch(epochs, KeySigner(self._identity.key, cluster.domain))
         self.watches.enter_epoch(quorums)
         self.fast_reads.enter_epoch(quorums)
-        self.stale_reads.enter_epoch(cluster)
+        self.stale_reads.enter_epoch(epochs)
         for connection in self._connections:
             connection.abandon()
         self._dial()

@@ -23,11 +23,11 @@ from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector, ViewT
 from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.client.protocol.session import SessionWindow
 from bft.codec import encode_frame
-from bft.config import ClusterConfig
 from bft.core.effects import Rejection
 from bft.core.ports import Signer
 from bft.core.quorum import Quorums
 from bft.errors import ApplicationError, BftError, Overloaded, SessionLost, Timeout
+from bft.proofs.epochs import Epochs
 from bft.protocol.messages import (
     ClientKey,
     Outcome,
@@ -57,7 +57,7 @@ class Dispatcher:
     def __init__(
         self,
         *,
-        cluster: ClusterConfig,
+        epochs: Epochs,
         settings: ClientSettings,
         client: ClientKey,
         certificate: bytes,
@@ -67,8 +67,8 @@ class Dispatcher:
         jitter: Jitter | None = None,  # None: the settings'
         chance: Callable[[], float] | None = None,  # None: the system's
     ) -> None:
-        parameters = cluster.parameters
-        self._cluster = cluster
+        parameters = epochs.current.parameters
+        self._epochs = epochs
         self._quorums = Quorums.of(parameters.n)
         self._session_window = parameters.session_window
         # The bound on delay: with the most jitter, backups hear of a small request within a quarter of the timeout.
@@ -180,9 +180,10 @@ class Dispatcher:
         for exchange in begun:  # only now: `PrimaryProbe` has to know how many requests are outstanding
             self._send_first(exchange, now)
 
-    def enter_epoch(self, cluster: ClusterConfig, signer: Signer) -> None:
+    def enter_epoch(self, epochs: Epochs, signer: Signer) -> None:
         """New replicas took over the sessions: sign the outstanding requests for the new epoch, to be sent later."""
-        self._cluster, self._signer = cluster, signer
+        self._epochs, self._signer = epochs, signer
+        cluster = epochs.current
         self._quorums = Quorums.of(cluster.parameters.n)
         self._views = ViewTracker(self._quorums, cluster.parameters.begins.view)
         self._vouchers.clear()
@@ -363,7 +364,7 @@ class Dispatcher:
         if outcome.status is ReplyStatus.EXECUTED and exchange.in_place_of is None:
             self._finish(exchange, now)
             request = exchange.collector.signed[outcome.request_digest]
-            vouchers = Vouchers(self._cluster, request, accepted)
+            vouchers = Vouchers(self._epochs, request, accepted)
             self._vouchers[outcome.session, outcome.number] = vouchers
             _answer(exchange.calls, outcome, vouchers)
             executed = len(outcome.results)

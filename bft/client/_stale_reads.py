@@ -3,14 +3,15 @@
 import asyncio
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import count
 from typing import Final, NamedTuple
 
 from bft.client._errors import NoProof, by_reason
 from bft.client._ports import Connections
 from bft.codec import ProofAnswer, Prove, encode_frame
-from bft.config import ClusterConfig
 from bft.errors import VerificationFailed
+from bft.proofs.epochs import Epochs
 from bft.proofs.state_proof import ProvenState, StateProof
 from bft.protocol.messages import ReplicaId
 
@@ -32,12 +33,12 @@ class StaleReader:
 
     def __init__(
         self,
-        cluster: ClusterConfig,
+        epochs: Epochs,
         connections: Connections,
         nonces: "count[int]",
         wall_ns: Callable[[], int] = time.time_ns,
     ) -> None:
-        self._cluster = cluster
+        self._epochs = epochs
         self._connections = connections
         self._nonces = nonces
         self._turns = count(next(nonces))  # chooses the replica that a read asks first
@@ -51,7 +52,7 @@ class StaleReader:
     ) -> Stored:
         """Ask one replica after the other until a proof holds and is not too old.  Raises NoProof."""
         reasons: dict[ReplicaId, str] = {}
-        n = len(self._cluster.replicas)
+        n = len(self._epochs.current.replicas)
         first = next(self._turns)
         left = sorted([(first + offset) % n for offset in range(n)], key=self._failed.__contains__)
         connections_by = min(deadline, asyncio.get_running_loop().time() + ANSWER_S)
@@ -84,9 +85,9 @@ class StaleReader:
         except TimeoutError:
             return False
 
-    def enter_epoch(self, cluster: ClusterConfig) -> None:
+    def enter_epoch(self, epochs: Epochs) -> None:
         """Continue with the replicas of a new epoch."""
-        self._cluster = cluster
+        self._epochs = epochs
         self._failed.clear()
         for answer in self._waiting.values():
             if not answer.done():
@@ -112,8 +113,9 @@ class StaleReader:
                 "has no stable checkpoint yet (`bft backup take --fresh --out FILE` takes one), or the service does "
                 "not let this key be proven, or access control is enabled and this client may not read all keys"
             )
-        proof = StateProof.decode(encoded)
-        proven = proof.verify(self._cluster)
+        # Only the present replicas count, whichever epoch the answer names.
+        proof = replace(StateProof.decode(encoded), provenance=self._epochs.provenance(self._epochs.current.epoch))
+        proven = proof.verify(self._epochs)
         if proven.key != key:
             raise VerificationFailed("proves another key")
         age_s = max(self._wall_ns() - proven.time_ns, 0) / 1e9

@@ -2,8 +2,8 @@
 
 from bft.client._errors import NoReceipt
 from bft.client.protocol.collector import AcceptedOutcome
-from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
+from bft.proofs.epochs import Epochs
 from bft.proofs.receipt import Receipt, SignedPath, make_receipt
 from bft.protocol.messages import Authenticated, ReplicaId, Reply, Request, RequestKind
 
@@ -14,10 +14,10 @@ class Vouchers:
     Signatures are verified only when a caller asks for a receipt.  One thread may add while other threads ask.
     """
 
-    __slots__ = ("__weakref__", "_cluster", "_outcome", "_request", "_vouched")
+    __slots__ = ("__weakref__", "_epochs", "_outcome", "_request", "_vouched")
 
-    def __init__(self, cluster: ClusterConfig, request: Authenticated[Request], accepted: AcceptedOutcome) -> None:
-        self._cluster = cluster
+    def __init__(self, epochs: Epochs, request: Authenticated[Request], accepted: AcceptedOutcome) -> None:
+        self._epochs = epochs
         self._request = request
         self._outcome = accepted.outcome
         # Without the outcome, because each reply holds a copy.
@@ -36,9 +36,9 @@ class Vouchers:
         if self._request.message.kind not in (RequestKind.APPLICATION, RequestKind.AUDIT):
             raise NoReceipt("only operations of the service and the audit trail have receipts")
         vouched = tuple(self._vouched.values())
-        receipt = make_receipt(self._cluster, self._request, self._outcome, position=position, vouched=vouched)
+        receipt = make_receipt(self._epochs, self._request, self._outcome, position=position, vouched=vouched)
         if receipt is None:
-            weak = Quorums.of(self._cluster.parameters.n).weak
+            weak = Quorums.of(self._epochs.current.parameters.n).weak
             raise NoReceipt(
                 f"fewer than {weak} of the {len(vouched)} replies that agree on the result are well signed; "
                 "the result is right: ask for the receipt again when more replicas have answered"

@@ -71,6 +71,7 @@ from bft.protocol.messages import (
 )
 from bft_crypto.certificates import Role, is_name
 from bft_crypto.digests import DIGEST_SIZE
+from bft_crypto.names import NAME_LENGTH_MAX
 
 _ROLES: Final = {str(role): role for role in Role}
 _IN_EVIDENCE: Final = (  # statements in which a replica can contradict itself
@@ -233,12 +234,13 @@ def _vote(d: Decoder, raw: Any) -> Authenticated[Any]:
 @cache
 def _replies_shape(requests_max: int, operations_max: int) -> Shape:
     results, path = sized(tuple[bytes, ...], 0, operations_max), sized(bytes, 0, PATH_BYTES_MAX)
-    # Session, number, the request's digest, seq, status, results, index, path.
-    answer = GenericAlias(tuple, (NATURAL, NATURAL, DIGEST, NATURAL, ReplyStatus, results, NATURAL, path))
+    # Session, number, the request's digest, seq, status, results, time, index, path.
+    answer = GenericAlias(tuple, (NATURAL, NATURAL, DIGEST, NATURAL, ReplyStatus, results, NATURAL, NATURAL, path))
     return Shape(
         "reply",
         result=GenericAlias(tuple, (bytes, bytes)),
         client=sized(bytes, 32, 32),
+        client_name=sized(str, 0, NAME_LENGTH_MAX),
         count=NATURAL,
         answers=sized(GenericAlias(tuple, (answer, ...)), 1, requests_max),
     )
@@ -246,18 +248,18 @@ def _replies_shape(requests_max: int, operations_max: int) -> Shape:
 
 def _replies(d: Decoder, body: bytes) -> Replies:
     limits = d.limits
-    raw, client, count, answers = _replies_shape(limits.batch_requests_max, limits.operations_max).read(body)
+    raw, client, name, count, answers = _replies_shape(limits.batch_requests_max, limits.operations_max).read(body)
     result = d.signed(MessageType.BATCH_RESULT, d.batch_result, raw)
     if count > limits.batch_requests_max:
         raise InvalidMessage(f"{count} results are more than a batch has requests")
     array(answers, "answers", at_least=1, at_most=count)
     replies = []
-    for session, number, request_digest, seq, status, results, index, path in answers:
+    for session, number, request_digest, seq, status, results, time_ns, index, path in answers:
         if index >= count:
             raise InvalidMessage(f"there is no result {index} of {count}")
         if len(path) % DIGEST_SIZE:
             raise InvalidMessage("a path is not made of digests")
-        outcome = Outcome(client, session, number, request_digest, seq, status, results)
+        outcome = Outcome(client, session, number, request_digest, seq, status, results, name, time_ns)
         replies.append(Reply(outcome, result, index, count, path))
     return Replies(tuple(replies))
 

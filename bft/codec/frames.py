@@ -39,7 +39,7 @@ from bft.protocol.messages import (
     Status,
 )
 
-PROTOCOL_VERSION: Final = 5
+PROTOCOL_VERSION: Final = 6
 _HEAD_BYTES: Final = 2  # version and type, which the length counts
 FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
 
@@ -112,9 +112,9 @@ def _replies_fields(m: Replies) -> tuple[Any, ...]:
     for reply in m.replies:
         o = reply.outcome
         answers.append(
-            (o.session, o.number, o.request_digest, o.seq, int(o.status), o.results, reply.index, reply.path)
+            (o.session, o.number, o.request_digest, o.seq, int(o.status), o.results, o.time_ns, reply.index, reply.path)
         )
-    return (signed_fields(first.result), first.outcome.client, first.count, tuple(answers))
+    return (signed_fields(first.result), first.outcome.client, first.outcome.name, first.count, tuple(answers))
 
 
 _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]] = {

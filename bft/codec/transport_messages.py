@@ -31,7 +31,7 @@ class EpochProofs(Struct, frozen=True):
 class Replies(Struct, frozen=True):
     """REPLIES: a replica's replies to one client after a batch, under a single signature."""
 
-    replies: tuple[Reply, ...]  # at least one, all with the same client, `result` and `count`
+    replies: tuple[Reply, ...]  # at least one, all with the same client, name, `result` and `count`
 
 
 class Query(Struct, frozen=True):

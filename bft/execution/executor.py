@@ -184,7 +184,7 @@ class BatchExecutor:
         if not results:
             self._work = SMALL + cost.declared(request)
             return None, 0
-        outcome = self._outcome(request, ReplyStatus.EXECUTED, tuple(results))
+        outcome = self._outcome(request, ReplyStatus.EXECUTED, tuple(results), session.name)
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
         return outcome, len(results)
 
@@ -195,7 +195,7 @@ class BatchExecutor:
         revoked, administrators = self.admin_commands.revocations.encoded, self.admin_commands.administrators
         done = self.admin_commands.execute(request, by, BatchTime(self.last_executed, self.time_ns, self.wall_ns))
         self._work = done.work
-        outcome = self._outcome(request, ReplyStatus.EXECUTED, (done.result,))
+        outcome = self._outcome(request, ReplyStatus.EXECUTED, (done.result,), session.name)
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
         # Only after the answer is on record, because the issuer's own session may end.
         if self.admin_commands.revocations.encoded != revoked:
@@ -233,7 +233,7 @@ class BatchExecutor:
             return self._outcome(
                 request, ReplyStatus.REFUSED, (b"the client's clock is wrong, or it asked long ago",)
             ), 0
-        outcome = self._outcome(request, ReplyStatus.EXECUTED, (session.id.to_bytes(8, "big"),))
+        outcome = self._outcome(request, ReplyStatus.EXECUTED, (session.id.to_bytes(8, "big"),), session.name)
         self.sessions.record(session, 0, outcome, acked=0, position=position)
         return outcome, 1
 
@@ -262,7 +262,7 @@ class BatchExecutor:
         """
         m = request.message
         return self._cached(request) or Outcome(
-            m.client, m.session, m.number, request.digest, 0, ReplyStatus.RESULT_DISCARDED, ()
+            m.client, m.session, m.number, request.digest, 0, ReplyStatus.RESULT_DISCARDED, (), "", 0
         )
 
     def judge(self, request: Request) -> Disposition:
@@ -275,8 +275,8 @@ class BatchExecutor:
         is_known = self.sessions.registered(request) is not None or self.sessions.was_evicted(request)
         return Disposition.EXECUTED if is_known else Disposition.FRESH
 
-    def _outcome(self, request: Authenticated[Request], status: ReplyStatus, results: tuple[bytes, ...]) -> Outcome:
-        message = request.message
-        return Outcome(
-            message.client, message.session, message.number, request.digest, self.last_executed, status, results
-        )
+    def _outcome(
+        self, request: Authenticated[Request], status: ReplyStatus, results: tuple[bytes, ...], name: str = ""
+    ) -> Outcome:
+        m, seq = request.message, self.last_executed
+        return Outcome(m.client, m.session, m.number, request.digest, seq, status, results, name, self.wall_ns)

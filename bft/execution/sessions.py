@@ -230,7 +230,7 @@ class Sessions:
         sessions = {suffix: _decode(value) for suffix, value in records.items(SystemRecord.SESSION)}
         for suffix, value in records.items(SystemRecord.CACHED_OUTCOME):
             session, number = sessions[suffix[:8]], int.from_bytes(suffix[8:])
-            session.outcomes[number] = outcome = _decode_outcome(session.client, value)
+            session.outcomes[number] = outcome = _decode_outcome(session, value)
             session.outcome_bytes += _size(outcome)
             session.flushed.add(number)
         for session in sorted(sessions.values(), key=lambda s: s.last_used):
@@ -315,12 +315,13 @@ def _decode(value: bytes) -> Session:
 
 
 def _encode_outcome(o: Outcome) -> bytes:
-    return pack_strict([o.session, o.number, o.request_digest, o.seq, int(o.status), list(o.results)])
+    return pack_strict([o.session, o.number, o.request_digest, o.seq, int(o.status), list(o.results), o.time_ns])
 
 
-def _decode_outcome(client: ClientKey, value: bytes) -> Outcome:
-    session, number, digest, seq, status, results = unpack(value)
-    return Outcome(client, session, number, digest, seq, ReplyStatus(status), tuple(results))
+def _decode_outcome(owner: Session, value: bytes) -> Outcome:
+    """Only an executed request has a record, so client and name are those of the session."""
+    session, number, digest, seq, status, results, time_ns = unpack(value)
+    return Outcome(owner.client, session, number, digest, seq, ReplyStatus(status), tuple(results), owner.name, time_ns)
 
 
 def seq_position(seq: Seq, index: int) -> int:

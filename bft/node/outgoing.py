@@ -83,8 +83,8 @@ class Outgoing:
         round_.to_peers.append((to, encode_frame(message)))
 
     def reply(self, round_: Round, answers: Iterable[SendReply]) -> None:
-        """Add answers for connected clients; a session gets all answers under one signature in one frame."""
-        together: dict[tuple[bytes, int, bytes], list[Reply]] = {}
+        """Add answers for connected clients; a session's answers under one signature and name share a frame."""
+        together: dict[tuple[bytes, int, str, bytes], list[Reply]] = {}
         for answer in answers:
             client, reply = answer.client, answer.reply
             if not self._clients.is_connected(client):
@@ -101,8 +101,8 @@ class Outgoing:
             if outcome.result_bytes > _LARGE_BYTES:
                 round_.to_clients.append((client, session, encode_frame(Replies((reply,)))))
             else:
-                together.setdefault((client, session, reply.result.signature), []).append(reply)
-        for (client, session, _), replies in together.items():
+                together.setdefault((client, session, outcome.name, reply.result.signature), []).append(reply)
+        for (client, session, _, _), replies in together.items():
             round_.to_clients.append((client, session, encode_frame(Replies(tuple(replies)))))
 
     def _remember_session(self, registered: Outcome) -> None:

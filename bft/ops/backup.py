@@ -36,7 +36,8 @@ def take_backup(
     directory: Path, out: Path, *, identity: str = "admin", fresh: bool = False, progress: TransferProgress = ignore
 ) -> SavedBackup:
     """Write the state at the latest stable checkpoint to a new file; with `fresh`, at the next.  Raises BftError."""
-    config = load_epochs(directory).current
+    epochs = load_epochs(directory)
+    config = epochs.current
     who = load_identity(identity_directory(directory, identity), config)
     if who.subject.role is not Role.ADMIN:
         raise ConfigurationError(
@@ -49,15 +50,14 @@ def take_backup(
         reader = StateReader(config, who, files.open_certificate, progress, blocks)
         certificate, state = asyncio.run(reader.read(at_least=due))
         proven = files.open_certificate(certificate, config)
-        size = files.write(out, certificate, state.export())
+        size = files.write(out, epochs.provenance(config.epoch), certificate, state.export())
     return SavedBackup(config.cluster, proven.seq, proven.root, size)
 
 
 def verify_backup(file: Path, epochs: Epochs) -> tuple[files.Backup, tuple[int, ...]]:
-    """A backup that a quorum of any given epoch certified, and the retired signers. Raises VerificationFailed."""
-    config, found = epochs.find(lambda config: (config, files.verify(file, config)))
-    epochs.validate_seq(config, found.certificate.seq, is_checkpoint=True)
-    return found, epochs.retired(config, [vote.message.replica for vote in found.certificate.checkpoints])
+    """A backup that a quorum of a proven epoch certified, and the retired signers. Raises VerificationFailed."""
+    found = files.verify(file, epochs)
+    return found, found.epochs.retired(found.config, [vote.message.replica for vote in found.certificate.checkpoints])
 
 
 def restore_backup(

@@ -1,7 +1,4 @@
-"""Collects, saves and verifies proofs that a replica signed conflicting statements, from replicas or from WALs.
-
-A file of evidence is the EVIDENCE frame of docs/protocol.md, byte for byte.
-"""
+"""Collects, saves and verifies proofs that a replica signed conflicting statements, from replicas or from WALs."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -9,18 +6,19 @@ from pathlib import Path
 from shlex import quote
 from typing import Any, NamedTuple
 
-from bft.codec import FrameSplitter, Limits, MessageType, encode_frame
+from bft.codec import Limits
 from bft.codec.auth import Authenticator
-from bft.config import ClusterConfig, load_replica
+from bft.config import load_replica
 from bft.core.evidence import proofs_in
 from bft.core.quorum import Quorums
-from bft.errors import ConfigurationError, InvalidMessage, NoQuorum, VerificationFailed
-from bft.ops.accusations import open_evidence
+from bft.errors import ConfigurationError, NoQuorum, VerificationFailed
 from bft.ops.directory import ClusterDirectory
 from bft.ops.launcher import replica_environment
 from bft.ops.observation import Observation, check_certificate, observe
 from bft.ops.progress import Report, ignore
-from bft.proofs.epochs import Epochs, in_present_epoch
+from bft.proofs.envelope import Provenance
+from bft.proofs.epochs import Epochs, in_present_epoch, known_epochs, load_epochs
+from bft.proofs.evidence import EvidenceFile, ProvenFault
 from bft.protocol.messages import Checkpoint, Evidence, ViewChange
 from bft.storage.records import decode_records, of_epoch
 from bft.storage.wal_format import Identity
@@ -31,6 +29,7 @@ class VerifiedEvidence(NamedTuple):
     """Verified evidence against a replica, and where the evidence was found."""
 
     evidence: Evidence
+    provenance: Provenance
     held_by: list[int]
     recorded_at: int | None = None  # the batch that put the replica's guilt on record
 
@@ -38,7 +37,7 @@ class VerifiedEvidence(NamedTuple):
         """Write the evidence to a file in `directory`, and return the file."""
         directory.mkdir(parents=True, exist_ok=True)
         file = directory / f"replica-{self.evidence.accused}.evidence"
-        file.write_bytes(encode_frame(self.evidence))
+        EvidenceFile.of(self.provenance, self.evidence).save(file)
         return file
 
 
@@ -52,19 +51,21 @@ def collect(cluster: ClusterDirectory, *, report: Report = ignore) -> list[Verif
             f"`bft cluster up {quote(str(cluster.directory))}`"
         )
     proofs: dict[int, VerifiedEvidence] = {}
+    provenance = load_epochs(cluster.directory).provenance(cluster.config.epoch)
     recorded = _recorded(observations, weak=Quorums.of(len(cluster.config.replicas)).weak)
     for observation in observations:
         if observation.invalid_evidence:
             report(f"replica {observation.id} shows evidence that proves nothing: {observation.invalid_evidence}")
         for evidence in observation.proofs:
-            proof = proofs.setdefault(evidence.accused, VerifiedEvidence(evidence, [], recorded.get(evidence.accused)))
-            proof.held_by.append(observation.id)
+            found = VerifiedEvidence(evidence, provenance, [], recorded.get(evidence.accused))
+            proofs.setdefault(evidence.accused, found).held_by.append(observation.id)
     return [proofs[accused] for accused in sorted(proofs)]
 
 
 def audit_logs(directories: Sequence[Path]) -> list[VerifiedEvidence]:
     """The contradictions in the WALs in the replicas' directories; no file is changed."""
-    configs = [in_present_epoch(load_replica(directory, replica_environment())) for directory in directories]
+    loaded = [load_replica(directory, replica_environment()) for directory in directories]
+    configs = [in_present_epoch(config) for config in loaded]
     cluster = configs[0].cluster
     if any(config.cluster.domain != cluster.domain for config in configs):
         raise ConfigurationError("these replicas belong to different clusters: audit one cluster at a time")
@@ -75,13 +76,14 @@ def audit_logs(directories: Sequence[Path]) -> list[VerifiedEvidence]:
         for truncated, entries in (read(config.data, Identity(cluster.cluster, config.id)) for config in configs)
     ]
     proofs = proofs_in(logs, genuine=authenticator.is_genuine)
-    return [VerifiedEvidence(proof, [config.id for config in configs]) for proof in proofs]
+    provenance = known_epochs(loaded[0]).provenance(cluster.epoch)
+    return [VerifiedEvidence(proof, provenance, [config.id for config in configs]) for proof in proofs]
 
 
-def verify_file(file: Path, epochs: Epochs) -> Evidence:
-    """The evidence in a file, if valid in any of the epochs. Raises VerificationFailed."""
+def verify_file(file: Path, epochs: Epochs) -> ProvenFault:
+    """What the evidence in a file proves. Raises VerificationFailed."""
     try:
-        return epochs.find(lambda config: open_evidence(_frame_body(file.read_bytes(), config), config))
+        return EvidenceFile.load(file).verify(epochs)
     except VerificationFailed as error:
         raise VerificationFailed(f"{file} proves nothing: {error}") from error
 
@@ -109,14 +111,3 @@ def _recorded(observations: Sequence[Observation], *, weak: int) -> dict[int, in
     """The batch that recorded each conviction, where f+1 replicas agree."""
     told = Counter(pair for o in observations for pair in (o.get("convictions") or {}).items())
     return {accused: seq for (accused, seq), replicas in told.items() if replicas >= weak}
-
-
-def _frame_body(frame: bytes, config: ClusterConfig) -> bytes:
-    splitter = FrameSplitter(Limits.of(config.parameters).peer)
-    try:
-        frames = splitter.feed(frame)
-    except InvalidMessage as error:
-        raise VerificationFailed(f"not a frame: {error}") from error
-    if len(frames) != 1 or splitter.buffered or frames[0][0] != MessageType.EVIDENCE:
-        raise VerificationFailed("not one whole EVIDENCE frame")
-    return frames[0][1]

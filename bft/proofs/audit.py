@@ -13,7 +13,7 @@ from bft.codec.wire import blob, digest, natural, text
 from bft.config import ClusterConfig
 from bft.errors import InvalidMessage, VerificationFailed
 from bft.proofs.envelope import FILE_BYTES_MAX, flat_items
-from bft.proofs.epochs import Epochs
+from bft.proofs.epochs import Epochs, keys_of
 from bft.proofs.receipt import Receipt, Verified
 from bft.protocol.messages import ReplicaId, RequestKind
 from bft.service.results import Ok, decode_result
@@ -86,9 +86,10 @@ def verified(
     """Return all lines of `receipts`, which are in order; each line is proven right, and none is left out.
 
     Also returns the time in ns since 1970 until when the lines are complete, as the last receipt proves, and the
-    retired signers that the proof depends on.  The last receipt has to be of an epoch in `cluster`; another receipt is
-    accepted if the last receipt vouches for its lines.  Raises VerificationFailed.
+    retired signers that the proof depends on.  An earlier receipt is accepted if the last receipt vouches for its
+    lines, and is otherwise judged by the epochs that the last receipt proves.  Raises VerificationFailed.
     """
+    _, epochs = keys_of("a receipt", receipts[-1].provenance, cluster)
     found: list[AuditLine | Gap] = []
     later: tuple[Receipt, AuditLine] | None = None  # the next receipt and that receipt's first line
     retired: set[ReplicaId] = set()
@@ -97,9 +98,9 @@ def verified(
         answer = _claimed(receipt)
         last = last_line(receipt)
         if later is None or not follows(later[1], last):
-            retired.update(receipt.verify(cluster, kind=RequestKind.AUDIT).retired)
+            retired.update(receipt.verify(epochs, kind=RequestKind.AUDIT).retired)
             if later is not None:
-                query = later[0].verify(cluster, kind=RequestKind.AUDIT)
+                query = later[0].verify(epochs, kind=RequestKind.AUDIT)
                 retired.update(query.retired)
                 found.append(_gap(last, query, later[1]))
         found += reversed(answer.lines)

@@ -1,4 +1,4 @@
-"""The common envelope of files that prove something offline: receipts and state proofs.
+"""The common envelope of files that prove something offline: receipts, state proofs and evidence.
 
 A file is the canonical MessagePack array [magic, format version, content, checksum].  docs/receipts.md has the format
 byte by byte.
@@ -8,10 +8,10 @@ import os
 import secrets
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from bft.codec import Limits, MessageType, decode_payload
-from bft.codec.wire import blob, digest, natural
+from bft.codec.wire import blob, digest, natural, text
 from bft.errors import InvalidMessage, VerificationFailed
 from bft.messagepack import array_length, pack, unpack_flat
 from bft.protocol.messages import SignedMessage
@@ -20,9 +20,10 @@ from bft_crypto.files import sync_directory
 
 T = TypeVar("T", bound=SignedMessage)
 
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
 FILE_BYTES_MAX: Final = 32 << 20  # the largest part is a reply, with at most 16 MiB
 SIGNATURE_BYTES: Final = 64
+_EPOCH_PROOFS_MAX: Final = 1 << 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +56,25 @@ class Kind:
         if digest(checksum, "checksum") != tagged(self.checksum_tag, content):
             raise InvalidMessage("its bytes were damaged or changed")
         return bytes(content)
+
+
+class Provenance(NamedTuple):
+    """The epoch whose replicas signed a file, as the file claims; the first three fields of the file's content."""
+
+    cluster: str
+    epoch: int
+    proofs: tuple[bytes, ...] = ()  # consecutive epoch-change proofs, of which the last leads to `epoch`
+
+    @classmethod
+    def decode(cls, cluster: object, epoch: object, proofs: object) -> Self:
+        """Read the fields that `fields` returned.  Raises InvalidMessage."""
+        number = natural(epoch, "epoch")
+        carried = blobs(proofs, "epoch-change proofs", at_least=0, at_most=min(number, _EPOCH_PROOFS_MAX))
+        return cls(text(cluster, "cluster", 64), number, carried)
+
+    def fields(self) -> tuple[str, int, bytes]:
+        """The fields as a file has them."""
+        return self.cluster, self.epoch, pack(self.proofs)
 
 
 def blobs(data: object, name: str, *, at_least: int, at_most: int) -> tuple[bytes, ...]:

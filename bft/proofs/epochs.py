@@ -10,10 +10,10 @@ the present replicas.
     change    [replica, key, peer, client, admin, view]; without key and addresses the replica leaves
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from bft.codec import Limits, MessageType
 from bft.codec.wire import blob, natural, text
@@ -31,7 +31,7 @@ from bft.proofs.certified_state import (
     signed_checkpoints,
     verify_certificate,
 )
-from bft.proofs.envelope import Kind, blobs, flat_items, save_whole, statement_in
+from bft.proofs.envelope import Kind, Provenance, blobs, flat_items, save_whole, statement_in
 from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, Seq, View
 from bft.protocol.parameters import Beginning
 from bft.state.merkle_proof import prove
@@ -41,8 +41,6 @@ from bft_crypto.ca_commands import COMMAND_SIZE, CaCommand, digest_in, verify_co
 from bft_crypto.certificates import InvalidCertificate, authority_of_pem, read_authority
 from bft_crypto.digests import tagged
 from bft_crypto.keys import InvalidKey, PublicKey
-
-T = TypeVar("T")
 
 KNOWN_EPOCHS: Final = "cluster.epochs"  # in a replica's data directory
 SUFFIX: Final = ".epochs"  # in place of that of cluster.toml
@@ -183,15 +181,28 @@ class Epochs:
             configs.append(_next(configs[-1], proof, ca_public))
         return type(self)(tuple(configs), (*self.proofs, *proofs))
 
-    def find(self, check: Callable[[ClusterConfig], T]) -> T:
-        """The result of `check` for the latest epoch that passes.  Raises VerificationFailed if no epoch passes."""
-        failure = VerificationFailed("no epoch is known")
-        for config in reversed(self.configs):
-            try:
-                return check(config)
-            except VerificationFailed as error:
-                failure = error if config is self.current else failure
-        raise failure
+    def provenance(self, epoch: int) -> Provenance:
+        """The provenance of a file that was signed in a known epoch, with which cluster.toml verifies the file."""
+        return Provenance(self.current.cluster, epoch, self.proofs[: epoch - self.configs[0].epoch])
+
+    def including(self, provenance: Provenance) -> Self:
+        """These epochs, and the later epochs that a file proves.  Raises VerificationFailed.
+
+        The known epochs count: a file that proves another change than a known one is refused.  Two proofs of the same
+        change may differ, because any quorum's signatures will do.
+        """
+        epochs = self
+        first = provenance.epoch - len(provenance.proofs) - self.configs[0].epoch
+        for place, proof in enumerate(provenance.proofs, first):
+            if place == len(epochs.proofs):
+                epochs = epochs.extended((proof,))
+            elif 0 <= place < len(epochs.proofs) and proof != epochs.proofs[place]:
+                before = type(self)(epochs.configs[: place + 1], epochs.proofs[:place])
+                if (claimed := before.extended((proof,)).current) != epochs.configs[place + 1]:
+                    raise VerificationFailed(
+                        f"the file's epoch {claimed.epoch} conflicts with the known epoch {claimed.epoch}"
+                    )
+        return epochs
 
     def validate_seq(self, config: ClusterConfig, seq: Seq, *, is_checkpoint: bool) -> None:
         """Raises VerificationFailed if no correct replica of the epoch in `config` signs for this sequence number.
@@ -267,22 +278,25 @@ def public_epochs(path: Path) -> Epochs:
 
 
 def keys_of(
-    kind: Kind, cluster: ClusterConfig | Epochs | str | Path, *, named: tuple[str, int]
+    what: str, provenance: Provenance, cluster: ClusterConfig | Epochs | str | Path
 ) -> tuple[ClusterConfig, Epochs]:
-    """Return the epoch whose keys verify a file, and all known epochs; `cluster` may be a cluster.toml or a directory.
+    """Return the epoch whose keys verify a file, and all epochs that the verifier knows or the file proves.
 
-    Raises VerificationFailed if the file names (`named`) another cluster, or an epoch that is not known there,
-    ConfigurationError or EnvironmentFailure about `cluster`.
+    `what` names the file for people; `cluster` may be a cluster.toml or a directory.  Raises VerificationFailed if the
+    file names another cluster or an unproven epoch, ConfigurationError or EnvironmentFailure about `cluster`.
     """
     if isinstance(cluster, ClusterConfig):
         cluster = Epochs((cluster,))
     epochs = cluster if isinstance(cluster, Epochs) else public_epochs(Path(cluster))
-    for config in epochs.configs:
-        if named == (config.cluster, config.epoch):
-            return config, epochs
+    if provenance.cluster == epochs.current.cluster:
+        epochs = epochs.including(provenance)
+        for config in epochs.configs:
+            if config.epoch == provenance.epoch:
+                return config, epochs
     config = epochs.current
     raise VerificationFailed(
-        f"a {kind.name} of cluster {named[0]!r} in epoch {named[1]}, not of {config.cluster!r} in epoch {config.epoch}"
+        f"{what} of cluster {provenance.cluster!r} in epoch {provenance.epoch}, "
+        f"not of {config.cluster!r} in epoch {config.epoch}"
     )
 
 

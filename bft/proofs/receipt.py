@@ -1,7 +1,8 @@
-"""Receipts prove that a client's operation had a certain result at a certain sequence number.
+"""Receipts prove that a named client's operation had a certain result at a certain sequence number and time.
 
 A receipt has the client's signed request and the signed batch results of f+1 replicas, each with the Merkle path from
-the request's outcome to the signed root.  docs/receipts.md has the file format.
+the request's outcome to the signed root, and the epoch-change proofs that lead to those replicas.  docs/receipts.md has
+the file format.
 """
 
 from collections.abc import Iterable
@@ -16,7 +17,16 @@ from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage, VerificationFailed
 from bft.messagepack import pack
-from bft.proofs.envelope import FILE_BYTES_MAX, SIGNATURE_BYTES, Kind, blobs, flat_items, save_whole, statement_in
+from bft.proofs.envelope import (
+    FILE_BYTES_MAX,
+    SIGNATURE_BYTES,
+    Kind,
+    Provenance,
+    blobs,
+    flat_items,
+    save_whole,
+    statement_in,
+)
 from bft.proofs.epochs import Epochs, keys_of
 from bft.protocol.messages import (
     Authenticated,
@@ -34,6 +44,7 @@ from bft.service.results import Error, Ok, decode_result
 from bft_crypto import merkle
 from bft_crypto.digests import DIGEST_SIZE
 from bft_crypto.keys import InvalidKey, PublicKey
+from bft_crypto.names import NAME_LENGTH_MAX
 from bft_crypto.signatures import verify
 
 _RESULTS_MAX: Final = 1 << 16
@@ -67,20 +78,22 @@ class Verified:
     cluster: str
     epoch: int
     client: ClientKey
+    name: str  # of the client, as certified when the session was opened
     session: SessionId
     number: int  # of the request in the session
     position: int  # of the operation in the request
     operation: bytes
     result: Ok | Error
     seq: Seq  # of the batch that executed the request
+    time_ns: int  # of that batch, by the primary's wall clock, ns since 1970
     signers: tuple[ReplicaId, ...]  # ascending, at least f+1
     retired: tuple[ReplicaId, ...]  # the signers whose keys are known to be replaced or removed since
 
     def __str__(self) -> str:
         said = self.result.value if isinstance(self.result, Ok) else f"error {self.result.code}"
         return (
-            f"client {self.client.hex()} of {self.cluster}: operation {self.operation!r} had result {said!r} "
-            f"at sequence number {self.seq}, signed by replicas {', '.join(map(str, self.signers))}"
+            f"client {self.name!r} ({self.client.hex()}) of {self.cluster}: operation {self.operation!r} had result "
+            f"{said!r} at sequence number {self.seq}, signed by replicas {', '.join(map(str, self.signers))}"
         )
 
 
@@ -88,12 +101,13 @@ class Verified:
 class Receipt:
     """A claim that can be verified offline.  Trust no field before `verify` returns."""
 
-    cluster: str
-    epoch: int
+    provenance: Provenance
     request: bytes  # payload of the REQUEST, exactly as signed by the client
     signature: bytes  # the client's
     position: int  # of the operation in the request
+    name: str
     seq: Seq
+    time_ns: int
     results: tuple[bytes, ...]  # of the request's operations, as reported by the replicas
     vouchers: tuple[Voucher, ...]  # ascending by replica
 
@@ -114,17 +128,18 @@ class Receipt:
 
     @classmethod
     def _decode_content(cls, content: bytes) -> Self:
-        fields = flat_items(content, "content", at_least=8, at_most=8)
-        cluster, epoch, request, signature, position, seq, results, vouchers = fields
+        fields = flat_items(content, "content", at_least=11, at_most=11)
+        *provenance, request, signature, position, name, seq, time_ns, results, vouchers = fields
         held = blobs(results, "results", at_least=1, at_most=_RESULTS_MAX)
         vouched = blobs(vouchers, "vouchers", at_least=1, at_most=_VOUCHERS_MAX)
         return cls(
-            text(cluster, "cluster", 64),
-            natural(epoch, "epoch"),
+            Provenance.decode(*provenance),
             blob(request, "request", FILE_BYTES_MAX),
             fixed(signature, "signature", SIGNATURE_BYTES),
             natural(position, "position"),
+            text(name, "name", NAME_LENGTH_MAX),
             natural(seq, "seq"),
+            natural(time_ns, "time"),
             held,
             tuple([_decode_voucher(raw) for raw in vouched]),
         )
@@ -134,12 +149,13 @@ class Receipt:
         vouchers = tuple([pack((v.payload, v.signature, v.sides, v.path)) for v in self.vouchers])
         content = pack(
             (
-                self.cluster,
-                self.epoch,
+                *self.provenance.fields(),
                 self.request,
                 self.signature,
                 self.position,
+                self.name,
                 self.seq,
+                self.time_ns,
                 pack(self.results),
                 pack(vouchers),
             )
@@ -160,7 +176,7 @@ class Receipt:
         ``kind``: of the request; by default the request has operations of the service.  Raises VerificationFailed with
         the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
         """
-        config, epochs = keys_of(_KIND, cluster, named=(self.cluster, self.epoch))
+        config, epochs = keys_of("a receipt", self.provenance, cluster)
         limits = Limits.of(config.parameters)
         request = self._verify_request(config, limits, kind)
         outcome = self._outcome(request)
@@ -174,12 +190,14 @@ class Receipt:
             config.cluster,
             config.epoch,
             request.client,
+            self.name,
             request.session,
             request.number,
             self.position,
             request.operations[self.position],
             result,
             self.seq,
+            self.time_ns,
             signers,
             epochs.retired(config, signers),
         )
@@ -215,6 +233,8 @@ class Receipt:
             self.seq,
             ReplyStatus.EXECUTED,
             self.results,
+            self.name,
+            self.time_ns,
         )
 
     def _verify_vouchers(self, leaf: bytes, config: ClusterConfig, limits: Limits) -> tuple[ReplicaId, ...]:
@@ -233,7 +253,7 @@ class Receipt:
 
 
 def make_receipt(
-    config: ClusterConfig,
+    epochs: Epochs,
     request: Authenticated[Request],
     outcome: Outcome,
     *,
@@ -242,8 +262,9 @@ def make_receipt(
 ) -> Receipt | None:
     """The receipt of operation ``position``, from the first f+1 good vouchers; None if there are fewer.
 
-    ``vouched`` comes from distinct replicas; a faulty one may have signed the right outcome badly.
+    ``vouched`` comes from distinct replicas of the present epoch; a faulty one may have signed the outcome badly.
     """
+    config = epochs.current
     limits = Limits.of(config.parameters)
     weak = Quorums.of(limits.n).weak
     leaf = outcome.leaf
@@ -257,12 +278,13 @@ def make_receipt(
         if len(good) == weak:
             vouchers = tuple([good[signer] for signer in sorted(good)])
             return Receipt(
-                config.cluster,
-                config.epoch,
+                epochs.provenance(config.epoch),
                 request.payload,
                 request.signature,
                 position,
+                outcome.name,
                 outcome.seq,
+                outcome.time_ns,
                 outcome.results,
                 vouchers,
             )
@@ -279,7 +301,9 @@ def _verify_voucher(voucher: Voucher, leaf: bytes, config: ClusterConfig, limits
     height = len(voucher.path) // DIGEST_SIZE
     # The root does not bind the size of the tree.  A full tree of this height has exactly the siblings of the path.
     if not merkle.verify_inclusion(result.root, leaf, voucher.sides, 1 << height, voucher.path):
-        raise VerificationFailed(f"replica {signer} signed no batch with this request, result and sequence number")
+        raise VerificationFailed(
+            f"replica {signer} signed no batch with this request, result, name, time and sequence number"
+        )
     return signer
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from bft.codec.wire import blob, natural, text
+from bft.codec.wire import blob
 from bft.config import ClusterConfig
 from bft.errors import InvalidMessage, VerificationFailed
 from bft.messagepack import pack
@@ -23,7 +23,7 @@ from bft.proofs.certified_state import (
     signed_checkpoints,
     verify_certificate,
 )
-from bft.proofs.envelope import FILE_BYTES_MAX, Kind, flat_items, save_whole
+from bft.proofs.envelope import FILE_BYTES_MAX, Kind, Provenance, flat_items, save_whole
 from bft.proofs.epochs import Epochs, keys_of
 from bft.protocol.messages import CheckpointCertificate, ReplicaId, Seq
 from bft.state.merkle_proof import prove
@@ -61,8 +61,7 @@ class ProvenState:
 class StateProof:
     """A claim that can be verified offline.  Trust no field before `verify` returns."""
 
-    cluster: str
-    epoch: int
+    provenance: Provenance
     key: bytes
     checkpoints: SignedCheckpoints
     nodes: tuple[bytes, ...]  # prove the key's value, or its absence
@@ -79,12 +78,14 @@ class StateProof:
         key: bytes,
         refers_to: Callable[[bytes, bytes], bytes | None] = lambda *_: None,
     ) -> Self:
-        """Make the proof, as a replica does.  `state` is the certified checkpoint's; `refers_to` is the service's."""
+        """Make the proof, as a replica does: without epoch-change proofs, which the client has and adds.
+
+        `state` is the certified checkpoint's; `refers_to` is the service's.
+        """
         value = state.get(application_key(key))
         referred = b"" if value is None else refers_to(key, value) or b""
         return cls(
-            config.cluster,
-            config.epoch,
+            Provenance(config.cluster, config.epoch),
             key,
             signed_checkpoints(certificate),
             prove(state, application_key(key)),
@@ -105,13 +106,12 @@ class StateProof:
         """Read the bytes that `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
         try:
             content = _KIND.unwrap(data)
-            fields = flat_items(content, "content", at_least=6, at_most=8)
-            cluster, epoch, key, checkpoints, nodes, clock, *referred = fields
+            fields = flat_items(content, "content", at_least=7, at_most=9)
+            cluster, epoch, proofs, key, checkpoints, nodes, clock, *referred = fields
             if referred and (len(referred) != 2 or not referred[0]):
                 raise InvalidMessage("the referred record lacks its key or its proof")
             return cls(
-                text(cluster, "cluster", 64),
-                natural(epoch, "epoch"),
+                Provenance.decode(cluster, epoch, proofs),
                 blob(key, "key", FILE_BYTES_MAX),
                 decode_checkpoints(checkpoints),
                 decode_nodes(nodes),
@@ -126,7 +126,7 @@ class StateProof:
         """The file's bytes; one proof has one encoding."""
         checkpoints = encode_checkpoints(self.checkpoints)
         referred = (self.referred_key, pack(self.referred_nodes)) if self.referred_key else ()
-        fields = self.cluster, self.epoch, self.key, checkpoints, pack(self.nodes), pack(self.clock), *referred
+        fields = *self.provenance.fields(), self.key, checkpoints, pack(self.nodes), pack(self.clock), *referred
         return _KIND.wrap(pack(fields))
 
     def save(self, path: str | Path) -> None:
@@ -140,7 +140,7 @@ class StateProof:
 
         Raises VerificationFailed with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
         """
-        config, epochs = keys_of(_KIND, cluster, named=(self.cluster, self.epoch))
+        config, epochs = keys_of("a proof", self.provenance, cluster)
         seq, root, signers = verify_certificate(self.checkpoints, config)
         epochs.validate_seq(config, seq, is_checkpoint=True)
         value = proven_value(root, application_key(self.key), self.nodes)

@@ -397,6 +397,8 @@ class Outcome(Struct, frozen=True, dict=True):
     seq: Seq  # of the batch that executed the request
     status: ReplyStatus
     results: tuple[bytes, ...]  # one per operation; fewer: execution stopped at result_bytes_max
+    name: str  # the certified name of the session in which the request executed; empty unless EXECUTED
+    time_ns: int  # of the batch at ``seq``, by the primary's wall clock, ns since 1970
 
     @cached_property
     def result_bytes(self) -> int:
@@ -404,9 +406,9 @@ class Outcome(Struct, frozen=True, dict=True):
 
     @cached_property
     def leaf(self) -> bytes:
-        """Merkle leaf that binds request, position and results; cached, because a client may ask again and again."""
-        numbers = struct.pack(">4Q", self.session, self.number, self.seq, self.status)
-        return tagged(b"bft-outcome-v1", self.client, numbers, self.request_digest, *self.results)
+        """Merkle leaf that binds every field; cached, because a client may ask again and again."""
+        numbers = struct.pack(">5Q", self.session, self.number, self.seq, self.status, self.time_ns)
+        return tagged(b"bft-outcome-v1", self.client, self.name.encode(), numbers, self.request_digest, *self.results)
 
 
 class Reply(Struct, frozen=True, gc=False):

@@ -1,7 +1,9 @@
 """Backups: the state of one stable checkpoint and the checkpoint's certificate in a file, verifiable offline.
 
-    header   "bft-back", u32 format version, u32 length of the certificate, the certificate: the body of the frame
-             STABLE-CHECKPOINT; empty in the genesis file of a restored cluster, whose root cluster.toml names
+    header   "bft-back", u32 format version, u32 length of the proof, the proof
+    proof    MessagePack [cluster, epoch, epoch-change proofs, certificate]: the first three as in a receipt
+             (docs/receipts.md), the certificate as the body of the frame STABLE-CHECKPOINT.  The proof is empty in the
+             genesis file of a restored cluster, whose root cluster.toml names
     blocks   each with u32 length, in the order of `Snapshot.export`
     end      u32 0xFFFFFFFF, u32 CRC of all preceding bytes
 
@@ -20,9 +22,13 @@ from zlib import crc32
 
 from bft.codec import Limits, MessageType
 from bft.codec.auth import Authenticator
+from bft.codec.wire import blob
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import DataDirectoryError, EnvironmentFailure, InvalidMessage, VerificationFailed
+from bft.messagepack import pack
+from bft.proofs.envelope import Provenance, flat_items
+from bft.proofs.epochs import Epochs, keys_of
 from bft.protocol.messages import CheckpointCertificate, StableCheckpoint
 from bft.state.blocks import Blocks
 from bft.state.nodes import GENERATION_BYTES, decode_node
@@ -30,7 +36,7 @@ from bft.state.snapshot import Snapshot, named_blocks
 from bft.storage.files import sync_directory
 from bft.storage.wal_format import other_format
 
-FORMAT_VERSION: Final = 4
+FORMAT_VERSION: Final = 5
 _MAGIC: Final = b"bft-back"
 _HEADER: Final = struct.Struct(">8sII")
 _NUMBER_BYTES: Final = 4
@@ -47,6 +53,8 @@ class Backup:
     path: Path
     certificate: CheckpointCertificate
     count: int  # of the records
+    config: ClusterConfig  # of the epoch that signed the certificate
+    epochs: Epochs  # all that the verifier knew or the backup proves
 
     def load(self, blocks: Blocks) -> Snapshot:
         """Read the file again, into `blocks`.  Raises VerificationFailed if the file has changed."""
@@ -71,13 +79,17 @@ def open_certificate(body: bytes, config: ClusterConfig) -> CheckpointCertificat
     return message.certificate
 
 
-def write(path: Path, certificate: bytes, blocks: Iterable[bytes]) -> int:
+def write(path: Path, provenance: Provenance, certificate: bytes, blocks: Iterable[bytes]) -> int:
     """Write a backup atomically and durably; returns the size.  Raises OSError, also if `path` exists."""
+    return _create(path, pack((*provenance.fields(), certificate)), blocks)
+
+
+def _create(path: Path, proof: bytes, blocks: Iterable[bytes]) -> int:
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
     try:
         with temporary.open("xb") as file:
             os.fchmod(file.fileno(), 0o600)
-            size = _write(file, certificate, blocks)
+            size = _write(file, proof, blocks)
             file.flush()
             os.fsync(file.fileno())
         _rename_exclusively(temporary, path)
@@ -98,11 +110,14 @@ def _rename_exclusively(temporary: Path, path: Path) -> None:
         temporary.replace(path)
 
 
-def verify(path: Path, config: ClusterConfig) -> Backup:
-    """Read a backup and verify it with the public keys in `config` alone.  Raises VerificationFailed."""
+def verify(path: Path, cluster: ClusterConfig | Epochs) -> Backup:
+    """Read a backup and verify it with the public keys in `cluster` alone.  Raises VerificationFailed."""
     with path.open("rb") as file:
         reader = _Reader(file, path)
-        certificate = open_certificate(reader.certificate, config)
+        provenance, body = _decode_proof(reader.proof, path)
+        config, epochs = keys_of("a backup", provenance, cluster)
+        certificate = open_certificate(body, config)
+        epochs.validate_seq(config, certificate.seq, is_checkpoint=True)
         named = named_blocks(reader.blocks())
         try:
             name, top = next(named)
@@ -115,12 +130,20 @@ def verify(path: Path, config: ClusterConfig) -> Backup:
                 pass
         except ValueError as error:
             raise VerificationFailed(f"{path}: the file is damaged: {error}") from error
-    return Backup(path, certificate, decode_node(top).count)
+    return Backup(path, certificate, decode_node(top).count, config, epochs)
+
+
+def _decode_proof(proof: bytes, path: Path) -> tuple[Provenance, bytes]:
+    try:
+        *provenance, certificate = flat_items(proof, "the header", at_least=4, at_most=4)
+        return Provenance.decode(*provenance), blob(certificate, "the certificate", len(proof))
+    except InvalidMessage as error:
+        raise VerificationFailed(f"{path}: the file is damaged, or no backup: {error}") from error
 
 
 def write_genesis(path: Path, blocks: Iterable[bytes]) -> None:
     """Write the first state of a restored cluster."""
-    write(path, b"", blocks)
+    _create(path, b"", blocks)
 
 
 def read_genesis(path: Path) -> Iterator[bytes]:
@@ -139,9 +162,9 @@ def read_genesis(path: Path) -> Iterator[bytes]:
         raise DataDirectoryError(str(error)) from error
 
 
-def _write(file: BinaryIO, certificate: bytes, blocks: Iterable[bytes]) -> int:
+def _write(file: BinaryIO, proof: bytes, blocks: Iterable[bytes]) -> int:
     checksum, size = 0, 0
-    buffer = bytearray(_HEADER.pack(_MAGIC, FORMAT_VERSION, len(certificate)) + certificate)
+    buffer = bytearray(_HEADER.pack(_MAGIC, FORMAT_VERSION, len(proof)) + proof)
     for block in blocks:
         buffer += len(block).to_bytes(_NUMBER_BYTES)
         buffer += block
@@ -165,7 +188,7 @@ class _Reader:
             raise VerificationFailed(f"{path}: not a backup")
         if version != FORMAT_VERSION:
             raise VerificationFailed(other_format(path, version, FORMAT_VERSION))
-        self.certificate = self._take(length)
+        self.proof = self._take(length)
 
     def blocks(self) -> Iterator[bytes]:
         while (length := int.from_bytes(self._take(_NUMBER_BYTES))) != _END:

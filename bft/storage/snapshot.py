@@ -28,7 +28,7 @@ from bft.storage.records import RecordType, WalEntry, decode_record, encode_reco
 from bft.storage.salvage import Reading, read_all
 from bft.storage.wal_format import Identity, other_format
 
-FORMAT_VERSION: Final = 5
+FORMAT_VERSION: Final = 6
 STATE: Final = "state"
 DAMAGE_REPORT: Final = "damage"  # beside STATE; if not empty, the next start copies the sound blocks to a new file
 _SALVAGED: Final = "salvaged"  # in STATE: the head's snapshot may lack blocks

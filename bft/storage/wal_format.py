@@ -27,7 +27,7 @@ from msgspec import Struct
 from bft.errors import DataDirectoryError, ForeignDataError
 from bft.storage.records import WalEntry
 
-FORMAT_VERSION: Final = 7
+FORMAT_VERSION: Final = 8
 PAGE: Final = 4096  # no write to a page can harm another page
 _PADDING: Final = memoryview(bytes(PAGE))
 _MAGIC: Final = b"bft-log\0"

@@ -149,7 +149,15 @@ class FakeReplicas:
             results = tuple(encode_ok(operation) for operation in message.operations)
         seq = len(self.executed) + 1
         outcome = Outcome(
-            message.client, message.session, message.number, request.digest, seq, ReplyStatus.EXECUTED, results
+            message.client,
+            message.session,
+            message.number,
+            request.digest,
+            seq,
+            ReplyStatus.EXECUTED,
+            results,
+            "test",
+            1,
         )
         self.executed[message.session, message.number] = outcome
         for each in range(len(self.answers)):

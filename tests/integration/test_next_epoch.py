@@ -10,10 +10,11 @@ import pytest
 
 from bft.client import connect
 from bft.client.admin import Admin
-from bft.config import ReplicaConfig
+from bft.config import ReplicaConfig, load_cluster
 from bft.core import effects as fx
 from bft.core.effects import Effect
 from bft.core.events import Instant
+from bft.kv import encode_put
 from bft.messagepack import pack
 from bft.node import Node
 from bft.node.node import NextEpoch
@@ -134,8 +135,10 @@ async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_
                 assert over.handoff is not None
                 nodes.append(await stack.enter_async_context(running(config, epochs=over.epochs, handoff=over.handoff)))
             assert not any(node.core.recovery_state for node in nodes)
-            await client.put(b"after", b"2")
+            result = await client.call(encode_put(b"after", b"2"))
             executed = nodes[0].core.last_executed
+    proven = result.receipt.verify(load_cluster(tmp_path))  # which knows only the first epoch
+    assert (proven.epoch, proven.name) == (1, "test")
 
     again = Node(configs[0], epochs=found[0].epochs)
     assert again.core.last_executed == executed

@@ -142,6 +142,8 @@ def replies(draw):
         numbers,
         st.sampled_from(ReplyStatus),
         some(st.binary(max_size=300)),
+        st.just(draw(st.text(max_size=64))),
+        numbers,
     )
     paths = some(digests).map(b"".join)
     reply = st.builds(Reply, outcomes, st.just(result), st.integers(0, count - 1), st.just(count), paths)

@@ -6,6 +6,7 @@ from bft.codec import encode_body
 from bft.codec.auth import KeySigner
 from bft.config import load_cluster
 from bft.errors import ExitCode
+from bft.proofs.envelope import Provenance
 from bft.protocol.messages import Checkpoint, CheckpointCertificate, StableCheckpoint
 from bft.state.store import application_key
 from bft.storage import backup
@@ -18,7 +19,12 @@ def write_backup(cluster: Path, out: Path) -> None:
     domain = load_cluster(cluster).domain
     signers = [KeySigner(PrivateKey.load(cluster / f"replica-{i}" / "replica.key"), domain) for i in range(3)]
     votes = tuple(signer.sign(Checkpoint(128, state.root, i)) for i, signer in enumerate(signers))
-    backup.write(out, encode_body(StableCheckpoint(CheckpointCertificate(votes)))[1], state.export())
+    backup.write(
+        out,
+        Provenance(domain.cluster, 0),
+        encode_body(StableCheckpoint(CheckpointCertificate(votes)))[1],
+        state.export(),
+    )
 
 
 def test_a_backup_is_verified_and_restored_with_the_public_keys_alone(bft, cluster, tmp_path):

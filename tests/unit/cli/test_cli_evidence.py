@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from bft.codec import encode_frame
 from bft.codec.auth import KeySigner
 from bft.config import load_cluster
 from bft.errors import ExitCode
+from bft.proofs.envelope import Provenance
+from bft.proofs.evidence import EvidenceFile
 from bft.protocol.messages import Authenticated, Evidence, PrePrepare
 from bft_crypto.certificates import Certificate, Role
 from bft_crypto.keys import PrivateKey
@@ -19,13 +20,13 @@ def header(cluster: Path, digest: bytes, *, signer: int = 0, seq: int = 7) -> Au
     return KeySigner(key, load_cluster(cluster).domain).sign(PrePrepare(view=0, seq=seq, digest=digest, replica=0))
 
 
-def write(path: Path, first: Authenticated[PrePrepare], second: Authenticated[PrePrepare]) -> Path:
-    path.write_bytes(encode_frame(Evidence(first, second)))
-    return path
+def write(cluster: Path, first: Authenticated[PrePrepare], second: Authenticated[PrePrepare]) -> Path:
+    EvidenceFile.of(Provenance(load_cluster(cluster).cluster, 0), Evidence(first, second)).save(cluster / "proof")
+    return cluster / "proof"
 
 
 def test_a_proof_is_verified_with_the_public_keys_alone(bft, cluster, tmp_path):
-    proof = write(tmp_path / "proof", header(cluster, b"a" * 32), header(cluster, b"b" * 32))
+    proof = write(cluster, header(cluster, b"a" * 32), header(cluster, b"b" * 32))
     public = tmp_path / "cluster.toml"
     public.write_bytes((cluster / "cluster.toml").read_bytes())
     result = bft("evidence", "verify", proof, "--cluster", public)
@@ -35,8 +36,8 @@ def test_a_proof_is_verified_with_the_public_keys_alone(bft, cluster, tmp_path):
     assert (b"b" * 32).hex() in result.out
 
 
-def test_a_proof_as_json(bft, cluster, tmp_path):
-    proof = write(tmp_path / "proof", header(cluster, b"a" * 32), header(cluster, b"b" * 32))
+def test_a_proof_as_json(bft, cluster):
+    proof = write(cluster, header(cluster, b"a" * 32), header(cluster, b"b" * 32))
     found = json.loads(bft("evidence", "verify", proof, "--cluster", cluster, "--json").out)
     assert (found["valid"], found["accused"], found["view"], found["seq"]) == (True, 0, 0, 7)
 
@@ -49,24 +50,24 @@ def refused(bft, cluster: Path, proof: Path) -> str:
     return str(result.err)
 
 
-def test_statements_that_agree_prove_nothing(bft, cluster, tmp_path):
+def test_statements_that_agree_prove_nothing(bft, cluster):
     same = header(cluster, b"a" * 32)
-    assert "no conflict" in refused(bft, cluster, write(tmp_path / "proof", same, same))
+    assert "no conflict" in refused(bft, cluster, write(cluster, same, same))
 
 
-def test_statements_about_different_slots_prove_nothing(bft, cluster, tmp_path):
-    proof = write(tmp_path / "proof", header(cluster, b"a" * 32), header(cluster, b"b" * 32, seq=8))
+def test_statements_about_different_slots_prove_nothing(bft, cluster):
+    proof = write(cluster, header(cluster, b"a" * 32), header(cluster, b"b" * 32, seq=8))
     assert "no conflict" in refused(bft, cluster, proof)
 
 
-def test_a_forged_statement_proves_nothing(bft, cluster, tmp_path):
-    proof = write(tmp_path / "proof", header(cluster, b"a" * 32), header(cluster, b"b" * 32, signer=1))
+def test_a_forged_statement_proves_nothing(bft, cluster):
+    proof = write(cluster, header(cluster, b"a" * 32), header(cluster, b"b" * 32, signer=1))
     assert "did not sign" in refused(bft, cluster, proof)
 
 
 @pytest.mark.parametrize("damage", [lambda f: f[:-1], lambda f: f + b"x", lambda _: b"", lambda _: b"\xff" * 40])
-def test_a_damaged_file_proves_nothing(bft, cluster, tmp_path, damage):
-    proof = write(tmp_path / "proof", header(cluster, b"a" * 32), header(cluster, b"b" * 32))
+def test_a_damaged_file_proves_nothing(bft, cluster, damage):
+    proof = write(cluster, header(cluster, b"a" * 32), header(cluster, b"b" * 32))
     proof.write_bytes(damage(proof.read_bytes()))
     refused(bft, cluster, proof)
 

@@ -12,6 +12,7 @@ from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft.kv.records import next_entry, value_key
 from bft.kv.types import first_position
+from bft.proofs.epochs import Epochs
 from bft.proofs.receipt import Receipt, make_receipt
 from bft.proofs.state_proof import StateProof
 from bft.protocol.messages import BatchResult, Checkpoint, CheckpointCertificate
@@ -20,7 +21,7 @@ from bft.state.store import application_key, system_key
 from bft_crypto import merkle
 from bft_crypto.keys import PrivateKey
 from tests.restored import snapshot_of
-from tests.unit.client.world import KEY, outcome_of, signed_request
+from tests.unit.client.world import KEY, NAME, TIME_NS, outcome_of, signed_request
 
 
 def write(cluster: Path, operation: bytes = b"", result: bytes = encode_ok(b"\x05")) -> Path:
@@ -34,7 +35,7 @@ def write(cluster: Path, operation: bytes = b"", result: bytes = encode_ok(b"\x0
     for replica in (0, 1):
         key = PrivateKey.load(cluster / f"replica-{replica}" / "replica.key")
         vouched.append((KeySigner(key, config.domain).sign(BatchResult(0, outcome.seq, root, replica)), 0, 1, b""))
-    receipt = make_receipt(config, request, outcome, position=0, vouched=vouched)
+    receipt = make_receipt(Epochs((config,)), request, outcome, position=0, vouched=vouched)
     assert receipt is not None
     receipt.save(cluster / "r")
     return cluster / "r"
@@ -47,7 +48,8 @@ def test_a_receipt_is_verified_with_cluster_toml_alone(bft, cluster, tmp_path):
     result = bft("receipt", "verify", file, "--cluster", alone)
     assert (result.code, result.err) == (ExitCode.OK, "")
     assert "valid: replicas 0, 1 of" in result.out
-    assert KEY.public.hex() in result.out
+    assert f"client           'north/alice', with key {KEY.public.hex()}\n" in result.out
+    assert "at               2027-01-15T08:00:00+00:00 by the cluster's clock\n" in result.out
     assert "asked            put 'greeting' 'hello'\n" in result.out
     assert "and was told     5\n" in result.out
 
@@ -56,6 +58,7 @@ def test_a_receipt_as_json(bft, cluster):
     found = json.loads(bft("receipt", "verify", write(cluster), "--cluster", cluster, "--json").out)
     assert (found["valid"], found["client"], found["seq"], found["signers"]) == (True, KEY.public.hex(), 5, [0, 1])
     assert (found["result_base64"], found["error"]) == ("BQ==", None)
+    assert (found["name"], found["time_ns"]) == (NAME, TIME_NS)
 
 
 def test_an_error_is_shown_as_one(bft, cluster):

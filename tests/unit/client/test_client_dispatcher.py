@@ -10,6 +10,7 @@ from bft.client._retry import RetryPolicy
 from bft.codec.auth import KeySigner
 from bft.core.effects import Rejection
 from bft.errors import ApplicationError, Overloaded, SessionLost, Timeout
+from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Authenticated, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
 from bft.service.results import encode_error, encode_ok
@@ -572,7 +573,7 @@ def test_the_replicas_of_the_next_epoch_can_answer_such_a_request() -> None:
     world = World.registered()
     waiter, request, _ = withdrawn(world)
     cluster = cluster_of(Parameters(n=5), epoch=1)
-    world.dispatcher.enter_epoch(cluster, KeySigner(KEY, cluster.domain))
+    world.dispatcher.enter_epoch(Epochs((cluster,)), KeySigner(KEY, cluster.domain))
     world.answer(request, replicas=(3, 4))
     assert waiter.answer.value == b"result of a"
 

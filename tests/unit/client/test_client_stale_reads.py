@@ -9,10 +9,12 @@ import pytest
 from bft.client._errors import NoProof
 from bft.client._stale_reads import StaleReader
 from bft.codec import Limits, MessageType, ProofAnswer, decode_body
+from bft.proofs.epochs import Epochs
 from tests.unit.client.world import FRAME_HEAD_BYTES
 from tests.unit.proofs.test_state_proof import CLUSTER, PROOF, TIME_NS, proof_of
 
 AGE_S = 2.0
+FIRST = Epochs((CLUSTER,))
 GOOD = PROOF.encode()
 LIES = {
     "nothing": b"",
@@ -26,12 +28,12 @@ LIES = {
 class Replicas:
     """Answers as told: bytes, or None for silence; the asking starts with replica 1."""
 
-    def __init__(self, *answers: bytes | None) -> None:
+    def __init__(self, *answers: bytes | None, epochs: Epochs = FIRST) -> None:
         self.answers = answers
         self.asked: list[int] = []
         self.down: set[int] = set()
         wall_ns = TIME_NS + int(AGE_S * 1e9)
-        self.proofs = StaleReader(CLUSTER, self, count(1), lambda: wall_ns)
+        self.proofs = StaleReader(epochs, self, count(1), lambda: wall_ns)
 
     def send(self, replica: int, frame: bytes) -> None:
         question = decode_body(MessageType.PROVE, frame[FRAME_HEAD_BYTES:], Limits.of(CLUSTER.parameters)).unverified
@@ -72,6 +74,12 @@ async def test_after_an_invalid_proof_another_replica_is_asked(lie):
     replicas = Replicas(lie, GOOD)
     assert (await replicas.prove()).proven.value == b"value 7"
     assert replicas.asked == [1, 2]
+
+
+async def test_a_proof_by_the_replicas_of_an_earlier_epoch_is_refused():
+    later = Epochs((CLUSTER, replace(CLUSTER, epoch=1)), (b"proof",))
+    with pytest.raises(NoProof, match="did not sign"):
+        await Replicas(*[GOOD] * 4, epochs=later).prove()
 
 
 async def test_an_unresponsive_replica_is_left_for_the_next(monkeypatch):

@@ -12,6 +12,7 @@ from bft.codec import Limits, MessageType, decode_body
 from bft.codec.auth import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaEntry
 from bft.errors import Timeout
+from bft.proofs.epochs import Epochs
 from bft.protocol.messages import Authenticated, BatchResult, Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
 from bft.service.results import encode_ok
@@ -23,6 +24,8 @@ REPLICA_KEYS = [PrivateKey(bytes([replica]) * 32) for replica in range(13)]
 CERTIFICATE = b"certificate"
 FRAME_HEAD_BYTES = 6
 SESSION = 7
+NAME = "north/alice"
+TIME_NS = 1_800_000_000 * 10**9
 
 
 class Waiter:
@@ -98,7 +101,7 @@ class World:
         self.connections = FakeConnections(Limits.of(parameters), n)
         self.nonces = iter(range(1000, 2000))
         self.dispatcher = Dispatcher(
-            cluster=cluster_of(parameters),
+            epochs=Epochs((cluster_of(parameters),)),
             settings=ClientSettings(**settings),
             client=KEY.public.raw,
             certificate=CERTIFICATE,
@@ -187,7 +190,7 @@ def outcome_of(
     if results is None:
         executed = status is ReplyStatus.EXECUTED
         results = tuple(encode_ok(b"result of " + operation) for operation in message.operations) if executed else ()
-    return Outcome(message.client, message.session, message.number, request.digest, seq, status, results)
+    return Outcome(message.client, message.session, message.number, request.digest, seq, status, results, NAME, TIME_NS)
 
 
 def reply_of(outcome: Outcome, replica: int, *, view: int = 0) -> Reply:

@@ -11,7 +11,7 @@ from tests.unit.codec.auth_messages import CLIENT_KEY, SIGNERS, D, N, forged, ga
 
 
 def outcome(number):
-    return Outcome(CLIENT_KEY.public.raw, 1, number, D, 9, ReplyStatus.EXECUTED, (b"ok",))
+    return Outcome(CLIENT_KEY.public.raw, 1, number, D, 9, ReplyStatus.EXECUTED, (b"ok",), "alice", 1)
 
 
 def reply(replica=1, index=1):

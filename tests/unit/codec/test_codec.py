@@ -445,7 +445,7 @@ class TestResults:
 
     @staticmethod
     def reply(results):
-        outcome = Outcome(D, 1, 2, D, 300, ReplyStatus.EXECUTED, (b"r",) * results)
+        outcome = Outcome(D, 1, 2, D, 300, ReplyStatus.EXECUTED, (b"r",) * results, "alice", 1)
         return Replies((Reply(outcome, signed(BatchResult(5, 300, D, 1)), 0, 1, b""),))
 
     def test_an_outcome_may_have_no_result(self):
@@ -529,4 +529,4 @@ def test_a_hostile_message_that_cannot_be_encoded_again_leaves_nothing_behind_in
 
 
 def test_replies_are_refused_at_the_first_array_that_has_no_place_in_them():
-    assert "`result[0]`" in body_refusal(MessageType.REPLIES, b"\x94" + nested_arrays(10_000) + b"\x90" * 3)
+    assert "`result[0]`" in body_refusal(MessageType.REPLIES, b"\x95" + nested_arrays(10_000) + b"\x90" * 4)

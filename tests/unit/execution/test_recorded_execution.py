@@ -359,5 +359,16 @@ def test_execution_gives_the_recorded_results_and_roots() -> None:
         assert line == expected
 
 
+def test_an_outcome_has_the_sessions_name_and_keeps_the_time_of_its_batch() -> None:
+    script = Script()
+    script.batch("a session opens", script.register("ada"))
+    request = KeySigner(KEYS["ada"], DOMAIN).sign(script.call("ada", kv.encode_status()))
+    (first,) = script.execution.execute(Batch(START_NS + SECOND, (request,))).outcomes
+    assert (first.name, first.time_ns) == ("ada", START_NS + SECOND)
+    script.execution.checkpoint()
+    script.execution.adopt(script.execution.last_executed)
+    assert script.execution.execute(Batch(START_NS + 2 * SECOND, (request,))).outcomes == (first,)
+
+
 if __name__ == "__main__":
     RECORDED.write_text("\n".join(lines()) + "\n")

@@ -47,7 +47,9 @@ def request(session: Session, number: int, acked: int = 0) -> Request:
 
 
 def execute(sessions: Sessions, session: Session, message: Request, *, position: int, result: bytes = b"r") -> None:
-    outcome = Outcome(message.client, message.session, message.number, bytes(32), 1, ReplyStatus.EXECUTED, (result,))
+    outcome = Outcome(
+        message.client, message.session, message.number, bytes(32), 1, ReplyStatus.EXECUTED, (result,), session.name, 9
+    )
     sessions.record(session, message.number, outcome, acked=message.acked, position=position)
 
 
@@ -343,7 +345,9 @@ def test_the_record_of_a_session_fits_into_an_answer_of_state_transfer() -> None
     session = opened(sessions)
     empty_results = (b"\0",) * parameters.operations_max
     for number in range(1, 4000):
-        outcome = Outcome(CLIENT, session.id, number, bytes(32), 1, ReplyStatus.EXECUTED, empty_results)
+        outcome = Outcome(
+            CLIENT, session.id, number, bytes(32), 1, ReplyStatus.EXECUTED, empty_results, session.name, 9
+        )
         sessions.record(session, number, outcome, acked=0, position=(number + 1) << 16)
     state = ReplicatedState(KeyValue())
     sessions.flush(state.records)

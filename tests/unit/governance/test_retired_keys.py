@@ -1,6 +1,7 @@
 """The keys of an epoch prove nothing outside that epoch, and a verifier is warned of keys that were retired since."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,9 +14,10 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance.audit_trail import AuditTrail
 from bft.kv import KeyValue
 from bft.proofs.epochs import Epochs, ReplicaChange, make_epoch_proof
+from bft.proofs.evidence import EvidenceFile
 from bft.proofs.receipt import make_receipt
 from bft.proofs.state_proof import StateProof
-from bft.protocol.messages import BatchResult, Request, RequestKind, StableCheckpoint
+from bft.protocol.messages import BatchResult, Commit, Evidence, Request, RequestKind, StableCheckpoint
 from bft.service.results import encode_ok
 from bft.state.system_records import SystemRecord
 from bft.storage import backup
@@ -48,7 +50,13 @@ class Forger:
         root = merkle.root([outcome.leaf])
         signers = [KeySigner(self.world.keys[key], config.domain) for key in config.replica_keys[:2]]
         vouched = [(signer.sign(BatchResult(0, seq, root, i)), 0, 1, b"") for i, signer in enumerate(signers)]
-        receipt = make_receipt(config, request, outcome, position=0, vouched=vouched)
+        receipt = make_receipt(
+            Epochs(self.epochs.configs[: epoch + 1], self.epochs.proofs[:epoch]),
+            request,
+            outcome,
+            position=0,
+            vouched=vouched,
+        )
         assert receipt is not None
         receipt.save(self.file)
         return ["receipt", "verify"]
@@ -61,12 +69,22 @@ class Forger:
 
     def proof(self, epoch: int, seq: int) -> list[str]:
         config = self.epochs.configs[epoch]
-        StateProof.of(config, self.world.certificate(config, STATE.root, 3, seq), STATE, b"k").save(self.file)
+        proof = StateProof.of(config, self.world.certificate(config, STATE.root, 3, seq), STATE, b"k")
+        replace(proof, provenance=self.epochs.provenance(epoch)).save(self.file)
         return ["receipt", "verify"]
+
+    def evidence(self, epoch: int, seq: int) -> list[str]:
+        config = self.epochs.configs[epoch]
+        signer = KeySigner(self.world.keys[config.replica_keys[0]], config.domain)
+        first, second = (signer.sign(Commit(0, seq, digest * 32, 0)) for digest in (b"a", b"b"))
+        EvidenceFile.of(self.epochs.provenance(epoch), Evidence(first, second)).save(self.file)
+        return ["evidence", "verify"]
 
     def backup(self, epoch: int, seq: int) -> list[str]:
         certificate = self.world.certificate(self.epochs.configs[epoch], STATE.root, 3, seq)
-        backup.write(self.file, encode_body(StableCheckpoint(certificate))[1], STATE.export())
+        backup.write(
+            self.file, self.epochs.provenance(epoch), encode_body(StableCheckpoint(certificate))[1], STATE.export()
+        )
         return ["backup", "verify"]
 
     def restore(self, epoch: int, seq: int) -> list[str]:
@@ -103,7 +121,7 @@ def test_a_result_from_the_reply_cache_may_be_older_than_the_epoch_that_signs_it
     assert forger.verdict("receipt", 2, 5) == ExitCode.OK
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", [*KINDS, "evidence"])
 def test_the_last_number_of_an_epoch_is_valid_with_a_warning_of_the_retired_signers(forger, capsys, kind):
     assert forger.verdict(kind, 1, 256) == ExitCode.OK
     assert "warning: retired keys signed this (replicas 0):" in capsys.readouterr().err
@@ -119,3 +137,29 @@ def test_the_present_keys_bring_no_warning(forger, capsys, kind):
 def test_json_names_the_retired_signers(forger, capsys, kind):
     forger.verdict(kind, 0, 128, "--json")
     assert json.loads(capsys.readouterr().out)["retired"] == [0, 1]
+
+
+@pytest.mark.parametrize("kind", [*KINDS, "evidence"])
+def test_a_file_carries_the_proofs_that_lead_from_the_first_replicas_to_its_signers(forger, kind):
+    (forger.directory / "cluster.epochs").unlink()
+    assert forger.verdict(kind, 2, 1024) == ExitCode.OK
+
+
+def rival_of(forger: Forger, change: ReplicaChange, *, signers: int) -> Epochs:
+    """Epoch 0 and the epoch after `change`."""
+    config, world = forger.world.config, forger.world
+    state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): (128).to_bytes(8) + world.order(config, change)})
+    return Epochs((config,)).extended((make_epoch_proof(world.certificate(config, state.root, signers), state),))
+
+
+def test_a_file_whose_epochs_conflict_with_the_known_epochs_is_refused(forger, capsys):
+    forger.epochs = rival_of(forger, ReplicaChange(3, forger.world.newcomer(3), 2), signers=3)
+    assert forger.verdict("receipt", 1, 200) == ExitCode(8)
+    assert "conflicts with the known epoch 1" in capsys.readouterr().err
+
+
+def test_another_quorums_proof_of_a_known_change_is_no_conflict(forger):
+    known = forger.epochs
+    forger.epochs = rival_of(forger, ReplicaChange(1, known.configs[1].replicas[1], 2), signers=4)
+    assert forger.epochs.proofs[0] != known.proofs[0]
+    assert forger.verdict("receipt", 1, 200) == ExitCode.OK

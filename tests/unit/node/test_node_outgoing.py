@@ -200,8 +200,9 @@ async def test_what_a_batch_brought_a_session_travels_in_one_frame_and_a_large_r
     outcomes[1] = replace(outcomes[1], results=(bytes(5000),))
     outcomes.append(replace(outcomes[0], session=outcomes[0].session + 1, number=5))
     outcomes.append(replace(outcomes[0], client=bytes(32), number=6))
+    outcomes.append(replace(outcomes[0], name="", number=7))  # a frame has one name, and the session has just ended
     round_ = Round()
     signed = signed_reply(outcomes[0], 0, others=len(outcomes) - 1)
     replies = [replace(signed, outcome=outcome) for outcome in outcomes]
     outgoing.reply(round_, [SendReply(reply.outcome.client, reply) for reply in replies])
-    assert replies_in(round_.to_clients) == [[2], [1, 3, 4], [5]]
+    assert replies_in(round_.to_clients) == [[2], [1, 3, 4], [5], [7]]

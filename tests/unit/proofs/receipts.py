@@ -4,6 +4,7 @@ from msgspec.structs import replace
 
 from bft.codec.auth import KeySigner
 from bft.config import ClusterConfig
+from bft.proofs.epochs import Epochs
 from bft.proofs.receipt import Receipt, SignedPath, make_receipt
 from bft.protocol.messages import Authenticated, BatchResult, Outcome, Reply, Request
 from bft.protocol.parameters import Parameters
@@ -11,6 +12,7 @@ from bft_crypto import merkle
 from tests.unit.client.world import REPLICA_KEYS, cluster_of, outcome_of, signed_request
 
 CLUSTER = cluster_of(Parameters(n=4))
+EPOCHS = Epochs((CLUSTER,))
 
 
 def signed_reply(
@@ -52,6 +54,6 @@ def receipt_of(
     request = request or signed_request(b"operation")
     outcome = outcome_of(request, results=results)
     replies = [signed_reply(outcome, replica, cluster=cluster, **batch) for replica in replicas]
-    receipt = make_receipt(cluster, request, outcome, position=position, vouched=vouched(*replies))
+    receipt = make_receipt(Epochs((cluster,)), request, outcome, position=position, vouched=vouched(*replies))
     assert receipt is not None
     return receipt

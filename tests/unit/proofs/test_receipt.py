@@ -17,14 +17,14 @@ from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import VerificationFailed
 from bft.messagepack import pack
-from bft.proofs.envelope import FILE_BYTES_MAX, FORMAT_VERSION
+from bft.proofs.envelope import FILE_BYTES_MAX, FORMAT_VERSION, Provenance
 from bft.proofs.receipt import Receipt, Voucher, make_receipt
 from bft.protocol.messages import Request, RequestKind
 from bft.protocol.parameters import Parameters
 from bft.service.results import Error, Ok, encode_error, encode_ok
 from bft_crypto.digests import tagged
-from tests.unit.client.world import KEY, SESSION, cluster_of, outcome_of, signed_request
-from tests.unit.proofs.receipts import CLUSTER, badly_signed, receipt_of, signed_reply, vouched
+from tests.unit.client.world import KEY, NAME, SESSION, TIME_NS, cluster_of, outcome_of, signed_request
+from tests.unit.proofs.receipts import CLUSTER, EPOCHS, badly_signed, receipt_of, signed_reply, vouched
 
 FLIPS = [1 << bit for bit in range(8)] + [0xFF]
 
@@ -45,7 +45,7 @@ def test_a_receipt_tells_client_operation_result_place_and_signers():
     proven = receipt_of().verify(CLUSTER)
     assert (proven.cluster, proven.epoch, proven.client, proven.session) == ("test", 0, KEY.public.raw, SESSION)
     assert (proven.operation, proven.result, proven.seq) == (b"operation", Ok(b"result of operation"), 5)
-    assert proven.signers == (0, 2)
+    assert (proven.name, proven.time_ns, proven.signers) == (NAME, TIME_NS, (0, 2))
     for part in (KEY.public.hex(), "operation", "sequence number 5", "replicas 0, 2"):
         assert part in str(proven)
 
@@ -89,7 +89,7 @@ def test_each_replica_may_have_executed_it_in_another_batch_of_replies():
     request = signed_request(b"operation")
     outcome = outcome_of(request)
     replies = [signed_reply(outcome, 0, others=6, place=3), signed_reply(outcome, 1, others=0, place=0)]
-    receipt = make_receipt(CLUSTER, request, outcome, position=0, vouched=vouched(*replies))
+    receipt = make_receipt(EPOCHS, request, outcome, position=0, vouched=vouched(*replies))
     assert receipt is not None
     assert receipt.verify(CLUSTER).signers == (0, 1)
 
@@ -111,7 +111,7 @@ def test_a_cluster_that_merely_has_the_same_name_does_not_vouch():
 
 def test_a_receipt_relabelled_for_another_cluster_is_refused():
     other = cluster_of(Parameters(n=4), "other")
-    assert "not signed by client" in refused(replace(receipt_of(), cluster="other"), other)
+    assert "not signed by client" in refused(replace(receipt_of(), provenance=Provenance("other", 0)), other)
 
 
 def test_one_replica_does_not_count_twice():
@@ -140,6 +140,11 @@ def test_another_result_or_sequence_number_is_refused():
     receipt = receipt_of()
     assert "signed no batch" in refused(replace(receipt, results=(encode_ok(b"lie"),)))
     assert "signed no batch" in refused(replace(receipt, seq=6))
+
+
+def test_another_name_or_time_is_refused():
+    assert "signed no batch" in refused(replace(receipt_of(), name="south/alice"))
+    assert "signed no batch" in refused(replace(receipt_of(), time_ns=TIME_NS + 1))
 
 
 def test_a_path_to_another_root_is_refused():
@@ -277,10 +282,10 @@ _plain = st.one_of(
 _values = st.recursive(_plain, lambda inner: st.lists(inner, max_size=9), max_leaves=20)
 
 
-@given(st.lists(_values, min_size=8, max_size=8), st.lists(_values, max_size=4), st.lists(_values, max_size=4))
+@given(st.lists(_values, min_size=11, max_size=11), st.lists(_values, max_size=4), st.lists(_values, max_size=4))
 def test_fields_of_any_kind_are_refused_with_a_reason(fields, results, vouchers):
     fields[0] = "test"
-    fields[6], fields[7] = msgpack.packb(results), msgpack.packb([msgpack.packb(voucher) for voucher in vouchers])
+    fields[9], fields[10] = msgpack.packb(results), msgpack.packb([msgpack.packb(voucher) for voucher in vouchers])
     for hostile in (msgpack.packb(fields), msgpack.packb([fields, fields, fields, fields])):
         for data in (hostile, mended(hostile)):
             with pytest.raises(VerificationFailed):
@@ -289,8 +294,8 @@ def test_fields_of_any_kind_are_refused_with_a_reason(fields, results, vouchers)
 
 def test_a_file_of_another_format_version_says_so():
     content = msgpack.unpackb(receipt_of().encode())[2]
-    newer = pack(("bft-receipt", 2, content, tagged(b"bft-receipt-v1", content)))
-    with pytest.raises(VerificationFailed, match="format version 2, and this program reads 1"):
+    newer = pack(("bft-receipt", 3, content, tagged(b"bft-receipt-v1", content)))
+    with pytest.raises(VerificationFailed, match="format version 3, and this program reads 2"):
         Receipt.decode(newer)
 
 
@@ -301,9 +306,11 @@ def test_an_endless_file_is_refused_unread():
 
 BOMBS: dict[str, Callable[[int], bytes]] = {
     "nested": lambda size: b"\x94" + b"\x91\x91\x91\x00" * (size // 4),
-    "nested in the content": lambda size: mended(b"\x98" + b"\x91\x91\x91\x00" * (size // 4)),
+    "nested in the content": lambda size: mended(b"\x9b" + b"\x91\x91\x91\x00" * (size // 4)),
     "many results": lambda size: mended(
-        pack(("test", 0, b"", bytes(64), 0, 0, b"\xdd\x00\xff\xff\xff" + b"\x90" * size, b"\x91\xc4\x00"))
+        pack(
+            ("test", 0, b"\x90", b"", bytes(64), 0, "", 0, 0, b"\xdd\x00\xff\xff\xff" + b"\x90" * size, b"\x91\xc4\x00")
+        )
     ),
     "claimed": lambda _: b"\xdd\xff\xff\xff\xff",
     "claimed bytes": lambda _: b"\x94\xc6\xff\xff\xff\xff",
@@ -330,7 +337,7 @@ def test_badly_signed_replies_are_passed_over():
     request = signed_request(b"operation")
     outcome = outcome_of(request)
     replies = [signed_reply(outcome, replica) for replica in range(4)]
-    made = make_receipt(CLUSTER, request, outcome, position=0, vouched=vouched(badly_signed(replies[0]), *replies[1:]))
+    made = make_receipt(EPOCHS, request, outcome, position=0, vouched=vouched(badly_signed(replies[0]), *replies[1:]))
     assert made is not None
     assert made.verify(CLUSTER).signers == (1, 2)
 
@@ -339,7 +346,7 @@ def test_a_reply_whose_path_leads_elsewhere_is_passed_over():
     request = signed_request(b"operation")
     outcome = outcome_of(request)
     good, other = signed_reply(outcome, 0), signed_reply(structs.replace(outcome, seq=6), 1)
-    assert make_receipt(CLUSTER, request, outcome, position=0, vouched=vouched(good, other)) is None
+    assert make_receipt(EPOCHS, request, outcome, position=0, vouched=vouched(good, other)) is None
 
 
 def test_without_f_plus_one_good_replies_there_is_no_receipt():
@@ -347,13 +354,13 @@ def test_without_f_plus_one_good_replies_there_is_no_receipt():
     outcome = outcome_of(request)
     good = signed_reply(outcome, 0)
     bad = badly_signed(signed_reply(outcome, 1))
-    assert make_receipt(CLUSTER, request, outcome, position=0, vouched=vouched(good, bad)) is None
-    assert make_receipt(CLUSTER, request, outcome, position=0, vouched=vouched(good, good)) is None
+    assert make_receipt(EPOCHS, request, outcome, position=0, vouched=vouched(good, bad)) is None
+    assert make_receipt(EPOCHS, request, outcome, position=0, vouched=vouched(good, good)) is None
 
 
 def test_a_reply_with_a_path_of_any_length_makes_no_trouble():
     request = signed_request(b"operation")
     outcome = outcome_of(request)
     long = structs.replace(signed_reply(outcome, 0), path=bytes(64 * 32), index=2**64 - 2, count=2**64 - 1)
-    assert make_receipt(CLUSTER, request, outcome, position=0, vouched=vouched(long)) is None
+    assert make_receipt(EPOCHS, request, outcome, position=0, vouched=vouched(long)) is None
     assert Voucher.of(vouched(long)[0]).sides < 2**64

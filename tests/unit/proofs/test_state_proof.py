@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from bft.codec.auth import KeySigner
 from bft.errors import VerificationFailed
+from bft.proofs.envelope import Provenance
 from bft.proofs.receipt import Receipt
 from bft.proofs.state_proof import ProvenState, StateProof, is_state_proof
 from bft.protocol.messages import Checkpoint, CheckpointCertificate
@@ -106,7 +107,7 @@ def test_another_cluster_or_epoch_is_refused(wrong):
     with pytest.raises(VerificationFailed, match="not of"):
         PROOF.verify(wrong)
     with pytest.raises(VerificationFailed, match="did not sign"):  # also if the proof is made to say so
-        replace(PROOF, cluster=wrong.cluster, epoch=wrong.epoch).verify(wrong)
+        replace(PROOF, provenance=Provenance(wrong.cluster, wrong.epoch)).verify(wrong)
 
 
 def test_a_proof_of_one_key_is_none_of_another():

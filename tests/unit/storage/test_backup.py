@@ -10,6 +10,7 @@ from bft.codec.auth import KeySigner
 from bft.config import Address, ClusterConfig, ReplicaEntry
 from bft.errors import DataDirectoryError, EnvironmentFailure, VerificationFailed
 from bft.execution.replicated_state import restored_state
+from bft.proofs.envelope import Provenance
 from bft.protocol import messages as m
 from bft.protocol.parameters import Parameters
 from bft.state.blocks import Blocks
@@ -23,6 +24,7 @@ from tests.restored import snapshot_of
 
 KEYS = [PrivateKey(bytes(31) + bytes([i + 1])) for i in range(4)]
 DOMAIN = Domain("c", 0)
+PROVENANCE = Provenance("c", 0)
 NOWHERE = Address("127.0.0.1", 1)
 CONTENT = {application_key(b"k%d" % i): b"v%d" % i * (300 if i % 50 == 7 else 1) for i in range(100)}
 STATE = snapshot_of(CONTENT)  # an inner node, leaves, and records with long values
@@ -59,7 +61,7 @@ def certificate(root: bytes = STATE.root, *, signers=(0, 1, 2), seq: int = 128) 
 
 
 def test_the_public_keys_alone_prove_a_backup(config, tmp_path):
-    backup.write(tmp_path / "b", certificate(), BLOCKS)
+    backup.write(tmp_path / "b", PROVENANCE, certificate(), BLOCKS)
     found = backup.verify(tmp_path / "b", config)
     assert (found.certificate.seq, found.count) == (128, len(CONTENT))
     assert dict(found.load(Blocks()).items()) == CONTENT
@@ -67,17 +69,17 @@ def test_the_public_keys_alone_prove_a_backup(config, tmp_path):
 
 @pytest.mark.parametrize("forgery", FORGERIES)
 def test_only_the_certified_blocks_in_their_order_are_a_backup(config, tmp_path, forgery):
-    backup.write(tmp_path / "b", certificate(), FORGERIES[forgery])
+    backup.write(tmp_path / "b", PROVENANCE, certificate(), FORGERIES[forgery])
     with pytest.raises(VerificationFailed, match=r"the file is damaged|the certificate says"):
         backup.verify(tmp_path / "b", config)
 
 
 @pytest.mark.parametrize("forgery", FORGERIES)
 def test_a_backup_that_changes_after_it_was_verified_is_not_restored(config, tmp_path, forgery):
-    backup.write(tmp_path / "b", certificate(), BLOCKS)
+    backup.write(tmp_path / "b", PROVENANCE, certificate(), BLOCKS)
     found = backup.verify(tmp_path / "b", config)
     (tmp_path / "b").unlink()
-    backup.write(tmp_path / "b", certificate(), FORGERIES[forgery])
+    backup.write(tmp_path / "b", PROVENANCE, certificate(), FORGERIES[forgery])
     with pytest.raises(VerificationFailed, match="has changed"):
         found.load(Blocks())
 
@@ -85,14 +87,14 @@ def test_a_backup_that_changes_after_it_was_verified_is_not_restored(config, tmp
 def test_a_file_is_never_overwritten_and_an_interrupted_one_leaves_nothing(tmp_path):
     (tmp_path / "b").write_bytes(b"precious")
     with pytest.raises(FileExistsError):
-        backup.write(tmp_path / "b", certificate(), BLOCKS)
+        backup.write(tmp_path / "b", PROVENANCE, certificate(), BLOCKS)
 
     def interrupted():
         yield BLOCKS[0]
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        backup.write(tmp_path / "c", certificate(), interrupted())
+        backup.write(tmp_path / "c", PROVENANCE, certificate(), interrupted())
     assert [path.name for path in tmp_path.iterdir()] == ["b"]
     assert (tmp_path / "b").read_bytes() == b"precious"
 
@@ -101,7 +103,7 @@ def test_a_backup_is_on_disk_before_it_has_its_name_and_when_it_is_told_of(tmp_p
     done = []
     monkeypatch.setattr(os, "fsync", lambda _: done.append("synced"))
     monkeypatch.setattr(os, "link", lambda *_: done.append("named"))
-    backup.write(tmp_path / "b", certificate(), BLOCKS)
+    backup.write(tmp_path / "b", PROVENANCE, certificate(), BLOCKS)
     assert done == ["synced", "named", "synced"]
 
 
@@ -112,10 +114,10 @@ def test_a_file_system_without_hard_links_takes_a_backup_and_keeps_what_is_there
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
 
     monkeypatch.setattr(os, "link", refused)
-    backup.write(tmp_path / "a", certificate(), BLOCKS)
+    backup.write(tmp_path / "a", PROVENANCE, certificate(), BLOCKS)
     written = (tmp_path / "a").read_bytes()
     with pytest.raises(FileExistsError):
-        backup.write(tmp_path / "a", certificate(), ())
+        backup.write(tmp_path / "a", PROVENANCE, certificate(), ())
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir() if path.is_file()} == {"a": written}
 
 
@@ -125,13 +127,13 @@ def test_a_file_system_without_hard_links_takes_a_backup_and_keeps_what_is_there
     ids=["too few", "one twice", "another root", "none", "garbage"],
 )
 def test_a_state_that_no_quorum_certified_is_refused(config, tmp_path, forged):
-    backup.write(tmp_path / "b", forged, BLOCKS)
+    backup.write(tmp_path / "b", PROVENANCE, forged, BLOCKS)
     with pytest.raises(VerificationFailed):
         backup.verify(tmp_path / "b", config)
 
 
 def test_any_flipped_bit_or_missing_end_is_detected(config, tmp_path):
-    backup.write(tmp_path / "b", certificate(), BLOCKS)
+    backup.write(tmp_path / "b", PROVENANCE, certificate(), BLOCKS)
     whole = (tmp_path / "b").read_bytes()
     for position in [*range(0, 400, 11), *range(400, len(whole), 101), *range(len(whole) - 8, len(whole))]:
         (tmp_path / "b").write_bytes(whole[:position] + bytes([whole[position] ^ 16]) + whole[position + 1 :])

@@ -1,0 +1,90 @@
+"""Evidence in a file: two conflicting statements of one replica, and the epoch-change proofs that lead to its key.
+
+docs/receipts.md has the file format.
+"""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, Self
+
+from bft.codec import Limits, MessageType, encode_body
+from bft.codec.auth import Authenticator
+from bft.codec.wire import blob
+from bft.config import ClusterConfig
+from bft.core.evidence import proves
+from bft.core.quorum import Quorums
+from bft.errors import InvalidMessage, VerificationFailed
+from bft.messagepack import pack
+from bft.proofs.envelope import FILE_BYTES_MAX, Kind, Provenance, flat_items, save_whole
+from bft.proofs.epochs import Epochs, keys_of
+from bft.protocol.messages import Evidence, ReplicaId
+
+_KIND: Final = Kind("evidence", "bft-evidence", b"bft-evidence-file-v1")
+
+
+@dataclass(frozen=True, slots=True)
+class ProvenFault:
+    """The content of a verified file of evidence."""
+
+    cluster: str
+    epoch: int
+    evidence: Evidence
+    retired: tuple[ReplicaId, ...]  # the accused, if the accused's key is known to be replaced or removed since
+
+
+@dataclass(frozen=True, slots=True)
+class EvidenceFile:
+    """An accusation that can be verified offline.  Trust no field before `verify` returns."""
+
+    provenance: Provenance
+    body: bytes  # of an EVIDENCE frame
+
+    @classmethod
+    def of(cls, provenance: Provenance, evidence: Evidence) -> Self:
+        """Make the file for evidence that was signed in the epoch of `provenance`."""
+        return cls(provenance, encode_body(evidence)[1])
+
+    @classmethod
+    def load(cls, path: str | Path) -> Self:
+        """Read a file that `save` wrote.  Raises VerificationFailed or OSError."""
+        return cls.decode(_KIND.read(path))
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self:
+        """Read the bytes that `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
+        try:
+            *provenance, body = flat_items(_KIND.unwrap(data), "content", at_least=4, at_most=4)
+            return cls(Provenance.decode(*provenance), blob(body, "statements", FILE_BYTES_MAX))
+        except InvalidMessage as error:
+            raise VerificationFailed(f"not evidence: {error}") from error
+
+    def encode(self) -> bytes:
+        """The file's bytes."""
+        return _KIND.wrap(pack((*self.provenance.fields(), self.body)))
+
+    def save(self, path: str | Path) -> None:
+        """Write the file, whole and durable or not at all; replaces an existing file.  Raises OSError."""
+        save_whole(path, self.encode())
+
+    def verify(self, cluster: ClusterConfig | Epochs | str | Path) -> ProvenFault:
+        """Verify the evidence with the public keys in ``cluster`` (a cluster.toml, or the directory).
+
+        Raises VerificationFailed with the reason, ConfigurationError or EnvironmentFailure about ``cluster``.
+        """
+        config, epochs = keys_of("evidence", self.provenance, cluster)
+        evidence = open_evidence(self.body, config)
+        return ProvenFault(config.cluster, config.epoch, evidence, epochs.retired(config, [evidence.accused]))
+
+
+def open_evidence(body: bytes, config: ClusterConfig) -> Evidence:
+    """The evidence in a frame's body, if the evidence proves the accused faulty. Raises VerificationFailed."""
+    authenticator = Authenticator(config.domain, config.replica_keys, Limits.of(config.parameters))
+    try:
+        proof: Any = authenticator.open_peer(0, MessageType.EVIDENCE, body)
+    except InvalidMessage as error:
+        raise VerificationFailed(str(error)) from error
+    # The authenticator refuses such evidence too.  The check is repeated, because a verdict depends on the result.
+    if not proves(proof, Quorums.of(config.parameters.n), config.parameters):
+        raise VerificationFailed("the two statements do not contradict each other")
+    opened: Evidence = proof
+    return opened

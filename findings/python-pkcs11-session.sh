@@ -28,19 +28,19 @@ module = pkcs11.lib("/usr/lib/softhsm/libsofthsm2.so")
 token = module.get_token(token_label="test")
 
 
-def sign(session: pkcs11.Session, data: bytes | bytearray) -> str:
+def sign(key: pkcs11.PrivateKey, data: bytes | bytearray) -> str:
     try:
-        return f"{len(session.get_key(pkcs11.ObjectClass.PRIVATE_KEY).sign(data))} bytes"
+        return f"{len(key.sign(data))} bytes"
     except (TypeError, pkcs11.PKCS11Error) as error:
         return type(error).__name__
 
 
 with token.open(rw=True, user_pin="1234") as session:
     ed25519 = {pkcs11.Attribute.EC_PARAMS: bytes.fromhex("06032b6570")}
-    session.generate_keypair(pkcs11.KeyType.EC_EDWARDS, store=True, public_template=ed25519)
-    seen = [sign(session, data) for data in (b"x", bytearray(b"x"), b"x", b"x")]
+    _, key = session.generate_keypair(pkcs11.KeyType.EC_EDWARDS, store=True, public_template=ed25519)
+    seen = [sign(key, data) for data in (b"x", bytearray(b"x"), b"x", b"x")]
 with token.open(user_pin="1234") as session:
-    seen.append(sign(session, b"x"))
+    seen.append(sign(session.get_key(pkcs11.ObjectClass.PRIVATE_KEY), b"x"))
 print("bytes: {}, bytearray: {}, bytes: {}, bytes: {}, bytes in a new session: {}".format(*seen))
 sys.exit(seen != ["64 bytes", "TypeError", "OperationActive", "OperationActive", "64 bytes"])
 PYTHON

@@ -6,7 +6,6 @@ and otherwise base64.
 
 import json
 import os
-import secrets
 import shlex
 import signal
 import sys
@@ -408,8 +407,8 @@ def grant(ttl: float, *, as_json: bool, **where: Any) -> None:
     """Grant a lease that lasts for SECONDS, and print the lease's number."""
     from bft import kv
 
-    number = secrets.randbelow(kv.LEASE_MAX) + 1
-    with operation_result(where, lambda client: client.call(kv.encode_lease_grant(number, ttl))):
+    with operation_result(where, lambda client: client.call(kv.encode_lease_new(ttl))) as result:
+        number = kv.decode_lease_new(result.value).lease
         if as_json:
             print_json({"lease": number, "ttl": ttl})
         else:

@@ -1,7 +1,6 @@
 """A lease that is kept alive. The holder learns of the expiry before the cluster ends the lease."""
 
 import asyncio
-import secrets
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -27,7 +26,7 @@ class Lease:
     """
 
     def __init__(self, client: KeyValueClient, ttl: float) -> None:
-        self.id: Final = secrets.randbelow(kv.LEASE_MAX) + 1
+        self.id = 0  # the cluster chooses the number in `begin`
         self.ttl: Final = ttl
         self._client = client
         self._until = 0.0
@@ -46,7 +45,7 @@ class Lease:
     async def begin(self) -> None:
         """Get the lease, and renew the lease until `end`. Raises the errors of `Client.call`."""
         sent = _now()
-        await self._client.call(kv.encode_lease_grant(self.id, self.ttl))
+        self.id = kv.decode_lease_new((await self._client.call(kv.encode_lease_new(self.ttl))).value).lease
         self._until = self._lasts_until(sent)
         self._keeping = asyncio.ensure_future(self._keep_alive())
 

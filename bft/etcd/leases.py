@@ -1,7 +1,6 @@
 """etcd's service Lease.  The leases are in the store, so every gateway knows every lease."""
 
 import asyncio
-import secrets
 from collections.abc import AsyncIterator
 from typing import Final
 
@@ -36,13 +35,16 @@ class LeaseService:
         self._gateway = gateway
 
     async def grant(self, request: LeaseGrantRequest) -> LeaseGrantResponse:
-        """Grant a lease; the gateway chooses the ID if the client gives none."""
+        """Grant a lease; the cluster chooses the ID if the client gives none."""
         if request.TTL > TTL_MAX_S:
             raise LEASE_TOO_LONG
         ttl = max(request.TTL, TTL_MIN_S)
-        lease = request.ID or 1 + secrets.randbelow(kv.LEASE_MAX)
-        granted = kv.decode_lease_grant(await self._gateway.call(kv.encode_lease_grant(lease, ttl)))
-        return LeaseGrantResponse(header=self._gateway.header(granted.revision), ID=lease, TTL=ttl)
+        if lease := request.ID:
+            revision = kv.decode_lease_grant(await self._gateway.call(kv.encode_lease_grant(lease, ttl))).revision
+        else:
+            granted = kv.decode_lease_new(await self._gateway.call(kv.encode_lease_new(ttl)))
+            lease, revision = granted.lease, granted.revision
+        return LeaseGrantResponse(header=self._gateway.header(revision), ID=lease, TTL=ttl)
 
     async def revoke(self, request: LeaseRequest) -> HeaderOnly:
         """End a lease, and answer when all its keys are removed."""

@@ -34,6 +34,7 @@ from bft.kv.types import (
     LeaseResult,
     Leases,
     LeaseStatus,
+    NewLease,
     Opcode,
     Put,
     Range,
@@ -117,6 +118,11 @@ def encode_delete_range(start: bytes = b"", end: bytes | None = None) -> bytes:
 def encode_lease_grant(lease: int, ttl: float) -> bytes:
     """Ask for a lease that lasts `ttl` seconds; the caller chooses the lease's number, of 64 bits with a sign."""
     return _packed([Opcode.LEASE_GRANT, lease, ttl_ns(ttl)])
+
+
+def encode_lease_new(ttl: float) -> bytes:
+    """Ask for a lease that lasts `ttl` seconds; the service chooses the number, so no other client takes it first."""
+    return _packed([Opcode.LEASE_NEW, ttl_ns(ttl)])
 
 
 def encode_lease_keep_alive(lease: int) -> bytes:
@@ -273,6 +279,7 @@ decode_status: Final[Callable[[bytes], StoreStatus]] = _decoder(StoreStatus, "th
 decode_delete_range: Final[Callable[[bytes], DeleteRangeResult]] = _decoder(DeleteRangeResult, "a range's removal")
 decode_lease_grant: Final[Callable[[bytes], LeaseResult]] = _decoder(LeaseResult, "a lease's ttl")
 decode_lease_keep_alive: Final = decode_lease_grant
+decode_lease_new: Final[Callable[[bytes], NewLease]] = _decoder(NewLease, "a new lease")
 decode_lease_revoke: Final[Callable[[bytes], RevokeResult]] = _decoder(RevokeResult, "the result of a revocation")
 decode_lease_status: Final[Callable[[bytes], LeaseStatus]] = _decoder(LeaseStatus, "the status of a lease")
 decode_leases: Final[Callable[[bytes], Leases]] = _decoder(Leases, "a list of leases")

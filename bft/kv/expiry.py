@@ -9,6 +9,7 @@ not delay the expiry of another tenant's lease.  `bft.kv.table` removes the keys
 
 import struct
 from collections.abc import Iterator
+from hashlib import sha256
 from typing import Final, NamedTuple
 
 from bft.kv.records import EXPIRY_QUEUE, KEYS_OF_LEASE, LEASES, NUMBER, TENANTS, TURNS, within
@@ -93,6 +94,19 @@ class Expiry:
         for place, record in self._store.range(*within(LEASES, _LEASE.pack(first))):
             if (expires_ns := _PAIR.unpack_from(record)[0]) > self._now_ns:
                 yield _LEASE.unpack_from(place, len(LEASES))[0], expires_ns
+
+    def free_number(self, operation: int) -> int:
+        """Return a positive number that no lease has, and almost surely never had, for the `operation`-th operation.
+
+        A faulty primary can foresee the first candidate, and have a client take thousands of numbers from there on.  So
+        the search halves a range with more numbers than there are leases, and each time keeps a half that is not full.
+        """
+        first = 1 + (int.from_bytes(sha256(_PAIR.pack(operation, self._now_ns)).digest()[:8]) >> 2)
+        size = 1 if self.find(first) is None else 1 << self.count.bit_length()
+        while size := size // 2:
+            if self._store.count(*within(LEASES, _LEASE.pack(first), _LEASE.pack(first + size)))[0] == size:
+                first += size
+        return first
 
     def grant(self, lease: int, ttl_ns: int, name: str, *, leases_max: int) -> None:
         """Grant a lease.  Raises OperationRefused if the lease exists, or if the name's tenant has `leases_max` leases.

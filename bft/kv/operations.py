@@ -131,9 +131,15 @@ class Status(_Fields, tag=Opcode.STATUS.value):
 
 
 class LeaseGrant(_Fields, tag=Opcode.LEASE_GRANT.value):
-    """Grant a lease."""
+    """Grant the lease with this number."""
 
     lease: _Lease
+    ttl_ns: int
+
+
+class LeaseNew(_Fields, tag=Opcode.LEASE_NEW.value):
+    """Grant a lease with a number that the service chooses."""
+
     ttl_ns: int
 
 
@@ -220,6 +226,7 @@ Operation: TypeAlias = (
     | Events
     | Status
     | LeaseGrant
+    | LeaseNew
     | LeaseKeepAlive
     | LeaseRevoke
     | LeaseStatus

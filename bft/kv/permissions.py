@@ -39,7 +39,7 @@ def _needs(grants: Grants, asked: op.Operation | op.Compare) -> list[_Need]:
             needs = [("write", start, end)]
         case op.Range(start, end) | op.Events(_, start, end) | op.Compare(key=start, end=end) | op.Status((start, end)):
             needs = [("read", start, end)]
-        case op.LeaseGrant() | op.Compact() if grants.writes:
+        case op.LeaseGrant() | op.LeaseNew() | op.Compact() if grants.writes:
             pass
         case op.Txn() | op.Status() | op.LeaseKeepAlive() | op.LeaseRevoke() | op.LeaseStatus():
             pass

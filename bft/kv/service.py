@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
@@ -14,7 +14,7 @@ from bft.kv.history import Retention, removal_due_ns
 from bft.kv.permissions import permit
 from bft.kv.records import TABLE, UNCOUNTED, value_key
 from bft.kv.table import Table, head_of
-from bft.kv.types import Events, LeaseResult
+from bft.kv.types import Events, LeaseResult, NewLease
 from bft.messagepack import pack
 from bft.service import Context, OperationRefused, Poll, ReadContext, ReadStore, StateMachine
 
@@ -64,6 +64,7 @@ class KeyValue(StateMachine):
             op.Cas: writes.compare_and_swap,
             op.Txn: transactions.execute,
             op.LeaseGrant: self._grant,
+            op.LeaseNew: self._grant_new,
             op.LeaseKeepAlive: writes.keep_alive,
             op.LeaseRevoke: writes.revoke,
             op.Compact: writes.compact,
@@ -120,6 +121,10 @@ class KeyValue(StateMachine):
         writes.require_no_alarm(table)
         table.expiry.grant(asked.lease, asked.ttl_ns, table.ctx.client_name, leases_max=self._leases_max)
         return LeaseResult(asked.ttl_ns, table.head.revision)
+
+    def _grant_new(self, table: Table, asked: op.LeaseNew) -> NewLease:
+        lease = table.expiry.free_number(cast("Context", table.ctx).revision)
+        return NewLease(lease, self._grant(table, op.LeaseGrant(lease, asked.ttl_ns)).revision)
 
     # --- time ---------------------------------------------------------------------------------------------------------
 

@@ -73,6 +73,7 @@ class Opcode(IntEnum):
     IMPORT_BEGIN = 17
     IMPORT = 18
     IMPORT_END = 19
+    LEASE_NEW = 20
 
 
 @unique
@@ -178,6 +179,13 @@ class TxnResult(_Result, frozen=True):
 
 
 TxnPart = int | Entry | DeleteResult | DeleteRangeResult | RangeResult | TxnResult | None
+
+
+class NewLease(_Result, frozen=True):
+    """The number that the service chose for a lease, and the store's revision."""
+
+    lease: int
+    revision: int
 
 
 class LeaseResult(_Result, frozen=True):

@@ -94,6 +94,12 @@ def test_a_nested_transaction_takes_a_branch_of_its_own(client, command):
     assert command("txn", "--then", nested) == f"{nested}\tthen (1; there is no such key)\n"
 
 
+def test_a_grant_prints_the_number_that_the_cluster_chose(client, command):
+    number = int(command("lease", "grant", 60))
+    command("put", "a", "", "--lease", number)
+    assert client.get(b"a").lease == number
+
+
 def test_a_lease_may_have_a_negative_number(client, command):
     client.call(kv.encode_lease_grant(-5, 60))
     command("put", "a", "", "--lease", -5)

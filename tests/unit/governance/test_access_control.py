@@ -32,6 +32,7 @@ from bft.kv import (
     encode_import_begin,
     encode_lease_grant,
     encode_lease_keep_alive,
+    encode_lease_new,
     encode_lease_revoke,
     encode_lease_status,
     encode_leases,
@@ -377,6 +378,7 @@ def test_what_touches_everybody_takes_the_right_on_everything(cluster: Cluster) 
     for operation in (encode_import_begin(1), encode_leases(), encode_delete_range(b"order/"), encode_range(b"order/")):
         assert code(cluster.call("owner", operation)) == "permission_denied"
     assert code(cluster.call("reader", encode_lease_grant(8, 60))) == "permission_denied"
+    assert code(cluster.call("reader", encode_lease_new(60))) == "permission_denied"
     assert code(cluster.call("owner", encode_txn([Compare.exists(b"order/").up_to(None)]))) == "permission_denied"
     assert code(cluster.call("owner", encode_delete_range(b"order/x", b"order/y"))) == ""
 

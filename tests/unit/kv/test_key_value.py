@@ -248,6 +248,7 @@ VALID = [
     kv.encode_events(1, previous=True, until=3),
     kv.encode_status((b"a", b"z")),
     kv.encode_lease_grant(8, 5),
+    kv.encode_lease_new(5),
     kv.encode_lease_keep_alive(7),
     kv.encode_lease_revoke(7),
     kv.encode_lease_status(7),
@@ -279,7 +280,7 @@ def test_no_hostile_value_in_any_field_makes_the_service_fail(valid):
         if client is None:
             client = Client()
             client.state.on_bug = bugs.append
-            if valid[1] >= kv.Opcode.IMPORT_BEGIN:
+            if kv.Opcode(valid[1]).name.startswith("IMPORT"):
                 client.value(kv.encode_import_begin(9))
             else:
                 client.work([kv.encode_lease_grant(7, 5), *[kv.encode_put(b"k", bytes(500), lease=7)] * 2])

@@ -5,7 +5,8 @@ import pytest
 from bft import kv
 from bft.kv import history
 from bft.kv.records import UNCOUNTED
-from bft.service.results import Error
+from bft.scheduling.cost import SMALL
+from bft.service.results import Error, Ok
 from tests.unit.kv.kv_client import EXPIRED_A_BATCH, Client
 
 HISTORY_BYTES = 100_000
@@ -97,6 +98,28 @@ def test_the_compactions_of_many_names_leave_one_record_and_refuse_no_read_of_an
         client.work([kv.encode_compact(revision)], name)
     assert len(client.records()) == before + 1
     assert client.range(key_of(SOUTH), key_of(SOUTH) + b"\0", revision=first).items
+
+
+@pytest.mark.parametrize("taken", [1, 2, 255, 1024])
+def test_a_member_that_foresees_the_number_of_a_lease_does_not_keep_another_member_from_a_cheap_lease(taken):
+    def granted_after(numbers: range) -> tuple[int, int]:
+        client = Client()
+        client.work([kv.encode_lease_grant(number, 60) for number in numbers], NORTH[0])
+        (result,), work = client.batch([kv.encode_lease_new(60)], SOUTH)
+        assert isinstance(result, Ok)
+        return kv.decode_lease_new(result.value).lease, work
+
+    foreseen, _ = granted_after(range(1, 1 + taken))
+    lease, work = granted_after(range(foreseen, foreseen + taken))
+    assert lease == foreseen + taken
+    assert work < SMALL // 2
+
+
+def test_the_service_does_not_choose_the_number_of_a_revoked_lease_again(client):
+    """Otherwise the first holder would renew the second holder's lease, and believe that a lock is still held."""
+    first = kv.decode_lease_new(client.value(kv.encode_lease_new(60))).lease
+    (_, second), _ = client.request([kv.encode_lease_revoke(first), kv.encode_lease_new(60)])
+    assert kv.decode_lease_new(second.value).lease != first
 
 
 def test_a_name_of_a_member_holds_imported_leases():

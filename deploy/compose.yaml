@@ -1,5 +1,7 @@
 # The replicas of `bft cluster init DIR --replicas 4` on this machine, each in a container with its own limits:
 #   BFT_CLUSTER=/path/to/DIR BFT_USER=$(id -u):$(id -g) docker compose --file deploy/compose.yaml up --detach
+# A member of several runs only the replica that it has, here DIR/replica-2:
+#   BFT_REPLICA=2 BFT_CLUSTER=/path/to/DIR BFT_USER=$(id -u):$(id -g) docker compose --file deploy/compose.yaml up --detach own
 # The containers use the host's network, so that DIR works unchanged for clients on this machine.  docs/deploy.md, Containers
 
 x-replica: &replica
@@ -21,7 +23,7 @@ x-replica: &replica
 services:
   replica-0:
     <<: *replica
-    volumes: ["${BFT_CLUSTER:?name the directory that `bft cluster init` made}/replica-0:/replica"]
+    volumes: ["${BFT_CLUSTER:?name the directory that holds the replicas}/replica-0:/replica"]
   replica-1:
     <<: *replica
     volumes: ["${BFT_CLUSTER}/replica-1:/replica"]
@@ -31,3 +33,11 @@ services:
   replica-3:
     <<: *replica
     volumes: ["${BFT_CLUSTER}/replica-3:/replica"]
+  own:
+    <<: *replica
+    profiles: [member]  # starts only when it is named
+    volumes:
+      - type: bind
+        source: ${BFT_CLUSTER}/replica-${BFT_REPLICA:-0}
+        target: /replica
+        bind: {create_host_path: false}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Start one replica on this host, in the foreground, from its directory: replica.sh DIR
-# DIR is a replica-N from `bft cluster init`.  The `bft` command is found beside this checkout, otherwise on PATH;
+# DIR is a replica-N of a member's directory.  The `bft` command is found beside this checkout, otherwise on PATH;
 # BFT=/path/to/bft names another.  Settings are overridden by BFT_ variables (BFT_LISTEN_PEER=0.0.0.0:7100 ...).
 set -euo pipefail
 
@@ -9,7 +9,7 @@ if [[ $# -ne 1 ]]; then
     exit 2
 fi
 if [[ ! -f $1/replica.toml ]]; then
-    echo "error: $1/replica.toml: no such file; copy a replica-N directory that 'bft cluster init' made to this host" >&2
+    echo "error: $1/replica.toml: no such file; copy a replica-N directory to this host" >&2
     exit 4
 fi
 

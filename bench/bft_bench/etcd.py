@@ -111,7 +111,7 @@ class EtcdSystem(_EtcdApiSystem):
     def _write_files(self, base: int) -> None:
         authority, key = CertificateAuthority.create(self.directory, "bench"), PrivateKey.generate()
         key.save(self.directory / "peer.key")
-        (self.directory / "peer.crt").write_bytes(authority.issue_replica(0, key.public, ["127.0.0.1"]))
+        (self.directory / "peer.crt").write_bytes(authority.issue_replica(key.public, ["127.0.0.1"]))
         for name, hosts in (("server", ["127.0.0.1"]), ("client", [])):
             private, certificate = authority.issue_etcd(name, hosts, days=1)
             (self.directory / f"{name}.key").write_bytes(private)

@@ -73,6 +73,6 @@ async def proxied(directory: Path, profile: Profile) -> AsyncIterator[Links]:
                 entry if entry.id == own else replace(entry, peer=Address("127.0.0.1", ports[own, entry.id]))
                 for entry in config.replicas
             )
-            text = replace(config, replicas=entries).dump(ca=config.ca.name)
+            text = replace(config, replicas=entries).dump()
             await asyncio.to_thread((directory / f"replica-{own}" / "cluster.toml").write_text, text)
         yield Links(proxies)

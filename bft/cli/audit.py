@@ -9,7 +9,6 @@ import click
 from bft.cli.calls import admin_options
 from bft.cli.options import PATH
 from bft.cli.output import examples, print_json, print_table, warn_of_retired
-from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -31,9 +30,9 @@ if TYPE_CHECKING:
 @click.option("--check", metavar="DIR", type=PATH, help="Verify the lines that were saved in DIR, offline.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def audit(*, since: "datetime | None", save: Path | None, check: Path | None, as_json: bool, **where: Any) -> None:
-    """List every change to access rights, quotas and members, with time, author and approvals.
+    """List every change of the policy and the members, with time, author and approvals.
 
-    Needs the role `root`, or an administrator's certificate while access control is disabled. `--check` needs only
+    Needs an admin certificate of a member. `--check` needs only
     cluster.toml, and exits with 8 if a line was changed, invented or left out.
     """
     from bft.ops.audit_trail import fetch_trail, verify_trail
@@ -63,14 +62,13 @@ def _is_since(line: "AuditLine | Gap", moment: "datetime") -> bool:
 
 
 def _row(line: "AuditLine | Gap") -> tuple[str, str, str, str]:
-    from bft.ops.audit_trail import moment
-    from bft.ops.descriptions import describe_command
+    from bft.ops.descriptions import describe_command, moment
     from bft.proofs.audit import Gap
 
     if isinstance(line, Gap):
         return f"{line.first}-{line.last}", "", "", "the cluster evicted these lines before they were fetched"
     by = line.by if not line.approved_by else f"{line.by}, approved by {', '.join(line.approved_by)}"
-    return str(line.number), moment(line.time_ns), by, plain(describe_command(line.kind, line.change))
+    return str(line.number), moment(line.time_ns), by, "\n  ".join(describe_command(line.kind, line.change))
 
 
 def _document(line: "AuditLine | Gap") -> dict[str, Any]:

@@ -2,12 +2,24 @@
 
 import time
 from pathlib import Path
+from typing import Any
 
 import click
 
 from bft.cli.calls import as_administrator
-from bft.cli.options import PATH, REPLICAS, cluster_directory, file_argument, keys_option, offline
-from bft.cli.output import Group, examples, print_json, show_transfer, warn_of_retired
+from bft.cli.options import (
+    PATH,
+    REPLICAS,
+    anyway_option,
+    cluster_directory,
+    file_argument,
+    key_options,
+    key_protection,
+    keys_option,
+    offline,
+    place_options,
+)
+from bft.cli.output import Group, examples, print_json, show_members, show_transfer, warn_of_retired
 
 
 class _TakeByDefault(Group):
@@ -39,8 +51,8 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
     """Copy the state at the latest stable checkpoint of the cluster in DIR to a file.
 
     The state comes from one replica at a time and is checked against a quorum's certificate, so no replica can forge
-    the backup. A checkpoint is taken every 128 batches (checkpoint_interval). With --fresh the key-value service
-    executes reads until the next checkpoint is due.
+    the backup. A checkpoint is taken every 128 batches (checkpoint_interval). With --fresh the cluster
+    executes requests without effect until the next checkpoint is due.
     """
     from bft.ops.backup import take_backup
 
@@ -63,9 +75,9 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     Exits with 8 when FILE does not hold a state that a quorum certified.
     """
     from bft.ops.backup import verify_backup
-    from bft.proofs.epochs import public_epochs
+    from bft.proofs.epochs import load_epochs
 
-    epochs = public_epochs(cluster)
+    epochs = load_epochs(cluster)
     config = epochs.current
     found, retired = verify_backup(file, epochs)
     warn_of_retired(retired)
@@ -82,46 +94,68 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 
 
 @click.command(
-    epilog=examples("bft restore state.backup --cluster old/cluster.toml --out new", "bft cluster up new"),
+    epilog=examples(
+        "bft restore state.backup --cluster old/cluster.toml --out new",
+        "bft restore state.backup cards/*.card --cluster north/cluster.toml --out north-2 --name trade",
+    ),
 )
 @file_argument
+@click.argument("cards", metavar="[CARD]...", type=PATH, nargs=-1)
 @keys_option
-@click.option("--out", "directory", type=PATH, required=True, help="The new cluster's directory.")
+@click.option("--out", "directory", metavar="DIR", type=PATH, required=True, help="The new cluster's directory.")
+@click.option("--name", help="First part of the cluster's id. Default: DIR's name; with cards, consortium.")
+@click.option("--threshold", type=click.IntRange(1), help="With cards: as for `bft cluster found`.")
+@anyway_option
 @click.option("--replicas", "-n", type=REPLICAS, help="Number of replicas. Default: as in the old cluster.")
-@click.option("--base-port", "-p", type=click.IntRange(1, 65_000), default=7100, show_default=True, help="First port.")
-@click.option("--name", help="First part of the cluster's id. Default: the directory's name.")
-@click.option("--host", "hosts", multiple=True, help="As for `bft cluster init`.")
-@click.option("--listen", metavar="ADDRESS", help="As for `bft cluster init`.")
+@place_options
+@key_options
+@click.pass_context
 def restore(
+    context: click.Context,
+    /,
     file: Path,
+    cards: tuple[Path, ...],
     *,
     cluster: Path,
     directory: Path,
-    replicas: int | None,
-    base_port: int,
     name: str | None,
-    hosts: tuple[str, ...],
-    listen: str | None,
+    threshold: int | None,
+    anyway: bool,
+    **plan: Any,
 ) -> None:
-    """Make a new cluster in DIR that begins with the state in FILE: new CA, new keys, new id.
+    """Make a new cluster in DIR that begins with the state in FILE.
 
-    All keys and values and the agreed time are kept. Sessions are not: clients open new sessions, with new
-    certificates. Writes after the backup are lost, so revisions jump ahead: a client that resumes from an older
-    revision is told to read again.
+    Without cards the new cluster has a single member, with a new CA and new keys, as after `bft cluster init`. Several
+    members restore together as they founded: each makes DIR and a card with `bft member init DIR --keep OLD`, gives
+    this command with all cards, and compares the fingerprint.
+
+    All keys and values, the policy and the agreed time are kept. Writes after the backup are lost, so revisions jump
+    ahead: a client that resumes from an older revision is told to read again.
     """
-    from bft.ops.backup import restore_backup
-    from bft.ops.provisioning import Plan, next_step
-    from bft.proofs.epochs import public_epochs
+    from bft.config.cards import Card
+    from bft.ops.backup import restore_alone, restore_together, verify_backup
+    from bft.ops.founding import Terms, next_step
+    from bft.ops.provisioning import MemberPlan
+    from bft.proofs.epochs import load_epochs
+    from bft_crypto.names import OWNER
 
-    epochs = public_epochs(cluster)
-    count = replicas or len(epochs.current.replicas)
-    plan = Plan(replicas=count, name=name, base_port=base_port, hosts=hosts or ("127.0.0.1",), listen=listen)
-    made, seq, root, retired = restore_backup(file, epochs, directory, plan)
+    if cards and any(context.get_parameter_source(option) is not click.core.ParameterSource.DEFAULT for option in plan):
+        raise click.UsageError("the cards say where the replicas run: give such options to `bft member init`")
+    found, retired = verify_backup(file, load_epochs(cluster))
     warn_of_retired(retired)
+    old, terms = found.config, Terms(name=name, threshold=threshold, anyway=anyway)
+    if cards:
+        made = restore_together(found, directory, [Card.load(path) for path in cards], terms)
+        show_members(made)
+    else:
+        plan["protection"] = key_protection(plan.pop("passphrase"), plan.pop("token"))
+        plan["replicas"] = plan["replicas"] or len(old.replicas)
+        member = old.members[0].name if len(old.members) == 1 else OWNER
+        made = restore_alone(found, directory, MemberPlan(name=member, **plan), terms)
     click.echo(
-        f"cluster {made.cluster} in {directory}: {count} replicas that begin with the state of "
-        f"{epochs.current.cluster} at checkpoint {seq}, genesis root {root.hex()[:16]}"
+        f"cluster {made.cluster} in {directory}: {len(made.replicas)} replicas that begin with the state of "
+        f"{old.cluster} at checkpoint {found.certificate.seq}"
     )
-    if made.administrators.threshold:
-        click.echo(f"administrators and clients keep their keys: give each its new certificate, {directory}/NAME.crt")
-    click.echo(next_step(directory, plan))
+    if len(made.members) < len(old.members):
+        click.echo("the policy still names the clients of all old members: `bft policy show` prints it")
+    click.echo(("compare the fingerprint with all members; then " if cards else "") + next_step(directory))

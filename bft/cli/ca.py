@@ -1,7 +1,6 @@
 """`bft ca`: the certificates of a cluster."""
 
 from pathlib import Path
-from shlex import quote
 
 import click
 
@@ -14,28 +13,28 @@ from bft.cli.output import Group, examples
     cls=Group, epilog=examples("bft ca issue mycluster alice", "bft ca revoke mycluster alice", "bft ca show mycluster")
 )
 def ca() -> None:
-    """Show, issue, renew and revoke the cluster's certificates."""
+    """Show, issue, renew and revoke your member's certificates."""
 
 
 @ca.command(epilog=examples("bft ca show mycluster", "bft ca show mycluster --json"))
 @cluster_directory
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show(directory: Path, as_json: bool) -> None:
-    """List the certificates in DIR: of the CA, the replicas, the clients, and any other that the CA issued.
+    """List the members' CAs, the certificates in DIR, and any other that your CA issued.
 
     Certificates that are revoked or expire within 30 days are marked. --json adds files, serial numbers and
     fingerprints.
     """
     from bft.cli.output import print_json, print_table, short
     from bft.ops.certificates import listed
+    from bft.ops.observation import open_present
 
-    found = list(listed(directory))
+    found = list(listed(directory, open_present(directory).config))
     if as_json:
         print_json(found)
         return
     rows = [
-        (c["identity"].split("/", 3)[-1], short(c["public_key"]), c["not_after"].partition("T")[0], c["status"])
-        for c in found
+        (c["identity"], short(c["public_key"]), (c["not_after"] or "-").partition("T")[0], c["status"]) for c in found
     ]
     print_table(("holder", "public key", "valid until", "status"), rows)
 
@@ -45,36 +44,29 @@ def show(directory: Path, as_json: bool) -> None:
 )
 @cluster_directory
 @click.argument("name")
-@click.option("--admin", is_flag=True, help="Issue an administrator's certificate, not a client's.")
+@click.option("--admin", is_flag=True, help="The client may also see the status, and carry proposals.")
 @click.option("--days", type=click.IntRange(1, 3650), default=825, show_default=True, help="Days of validity.")
 @click.option("--out", type=PATH, help="Directory to make. Default: DIR/clients/NAME.")
 @click.option("--public-key", metavar="PEM", type=PATH, help="Certify an existing key; writes only DIR/NAME.crt.")
 def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, public_key: Path | None) -> None:
-    """Make a key and a certificate for the client NAME, signed by the CA in DIR/ca.
+    """Make a key and a certificate for your client NAME, signed by the CA in DIR/ca.
 
-    The two files, with cluster.toml and ca.crt, let any holder use the cluster as NAME. Existing files are replaced
-    only if the old certificate is revoked.
+    The two files, with cluster.toml, let any holder use the cluster as NAME; the clients of a member north are called
+    north/NAME. No other member has to approve. Existing files are replaced only if the old certificate is revoked.
     """
-    from bft.ops.certificates import CertificateRegistry
+    from bft.ops.certificates import CertificateRegistry, add_identity
     from bft.ops.directory import CLIENTS
-    from bft.ops.provisioning import add_identity, certify
-    from bft_crypto.certificates import Role, is_name
+    from bft_crypto.certificates import Role
+    from bft_crypto.names import prefix_of
 
-    if not is_name(name):
-        raise click.UsageError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
     with CertificateRegistry.open(directory) as registry:
-        role = Role.ADMIN if admin else Role.CLIENT
+        role, name = Role.ADMIN if admin else Role.CLIENT, registry.short_name(name)
         if public_key is not None:
-            certificate = certify(directory, registry.authority, name, role, public_key, days=days)
-            click.echo(f"{role} {name}: {certificate}")
+            files = str(registry.certify(name, role, public_key, days=days))
         else:
             made = add_identity(out or directory / CLIENTS / name, registry.authority, name, role, days=days)
-            certificate = made / "client.crt"
-            click.echo(f"{role} {name}: {certificate}, {made / 'client.key'}")
-        if registry.several_decide:
-            click.echo(f"the administrators have to admit it: bft propose admit {quote(str(certificate))}")
-            if admin:
-                click.echo("or let it decide with them: bft propose administrators")
+            files = f"{made / 'client.crt'}, {made / 'client.key'}"
+        click.echo(f"{role} {prefix_of(registry.authority.member)}{name}: {files}")
 
 
 @ca.command(
@@ -95,8 +87,8 @@ def etcd(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Pat
     to revoke a client's certificate, restart the gateway without that file.
     """
     from bft.ops.certificates import CertificateRegistry
-    from bft_crypto.certificates import is_name
     from bft_crypto.files import replace
+    from bft_crypto.names import is_name
 
     if not is_name(name):
         raise click.UsageError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
@@ -110,43 +102,22 @@ def etcd(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Pat
     click.echo(f"{name}: {out / name}.crt, {out / name}.key")
 
 
-@ca.command(
-    cls=AfterDirectory, epilog=examples("bft ca renew mycluster alice admin", "bft ca renew mycluster replica-0")
-)
+@ca.command(cls=AfterDirectory, epilog=examples("bft ca renew mycluster alice admin"))
 @cluster_directory
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @click.option("--days", type=click.IntRange(1, 3650), help="Days of validity. Default: as for a new certificate.")
 def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
-    """Renew the certificates of clients, administrators or replicas (replica-N); the keys stay the same.
+    """Renew the certificates of clients; the keys stay the same.
 
-    An old certificate stays valid until its expiry, so no client or replica is interrupted. If the files were moved to
-    another machine, the new certificate is written to DIR/NAME.crt: copy the file there, in place of the old client.crt
-    or replica.crt.
+    An old certificate stays valid until its expiry, so no client is interrupted. If the files were moved to
+    another machine, the new certificate is written to DIR/NAME.crt: copy the file there, as client.crt.
     """
     from bft.ops.certificates import CertificateRegistry
 
     with CertificateRegistry.open(directory) as registry:
         for name in names:
-            path, until = registry.renew(name, days=days)
+            path, until = registry.renew(registry.short_name(name), days=days)
             click.echo(f"{name}: {path}, valid until {until}; a running process takes it at its next start")
-
-
-@ca.command("renew-ca", epilog=examples("bft ca renew-ca mycluster"))
-@cluster_directory
-def renew_ca(directory: Path) -> None:
-    """Renew the CA's certificate; an expired CA stops the whole cluster.
-
-    The CA keeps the same key and name, so old and new certificates work together until the old CA certificate expires.
-    """
-    from bft.ops.certificates import CertificateRegistry
-    from bft.proofs.epochs import load_epochs
-
-    with CertificateRegistry.open(directory, may_be_expired=True) as registry:
-        click.echo(f"the CA of {registry.authority.cluster} is valid until {registry.renew_authority()}")
-    click.echo(f"copy {directory / 'ca.crt'} to every replica and client, and restart the replicas one at a time")
-    renew = f"bft ca renew {quote(str(directory))}"
-    replicas = " ".join(f"replica-{entry.id}" for entry in load_epochs(directory).current.replicas)
-    click.echo(f"then renew the replicas' own certificates, which end with the old one: {renew} {replicas}")
 
 
 @ca.command(
@@ -170,7 +141,7 @@ def revoke(
     timeout: float,
     as_json: bool,
 ) -> None:
-    """Revoke every certificate that was issued to the named clients and administrators.
+    """Revoke every certificate that was issued to the named clients of your member.
 
     The CA signs a new revocation list, DIR/ca/revoked.crl, and sends the list to the cluster. Without NAME the command
     sends the latest list again. The key of a replica is pinned and cannot be revoked: replace the replica with `bft

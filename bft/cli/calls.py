@@ -4,24 +4,23 @@ import base64
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.cli.options import PATH, Real, check_output_path
-from bft.errors import BftError, ExitCode
+from bft.errors import BftError
 from bft.ops.escaping import plain
 
 if TYPE_CHECKING:
     from bft.client import Entry
-    from bft.client.admin import Admin
+    from bft.ops.approvals import Administrator
     from bft.ops.receipts import RecordingClient
-    from bft.protocol.messages import RequestKind
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
-_VALID_NS: Final = "bft.cli.calls.valid_ns"  # in the context of a command below `bft propose`
+_DAY_NS: Final = 86_400 * 10**9
 
 
 def _identity_option(default: str) -> Callable[[F], F]:
@@ -99,6 +98,20 @@ def client_options(command: F) -> F:
 def admin_options(command: F) -> F:
     """As `client_options`, for a command for administrators."""
     return _CLUSTER(as_administrator(_TIMEOUT(command)))
+
+
+def proposal_options(command: F) -> F:
+    """As `admin_options`, and --days, which the command gets as `valid_ns`."""
+    days = click.option(
+        "--days",
+        "valid_ns",
+        type=click.IntRange(1, 30),
+        default=7,
+        show_default=True,
+        callback=lambda _context, _parameter, days: days * _DAY_NS,
+        help="Days that the other members have to approve.",
+    )
+    return days(admin_options(command))
 
 
 @contextmanager
@@ -181,58 +194,18 @@ def entry_document(key: bytes, entry: "Entry") -> dict[str, Any]:
     }
 
 
-# --- admin commands: applied at once or, below `bft propose`, proposed
+# --- governance
 
 
-def propose_commands(context: click.Context, *, valid_ns: int) -> None:
-    """Make the commands below the context propose an admin command instead of sending the command directly."""
-    context.meta[_VALID_NS] = valid_ns
-
-
-def submit_command(
-    where: dict[str, Any], kind: "RequestKind", command: bytes, directly: "Callable[[Admin], Awaitable[bytes]]"
-) -> bytes:
-    """Have the cluster apply an admin command, which `directly` sends, and return the result.
-
-    Below `bft propose` the function proposes the admin command instead, and exits.
-    """
-    if _VALID_NS in click.get_current_context().meta:
-        make_proposal(where, kind, command)
-    return call_as_admin(where, directly)
-
-
-def make_proposal(where: dict[str, Any], kind: "RequestKind", command: bytes) -> NoReturn:
-    """Propose an admin command, show the proposal, and exit."""
-    from bft.governance.pending_commands import encode_decision
-
-    context = click.get_current_context()
-    context.exit(send_decision(where, encode_decision("propose", int(kind), command, context.meta[_VALID_NS])))
-
-
-def call_as_admin(where: dict[str, Any], call_with: "Callable[[Admin], Awaitable[bytes]]") -> bytes:
-    """Connect as an administrator, make the call, and close."""
+def as_member(where: dict[str, Any], act: "Callable[[Administrator], Awaitable[T]]") -> T:
+    """Connect for the member whose directory `where` names, act, and close."""
     import asyncio
 
-    from bft.client import connect
-    from bft.client.admin import Admin
+    from bft.ops.approvals import Administrator
 
-    async def call() -> bytes:
-        async with connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client:
-            return await call_with(Admin(client))
+    async def run() -> T:
+        path, identity, timeout = where["cluster"], where["identity"], where.get("timeout", 30.0)
+        async with Administrator.open(path, identity=identity, timeout_s=timeout, report=click.echo) as own:
+            return await act(own)
 
-    return asyncio.run(call())
-
-
-def send_decision(where: dict[str, Any], decision: bytes) -> ExitCode:
-    """Send a decision about a proposal to the cluster, and print the proposal's new state.
-
-    Returns 1 if the admin command was approved and then refused.
-    """
-    from bft.governance.pending_commands import decode_proposals
-    from bft.ops.descriptions import summary
-    from bft.service.results import Error, decode_result
-
-    time_ns, deciding, (proposal,) = decode_proposals(call_as_admin(where, lambda admin: admin.decide(decision)))
-    click.echo(summary(proposal, time_ns, deciding))
-    is_refused = len(proposal.approvals) >= deciding.threshold and isinstance(decode_result(proposal.outcome), Error)
-    return ExitCode.FAILED if is_refused else ExitCode.OK
+    return asyncio.run(run())

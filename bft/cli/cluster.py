@@ -5,19 +5,31 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import as_administrator
+from bft.cli.calls import as_administrator, as_member
 from bft.cli.hints import current_hints
-from bft.cli.options import PATH, REPLICAS, AfterDirectory, Real, cluster_directory
-from bft.cli.output import Group, examples, print_table, show_transfer, warn_if_unanimous
+from bft.cli.options import (
+    PATH,
+    REPLICAS,
+    Real,
+    anyway_option,
+    cluster_directory,
+    key_options,
+    key_protection,
+    place_options,
+)
+from bft.cli.output import Group, examples, print_table, show_members, show_transfer
 from bft.errors import ExitCode
 from bft.ops.escaping import plain
 from bft.service.loader import KEY_VALUE
 from bft.service.state_machine import STORE_BYTES_MAX
 
 if TYPE_CHECKING:
+    from bft.ops.approvals import Administrator
     from bft.ops.lifecycle import NotReady, ReplicaStopped
 
-_BASE_PORT: Final = 7100
+_SERVICE: Final = click.option(
+    "--service", metavar="MODULE:CLASS", default=KEY_VALUE, show_default=True, help="The state machine to replicate."
+)
 _PORTS_APART: Final = 100  # the dashboard is as far above the admin ports as the admin ports are above the client ports
 
 
@@ -39,7 +51,6 @@ def cluster() -> None:
     epilog=examples(
         "bft cluster init mycluster",
         "bft cluster init prod -n 4 --host 10.0.0.1 --host 10.0.0.2 --host 10.0.0.3 --host 10.0.0.4 --listen 0.0.0.0",
-        "bft cluster init trade --admins north,south,west --threshold 2",
     )
 )
 @click.argument("directory", metavar="DIR", type=PATH)
@@ -51,89 +62,64 @@ def cluster() -> None:
     show_default=True,
     help="Number of replicas: 4 tolerate one faulty replica, 7 two, 3f+1 tolerate f.",
 )
-@click.option(
-    "--base-port",
-    "-p",
-    type=click.IntRange(1, 65_000),
-    default=_BASE_PORT,
-    show_default=True,
-    help="First port for replicas; the client ports are 100 higher, the admin ports 200 higher.",
-)
 @click.option("--name", help="First part of the cluster's id. Default: the directory's name.")
-@click.option(
-    "--host",
-    "hosts",
-    multiple=True,
-    help="The replicas' advertised host: give one for all, or one for each replica. Default: 127.0.0.1.",
-)
-@click.option("--listen", metavar="ADDRESS", help="Address to listen on, such as 0.0.0.0. Default: --host.")
-@click.option(
-    "--listen-admin",
-    metavar="ADDRESS",
-    default="127.0.0.1",
-    show_default=True,
-    help="Address for health, status and metrics, which are served without authentication.",
-)
-@click.option(
-    "--service", metavar="MODULE:CLASS", default=KEY_VALUE, show_default=True, help="The state machine to replicate."
-)
+@place_options
+@_SERVICE
 @click.option(
     "--store-mib",
     type=click.IntRange(1, 1 << 20),
     default=STORE_BYTES_MAX >> 20,
     show_default=True,
-    help="Size limit of the service's data, in MiB; see also `bft rights set-store-limit`.",
+    help="Size limit of the service's data, in MiB; `bft policy apply` changes it later.",
 )
-@click.option("--admins", metavar="NAME,NAME,...", help="Administrators who decide together. Default: one, `admin`.")
-@click.option("--threshold", type=click.IntRange(1), help="Approvals needed. Default: more than half.")
+@key_options
 def init(
-    directory: Path,
-    *,
-    replicas: int,
-    base_port: int,
-    name: str | None,
-    hosts: tuple[str, ...],
-    listen: str | None,
-    listen_admin: str,
-    service: str,
-    store_mib: int,
-    admins: str | None,
-    threshold: int | None,
+    directory: Path, *, name: str | None, service: str, store_mib: int, passphrase: bool, token: str | None, **plan: Any
 ) -> None:
-    """Create a cluster's files in DIR: CA, keys, certificates, configuration.
+    """Create the cluster of a single organisation in DIR: CA, keys, certificates, configuration.
 
     DIR must be new or empty. Each DIR/replica-N has everything that replica N needs: move the directory to the
-    replica's machine. DIR/ca/ca.key stays on this machine. With `--admins`, no client is admitted or granted access
-    rights until enough administrators approve.
+    replica's machine. DIR/ca and DIR/administrator.key stay on this machine. Several organisations use `bft member
+    init` and `bft cluster found` instead, so that none holds another's key.
     """
-    from bft.ops.provisioning import Plan, create_cluster, next_step
+    from bft.governance.policy import Policy
+    from bft.ops.founding import Terms, create_cluster, next_step
+    from bft.ops.provisioning import MemberPlan
 
-    if threshold and not admins:
-        raise click.UsageError("--threshold goes with --admins")
-    together = admins.split(",") if admins else []
-    plan = Plan(
-        replicas=replicas,
-        name=name,
-        service=service,
-        base_port=base_port,
-        hosts=hosts or ("127.0.0.1",),
-        listen=listen,
-        listen_admin=listen_admin,
-        store_bytes_max=store_mib << 20,
-        administrators=together,
-        threshold=threshold or (len(together) // 2 + 1 if together else 0),
-    )
-    config = create_cluster(directory, plan)
-    click.echo(
-        f"cluster {config.cluster} in {directory}: {replicas} replicas, {(replicas - 1) // 3} of them may be faulty"
-    )
-    if together:
-        click.echo(
-            f"{plan.threshold} of {', '.join(together)} decide together: move each {directory / 'clients'}/NAME to its "
-            "owner"
-        )
-        warn_if_unanimous(plan.threshold, len(together))
-    click.echo(next_step(directory, plan))
+    policy = Policy([] if store_mib << 20 == STORE_BYTES_MAX else [("store-limit", store_mib << 20)])
+    owner = MemberPlan(protection=key_protection(passphrase, token), **plan)
+    config = create_cluster(directory, owner, Terms(name=name, service=service, policy=policy))
+    n = owner.replicas
+    click.echo(f"cluster {config.cluster} in {directory}: {n} replicas, {(n - 1) // 3} of them may be faulty")
+    click.echo(next_step(directory))
+
+
+@cluster.command(epilog=examples("bft cluster found north cards/*.card --name trade --policy policy.toml"))
+@click.argument("directory", metavar="DIR", type=PATH)
+@click.argument("cards", metavar="CARD...", type=PATH, nargs=-1, required=True)
+@click.option("--name", default="consortium", show_default=True, help="First part of the cluster's id.")
+@click.option("--threshold", type=click.IntRange(1), help="Members that approve a change. Default: more than half.")
+@click.option(
+    "--policy",
+    metavar="FILE",
+    type=PATH,
+    help="The first policy (`bft policy --help`). Default: each member gets the keys below its name, with a quota.",
+)
+@_SERVICE
+@anyway_option
+def found(directory: Path, cards: tuple[Path, ...], *, policy: Path | None, **terms: Any) -> None:
+    """Make DIR/cluster.toml from the cards of all members, yours included.
+
+    DIR is your directory from `bft member init`, or a new directory if you are no member. Every member gives the same
+    cards and options, and gets the same file. Compare the fingerprint with all members before you start a replica.
+    """
+    from bft.config.cards import Card
+    from bft.config.policy import load_policy
+    from bft.ops import founding
+
+    agreed = founding.Terms(policy=None if policy is None else load_policy(policy), **terms)
+    show_members(founding.found(directory, [Card.load(path) for path in cards], agreed))
+    click.echo(f"compare the fingerprint with all members; then {founding.next_step(directory)}")
 
 
 @cluster.command(epilog=examples("bft cluster up mycluster", "bft cluster up mycluster --replica 2"))
@@ -157,7 +143,7 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up, parse_behaviours
 
     cluster = ClusterDirectory.open(directory)
-    replicas = cluster.select(replica)
+    replicas = cluster.local if cluster.outsiders and replica is None else cluster.select(replica)
     try:
         verdict = bring_up(
             cluster, replica, behaviours=parse_behaviours(behaviours, replicas), timeout_s=timeout, report=click.echo
@@ -224,12 +210,14 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import shut_down
 
-    stopped, left = shut_down(ClusterDirectory.open(directory), replica, grace_s=grace)
+    stopped, left, outsiders = shut_down(ClusterDirectory.open(directory), replica, grace_s=grace)
+    for name in outsiders:
+        click.echo(f"{name} stopped, which is no part of the cluster")
     for number, killed in stopped.items():
         click.echo(f"replica {number} {'had to be killed' if killed else 'stopped'}")
     for text in left:
         click.echo(text)
-    if not stopped and not left:
+    if not (stopped or left or outsiders):
         click.echo("nothing runs")
     return ExitCode.FAILED if left else ExitCode.OK
 
@@ -244,10 +232,10 @@ def status(directory: Path, as_json: bool) -> int:
     than the request timeout. Exits with 7 when the cluster makes no progress.
     """
     from bft.cli.output import print_json, print_table
-    from bft.ops.directory import ClusterDirectory
     from bft.ops.health import cluster_status
+    from bft.ops.observation import open_present
 
-    condition = cluster_status(ClusterDirectory.open(directory))
+    condition = cluster_status(open_present(directory))
     if as_json:
         print_json(condition)
     else:
@@ -263,18 +251,22 @@ def status(directory: Path, as_json: bool) -> int:
 @cluster_directory
 @click.option("--image", required=True, help="The container image, built from deploy/Dockerfile.")
 @click.option("--storage", metavar="SIZE", default="16Gi", show_default=True, help="Size of each replica's volume.")
-def kubernetes(directory: Path, image: str, storage: str) -> None:
+@click.option("--public", is_flag=True, help="Give each replica a load balancer, for peers and clients elsewhere.")
+def kubernetes(directory: Path, **options: Any) -> None:
     """Print the Kubernetes objects that run the replicas in DIR as JSON, private keys included.
 
-    Create the cluster with `--host bft-0 --host bft-1 ...`: the hosts become the names of the Services. Applying the
-    objects again restarts no replica. The output includes a new replica that `bft cluster reconfigure` is waiting for.
+    Create the cluster with `--host bft-0 --host bft-1 ...`: the hosts become the names of the Services. A member of
+    several gives --public, and points its public host at the load balancer. Applying the objects again restarts no
+    replica. The output includes a new replica that waits to be added.
     """
     from bft.cli.output import print_json
-    from bft.config import load_cluster
+    from bft.ops.directory import local_epochs
     from bft.ops.kubernetes import manifests
+    from bft.ops.observation import open_present
     from bft.ops.reconfiguration import replica_directories
 
-    print_json(manifests(load_cluster(directory), replica_directories(directory), image=image, storage=storage))
+    open_present(directory)  # brings the files up to date, so that no removed replica is printed
+    print_json(manifests(local_epochs(directory), replica_directories(directory), **options))
 
 
 def _show_log(error: "ReplicaStopped | NotReady") -> None:
@@ -338,9 +330,9 @@ def dashboard(directory: Path, listen: str, port: int | None) -> None:
 
     from bft.config import Address
     from bft.ops.dashboard.server import serve
-    from bft.ops.directory import ClusterDirectory
+    from bft.ops.observation import open_present
 
-    cluster = ClusterDirectory.open(directory)
+    cluster = open_present(directory)
     if port is None:
         port = (cluster.admin_address(0).port + _PORTS_APART) % 65_536
     asyncio.run(
@@ -355,50 +347,63 @@ def dashboard(directory: Path, listen: str, port: int | None) -> None:
     epilog=examples(
         "bft cluster reconfigure mycluster --replicas 7",
         "bft cluster reconfigure prod --replace 2 --host 10.0.0.9",
+        "bft cluster reconfigure prod --move 2 --host 10.0.0.9",
     )
 )
 @cluster_directory
-@click.option("--replicas", "-n", type=REPLICAS, help="The new number of replicas.")
-@click.option("--replace", "replaced", metavar="ID", type=click.IntRange(0), help="Replace this replica.")
-@click.option("--host", "hosts", multiple=True, help="Host of each new replica. Default: replica 0's.")
+@click.option("--replicas", "-n", type=REPLICAS, help="Add or remove replicas until the cluster has so many.")
+@click.option("--replace", "replaced", metavar="ID", type=click.IntRange(0), help="Replace this replica by a new one.")
+@click.option("--move", "moved", metavar="ID", type=click.IntRange(0), help="Give this replica another address.")
+@click.option("--remove", "removed", metavar="ID", type=click.IntRange(0), help="The last replica gets this one's id.")
+@click.option("--cancel", is_flag=True, help="Give up the new replica that an interrupted command waited for.")
+@click.option("--host", "hosts", multiple=True, help="Host of each new replica. Default: your first replica's.")
 @click.option("--base-port", "-p", type=click.IntRange(1, 65_000), help="First port of the new replicas.")
 @click.option("--listen", metavar="ADDRESS", help="As for `bft cluster init`.")
+@anyway_option
 @as_administrator
 def reconfigure(
     directory: Path,
     *,
     replicas: int | None,
     replaced: int | None,
+    moved: int | None,
+    removed: int | None,
+    cancel: bool,
     hosts: tuple[str, ...],
     base_port: int | None,
     listen: str | None,
+    anyway: bool,
     identity: str,
 ) -> None:
-    """Add, remove or replace replicas of the running cluster in DIR, one at a time and without downtime.
+    """Add, replace, move or remove your replicas in the running cluster, one at a time and without downtime.
 
     Clients notice nothing, and find the current replicas automatically. A new replica gets the state first, and then
     the cluster adds the replica. For a replica on another machine, the command says how to start the replica there, and
-    waits. After an interrupt, run the command again. Where several administrators decide, the command waits for the
-    approval of each change.
+    waits. Where several members decide, the command waits for the approval of each change. After an interrupt, run the
+    command again.
     """
-    if (replicas is None) == (replaced is None):
-        raise click.UsageError("say how many --replicas there are to be, or which one to --replace")
-    import asyncio
+    if sum(each is not None for each in (replicas, replaced, moved, removed)) + cancel != 1:
+        raise click.UsageError("give one of --replicas, --replace, --move, --remove and --cancel")
+    if moved is not None and not (hosts or base_port):
+        raise click.UsageError("--move goes with --host or --base-port")
+    from bft.ops.reconfiguration import OwnReplicas, Site
 
-    from bft.ops.reconfiguration import Site, change_members
+    sites = [Site(host, base_port, listen) for host in hosts or (None,)]
 
-    sites = [Site(host, base_port and base_port + place, listen) for place, host in enumerate(hosts or (None,))]
-    asyncio.run(
-        change_members(
-            directory,
-            replicas=replicas,
-            replaced=replaced,
-            sites=sites,
-            identity=identity,
-            report=click.echo,
-            progress=show_transfer,
-        )
-    )
+    async def change(administrator: "Administrator") -> None:
+        own = OwnReplicas(administrator, identity=identity, anyway=anyway, progress=show_transfer)
+        if replicas is not None:
+            await own.resize(replicas, sites)
+        elif replaced is not None:
+            await own.replace(replaced, sites[0])
+        elif moved is not None:
+            await own.move(moved, sites[0])
+        elif removed is not None:
+            await own.remove(removed)
+        else:
+            click.echo("the new replica is given up" if await own.cancel() else "no replica is being added")
+
+    as_member({"cluster": directory, "identity": identity}, change)
 
 
 @cluster.command(epilog=examples("bft cluster upgrade mycluster", "bft cluster upgrade mycluster --without 3"))
@@ -418,47 +423,13 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
     Run the command after the new version is installed everywhere: until then new replicas execute as the old replicas
     do. The cluster keeps serving meanwhile. There is no way back to the old version.
     """
-    from bft.ops.directory import ClusterDirectory
-    from bft.ops.observation import observe
+    from bft.ops.observation import observe, open_present
     from bft.ops.upgrade import claimed_versions, upgrade_cluster
 
-    cluster = ClusterDirectory.open(directory)
+    cluster = open_present(directory)
     seen = observe(cluster)
     print_table(
         ("replica#", "executes by", "knows"),
         [(str(o.id), *(map(str, claimed_versions(o)) if o.reachable else ("", "no answer"))) for o in seen],
     )
     upgrade_cluster(cluster, seen, identity=identity, without=without, timeout_s=timeout, report=click.echo)
-
-
-@cluster.command(cls=AfterDirectory, epilog=examples("bft cluster administrators trade north south west --threshold 2"))
-@cluster_directory
-@click.argument("names", metavar="NAME...", nargs=-1, required=True)
-@click.option("--threshold", type=click.IntRange(1), help="Approvals needed. Default: more than half.")
-@as_administrator
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-def administrators(directory: Path, *, names: tuple[str, ...], threshold: int | None, identity: str, yes: bool) -> None:
-    """Let several administrators decide together from now on, in place of the CA in DIR.
-
-    First give each administrator a certificate with `bft ca issue DIR NAME --admin`, and have each connect once with
-    `bft proposals`, so that a wrong key locks no administrator out. All clients that the CA certified stay.
-
-    There is no way back. Later, `bft propose administrators` changes the set of administrators.
-    """
-    from bft.ops.administrators import appoint, plan_appointment
-
-    plan = plan_appointment(directory, names, threshold)
-    click.echo(f"{plan.threshold} of these administrators will decide:")
-    for name, certificate in plan.deciding.items():
-        click.echo(f"  {name} with the key {certificate.public_key.hex()}")
-    click.echo(f"these clients stay: {', '.join(sorted(plan.staying)) or 'none'}")
-    for subject, key in dict.fromkeys((found.subject_identity, found.public_key) for found in plan.dropped):
-        click.echo(f"loses access, because a name has one key: {subject.role} {subject.name} with the key {key.hex()}")
-    warn_if_unanimous(plan.threshold, len(plan.deciding))
-    click.echo("the CA alone will admit nobody and change nothing any more, and there is no way back")
-    if not yes and not click.confirm("let them decide?"):
-        return
-    appoint(directory, plan, identity=identity)
-    click.echo(
-        current_hints().complete("they decide from now on, with `bft propose`; `bft proposals` lists what waits")
-    )

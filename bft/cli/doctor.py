@@ -20,9 +20,9 @@ def doctor(directory: Path, as_json: bool) -> int:
     Asks every replica twice, a second apart. Exits with 7 when the cluster makes no progress.
     """
     from bft.ops.diagnosis import diagnose
-    from bft.ops.directory import ClusterDirectory
+    from bft.ops.observation import open_present
 
-    cluster = ClusterDirectory.open(directory)
+    cluster = open_present(directory)
     verdict, notes = diagnose(cluster)
     findings, notes = ([current_hints().complete(line) for line in lines] for lines in (verdict.findings, notes))
     if as_json:

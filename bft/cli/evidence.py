@@ -33,10 +33,10 @@ def list_evidence(directory: Path, save: Path | None, as_json: bool) -> None:
 
     Only proofs that verify on this machine are shown.
     """
-    from bft.ops.directory import ClusterDirectory
     from bft.ops.evidence import collect
+    from bft.ops.observation import open_present
 
-    found = collect(ClusterDirectory.open(directory), report=partial(click.echo, err=True))
+    found = collect(open_present(directory), report=partial(click.echo, err=True))
     _print(found, save, where="held by", none="no replica holds evidence", as_json=as_json)
 
 
@@ -69,19 +69,23 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     Exits with 8 when FILE proves nothing.
     """
     from bft.ops.evidence import describe, verify_file
-    from bft.proofs.epochs import public_epochs
+    from bft.proofs.epochs import load_epochs
 
-    proven = verify_file(file, public_epochs(cluster))
+    proven = verify_file(file, load_epochs(cluster))
     warn_of_retired(proven.retired)
     proof = proven.evidence
     found = describe(proof)
     if as_json:
-        print_json({"valid": True, "cluster": proven.cluster, "epoch": proven.epoch, "retired": proven.retired} | found)
+        where = {"cluster": proven.cluster, "fingerprint": proven.fingerprint, "epoch": proven.epoch}
+        print_json({"valid": True} | where | found | {"member": proven.member, "retired": proven.retired})
         return
-    at = f"view {found['view']}" + ("" if found["seq"] is None else f", sequence number {found['seq']}")
+    places = {"view": found["view"], "sequence number": found["seq"]}
+    at = ", ".join(f"{name} {number}" for name, number in places.items() if number is not None)
     click.echo(f"valid: replica {proof.accused} of {proven.cluster} signed {_what(proof)} for {at}")
     click.echo(f"  one says       {found['first']}")
     click.echo(f"  the other says {found['second']}")
+    click.echo(f"  member         {proven.member}")
+    click.echo(f"  fingerprint    {proven.fingerprint}")
 
 
 def _what(proof: "Evidence") -> str:

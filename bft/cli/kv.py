@@ -356,7 +356,7 @@ def status(*, as_json: bool, **where: Any) -> None:
         click.echo(f"revision {found.revision}, watch since {found.oldest} or later")
         click.echo(f"keys: {found.keys}, bytes: {found.size}, leases and keys with a ttl: {found.expiring}")
         if found.is_full:
-            click.echo("the store is full: delete keys, or raise the limit with `bft rights set-store-limit`")
+            click.echo("the store is full: delete keys, or raise the limit with `bft policy apply`")
         if found.alarms:
             click.echo(f"alarms: {', '.join(map(str, found.alarms))}; clear them with `etcdctl alarm disarm`")
 

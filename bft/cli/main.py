@@ -24,12 +24,13 @@ _COMMANDS: Final = {
     "call": ("bft.cli.call", "call", "Have a service of your own execute an operation."),
     "backup": ("bft.cli.backup", "backup", "Save the certified state to a file, or verify a backup."),
     "restore": ("bft.cli.backup", "restore", "Make a new cluster that begins with a backup."),
-    "ca": ("bft.cli.ca", "ca", "Show, issue, renew and revoke the cluster's certificates."),
-    "rights": ("bft.cli.rights", "rights", "Manage access control and quotas."),
-    "audit": ("bft.cli.audit", "audit", "List changes to access rights, quotas and members."),
-    "propose": ("bft.cli.propose", "propose", "Ask the other administrators to approve an admin command."),
-    "proposals": ("bft.cli.propose", "proposals", "List the administrators' proposals and approvals."),
-    "approve": ("bft.cli.propose", "approve", "Approve another administrator's proposal."),
+    "ca": ("bft.cli.ca", "ca", "Show, issue, renew and revoke your member's certificates."),
+    "policy": ("bft.cli.policy", "policy", "Show and change roles, grants, quotas and the store's limit."),
+    "member": ("bft.cli.member", "member", "Make a member's keys and card; let members join and leave."),
+    "proposals": ("bft.cli.proposals", "proposals", "Show the admin commands that wait for approval."),
+    "approve": ("bft.cli.proposals", "approve", "Approve another member's proposal."),
+    "withdraw": ("bft.cli.proposals", "withdraw", "Withdraw your member's proposal."),
+    "audit": ("bft.cli.audit", "audit", "List all changes of the policy and the members."),
     "evidence": ("bft.cli.evidence", "evidence", "List, save, audit and verify proofs of misbehaviour."),
     "receipt": ("bft.cli.receipt", "receipt", "Verify proofs of results."),
     "doctor": ("bft.cli.doctor", "doctor", "Diagnose a cluster, and suggest remedies."),
@@ -159,10 +160,8 @@ def run(arguments: list[str]) -> int:
 
 # The replicas' refusals are part of the replicated state, and therefore name no command of the CLI.
 _COMMAND_FOR: Final = {
-    "needs_approval": "bft propose",
     "no_proposal": "bft proposals",
-    "no_space": "bft rights set-store-limit",
-    "one_administrator": "bft cluster administrators",
+    "no_space": "bft policy apply",
 }
 
 

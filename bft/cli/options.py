@@ -5,12 +5,15 @@ import os
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.errors import EnvironmentFailure
+
+if TYPE_CHECKING:
+    from bft_crypto.key_files import Protection
 
 # click checks nothing: the code that opens a file reports a problem more precisely, with the right exit code.
 PATH: Final = click.Path(path_type=Path, readable=False)
@@ -116,6 +119,59 @@ class OperandCommand(click.Command):
                 raise
             hint = f"{error.message.rstrip('.')}; a word that begins so stands after `--`"
             raise click.NoSuchOption(error.option_name, hint, ctx=ctx) from error
+
+
+anyway_option = click.option("--anyway", is_flag=True, help="Go on even if a single member could then harm the others.")
+_PLACE_OPTIONS: Final = (
+    click.option(
+        "--host",
+        "hosts",
+        multiple=True,
+        default=["127.0.0.1"],
+        help="The replicas' advertised host: give one for all, or one for each replica. Default: 127.0.0.1.",
+    ),
+    click.option(
+        "--base-port",
+        "-p",
+        type=click.IntRange(1, 65_000),
+        default=7100,
+        show_default=True,
+        help="First port for replicas; the client ports are 100 higher, the admin ports 200 higher.",
+    ),
+    click.option("--listen", metavar="ADDRESS", help="Address to listen on, such as 0.0.0.0. Default: --host."),
+    click.option(
+        "--listen-admin",
+        metavar="ADDRESS",
+        default="127.0.0.1",
+        show_default=True,
+        help="Address for health, status and metrics, which are served without authentication.",
+    ),
+)
+
+
+def place_options(command: F) -> F:
+    """Add the options that say where new replicas run; the names are those of `MemberPlan`."""
+    for option in reversed(_PLACE_OPTIONS):
+        command = option(command)
+    return command
+
+
+def key_options(command: F) -> F:
+    """Add the options that protect a new CA's and administrator's key."""
+    token = click.option("--token", metavar="URI", help="Make both keys in a PKCS#11 token.  [PIN: BFT_PIN]")
+    passphrase = click.option(
+        "--passphrase", is_flag=True, help="Encrypt the CA's and the administrator's key.  [or: BFT_PASSPHRASE]"
+    )
+    return passphrase(token(command))
+
+
+def key_protection(passphrase: bool, token: str | None) -> "Protection":
+    """What the `key_options` ask for.  Raises ConfigurationError."""
+    from bft.ops.certificates import unusable_is_misconfigured
+    from bft_crypto.key_files import Protection
+
+    with unusable_is_misconfigured():
+        return Protection(passphrase, token)
 
 
 def offline(command: F) -> F:

@@ -10,6 +10,8 @@ import click
 if TYPE_CHECKING:
     from rich.table import Table
 
+    from bft.config import ClusterConfig
+
 
 class Group(click.Group):
     """A group whose help shows the whole first sentence of each command; click would cut a long sentence."""
@@ -78,7 +80,23 @@ def warn_of_retired(signers: Iterable[int]) -> None:
         click.echo(f"warning: retired keys signed this (replicas {listed}): {advice}", err=True)
 
 
-def warn_if_unanimous(threshold: int, administrators: int) -> None:
-    """Warn if a single lost key would block all admin commands."""
-    if threshold == administrators > 1:
-        click.echo("all of them are needed, so one lost key would end all changes: a lower --threshold is safer")
+def show_members(config: "ClusterConfig") -> None:
+    """Print the members of an epoch, and the fingerprint that the members compare."""
+    rows = [
+        (
+            member.name,
+            short(member.administrator.hex()),
+            ", ".join([short(authority.public_raw.hex()) for authority in member.authorities]),
+            ", ".join([f"{entry.id} at {entry.peer}" for entry in config.replicas if entry.member == member.name]),
+        )
+        for member in config.members
+    ]
+    print_table(("member", "administrator's key", "CA's key", "replicas"), rows)
+    n, members = len(config.replicas), len(config.members)
+    click.echo(
+        f"cluster {config.cluster}, epoch {config.epoch}: {(n - 1) // 3} of {n} replicas may be faulty, and "
+        f"{config.threshold} of {members} members decide"
+    )
+    if config.threshold == members > 1:
+        click.echo("all members are needed, so one lost key would end all changes: a lower threshold is safer")
+    click.echo(f"fingerprint: {config.fingerprint}")

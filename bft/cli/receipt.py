@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.options import offline
+from bft.cli.options import PATH, offline
 from bft.cli.output import Group, examples, warn_of_retired
 from bft.errors import VerificationFailed
 from bft.service.loader import KEY_VALUE
@@ -40,12 +40,12 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     with 8 when FILE proves nothing.
     """
     from bft.cli.output import print_json
-    from bft.proofs.epochs import public_epochs
+    from bft.proofs.epochs import load_epochs
     from bft.proofs.receipt import Receipt
     from bft.proofs.state_proof import StateProof, is_state_proof
     from bft.service.results import Ok
 
-    epochs = public_epochs(cluster)
+    epochs = load_epochs(cluster)
     config = epochs.current
     try:
         if is_state_proof(file):
@@ -68,6 +68,23 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     click.echo(f"  and was told     {said}")
     click.echo(f"  at               {_moment(verified.time_ns)} by the cluster's clock")
     click.echo(f"  sequence number  {verified.seq}")
+    click.echo(f"  vouched for by   {', '.join(dict.fromkeys(verified.members))}")
+    click.echo(f"  fingerprint      {verified.fingerprint}")
+
+
+@receipt.command(epilog=examples("bft receipt page --out verify.html"))
+@click.option("--out", type=PATH, required=True, help="The HTML file to write.")
+def page(out: Path) -> None:
+    """Write a web page that verifies receipts, state proofs and evidence, for people who do not have bft.
+
+    The page is one file, is the same for every cluster, and uses no network.
+    """
+    from importlib.resources import files
+
+    from bft.proofs.envelope import save_whole
+
+    save_whole(out, (files("bft.proofs") / "verify.html").read_bytes())
+    click.echo(f"{out}: open the file in a browser, and drop a proof and cluster.toml on the page")
 
 
 def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
@@ -83,15 +100,29 @@ def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
             raise VerificationFailed("the value is no entry of the key-value service") from error
     warn_of_retired(proven.retired)
     if as_json:
-        fields = {"cluster": proven.cluster, "epoch": proven.epoch, "seq": proven.seq, "time_ns": proven.time_ns}
+        fields = {"seq": proven.seq, "time_ns": proven.time_ns}
         encoded = None if value is None else base64.b64encode(value).decode()
         held = {"key_base64": base64.b64encode(key).decode(), "value_base64": encoded}
-        print_json({"valid": True} | fields | held | {"signers": list(proven.signers), "retired": proven.retired})
+        print_json({"valid": True} | fields | held | _vouching(proven))
         return
     click.echo(f"valid: replicas {', '.join(map(str, proven.signers))} of {proven.cluster} signed this, a quorum")
-    click.echo(f"  key         {_cut(_plain(key))}")
-    click.echo(f"  held        {'nothing' if value is None else _cut(_plain(value))}")
-    click.echo(f"  checkpoint  {proven.seq}, at {_moment(proven.time_ns)} by the cluster's clock")
+    click.echo(f"  key             {_cut(_plain(key))}")
+    click.echo(f"  held            {'nothing' if value is None else _cut(_plain(value))}")
+    click.echo(f"  checkpoint      {proven.seq}, at {_moment(proven.time_ns)} by the cluster's clock")
+    click.echo(f"  vouched for by  {', '.join(dict.fromkeys(proven.members))}")
+    click.echo(f"  fingerprint     {proven.fingerprint}")
+
+
+def _vouching(proven: "Verified | ProvenState") -> dict[str, Any]:
+    """The cluster and the signers, as JSON."""
+    return {
+        "cluster": proven.cluster,
+        "fingerprint": proven.fingerprint,
+        "epoch": proven.epoch,
+        "signers": list(proven.signers),
+        "members": list(proven.members),
+        "retired": list(proven.retired),
+    }
 
 
 def document(verified: "Verified") -> dict[str, Any]:
@@ -99,9 +130,7 @@ def document(verified: "Verified") -> dict[str, Any]:
     from bft.service.results import Ok
 
     result = verified.result
-    return {
-        "cluster": verified.cluster,
-        "epoch": verified.epoch,
+    return _vouching(verified) | {
         "client": verified.client.hex(),
         "name": verified.name,
         "session": verified.session,
@@ -112,8 +141,6 @@ def document(verified: "Verified") -> dict[str, Any]:
         "error": None if isinstance(result, Ok) else {"code": result.code, "message": result.message},
         "seq": verified.seq,
         "time_ns": verified.time_ns,
-        "signers": list(verified.signers),
-        "retired": list(verified.retired),
     }
 
 

@@ -11,7 +11,7 @@ from bft.client.identity import ClientIdentity
 from bft.codec import FrameMessage, FrameSplitter, Hello, Inspect, Limits, MessageType, decode_body, encode_frame
 from bft.config import ClusterConfig
 from bft.errors import InvalidMessage
-from bft_crypto.certificates import InvalidCertificate
+from bft_crypto.certificates import InvalidCertificate, verify_issued
 from bft_crypto.tls import peer_certificate
 
 ANSWER_S: Final = 10.0
@@ -41,6 +41,8 @@ class AdminConnection:
                     kind, body = self._frames.pop(0)
                     if kind == MessageType.REFUSAL:
                         raise BadResponse(decode_body(kind, body, self._limits).unverified.reason)
+                    if kind == MessageType.EPOCH_PROOFS:
+                        raise BadResponse("is in a later epoch")
                     if kind != MessageType.HELLO:
                         return kind, body
                 try:
@@ -63,10 +65,10 @@ async def connected(config: ClusterConfig, replica: int, identity: ClientIdentit
         reader, writer = await asyncio.open_connection(entry.client.host, entry.client.port, ssl=identity.context)
     try:
         try:
-            certificate = peer_certificate(writer.get_extra_info("ssl_object"))
+            certificate = verify_issued(peer_certificate(writer.get_extra_info("ssl_object")), config.authorities)
         except InvalidCertificate as error:
             raise BadResponse(str(error)) from error
-        if certificate.public_key.raw != entry.public_key:
+        if config.replica_of(certificate) != replica:
             raise BadResponse(f"{certificate.subject_identity.uri} answers there")
         subject = identity.subject
         writer.write(encode_frame(Hello(config.cluster, config.epoch, subject.role, subject.name)))

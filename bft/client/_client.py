@@ -54,7 +54,7 @@ def connect(
     """
     place = Path(path)
     epochs = load_epochs(place)
-    loaded = load_identity(identity_directory(place, identity), epochs.current)
+    loaded = load_identity(identity_directory(place, identity))
     store = store_beside(place)
     return Client(epochs, loaded, timeout=timeout, settings=settings, session=session, store=store)
 

@@ -25,6 +25,7 @@ from bft.core.quorum import Quorums
 from bft.errors import BftError, NoQuorum, Timeout
 from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, ConnectionSettings
 from bft.proofs.epochs import Epochs
+from bft_crypto.certificates import InvalidCertificate, verify_issued
 
 # The reasons that a replica gives at a connection limit, and advice for the user.
 _FULL: Final = {
@@ -112,21 +113,31 @@ class ClusterConnection:
         for replica in self.replicas:
             addresses.setdefault(replica.last_error or "connected, no session yet", []).append(replica.address)
         reasons = "; ".join(f"{', '.join(some)}: {reason}" for reason, some in addresses.items())
-        _log.info("trying to reach cluster %s for up to %g s: %s", self._cluster.cluster, timeout, reasons)
+        cluster = self._cluster.cluster
+        _log.info("trying to reach cluster %s for up to %g s: %s%s", cluster, timeout, reasons, self._issuer_doubt())
+
+    def _issuer_doubt(self) -> str:
+        """The likely reason why replicas hang up without a word, to be appended to a message; or nothing."""
+        try:
+            verify_issued(self._identity.certificate, self._cluster.authorities)
+        except InvalidCertificate as error:
+            return f"; as far as is known here, {error} of {self._identity.subject.name}: is it for another cluster?"
+        return ""
 
     def _replicas_needed(self, *, session: bool) -> int:
         return Quorums.of(self._cluster.parameters.n).weak if session else 1
 
     def _dial(self) -> None:
         settings = ConnectionSettings(
-            self._cluster.domain,
+            self._cluster,
             self._identity.subject,
             self._limits,
             self._limits.sdk,
             waiting_bytes_max=WAITING_BYTES_MAX,
         )
         self._connections = tuple(
-            ReplicaConnection(entry, self._identity.context, settings, self) for entry in self._cluster.replicas
+            ReplicaConnection(self._cluster, entry.id, self._identity.context, settings, self)
+            for entry in self._cluster.replicas
         )
         self._running = asyncio.create_task(self._run_connections(), name="bft client connections")
         self._running.add_done_callback(self._on_stopped)
@@ -145,6 +156,10 @@ class ClusterConnection:
     def cluster(self) -> ClusterConfig:
         """The configuration of the current epoch."""
         return self._cluster
+
+    @property
+    def epochs(self) -> Epochs:
+        return self._epochs
 
     def check_open(self) -> None:
         """Raise the reason if the connections have ended, because no answer would come."""
@@ -304,7 +319,7 @@ class ClusterConnection:
         needed = self._replicas_needed(session=session)
         if up < needed:
             text = f"connected to {up} of {len(self._connections)} replicas, needs {needed}: {errors}"
-            return NoQuorum(text, replies=up)
+            return NoQuorum(text + self._issuer_doubt(), replies=up)
         text = "no session was opened in time"
         return Timeout(f"{text}: {errors}" if errors else text, ambiguous=False)
 

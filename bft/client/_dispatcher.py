@@ -98,7 +98,7 @@ class Dispatcher:
         # Makes the error for every call from now on: a new instance each time, because an error keeps its traceback.
         self._failure: Callable[[bool], BftError] | None = None
         self._on_registered: list[Waiter] = []
-        self._revoked_by: dict[str, set[ReplicaId]] = {reason: set() for reason in _REVOKED}
+        self._revoked_by: set[ReplicaId] = set()
 
     # --- observable state
 
@@ -187,7 +187,7 @@ class Dispatcher:
         self._quorums = Quorums.of(cluster.parameters.n)
         self._views = ViewTracker(self._quorums, cluster.parameters.begins.view)
         self._vouchers.clear()
-        self._revoked_by = {reason: set() for reason in _REVOKED}
+        self._revoked_by.clear()
         exchanges = list(self._outstanding())
         for exchange in (*exchanges, *[each.in_place_of for each in exchanges if each.in_place_of is not None]):
             signed = signer.sign(exchange.request.message)
@@ -212,8 +212,7 @@ class Dispatcher:
 
     def on_connected(self, replica: ReplicaId, now: float) -> None:
         """Send the requests that this replica may have missed."""
-        for senders in self._revoked_by.values():
-            senders.discard(replica)
+        self._revoked_by.discard(replica)
         for exchange in self._outstanding():
             if exchange.attempts > 1 or replica == self.primary or not self._connections.is_up(self.primary):
                 self._connections.send(replica, exchange.frame)
@@ -261,12 +260,10 @@ class Dispatcher:
         If there is no capacity, the client backs off.  A replica counts once for each transmission, so a faulty replica
         that keeps refusing does not postpone the retransmission for ever.
         """
-        if (senders := self._revoked_by.get(refusal.reason)) is not None:
-            senders.add(sender)
-            # A replica that is behind, or has just joined, may not know yet that the client was admitted.
-            may_change = refusal.reason == Rejection.NOT_ADMITTED
-            if len(senders) == (self._quorums.quorum if may_change else self._quorums.weak):
-                self.close(_REVOKED[refusal.reason])
+        if refusal.reason == Rejection.REVOKED:
+            self._revoked_by.add(sender)
+            if len(self._revoked_by) == self._quorums.weak:
+                self.close(_not_authorised("this client's certificate is revoked"))
             return
         exchange = self._find(refusal.session, refusal.number)
         if exchange is None or sender in exchange.refused_by:
@@ -474,11 +471,6 @@ _NO_CAPACITY: Final[dict[str, str]] = {
 }
 # Reasons of a refusal after which a small no-op takes the request's place.
 _NOT_ORDERED: Final[set[str]] = {Rejection.UPGRADE_REFUSED, Rejection.NO_SESSION}
-# Reasons of a refusal that close the client when f+1 replicas agree.
-_REVOKED: Final[dict[str, Callable[[bool], BftError]]] = {
-    Rejection.REVOKED: _not_authorised("this client's certificate is revoked"),
-    Rejection.NOT_ADMITTED: _not_authorised(f"{Rejection.NOT_ADMITTED}: `bft propose admit`"),
-}
 
 
 def _fail(waiter: Waiter, error: BftError) -> None:

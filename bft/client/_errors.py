@@ -6,7 +6,7 @@ from bft.errors import BftError, ExitCode, VerificationFailed
 
 
 class NotAuthorised(BftError):
-    """The replicas refuse the client's certificate as expired, revoked, not admitted, or issued by another CA.
+    """The replicas refuse the client's certificate as expired, revoked, or issued by no CA of a member.
 
     With `ambiguous` the operation was sent and may have executed.
     """

@@ -8,11 +8,10 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from bft.client._retry import Backoff
-from bft.config import ReplicaEntry
+from bft.config import ClusterConfig
 from bft.errors import InvalidMessage
 from bft.net.connection import SHUTDOWN_TIMEOUT_S, Connection, ConnectionRefused, ConnectionSettings
 from bft.net.tcp import dial, explain, keep_alive
-from bft_crypto.certificates import Role
 
 PAUSE_MIN_S: Final = 0.05
 PAUSE_MAX_S: Final = 2.0
@@ -87,14 +86,20 @@ class FairReader:
 class ReplicaConnection:
     """The connection to one replica.
 
-    Only the holder of the key that cluster.toml pins for the replica is admitted.  So every frame on the connection is
+    Only the holder of the key that the members pinned for the replica is admitted.  So every frame on the connection is
     authenticated as the replica's, also without a signature.
     """
 
     def __init__(
-        self, entry: ReplicaEntry, context: ssl.SSLContext, settings: ConnectionSettings, owner: ConnectionOwner
+        self,
+        cluster: ClusterConfig,
+        replica: int,
+        context: ssl.SSLContext,
+        settings: ConnectionSettings,
+        owner: ConnectionOwner,
     ) -> None:
-        self._entry: Final = entry
+        self._cluster: Final = cluster
+        self._id: Final = replica
         self._context = context
         self._settings = settings
         self._owner = owner
@@ -146,7 +151,7 @@ class ReplicaConnection:
         """Open a connection and wait until the connection ends; return the reason."""
         connection = Connection(self, self._settings, follow=self._owner.follow)
         try:
-            transport = await dial(connection, self._entry.client, self._context)
+            transport = await dial(connection, self._cluster.replicas[self._id].client, self._context)
         except Exception as error:  # noqa: BLE001 (the resolver raises UnicodeError for some hosts, for example)
             return explain(error)
         try:
@@ -163,12 +168,9 @@ class ReplicaConnection:
     # --- the handler of the connection
 
     def admit(self, connection: Connection) -> None:
-        certificate = connection.certificate
-        subject = certificate.subject_identity
-        if subject.role is not Role.REPLICA or subject.name != str(self._entry.id):
-            raise ConnectionRefused(f"at its address answers {subject.role} {subject.name}")
-        if certificate.public_key.raw != self._entry.public_key:
-            raise ConnectionRefused("its key is not the one that cluster.toml pins")
+        if self._cluster.replica_of(connection.certificate) != self._id:
+            uri = connection.certificate.subject_identity.uri
+            raise ConnectionRefused(f"at its address answers {uri}, and not the key that the members pinned")
 
     def opened(self, connection: Connection) -> None:
         self._open = connection
@@ -176,7 +178,7 @@ class ReplicaConnection:
         self.last_error = ""
         self._opened_at = asyncio.get_running_loop().time()
         if not self._is_abandoned:
-            self._owner.on_up(self._entry.id)
+            self._owner.on_up(self._id)
 
     def received(self, connection: Connection, frames: Frames) -> None:
         if self._reader is not None:
@@ -187,8 +189,8 @@ class ReplicaConnection:
             self._open = None
             self.last_error = reason or "the replica closed the connection"
             if not self._is_abandoned:
-                self._owner.on_down(self._entry.id)
+                self._owner.on_down(self._id)
 
     def _on_frames(self, frames: Frames) -> None:
         if not self._is_abandoned:
-            self._owner.on_frames(self._entry.id, frames)
+            self._owner.on_frames(self._id, frames)

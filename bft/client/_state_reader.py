@@ -46,11 +46,13 @@ class StateReader:
         self._sync: StateSync | None = None
         self._target: CheckpointCertificate | None = None
         self._bytes = 0
+        if config.epoch:
+            self._aim_at(CheckpointCertificate((), config.parameters.begins))
 
     async def read(self, *, at_least: Seq = 0) -> tuple[bytes, Snapshot]:
         """The state at checkpoint ``at_least`` or later, and the checkpoint's certificate as a frame body.
 
-        Raises NoQuorum when no replica helps.
+        The certificate is empty for the checkpoint with which the epoch began.  Raises NoQuorum when no replica helps.
         """
         reasons: dict[int, str] = {}
         replicas = range(len(self._config.replicas))
@@ -61,7 +63,8 @@ class StateReader:
                 break
             await asyncio.sleep(_POLL_PAUSE_S)
         else:
-            raise NoQuorum(f"checkpoint {at_least} did not become stable in time")
+            why = f": {by_reason(reasons)}" if reasons else ""
+            raise NoQuorum(f"no replica showed checkpoint {at_least} as stable in time{why}")
         left = dict.fromkeys(sorted(replicas, key=reasons.__contains__), _TRIES)  # replicas that just failed are last
         while left:
             for replica in tuple(left):
@@ -102,10 +105,13 @@ class StateReader:
         if kind != MessageType.STABLE_CHECKPOINT:
             raise BadResponse(_NONE_YET)
         certificate = self._verify(body, self._config)
-        if self._target is None or certificate.seq > self._target.seq:
-            root, before = certificate.root, self._sync
-            self._sync = StateSync(root, self._blocks) if before is None else before.towards(root)
-            self._target = certificate
+        if certificate.seq > self._newest:
+            self._aim_at(certificate)
+
+    def _aim_at(self, certificate: CheckpointCertificate) -> None:
+        root, before = certificate.root, self._sync
+        self._sync = StateSync(root, self._blocks) if before is None else before.towards(root)
+        self._target = certificate
 
     async def _read_nodes(self, replica: int, connection: AdminConnection) -> tuple[bytes, Snapshot] | None:
         """The state; None if the replica did not complete the transfer within a time slice."""

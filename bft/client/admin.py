@@ -1,130 +1,158 @@
 """The admin calls behind the commands of `bft`. An application needs no admin call.
 
-async with bft.connect("demo", identity="admin") as client:
-        await Admin(client).rights(encode_access_command("enable"))
-
-The requests of `Admin` are ordered and executed by the cluster.  `inspect`, `connected` and `StateReader` ask a single
-replica instead.
+The requests of `Admin` are ordered and executed by the cluster.  `inspect`, `connected`, `discover` and `StateReader`
+ask single replicas instead.
 """
+
+import asyncio
+from contextlib import suppress
+from typing import Final
 
 from bft.client._admin_connection import BadResponse, connected, inspect
 from bft.client._client import Client
+from bft.client._discovery import discover
 from bft.client._result import Result
 from bft.client._state_reader import StateReader
+from bft.errors import ApplicationError
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
+from bft.governance.policy import Policy
+from bft.messagepack import unpack
+from bft.proofs.epochs import Epochs
 from bft.protocol.messages import RequestKind
+from bft_crypto.key_files import SigningKey
+from bft_crypto.signatures import MemberStatement
 
-__all__ = ["Admin", "BadResponse", "StateReader", "connected", "inspect"]
+__all__ = ["Admin", "BadResponse", "StateReader", "connected", "discover", "inspect"]
+
+VALID_NS: Final = 7 * 86_400 * 10**9
 
 
 class Admin:
-    """Sends admin commands in the session of an open client. The replicas check the client's access rights."""
+    """Sends requests about governance in the session of an open client.  Each call raises as `Client.call` does.
+
+    Everything but `revoke` and `policy` takes an admin certificate, and speaks for the certificate's member.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client
 
-    async def revoke(self, revocations: bytes, *, timeout: float | None = None) -> bytes:
-        """Send the replicas the CA's list of revoked certificates, as `bft ca revoke` does.
-
-        Any client may send the list, because the CA's signature counts.  Returns the current list, which may be newer.
+    async def revoke(self, revocations: bytes) -> bytes:
+        """Send a list of revoked certificates that a CA of the client's member signed; return the CA's current list.
 
         >>> try:
-        ...     await admin.revoke(b"not signed by the CA")
+        ...     await admin.revoke(b"not signed by a CA")
         ... except bft.ApplicationError as error:
         ...     print(error.code)
         no_revocations
-
-        Raises the errors of `Client.call`.
         """
-        return (await self._request(RequestKind.REVOKE, revocations, timeout)).value
+        return (await self._request(RequestKind.REVOKE, revocations)).value
 
-    async def change_replica(self, command: bytes, *, timeout: float | None = None) -> Result:
-        """Send the CA's admin command to change one replica, as `bft cluster reconfigure` does.
+    async def policy(self) -> Policy:
+        """The policy in force; for a plain client, only the client's own roles.
 
-        The other replicas continue at once, and the client follows; `Client.cluster` then has the next epoch.
-
-        >>> try:
-        ...     await admin.change_replica(b"not signed by the CA")
-        ... except bft.ApplicationError as error:
-        ...     print(error.code)
-        no_change
-
-        Raises the errors of `Client.call`.
-        """
-        return await self._request(RequestKind.CHANGE_REPLICA, command, timeout)
-
-    async def appoint(self, command: bytes, *, timeout: float | None = None) -> None:
-        """Send the CA's admin command that appoints several administrators, as `bft cluster administrators` does.
-
-        >>> try:
-        ...     await admin.appoint(b"not signed by the CA")
-        ... except bft.ApplicationError as error:
-        ...     print(error.code)
-        not_appointed
-
-        Raises the errors of `Client.call`.
-        """
-        await self._request(RequestKind.ADMISSION, command, timeout)
-
-    async def rights(self, command: bytes, *, timeout: float | None = None) -> bytes:
-        """Show or change the access rights, as `bft rights` does; see docs/rights.md.
-
-        >>> from bft.governance.access_control import AccessControl, encode_access_command
-        >>> AccessControl(await admin.rights(encode_access_command("show"))).enabled
+        >>> (await admin.policy()).enabled
         False
-        >>> try:
-        ...     await admin.rights(encode_access_command("enable"))
-        ... except bft.ApplicationError as error:
-        ...     print(error.code)
-        permission_denied
-
-        Raises the errors of `Client.call`.
         """
-        return (await self._request(RequestKind.RIGHTS, command, timeout)).value
+        return Policy.decode((await self._request(RequestKind.POLICY, b"")).value)
 
-    async def upgrade(self, versions: str, *, timeout: float | None = None) -> None:
-        """Switch the cluster to the next execution versions, as `bft cluster upgrade` does; see docs/operate.md.
-
-        >>> try:
-        ...     await admin.upgrade("9.9")
-        ... except bft.UpgradeRefused as error:
-        ...     print(error)
-        the replicas do not know that version of execution, or this client may not upgrade
-
-        Raises the errors of `Client.call`.
-        """
-        await self._request(RequestKind.UPGRADE, versions.encode(), timeout)
-
-    async def audit(self, after: int = 0, *, timeout: float | None = None) -> Result:
-        """Read the audit log of access rights, quotas and members after line `after`, as `bft audit` does.
-
-        `bft.proofs.audit` reads the answer; the result's receipt is a proof for third parties.
+    async def audit(self, after: int = 0) -> Result:
+        """The audit trail after line `after`, for `bft.proofs.audit`; the result's receipt proves the lines.
 
         >>> from bft.proofs.audit import AuditAnswer
+        >>> answer = AuditAnswer.decode((await admin.audit()).value)
+        """
+        return await self._request(RequestKind.AUDIT, after.to_bytes(8))
+
+    async def proposals(self) -> tuple[int, list[PendingCommand]]:
+        """The agreed time in ns, and all proposals, oldest first.
+
+        >>> time_ns, proposals = await admin.proposals()
+        >>> [proposal for proposal in proposals if proposal.is_open(time_ns)]
+        []
+        """
+        time_ns, *digests = unpack(await self._decide("list"))
+        found = await asyncio.gather(*map(self.proposal, digests))
+        return time_ns, [proposal for proposal in found if proposal is not None]
+
+    async def proposal(self, digest: bytes) -> PendingCommand | None:
+        """A proposal as it stands now; None if the cluster has forgotten the proposal.
+
+        >>> await admin.proposal(bytes(32)) is None
+        True
+        """
+        try:
+            return PendingCommand.decode(await self._decide("show", digest))
+        except ApplicationError as error:
+            if error.code != "no_proposal":
+                raise
+        return None
+
+    async def propose(
+        self, kind: CommandKind, command: bytes, key: SigningKey, *, valid_ns: int = VALID_NS
+    ) -> PendingCommand:
+        """Propose an admin command, with the approval of the administrator's `key`; return the proposal's state.
+
+        >>> from bft.governance.policy import Policy
+        >>> policy = await admin.policy()
+        >>> change = policy.change_to(Policy([*policy.rules, ("role", "auditor")]))
+        >>> list((await admin.propose(CommandKind.POLICY, change.encode(), key)).approvals)
+        ['owner']
+        """
+        time_ns = unpack(await self._decide("list"))[0]
+        new = PendingCommand(self.member, time_ns, time_ns + valid_ns, kind, command)
+        words = "propose", int(kind), command, new.since_ns, new.until_ns, self._sign(new, key)
+        return PendingCommand.decode(await self._decide(*words))
+
+    async def approve(self, proposal: PendingCommand, key: SigningKey) -> PendingCommand:
+        """Sign exactly this proposal with the administrator's `key`; return the proposal's state.
+
+        >>> unknown = PendingCommand("north", 0, 0, CommandKind.UPGRADE, b"1.2")
         >>> try:
-        ...     AuditAnswer.decode((await admin.audit()).value)
+        ...     await admin.approve(unknown, key)
         ... except bft.ApplicationError as error:
         ...     print(error.code)
-        permission_denied
-
-        Raises the errors of `Client.call`.
+        no_proposal
         """
-        return await self._request(RequestKind.AUDIT, after.to_bytes(8), timeout)
+        return PendingCommand.decode(await self._decide("approve", proposal.digest, self._sign(proposal, key)))
 
-    async def decide(self, decision: bytes, *, timeout: float | None = None) -> bytes:
-        """Propose, approve or list admin commands where several administrators decide, as `bft propose` does.
+    async def withdraw(self, proposal: PendingCommand) -> PendingCommand:
+        """Close an open proposal of the client's member.
 
-        See docs/rights.md, and `bft.governance.pending_commands` for the encoding.
-
-        >>> from bft.governance.pending_commands import encode_decision
+        >>> unknown = PendingCommand("north", 0, 0, CommandKind.UPGRADE, b"1.2")
         >>> try:
-        ...     await admin.decide(encode_decision("approve", bytes(32)))
+        ...     await admin.withdraw(unknown)
         ... except bft.ApplicationError as error:
         ...     print(error.code)
-        one_administrator
-
-        Raises the errors of `Client.call`.
+        no_proposal
         """
-        return (await self._request(RequestKind.PROPOSAL, decision, timeout)).value
+        return PendingCommand.decode(await self._decide("withdraw", proposal.digest))
 
-    async def _request(self, kind: RequestKind, operation: bytes, timeout: float | None) -> Result:
-        return await self._client._administer(kind, operation, timeout)  # noqa: SLF001 (private to this package)
+    async def end_epoch(self, epoch: int) -> None:
+        """After a change of members was applied in `epoch`: return when the client is in a later epoch.
+
+        The requests have no effect.  They keep a faulty primary from delaying the end.
+
+        >>> await admin.end_epoch(client.cluster.epoch - 1)  # is over already
+        """
+        while self._client.cluster.epoch == epoch:
+            with suppress(ApplicationError):
+                await self.revoke(b"")
+
+    @property
+    def member(self) -> str:
+        """The member for which the client speaks."""
+        return self._client._identity.subject.member  # noqa: SLF001 (private to this package)
+
+    @property
+    def epochs(self) -> Epochs:
+        """All epochs that the client knows, with the proofs that lead from cluster.toml to the present epoch."""
+        return self._client._connection.epochs  # noqa: SLF001 (private to this package)
+
+    def _sign(self, proposal: PendingCommand, key: SigningKey) -> bytes:
+        return key.sign(self._client.cluster.domain.signing_input(MemberStatement.APPROVAL, proposal.digest))
+
+    async def _decide(self, *words: str | bytes | int) -> bytes:
+        return (await self._request(RequestKind.PROPOSAL, encode_decision(*words))).value
+
+    async def _request(self, kind: RequestKind, operation: bytes) -> Result:
+        return await self._client._administer(kind, operation, None)  # noqa: SLF001 (private to this package)

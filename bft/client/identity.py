@@ -7,19 +7,11 @@ from pathlib import Path
 from shlex import join
 from typing import Final
 
-from bft.config import ClusterConfig
 from bft.errors import ConfigurationError, EnvironmentFailure
 from bft_crypto import tls
-from bft_crypto.certificates import (
-    ExpiredCertificate,
-    InvalidCertificate,
-    Role,
-    Subject,
-    der_of_pem,
-    is_name,
-    verify_certificate,
-)
+from bft_crypto.certificates import Certificate, ExpiredCertificate, InvalidCertificate, Role, Subject, require_valid
 from bft_crypto.keys import InvalidKey, PrivateKey
+from bft_crypto.names import is_name
 
 CLIENTS: Final = "clients"  # directory beside cluster.toml, which has one directory for each client
 CERTIFICATE_FILE: Final = "client.crt"
@@ -44,22 +36,22 @@ def identity_directory(cluster_path: Path, identity: str | Path) -> Path:
     return Path(identity)
 
 
-def load_identity(directory: Path, cluster: ClusterConfig) -> ClientIdentity:
-    """Read and check the identity in ``directory``.  Raises ConfigurationError or EnvironmentFailure."""
+def load_identity(directory: Path) -> ClientIdentity:
+    """Read and check the identity in ``directory``.  Raises ConfigurationError or EnvironmentFailure.
+
+    Only the replicas judge the issuer, which may be a CA of an epoch that the client does not know yet.
+    """
     certificate_path, key_path = directory / CERTIFICATE_FILE, directory / KEY_FILE
-    ca_der = cluster.read_ca()
     try:
-        der = der_of_pem(certificate_path.read_bytes())
-        certificate = verify_certificate(der, ca_der, cluster=cluster.cluster, at_time_ns=time.time_ns())
+        certificate = Certificate.from_pem(certificate_path.read_bytes())
+        require_valid(certificate, at_time_ns=time.time_ns())
     except ExpiredCertificate as error:
-        renew = join(["bft", "ca", "renew", str(cluster.ca.parent), directory.name])
+        renew = _ca_command("renew", directory)
         raise ConfigurationError(f"{certificate_path}: {error}: `{renew}`, where the CA is, renews it") from error
     except InvalidCertificate as error:
-        raise ConfigurationError(f"{certificate_path}: {error}; {cluster.ca} must be the CA that issued it") from error
+        raise ConfigurationError(f"{certificate_path}: {error}") from error
     except FileNotFoundError as error:
-        raise EnvironmentFailure(
-            f"{certificate_path}: no such file; {_missing_identity_advice(directory, cluster)}"
-        ) from error
+        raise EnvironmentFailure(f"{certificate_path}: no such file; {_missing_identity_advice(directory)}") from error
     except OSError as error:
         raise EnvironmentFailure.of_file(certificate_path, error) from error
     subject = certificate.subject_identity
@@ -69,17 +61,21 @@ def load_identity(directory: Path, cluster: ClusterConfig) -> ClientIdentity:
         key = PrivateKey.load(key_path)
         if key.public != certificate.public_key:
             raise ConfigurationError(f"{key_path} is not the key of {certificate_path}")
-        context = tls.client_context(certificate=certificate_path, key=key_path, ca=cluster.ca)
+        context = tls.client_context(certificate=certificate_path, key=key_path)
     except (InvalidKey, InvalidCertificate) as error:
         raise ConfigurationError(str(error)) from error
     except OSError as error:
         raise EnvironmentFailure.of_file(key_path, error) from error
-    return ClientIdentity(key, subject, der, context)
+    return ClientIdentity(key, subject, certificate.der, context)
 
 
-def _missing_identity_advice(directory: Path, cluster: ClusterConfig) -> str:
+def _missing_identity_advice(directory: Path) -> str:
     """Advice for a missing identity: use an existing identity, or issue a new certificate."""
     names = sorted(path.parent.name for path in directory.parent.glob(f"*/{CERTIFICATE_FILE}"))
     there = f"the identities here are {', '.join(names)}, and " if names and directory.parent.name == CLIENTS else ""
-    issue = join(["bft", "ca", "issue", str(cluster.ca.parent), directory.name])
-    return f"{there}`{issue}` makes one where the CA's key is"
+    return f"{there}`{_ca_command('issue', directory)}` makes one where the CA's key is"
+
+
+def _ca_command(verb: str, identity: Path) -> str:
+    directory = str(identity.parent.parent) if identity.parent.name == CLIENTS else "DIR"
+    return join(["bft", "ca", verb, directory, identity.name])

@@ -69,9 +69,9 @@ from bft.protocol.messages import (
     Statement,
     Status,
 )
-from bft_crypto.certificates import Role, is_name
+from bft_crypto.certificates import Role
 from bft_crypto.digests import DIGEST_SIZE
-from bft_crypto.names import NAME_LENGTH_MAX
+from bft_crypto.names import NAME_LENGTH_MAX, is_name
 
 _ROLES: Final = {str(role): role for role in Role}
 _IN_EVIDENCE: Final = (  # statements in which a replica can contradict itself
@@ -267,7 +267,11 @@ def _replies(d: Decoder, body: bytes) -> Replies:
 def _hello(_: Decoder, body: bytes) -> Hello:
     cluster, epoch, role, name = unpack(body, fields=4, array_max=4)
     known_role = _ROLES.get(text(role, "role", 16))
-    if known_role is None or not is_name(text(cluster, "cluster", 64)) or not is_name(text(name, "name", 64)):
+    if (
+        known_role is None
+        or not is_name(text(cluster, "cluster", 64))
+        or not all(map(is_name, text(name, "name", 64).split("/", 1)))
+    ):
         raise InvalidMessage("a hello that names no cluster, role or holder")
     return Hello(cluster, natural(epoch, "epoch"), known_role, name)
 

@@ -1,7 +1,8 @@
 """The configuration files of a cluster and of each replica; every problem is a `ConfigurationError` of one line."""
 
 from bft.config.addresses import Address
-from bft.config.cluster import ClusterConfig, ReplicaEntry, load_cluster
+from bft.config.cluster import ClusterConfig, load_cluster
+from bft.config.members import Member, ReplicaEntry
 from bft.config.replica import Durability, ReplicaConfig, dump_replica, load_replica
 from bft.config.table import read_file
 
@@ -9,6 +10,7 @@ __all__ = [
     "Address",
     "ClusterConfig",
     "Durability",
+    "Member",
     "ReplicaConfig",
     "ReplicaEntry",
     "dump_replica",

@@ -1,22 +1,26 @@
-"""`cluster.toml`: the configuration that all replicas and clients of a cluster share.  The file holds no secret.
+"""`cluster.toml`: how a cluster was founded.  All replicas and clients have the same file, which holds no secret.
 
-cluster = "demo-3f9a2c1b"
+cluster = "trade-3f9a2c1b"
 service = "bft.kv:KeyValue"
-ca = "ca.crt"                      # relative to this file
+threshold = 3                      # so many members approve an admin command
 execution = "1.2"                  # the initial execution versions, if not the first: docs/consensus.md
-store_bytes_max = 4294967296       # the initial limit of the store's size: see docs/key-value.md
 genesis_root = "..."               # only of a restored cluster: the Merkle root of the initial state
-threshold = 2                      # with several administrators: how many must approve an admin command, initially
+
+[[member]]                         # a table for each member, from the member's card
+name = "north"
+administrator = "..."              # Ed25519, 64 hexadecimal digits
+authorities = ["..."]              # the certificate of the member's CA, DER in base64
 
 [[replica]]                        # a table for each replica, ids from 0 in order
 id = 0
+member = "north"
 public_key = "..."                 # Ed25519, 64 hexadecimal digits: the key is pinned
 peer = "10.0.0.1:7100"             # the advertised addresses: for replicas,
 client = "10.0.0.1:7200"           # clients,
-admin = "127.0.0.1:7300"           # and the administrator
+admin = "127.0.0.1:7300"           # and monitoring
 
-[administrators]                   # every administrator's Ed25519 key: docs/rights.md
-north = "..."
+[policy]                           # the first policy, if any: `bft.config.policy`
+access_control = true
 
 [service_options]                  # the service's constructor arguments, if any
 history_seconds = 3600
@@ -25,7 +29,6 @@ history_seconds = 3600
 request_timeout_ms = 2000
 """
 
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from pathlib import Path
@@ -33,16 +36,18 @@ from typing import Any, Final, Self
 
 import tomli_w
 
-from bft.config.addresses import Address
-from bft.config.table import Table, read_file, read_toml
+from bft.config.cards import MEMBER_KEYS, member_document, read_member
+from bft.config.members import Member, ReplicaEntry, validate_members
+from bft.config.policy import policy_document, read_policy
+from bft.config.table import Table, parse_toml, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.governance.administrators import CA_DECIDES, Administrators
+from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, Versions
 from bft.protocol.parameters import MS, Parameters
-from bft.service import OperationRefused
-from bft.service.state_machine import STORE_BYTES_MAX
-from bft_crypto.certificates import ExpiredCertificate, InvalidCertificate, authority_of_pem, is_name
+from bft_crypto.certificates import Authority, Certificate, Role
+from bft_crypto.digests import fingerprint, sha256
 from bft_crypto.keys import InvalidKey, PublicKey
+from bft_crypto.names import is_name
 from bft_crypto.signatures import Domain
 
 FILE_NAME: Final = "cluster.toml"
@@ -52,15 +57,14 @@ _KEYS: Final = (
     "service",
     "service_options",
     "execution",
-    "store_bytes_max",
     "genesis_root",
     "threshold",
-    "administrators",
-    "ca",
+    "member",
     "replica",
+    "policy",
     "protocol",
 )
-_REPLICA_KEYS: Final = ("id", "public_key", "peer", "client", "admin")
+_REPLICA_KEYS: Final = ("id", "member", "public_key", "peer", "client", "admin")
 Option = int | str | bool
 _NANOSECONDS: Final = "_ns"
 _MILLISECONDS: Final = "_ms"
@@ -78,31 +82,21 @@ _PROTOCOL_KEYS: Final = _protocol_keys()
 
 
 @dataclass(frozen=True, slots=True)
-class ReplicaEntry:
-    """The public facts of a replica: the pinned key and the advertised addresses."""
-
-    id: int
-    public_key: bytes  # raw Ed25519, 32 bytes
-    peer: Address
-    client: Address
-    admin: Address
-
-
-@dataclass(frozen=True, slots=True)
 class ClusterConfig:
     """The configuration that all replicas and clients of a cluster share."""
 
     cluster: str
-    epoch: int  # 0 in cluster.toml; each reconfiguration begins the next epoch (`bft.proofs.epochs`)
+    epoch: int  # 0 in cluster.toml; each change of members begins the next epoch (`bft.proofs.epochs`)
     service: str  # "package.module:Class"
-    ca: Path
+    members: tuple[Member, ...]  # by name
     replicas: tuple[ReplicaEntry, ...]  # by id: 0, 1, 2, ...
     parameters: Parameters
     service_options: Mapping[str, Option] = field(default_factory=dict, hash=False)
+    threshold: int = 1  # so many members approve an admin command
     versions: Versions = FIRST  # of execution, that the cluster begins with
-    store_bytes_max: int = STORE_BYTES_MAX  # the store's size limit, until an administrator changes the limit
+    policy: Policy = field(default_factory=Policy)  # that the cluster begins with, unless restored
     genesis_root: bytes | None = None  # of the restored state that the cluster begins with; None: of nothing
-    administrators: Administrators = CA_DECIDES  # the initial administrators and their threshold
+    fingerprint: str = field(default="", compare=False)  # of the bytes of cluster.toml, as `sha256sum` begins
 
     @property
     def domain(self) -> Domain:
@@ -119,20 +113,32 @@ class ClusterConfig:
         """The pinned public keys, by replica id."""
         return tuple(replica.public_key for replica in self.replicas)
 
-    def read_ca(self) -> bytes:
-        """The CA's certificate as DER, if valid now.  Raises ConfigurationError or EnvironmentFailure."""
-        try:
-            return authority_of_pem(read_file(self.ca), at_time_ns=time.time_ns())
-        except ExpiredCertificate as error:
-            raise ConfigurationError(f"{self.ca}: {error}") from error
-        except InvalidCertificate as error:
-            raise ConfigurationError(f"{self.ca}: not a cluster's CA certificate: {error}") from error
+    @property
+    def authorities(self) -> tuple[Authority, ...]:
+        """The CAs of all members."""
+        return tuple(authority for member in self.members for authority in member.authorities)
+
+    def member(self, name: str) -> Member | None:
+        return next((member for member in self.members if member.name == name), None)
+
+    def number_of(self, key: bytes) -> int | None:
+        """The id of the replica with this pinned key."""
+        return next((replica.id for replica in self.replicas if replica.public_key == key), None)
+
+    def replica_of(self, certificate: Certificate) -> int | None:
+        """The id of the replica that a verified certificate stands for; None unless the members approved the key."""
+        subject, number = certificate.subject_identity, self.number_of(certificate.public_key.raw)
+        is_own = number is not None and subject.role is Role.REPLICA and self.replicas[number].member == subject.member
+        return number if is_own else None
 
     @classmethod
     def load(cls, path: Path) -> Self:
         """Read the file `path`.  Raises ConfigurationError or EnvironmentFailure."""
-        values = read_toml(path)
-        if "epoch" in values:  # every file of the older format has this key
+        if not path.exists():
+            raise EnvironmentFailure(f"{path}: no such file; `bft cluster init` or `bft cluster found` makes it")
+        content = read_file(path)
+        values = parse_toml(content, path)
+        if "ca" in values:  # every file of the older formats has this key
             raise ConfigurationError(
                 f"{path}: the cluster has an older format and stays as it is: run the bft that made the cluster, or "
                 "make a new cluster with `bft cluster init`"
@@ -145,32 +151,38 @@ class ClusterConfig:
             _read_replica(values, f"{path}, replica {place}", place)
             for place, values in enumerate(table.tables("replica"))
         )
-        keys = [replica.public_key for replica in replicas]
-        if len(set(keys)) != len(keys):
-            raise ConfigurationError(f"{path}: two replicas have the same public_key; each needs its own")
+        members = tuple(read_member(Table(each, f"{path}, [[member]]", MEMBER_KEYS)) for each in table.tables("member"))
+        threshold = table.integer("threshold")
+        try:
+            validate_members(members, replicas, threshold)
+        except ValueError as error:
+            raise ConfigurationError(f"{path}: {error}") from error
         return cls(
             cluster=cluster,
             epoch=0,
             service=table.text("service"),
-            service_options=_read_options(table.table("service_options"), f"{path}, [service_options]"),
-            versions=_read_versions(table),
-            store_bytes_max=table.integer("store_bytes_max", STORE_BYTES_MAX),
-            genesis_root=_read_root(table),
-            administrators=_read_administrators(table),
-            ca=table.path("ca", path.parent),
+            members=members,
             replicas=replicas,
             parameters=_read_parameters(table.table("protocol"), f"{path}, [protocol]", len(replicas)),
+            service_options=_read_options(table.table("service_options"), f"{path}, [service_options]"),
+            threshold=threshold,
+            versions=_read_versions(table),
+            policy=read_policy(table.table("policy"), f"{path}, [policy]") if "policy" in table else Policy(),
+            genesis_root=_read_root(table),
+            fingerprint=fingerprint(sha256(content)),
         )
 
-    def dump(self, *, ca: str) -> str:
-        """The file's text; `ca` is the CA certificate's path, relative to the file."""
+    def dump(self) -> str:
+        """The file's text."""
         document: dict[str, Any] = {
             "cluster": self.cluster,
             "service": self.service,
-            "ca": ca,
+            "threshold": self.threshold,
+            "member": [member_document(member) for member in self.members],
             "replica": [
                 {
                     "id": replica.id,
+                    "member": replica.member,
                     "public_key": replica.public_key.hex(),
                     "peer": str(replica.peer),
                     "client": str(replica.client),
@@ -181,13 +193,10 @@ class ClusterConfig:
         }
         if self.versions != FIRST:
             document["execution"] = str(self.versions)
-        if self.store_bytes_max != STORE_BYTES_MAX:
-            document["store_bytes_max"] = self.store_bytes_max
         if self.genesis_root is not None:
             document["genesis_root"] = self.genesis_root.hex()
-        if self.administrators.threshold:
-            document["threshold"] = self.administrators.threshold
-            document["administrators"] = {name: key.hex() for name, key in self.administrators.deciding.items()}
+        if self.policy.rules:
+            document["policy"] = policy_document(self.policy)
         if self.service_options:
             document["service_options"] = dict(self.service_options)
         if changed := _changed_parameters(self.parameters):
@@ -200,11 +209,7 @@ def load_cluster(path: Path) -> ClusterConfig:
 
     Raises ConfigurationError or EnvironmentFailure.
     """
-    file = path / FILE_NAME if path.is_dir() else path
-    config = ClusterConfig.load(file)
-    if not config.ca.is_file():
-        raise EnvironmentFailure(f'{config.ca}: no such file; {file} names it as "ca", the CA\'s certificate')
-    return config
+    return ClusterConfig.load(path / FILE_NAME if path.is_dir() else path)
 
 
 def _read_replica(values: Mapping[str, Any], origin: str, place: int) -> ReplicaEntry:
@@ -215,7 +220,8 @@ def _read_replica(values: Mapping[str, Any], origin: str, place: int) -> Replica
         key = PublicKey.from_hex(table.text("public_key")).raw
     except InvalidKey as error:
         raise table.fail("public_key", f"is not usable: {error}") from error
-    return ReplicaEntry(place, key, table.address("peer"), table.address("client"), table.address("admin"))
+    addresses = table.address("peer"), table.address("client"), table.address("admin")
+    return ReplicaEntry(place, key, *addresses, table.text("member"))
 
 
 def _read_versions(table: Table) -> Versions:
@@ -238,17 +244,6 @@ def _read_root(table: Table) -> bytes | None:
     return root
 
 
-def _read_administrators(table: Table) -> Administrators:
-    keys = table.table("administrators")
-    if not keys and "threshold" not in table:
-        return CA_DECIDES
-    try:
-        deciding = {name: PublicKey.from_hex(str(key)).raw for name, key in keys.items()}
-        return Administrators.of(table.integer("threshold"), deciding)
-    except (InvalidKey, OperationRefused) as error:
-        raise table.fail("administrators", f"cannot decide together: {error}") from error
-
-
 def _read_options(values: Mapping[str, Any], origin: str) -> dict[str, Option]:
     for key, value in values.items():
         if not isinstance(value, Option):
@@ -257,8 +252,6 @@ def _read_options(values: Mapping[str, Any], origin: str) -> dict[str, Option]:
 
 
 def _read_parameters(values: Mapping[str, Any], origin: str, n: int) -> Parameters:
-    if "fast_reads" in values:
-        raise ConfigurationError(f"{origin}: remove fast_reads: linearizable reads need no setting")
     table = Table(values, origin, _PROTOCOL_KEYS)
     settings: dict[str, Any] = {}
     for key, name in _PROTOCOL_KEYS.items():

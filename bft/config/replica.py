@@ -1,6 +1,6 @@
 """`replica.toml`: the settings of a single replica.  Relative paths start at the file's directory.
 
-    id = 0
+    id = 0                             # the number that the replica was made with
     cluster = "cluster.toml"
     certificate = "replica.crt"
     key = "replica.key"
@@ -20,7 +20,7 @@ because Kubernetes makes some for every service.
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, Self
@@ -28,7 +28,7 @@ from typing import Any, Final, Self
 import tomli_w
 
 from bft.config.addresses import Address
-from bft.config.cluster import ClusterConfig, ReplicaEntry
+from bft.config.cluster import ClusterConfig
 from bft.config.table import Table, read_toml
 
 FILE_NAME: Final = "replica.toml"
@@ -63,7 +63,8 @@ class Durability(StrEnum):
 class ReplicaConfig:
     """A replica's own settings, together with the cluster's configuration."""
 
-    id: int
+    id: int  # in the epoch of `cluster`: when a replica leaves, the last replica gets its number
+    first_id: int  # as in replica.toml; names the data
     cluster: ClusterConfig
     certificate: Path
     key: Path
@@ -77,10 +78,10 @@ class ReplicaConfig:
     log_level: str = "info"
     joins: bool = False
 
-    @property
-    def entry(self) -> ReplicaEntry:
-        """The entry of `cluster.toml` for this replica."""
-        return self.cluster.replicas[self.id]
+    def in_epoch(self, cluster: ClusterConfig, key: bytes) -> Self:
+        """The configuration of the replica with this public key in another epoch."""
+        number = cluster.number_of(key)
+        return replace(self, cluster=cluster, id=self.id if number is None else number)
 
     @classmethod
     def load(cls, path: Path, environment: Mapping[str, str] | None = None) -> Self:
@@ -101,6 +102,7 @@ class ReplicaConfig:
             raise table.fail("id", f"is {replica_id}, but the cluster has replicas 0 to {len(cluster.replicas) - 1}")
         return cls(
             id=replica_id,
+            first_id=replica_id,
             cluster=cluster,
             certificate=table.path("certificate", base, "replica.crt"),
             key=table.path("key", base, "replica.key"),

@@ -20,13 +20,14 @@ def read_file(path: Path) -> bytes:
 
 def read_toml(path: Path) -> dict[str, Any]:
     """The content of a TOML file. Raises ConfigurationError, or EnvironmentFailure if the file cannot be read."""
+    return parse_toml(read_file(path), path)
+
+
+def parse_toml(content: bytes, path: Path) -> dict[str, Any]:
+    """As `read_toml`, for bytes that were read from `path`."""
     try:
-        return tomllib.loads(path.read_text(encoding="utf-8"))
-    except FileNotFoundError as error:
-        raise EnvironmentFailure(f"{path}: no such file; `bft cluster init` makes a cluster's files") from error
-    except OSError as error:
-        raise EnvironmentFailure.of_file(path, error) from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+        return tomllib.loads(content.decode())
+    except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ConfigurationError(f"{path}: not valid TOML: {' '.join(str(error).split())}") from error
 
 
@@ -69,6 +70,18 @@ class Table:
             raise self.fail(key, "must be a text in quotes that is not empty")
         return value
 
+    def texts(self, key: str) -> list[str]:
+        value = self._get(key, None)
+        if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
+            raise self.fail(key, 'must be a list of texts, as in ["a", "b"]')
+        return value
+
+    def hex(self, key: str) -> bytes:
+        try:
+            return bytes.fromhex(self._get(key, None))
+        except (ValueError, TypeError):
+            raise self.fail(key, "must be hexadecimal digits in quotes") from None
+
     def integer(self, key: str, default: int | None = None, *, least: int = 0) -> int:
         value = self._get(key, default)
         if isinstance(value, str) and key in self._overrides and value.isdecimal():
@@ -77,7 +90,7 @@ class Table:
             raise self.fail(key, f"must be a whole number from {least} up")
         return value
 
-    def flag(self, key: str, *, default: bool) -> bool:
+    def flag(self, key: str, *, default: bool | None = None) -> bool:
         value = self._get(key, default)
         if not isinstance(value, bool):
             raise self.fail(key, "must be true or false")

@@ -197,10 +197,9 @@ class Rejection(StrEnum):
     OWN_STATEMENT = "the replica's own statement came back"
     UNANSWERABLE = "lost its disk and cannot answer"
     REVOKED = "certificate revoked"
-    NOT_ADMITTED = "the administrators have not admitted this name with this key"
     ADMISSION_UNKNOWN = "the replica is catching up, and does not know yet who is admitted"
     UPGRADE_REFUSED = "this replica does not know that version of execution, or the client may not upgrade"
-    NO_RIGHT = "a backup takes the role root, because access control is enabled"
+    NO_RIGHT = "a backup takes the right to read all keys"
 
 
 class Rejected(Struct, frozen=True, gc=False):

@@ -8,8 +8,8 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from bft.config import load_cluster
 from bft.errors import ConfigurationError
+from bft.proofs.epochs import load_epochs
 from bft_crypto import tls
 from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.keys import InvalidKey
@@ -17,9 +17,9 @@ from bft_crypto.keys import InvalidKey
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """Mutual TLS. A client needs a valid certificate of the cluster's CA that is also one of `admitted`.
+    """Mutual TLS. A client needs a valid certificate of a member's CA that is also one of `admitted`.
 
-    The operator names certificates, and not names, because the CA's key alone can certify any name.
+    The operator names certificates, and not names, because a CA's key alone can certify any name.
     """
 
     context: ssl.SSLContext
@@ -28,8 +28,9 @@ class Credentials:
 
 def load_credentials(directory: Path, certificate: Path, key: Path, admitted: Iterable[Path]) -> Credentials:
     """Raises ConfigurationError and OSError."""
+    authorities = load_epochs(directory).current.authorities
     try:
-        context = tls.etcd_server_context(certificate=certificate, key=key, ca=load_cluster(directory).ca)
+        context = tls.etcd_server_context(certificate=certificate, key=key, authorities=authorities)
     except (InvalidCertificate, InvalidKey) as error:
         raise ConfigurationError(str(error)) from error
     return Credentials(context, frozenset(map(_read_certificate, admitted)))

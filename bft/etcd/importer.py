@@ -33,9 +33,9 @@ _ABOUT_USERS: Final = (Status.INVALID_ARGUMENT, Status.FAILED_PRECONDITION, Stat
 _ALL_KEYS: Final = b"\0"  # as the first key, and as the end of a range
 _AGAIN: Final = "run the import again"
 _REMEDIES: Final = {  # by the code of the store's refusal
-    "permission_denied": "act as a name with the role root, or give the role with `bft rights grant-role NAME root`",
+    "permission_denied": "act as a name with the role root, or grant the role with `bft policy apply`",
     "no_space": f"with a higher limit, {_AGAIN}",
-    "quota_exceeded": f"raise the quota with `bft rights set-quota`, then {_AGAIN}",
+    "quota_exceeded": f"raise the quota with `bft policy apply`, then {_AGAIN}",
     "too_many_leases": "or found a cluster with a higher leases_per_tenant",
     "bad_operation": f"let only one import run, and {_AGAIN}",
 }

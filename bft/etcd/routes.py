@@ -21,7 +21,7 @@ from bft.etcd.watches import WatchService
 Request = TypeVar("Request", bound=Message)
 
 _RECONFIGURE: Final = "`bft cluster reconfigure` changes the replicas"
-_RIGHTS: Final = "`bft rights` says who may read and write which keys"
+_RIGHTS: Final = "`bft policy show` says who may read and write which keys"
 _UNIMPLEMENTED: Final = (
     ("Cluster/MemberAdd", "cluster/member/add", _RECONFIGURE),
     ("Cluster/MemberRemove", "cluster/member/remove", _RECONFIGURE),

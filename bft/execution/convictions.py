@@ -5,7 +5,7 @@ Every change happens while a batch executes, so all correct replicas have the sa
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from bft.messagepack import pack_strict, unpack
 from bft.protocol.messages import Authenticated, Evidence, ReplicaId, Seq
@@ -36,10 +36,18 @@ class Convictions(Mapping[ReplicaId, Seq]):
         records.put(SystemRecord.CONVICTION, record, evidence.accused.to_bytes(8))
         return True
 
-    def forget(self, replica: ReplicaId, records: SystemRecords) -> None:
-        """Drop the conviction, because the replica's number now belongs to another replica or to no replica."""
-        if self._at.pop(replica, None) is not None:
+    def renumber(self, previous: Sequence[ReplicaId | None], records: SystemRecords) -> None:
+        """Begin an epoch (`Beginning.previous`): a conviction follows its replica, and ends when the replica leaves."""
+        before = {
+            replica: (seq, records.get(SystemRecord.CONVICTION, replica.to_bytes(8))) for replica, seq in self.items()
+        }
+        for replica in before:
             records.put(SystemRecord.CONVICTION, None, replica.to_bytes(8))
+        self._at = {}
+        for replica, earlier in enumerate(previous):
+            if earlier is not None and earlier in before:
+                self._at[replica], record = before[earlier]
+                records.put(SystemRecord.CONVICTION, record, replica.to_bytes(8))
 
     def load(self, records: SystemRecords) -> None:
         """Load the convictions from the replicated state.

@@ -6,13 +6,12 @@ alone, so every correct replica computes the same outcome.
 
 from __future__ import annotations
 
-from bft.core.effects import Rejection
 from bft.core.ports import Disposition, ExecutedBatch, Upgrade
 from bft.execution.convictions import Convictions
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import Session, Sessions, seq_position
-from bft.governance.admin_commands import AdminCommands, BatchTime, Issuer
-from bft.governance.ports import Admission
+from bft.governance.admin_commands import AdminCommands, BatchTime
+from bft.governance.ports import Admission, CertifiedClient
 from bft.protocol.messages import (
     Authenticated,
     Batch,
@@ -28,8 +27,8 @@ from bft.scheduling import cost
 from bft.scheduling.cost import SMALL, Tenant
 from bft.state.system_records import SystemRecord
 
-_NOT_ADMITTED = Rejection.NOT_ADMITTED.encode()
 _RECORDED_BYTES_MAX = 4 << 20  # of results that wait for the checkpoint, which must not stall the clients
+_SESSION_WORK = 64  # to look for a session's certificate in the lists of revoked certificates
 
 
 class BatchExecutor:
@@ -41,7 +40,7 @@ class BatchExecutor:
         self.state = state
         self.sessions = Sessions(parameters)
         self.convictions = Convictions()
-        self.admin_commands = AdminCommands(admission, state, parameters, self.sessions.has_administrator)
+        self.admin_commands = AdminCommands(admission, state, parameters)
         self.last_executed: Seq = 0
         self.time_ns = 0  # the agreed clock: strictly increasing from batch to batch
         self.wall_ns = 0  # the wall clock of the latest batch's primary: judges certificates and registrations
@@ -107,8 +106,7 @@ class BatchExecutor:
         if not self.state.knows(upgrade):
             return Upgrade.UNKNOWN_VERSION
         session = self.sessions.find(request)
-        by = None if session is None else Issuer(session.client, session.name, session.is_administrator)
-        return Upgrade.PERMITTED if by is not None and self.admin_commands.may_upgrade(by) else Upgrade.NOT_PERMITTED
+        return Upgrade.PERMITTED if session and session.certified.is_administrator else Upgrade.NOT_PERMITTED
 
     @property
     def epoch_end(self) -> Seq | None:
@@ -154,10 +152,11 @@ class BatchExecutor:
         self.time_ns, self.wall_ns = int.from_bytes(clock, "big"), int.from_bytes(wall, "big")
         self.sessions.load(self.state.records)
         self.convictions.load(self.state.records)
-        begins = self._parameters.begins
-        if seq == begins.seq and begins.changed is not None:  # before the first batch, so at every replica alike
-            self.convictions.forget(begins.changed, self.state.records)
         self.admin_commands.load()
+        begins = self._parameters.begins
+        if seq == begins.seq and begins.previous:  # before the first batch, so at every replica alike
+            self.convictions.renumber(begins.previous, self.state.records)
+            self.sessions.close(lambda certified: not self._admission.has_authority(certified.authority))
 
     def _execute_request(
         self, request: Authenticated[Request], *, position: int, only_small: bool
@@ -191,18 +190,20 @@ class BatchExecutor:
     def _apply_admin_command(self, request: Authenticated[Request], session: Session, *, position: int) -> Outcome:
         """Only the first operation is executed, as if that operation's result had used up the request's budget."""
         message = request.message
-        by = Issuer(message.client, session.name, session.is_administrator)
-        revoked, administrators = self.admin_commands.revocations.encoded, self.admin_commands.administrators
-        done = self.admin_commands.execute(request, by, BatchTime(self.last_executed, self.time_ns, self.wall_ns))
+        lists = self.admin_commands.revocations.lists
+        at = BatchTime(self.last_executed, self.time_ns, self.wall_ns)
+        done = self.admin_commands.execute(message, session.certified, at)
         self._work = done.work
         outcome = self._outcome(request, ReplyStatus.EXECUTED, (done.result,), session.name)
         self.sessions.record(session, message.number, outcome, acked=message.acked, position=position)
         # Only after the answer is on record, because the issuer's own session may end.
-        if self.admin_commands.revocations.encoded != revoked:
-            self.sessions.close(self.admin_commands.revocations.serials)
-        if self.admin_commands.administrators is not administrators:
-            self.sessions.close_unadmitted(self.admin_commands.administrators)
+        if self.admin_commands.revocations.lists is not lists:
+            self._work += _SESSION_WORK * len(self.sessions)
+            self.sessions.close(self._is_revoked)
         return outcome
+
+    def _is_revoked(self, certified: CertifiedClient) -> bool:
+        return self.admin_commands.revocations.is_revoked(certified.authority, certified.serial)
 
     def _register(self, request: Authenticated[Request], *, position: int) -> tuple[Outcome, int]:
         message = request.message
@@ -216,19 +217,9 @@ class BatchExecutor:
         admitted = self._admission.admit(certificate, client=message.client, time_ns=self.wall_ns)
         if admitted is None:
             return self._outcome(request, ReplyStatus.REFUSED, (b"certificate not acceptable",)), 0
-        name, serial, is_administrator = admitted
-        if serial in self.admin_commands.revocations.serials:
+        if self._is_revoked(admitted):
             return self._outcome(request, ReplyStatus.REFUSED, (b"certificate revoked",)), 0
-        if not self.admin_commands.administrators.admits(name, message.client, is_administrator=is_administrator):
-            return self._outcome(request, ReplyStatus.REFUSED, (_NOT_ADMITTED,)), 0
-        session = self.sessions.open(
-            message,
-            name=name,
-            serial=serial,
-            position=position,
-            time_ns=self.wall_ns,
-            is_administrator=is_administrator,
-        )
+        session = self.sessions.open(message, admitted, position=position, time_ns=self.wall_ns)
         if session is None:
             return self._outcome(
                 request, ReplyStatus.REFUSED, (b"the client's clock is wrong, or it asked long ago",)

@@ -6,12 +6,12 @@ from hashlib import sha256
 from itertools import accumulate, islice
 from typing import Final, NamedTuple
 
-from bft.governance.access_control import AccessControl
+from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
 from bft.service import Context, Grants, OperationRefused, Poll, ReadContext, StateMachine
-from bft.service.grants import ROOT, shown
+from bft.service.grants import shown
 from bft.service.results import encode_error, encode_ok
-from bft.service.state_machine import OPERATION_WORK_MAX, STORE_BYTES_MAX
+from bft.service.state_machine import OPERATION_WORK_MAX
 from bft.state.blocks import BlockStore
 from bft.state.keyspace import ReadView
 from bft.state.nodes import HASH_BYTES
@@ -29,9 +29,7 @@ _FREE_WORK: Final = 5120  # an operation
 # Without the exception's class, because the class that a bug raises depends on libraries and on Python's version.
 _INTERNAL: Final = encode_error("internal", "the service failed: the log of a replica says where")
 _BUGS: Final = (Exception, SystemExit)  # of a service; argparse exits for text that cannot be parsed
-_NO_SPACE: Final = encode_error(
-    "no_space", "the store is full: delete something, or have an administrator raise its limit"
-)
+_NO_SPACE: Final = encode_error("no_space", "the store is full: delete something, or raise its limit in the policy")
 _POSITION: Final = struct.Struct(">QQQLL")  # `_Position`, then the `Versions` in force
 _RESTORED: Final = struct.Struct(">QQ")  # `Context.lost_revisions`
 _RESTORED_APART: Final = 10**9  # revisions, at least
@@ -106,7 +104,6 @@ class ReplicatedState:
         self._service: Final = service
         self._store: Final = Store(service.uncounted)
         self.records: Final = SystemRecords(self._store.system)
-        self.initial_store_bytes_max = STORE_BYTES_MAX  # as configured; once a state is adopted, as agreed
         self.known_versions = Versions(NEWEST, service.version)  # by this code
         self.versions = self.known_versions  # in force; as configured until a state is adopted
         self._pending_versions: Versions | None = None  # in force after this batch
@@ -114,7 +111,7 @@ class ReplicatedState:
         self._operations = 0
         self._lost_revisions = range(0)
         self._space_at_refusal: int | None = None  # bytes that were left when the store last refused a write
-        self._access_control = AccessControl()
+        self.policy = Policy()
         self._last_seq = 0
         self._last_time_ns = 0
         self._due_ns: int | None = None
@@ -156,7 +153,7 @@ class ReplicatedState:
         self._last_time_ns = time_ns
         self._due_is_stale = True
         store = self._store.application
-        grants = self._access_control.of(client_name)
+        grants = self.policy.of(client_name)
         results: list[bytes] = []
         work = 0
         together = True
@@ -238,7 +235,7 @@ class ReplicatedState:
             client=client,
             client_name=client_name,
             grants=grants,
-            grants_of=self._access_control.of,
+            grants_of=self.policy.of,
             is_full=self._is_full,
             version=self.versions.service,
             revision=self._operations + 1,
@@ -350,7 +347,7 @@ class ReplicatedState:
             client=client,
             client_name=client_name,
             lost_revisions=self._lost_revisions,
-            grants=self._access_control.of(client_name),
+            grants=self.policy.of(client_name),
             is_full=self._is_full,
             version=self.versions.service,
         )
@@ -362,47 +359,26 @@ class ReplicatedState:
 
     @property
     def store_bytes_max(self) -> int:
-        """Return the store's size limit: the limit that an administrator set last, otherwise the initial limit."""
-        return self._access_control.store_bytes_max or self.initial_store_bytes_max
+        return self.policy.store_bytes_max
 
-    def change_rights(self, command: bytes, *, client_name: str, is_administrator: bool) -> bytes:
-        """Apply an admin command about access control; see `AccessControl.execute`.  Returns the encoded result."""
-        try:
-            answer, access_control = self._access_control.execute(
-                command, name=client_name, is_administrator=is_administrator
-            )
-        except OperationRefused as error:
-            return encode_error(error.code, error.message)
-        except (MemoryError, RecursionError):
-            raise
-        except _BUGS as bug:  # a bug of bft, the same on every replica; access control is unchanged
-            return self._failed(bug)
-        if access_control is not self._access_control:
-            self.records.put(SystemRecord.ACCESS_CONTROL, access_control.record)
-            self._enforce(access_control)
-        return encode_ok(answer)
+    def set_policy(self, policy: Policy) -> None:
+        """Enforce the policy from the next operation on, until an adopted state brings another."""
+        self.records.put(SystemRecord.POLICY, policy.record)
+        self._enforce(policy)
 
     def set_initial_versions(self, versions: Versions) -> None:
         """Execute by `versions` until an adopted state brings other versions.  Raises UnknownVersion."""
         self.versions = versions
         self._require_known_versions()
 
-    def upgrade(self, command: bytes, *, client_name: str, is_administrator: bool) -> bytes:
-        """Apply an admin command that names the next versions, as `Versions` writes them.  Returns the encoded result.
+    def upgrade(self, versions: Versions) -> None:
+        """Execute by the next versions after this batch, so that older code can still finish the batch.
 
-        The versions take effect after the batch, so that older code can still finish the batch.
+        Raises OperationRefused for a second upgrade in the batch, which would undo the first.
         """
-        if not self.may_change_rights(client_name, is_administrator=is_administrator):
-            return encode_error("permission_denied", "an upgrade takes the right to change rights")
-        try:
-            wanted = Versions.parse(command.decode("ascii"))
-        except ValueError:
-            return encode_error("bad_version", 'an upgrade names two versions, such as "1.2"')
-        if wanted != self.versions:
-            if not wanted.is_next_after(self.versions):
-                return encode_error("wrong_version", f"from {self.versions} there is no step to {wanted}")
-            self._pending_versions = wanted
-        return encode_ok(str(wanted).encode())
+        if self._pending_versions is not None:
+            raise OperationRefused("wrong_version", f"the upgrade to {self._pending_versions} came first")
+        self._pending_versions = versions
 
     def knows(self, command: bytes) -> bool:
         """Whether this code could continue after the upgrade; a malformed command changes nothing."""
@@ -421,22 +397,17 @@ class ReplicatedState:
         if not self.known_versions.includes(self.versions):
             raise UnknownVersion(self.versions, self.known_versions)
 
-    def may_change_rights(self, client_name: str, *, is_administrator: bool) -> bool:
-        """See `AccessControl.may_change`."""
-        return self._access_control.may_change(client_name, is_administrator=is_administrator)
-
-    def _enforce(self, access_control: AccessControl) -> None:
-        """Enforce the given access rights and quotas from now on."""
-        self._access_control = access_control
+    def _enforce(self, policy: Policy) -> None:
+        self.policy = policy
         base = self._service.quota_prefix
-        self._store.application.set_quotas({base + prefix: limits for prefix, limits in access_control.quotas.items()})
+        self._store.application.set_quotas({base + prefix: limits for prefix, limits in policy.quotas.items()})
 
     @property
     def quotas(self) -> list[tuple[bytes, Usage, Limits]]:
         """Return prefix, usage and limits of each quota."""
         used = self._store.application.usage()
         base = self._service.quota_prefix
-        return [(prefix, used[base + prefix], limits) for prefix, limits in self._access_control.quotas.items()]
+        return [(prefix, used[base + prefix], limits) for prefix, limits in self.policy.quotas.items()]
 
     @property
     def nearly_full(self) -> list[tuple[str, str, int, int]]:
@@ -449,9 +420,9 @@ class ReplicatedState:
             return []
 
     def may_read_all_state(self, client_name: str) -> bool:
-        """Whether the name may see the whole state, as in a backup."""
-        grants = self._access_control.of(client_name)
-        return grants is None or grants.holds(ROOT)
+        """Whether the name may see the whole state, as in a backup or in the hashes of a proof."""
+        grants = self.policy.of(client_name)
+        return grants is None or grants.may("read", b"", None)
 
     def provable(self, key: bytes, *, client_name: str) -> bool:
         """Whether a client may have proofs about `key`, which may be any bytes.
@@ -459,8 +430,7 @@ class ReplicatedState:
         A proof has hashes of other records, from which a short value can be guessed, and a proof of absence has the
         neighbouring keys.  So the client needs the right to read every key.
         """
-        grants = self._access_control.of(client_name)
-        if grants is not None and not grants.may("read", b"", None):
+        if not self.may_read_all_state(client_name):
             return False
         try:
             return self._service.provable(key)
@@ -503,8 +473,6 @@ class ReplicatedState:
     def _record_position(self) -> None:
         position = _Position(self._operations, self._last_seq, self._last_time_ns)
         self.records.put(SystemRecord.POSITION, _position_record(position, self.versions))
-        if self.initial_store_bytes_max != STORE_BYTES_MAX:
-            self.records.put(SystemRecord.INITIAL_STORE_LIMIT, self.initial_store_bytes_max.to_bytes(8))
 
     def release_below(self, seq: int, *, keep: frozenset[int] = frozenset()) -> None:
         """Forget the checkpoints before `seq`, except the checkpoints in `keep`."""
@@ -654,18 +622,12 @@ class ReplicatedState:
         self._sync = None
 
     def _adopt(self, seq: int, snapshot: Snapshot) -> None:
-        record = snapshot.get(SystemRecord.POSITION.tree_key())
-        position, versions = _read_position(record)
-        limit = snapshot.get(SystemRecord.INITIAL_STORE_LIMIT.tree_key())
+        position, versions = _read_position(snapshot.get(SystemRecord.POSITION.tree_key()))
         restored = snapshot.get(SystemRecord.LOST_REVISIONS.tree_key())
         space = snapshot.get(SystemRecord.SPACE_AT_REFUSAL.tree_key())
-        access_control = snapshot.get(SystemRecord.ACCESS_CONTROL.tree_key())
+        policy = snapshot.get(SystemRecord.POLICY.tree_key())
         self._store.load(snapshot)
-        self._enforce(AccessControl(access_control or b""))
-        if limit is not None:
-            self.initial_store_bytes_max = int.from_bytes(limit)
-        elif record:  # a state without a position does not have the limit yet, so the configured limit stays
-            self.initial_store_bytes_max = STORE_BYTES_MAX
+        self._enforce(Policy.decode(policy) if policy else Policy())
         self._lost_revisions = range(*_RESTORED.unpack(restored)) if restored else range(0)
         self._space_at_refusal = None if space is None else int.from_bytes(space, signed=True)
         self._operations, self._last_seq, self._last_time_ns = position

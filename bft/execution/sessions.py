@@ -8,10 +8,11 @@ Each cached result is a record of its own, and so is written only once.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from bft.core.ports import Disposition
-from bft.governance.administrators import Administrators
+from bft.governance.ports import CertifiedClient
 from bft.messagepack import bytes_of, pack_strict, unpack
 from bft.protocol.messages import ClientKey, Outcome, ReplyStatus, Request, Seq, SessionId
 from bft.protocol.parameters import Parameters
@@ -28,9 +29,7 @@ class Session:
 
     id: SessionId
     client: ClientKey
-    name: str
-    serial: int  # of the certificate that opened the session
-    is_administrator: bool  # as that certificate says
+    certified: CertifiedClient  # by the certificate that opened the session
     nonce: int  # number of the REGISTER that opened the session
     contiguous: int = 0
     window: int = 0  # bitmap, fewer than session_window bits
@@ -42,6 +41,10 @@ class Session:
 
     def __post_init__(self) -> None:
         self.tenant = tenant_of(self.name)
+
+    @property
+    def name(self) -> str:
+        return self.certified.name
 
     def prefix_given(self, request: Request) -> int:
         """``contiguous`` after the request's ``acked``, because the client gives up every number up to there."""
@@ -127,16 +130,7 @@ class Sessions:
             return Disposition.OUTSIDE_WINDOW
         return Disposition.FRESH
 
-    def open(
-        self,
-        request: Request,
-        *,
-        name: str,
-        serial: int,
-        position: int,
-        time_ns: int,
-        is_administrator: bool = False,
-    ) -> Session | None:
+    def open(self, request: Request, certified: CertifiedClient, *, position: int, time_ns: int) -> Session | None:
         """A session for a REGISTER at ``position`` of the total order; another session is evicted if the table is full.
 
         None if the REGISTER is refused.  Any observer can replay a REGISTER.  So no REGISTER opens a closed session
@@ -161,7 +155,7 @@ class Sessions:
             evicted = self._eviction_victim()
             if not is_recent:
                 return None
-        session = Session(position, request.client, name, serial, is_administrator, nonce, last_used=position)
+        session = Session(position, request.client, certified, nonce, last_used=position)
         self._insert(session)
         self._dirty[session.id] = session
         if evicted is not None:
@@ -187,21 +181,10 @@ class Sessions:
             most, largest_tenant = max([(held, tenant) for tenant, held in self._outcome_bytes_of.items()])
             self._forget_outcomes(largest_tenant, most=most - excess)
 
-    def close(self, revoked: frozenset[int]) -> None:
-        """End every session that was opened with a revoked certificate."""
-        for session in [s for s in self._by_id.values() if s.serial in revoked]:
+    def close(self, is_void: Callable[[CertifiedClient], bool]) -> None:
+        """End every session that was opened with a certificate that counts no more."""
+        for session in [s for s in self._by_id.values() if is_void(s.certified)]:
             self._evict(session)
-
-    def has_administrator(self, name: str, key: ClientKey) -> bool:
-        """Whether a client with an administrator's certificate for ``name`` and ``key`` has a session."""
-        sessions = [self._by_id[session_id] for session_id in self._of_client.get(key, ())]
-        return any(session.is_administrator and session.name == name for session in sessions)
-
-    def close_unadmitted(self, administrators: Administrators) -> None:
-        """End every session of a client that the administrators do not admit."""
-        for session in list(self._by_id.values()):
-            if not administrators.admits(session.name, session.client, is_administrator=session.is_administrator):
-                self._evict(session)
 
     def flush(self, records: SystemRecords) -> None:
         """Write the changes into the replicated state."""
@@ -296,17 +279,15 @@ def _size(outcome: Outcome) -> int:
 def _encode(session: Session) -> bytes:
     s = session
     fields = [s.id, s.client, s.name, s.nonce, s.contiguous, bytes_of(s.window), s.last_used]
-    return pack_strict([*fields, bytes_of(s.serial), s.is_administrator])
+    return pack_strict([*fields, s.certified.authority, bytes_of(s.certified.serial), s.certified.is_administrator])
 
 
 def _decode(value: bytes) -> Session:
-    session_id, client, name, nonce, contiguous, window, last_used, serial, is_administrator = unpack(value)
+    session_id, client, name, nonce, contiguous, window, last_used, authority, serial, is_administrator = unpack(value)
     return Session(
         session_id,
         client,
-        name,
-        int.from_bytes(serial, "big"),
-        is_administrator,
+        CertifiedClient(name, authority, int.from_bytes(serial, "big"), is_administrator),
         nonce,
         contiguous,
         int.from_bytes(window, "big"),

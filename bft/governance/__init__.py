@@ -1,1 +1,1 @@
-"""Admin commands: approvals, access control, revocation, membership, the audit trail.  Pure."""
+"""What the members decide together: proposals, the policy, changes of members; revocation; the audit trail.  Pure."""

@@ -1,66 +1,42 @@
 """The only place where admin commands are applied.
 
-A request that is neither a registration nor an operation of the service holds one admin command: a list of revoked
-certificates, a reconfiguration, an upgrade, a change of access control.  The result depends on the agreed state and the
-command alone.
+A change of the policy, of the members or of the versions is proposed, and is applied when as many members have approved
+as the threshold demands.  With a threshold of 1 that is at once.  A member revokes its own clients without asking.
 
-Where several administrators decide together, such a request is refused.  The command has to be proposed, and is applied
-when enough administrators have approved the proposal.
+The result depends on the agreed state and the request alone.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from bft.governance.access_control import JOINT_ADMINISTRATORS, encode_access_command
-from bft.governance.administrators import Administrators, decode
 from bft.governance.audit_trail import AuditTrail
-from bft.governance.pending_commands import PendingCommand, PendingCommands, encode_proposals
-from bft.governance.ports import Admission, GovernedState
+from bft.governance.pending_commands import (
+    COMMAND_BYTES_MAX,
+    VALID_NS_MAX,
+    CommandKind,
+    PendingCommand,
+    PendingCommands,
+    decode_decision,
+)
+from bft.governance.policy import PolicyChange
+from bft.governance.ports import Admission, CertifiedClient, GovernedState
 from bft.governance.reconfiguration import Reconfiguration
 from bft.governance.revocations import Revocations
+from bft.governance.versions import Versions
 from bft.invariants import invariant
 from bft.messagepack import bytes_of, pack_strict
-from bft.protocol.messages import Authenticated, ClientKey, Request, RequestKind, Seq
+from bft.protocol.messages import Request, RequestKind, Seq
 from bft.protocol.parameters import Parameters
-from bft.service import OperationRefused
+from bft.service import DENIED, OperationRefused
 from bft.service.results import encode_error, encode_ok
-from bft.state.system_records import SystemRecord
+from bft_crypto.names import member_of
 
-_NO_REVOCATIONS = encode_error("no_revocations", "this is no list of revoked certificates that the cluster's CA signed")
-_AUDIT_DENIED = encode_error(
-    "permission_denied",
-    "the audit trail takes the role root, or an administrator's certificate while access control is disabled",
-)
-_NO_CHANGE = encode_error(
-    "no_change",
-    "the cluster's CA did not sign this change of a present replica, or the signature has expired: is the signer's "
-    "clock right?",
-)
-_CHANGING = encode_error("changing", "another change of replicas is under way: try again in a moment")
-_NEEDS_APPROVAL = encode_error("needs_approval", "several administrators decide together here: propose the command")
-_ONE_ADMINISTRATOR = encode_error(
-    "one_administrator",
-    "one administrator decides here: give the command directly, or appoint several administrators",
-)
-_NOT_APPOINTED = encode_error(
-    "not_appointed",
-    "the cluster's CA did not appoint these administrators, or the signature has expired: is the signer's clock right?",
-)
-_WITHDRAWN = encode_error("withdrawn", "the proposer withdrew the proposal")
-# Verifying and reading one byte of a revocation list takes as long as answering with so many bytes.
-_REVOCATION_WORK = 16
-_ACCESS_CONTROL_WORK = 4  # likewise, for each byte of an access control command or of the answer
-
-
-class Issuer(NamedTuple):
-    """The client that issued an admin command, as the certificate of the session names the client."""
-
-    key: ClientKey
-    name: str
-    is_administrator: bool
-    approved_by: tuple[str, ...] = ()  # other administrators, where several decide together
+_PROPOSED: Final = (CommandKind.POLICY, CommandKind.UPGRADE, CommandKind.MEMBERS)
+_WITHDRAWN: Final = encode_error("withdrawn", "the proposer withdrew the proposal")
+# Work is in bytes of results that would take as long.
+_BYTE_WORK: Final = 64  # to verify and read a byte of a list, a card or a policy
+_SIGNATURE_WORK: Final = 32 << 10
 
 
 class BatchTime(NamedTuple):
@@ -72,218 +48,156 @@ class BatchTime(NamedTuple):
 
 
 class CommandResult(NamedTuple):
-    """The result of an admin command."""
+    """The result of a request about governance."""
 
     result: bytes  # encoded, as of an operation of the service
-    work: int = 0  # in bytes of results
-    change: bytes = b""  # for the audit trail: the command or a part of the command; empty: nothing changed
+    work: int
 
 
 class AdminCommands:
     """Applies admin commands, and holds their effects outside the service's state."""
 
-    def __init__(
-        self,
-        admission: Admission,
-        state: GovernedState,
-        parameters: Parameters,
-        has_administrator: Callable[[str, ClientKey], bool],
-    ) -> None:
-        """``has_administrator``: whether an administrator with a name and a key has a session."""
+    def __init__(self, admission: Admission, state: GovernedState, parameters: Parameters) -> None:
         self._admission = admission
         self._state = state
-        self._records = state.records
-        self._has_administrator = has_administrator
-        self.revocations = Revocations()
-        self.reconfiguration = Reconfiguration(parameters)
+        self._work = 0  # of the present request
+        self.revocations = Revocations(admission, state.records)
+        self.reconfiguration = Reconfiguration(parameters, state.records)
         self.trail = AuditTrail()
-        self.administrators = Administrators(self._records.get(SystemRecord.ADMINISTRATORS) or b"")
-        self.proposals = PendingCommands()
+        self.proposals = PendingCommands(state.records)
 
     def load(self) -> None:
         """Load the effects of earlier admin commands from the replicated state."""
-        self.revocations.load(self._records, self._admission)
-        self.reconfiguration.load(self._records)
-        self.trail.load(self._records)
-        self.administrators = Administrators(self._records.get(SystemRecord.ADMINISTRATORS) or b"")
-        self.proposals.load(self._records)
+        self.revocations.load()
+        self.reconfiguration.load()
+        self.trail.load(self._state.records)
+        self.proposals.load()
 
-    def execute(self, request: Authenticated[Request], by: Issuer, at: BatchTime) -> CommandResult:
-        """Apply the admin command in a request, or execute a request about proposals."""
-        kind, command = request.message.kind, request.message.operations[0]
-        if kind is RequestKind.PROPOSAL:
-            try:
-                return self._execute_proposal_request(request, by, at)
-            except OperationRefused as error:
-                return CommandResult(encode_error(error.code, error.message))
-        if self.administrators.threshold and not self._is_read_only(kind, command):
-            return CommandResult(_NEEDS_APPROVAL)
-        if kind is RequestKind.ADMISSION:
-            appointed = self._admission.appointed(command, time_ns=at.wall_ns)
-            if appointed is None:  # otherwise any client could become the only administrator
-                return CommandResult(_NOT_APPOINTED)
-            command = appointed
-        return self.apply(kind, command, by, seq=at.seq, time_ns=at.wall_ns)
+    def execute(self, request: Request, by: CertifiedClient, at: BatchTime) -> CommandResult:
+        """Execute the first operation of a request that is neither a registration nor for the service."""
+        self._work = 0
+        try:
+            result = encode_ok(self._answer(request, by, at))
+        except OperationRefused as error:
+            result = encode_error(error.code, error.message)
+        return CommandResult(result, self._work)
 
-    def may_upgrade(self, client: Issuer) -> bool:
-        """Whether the client may issue an upgrade, or propose an upgrade where several administrators decide."""
-        if self.administrators.threshold:
-            return self.administrators.decides(client.name, client.key)
-        return self._state.may_change_rights(client.name, is_administrator=client.is_administrator)
+    def _answer(self, request: Request, by: CertifiedClient, at: BatchTime) -> bytes:
+        kind, operation = request.kind, request.operations[0]
+        if kind is RequestKind.REVOKE:
+            return self._revoke(operation, by, at)
+        if kind is RequestKind.POLICY:
+            policy = self._state.policy
+            record = (policy if by.is_administrator else policy.visible_to(by.name)).record
+            self._work += _BYTE_WORK * len(record)
+            return record
+        if not by.is_administrator:
+            raise OperationRefused(DENIED, f"{by.name} is a plain client, and this takes an admin certificate")
+        if kind is RequestKind.AUDIT:
+            return self.trail.after(int.from_bytes(operation[:8]), time_ns=at.wall_ns)
+        invariant(kind is RequestKind.PROPOSAL, f"{kind!r} is no request about governance")
+        return self._decide(operation, member_of(by.name), at)
 
-    def _is_read_only(self, kind: RequestKind, command: bytes) -> bool:
-        """Whether a request changes nothing, and so needs no approval."""
-        return kind is RequestKind.AUDIT or (kind is RequestKind.RIGHTS and command == encode_access_command("show"))
+    def _revoke(self, encoded: bytes, by: CertifiedClient, at: BatchTime) -> bytes:
+        """Take over a list of the client's own member; the answer is that CA's list that counts now."""
+        member = member_of(by.name)
+        self._work += _SIGNATURE_WORK + _BYTE_WORK * len(encoded)
+        listed = self._admission.revoked(encoded, member)
+        if listed is None:
+            raise OperationRefused("no_revocations", f"no CA of {member} signed this list of revoked certificates")
+        if added := self.revocations.replace(member, encoded, listed):
+            serials = pack_strict([bytes_of(serial) for serial in sorted(added)])
+            self.trail.add(CommandKind.REVOKE, serials, by=by.name, time_ns=at.wall_ns, records=self._state.records)
+        return self.revocations.encoded.get(listed.authority, b"")
 
-    def _execute_proposal_request(self, request: Authenticated[Request], by: Issuer, at: BatchTime) -> CommandResult:
-        """An administrator proposes, approves, withdraws, or asks for all proposals.  Raises OperationRefused."""
-        deciding, proposals, records = self.administrators, self.proposals, self._records
-        words = decode(request.message.operations[0])
-        if not deciding.decides(by.name, by.key):
-            if words == ["show"]:  # every client may know the administrators
-                return CommandResult(encode_ok(encode_proposals(at.clock_ns, deciding.without_clients(), ())))
-            if not deciding.threshold:
-                return CommandResult(_ONE_ADMINISTRATOR)
-            raise OperationRefused("permission_denied", f"{by.name} is none of the administrators who decide together")
-        if len(request.message.operations) > 1:
-            raise OperationRefused("bad_operation", "a request about proposals has one operation")
-        match words:
-            case ["show"]:
-                answer = encode_proposals(at.clock_ns, deciding, proposals)
-                return CommandResult(encode_ok(answer))
+    # --- proposals
+
+    def _decide(self, operation: bytes, member: str, at: BatchTime) -> bytes:
+        """See `encode_decision`."""
+        proposals = self.proposals
+        match decode_decision(operation):
+            case ["list"]:
+                return pack_strict([at.clock_ns, *[proposal.digest for proposal in proposals]])
+            case ["show", bytes(digest)]:
+                proposal = proposals.find(digest)
             case ["withdraw", bytes(digest)]:
-                proposal = proposals.find(digest, time_ns=at.clock_ns)
-                if proposal.proposer != by.name:
-                    raise OperationRefused("permission_denied", f"only {proposal.proposer} withdraws this proposal")
-                proposals.close(proposal, _WITHDRAWN, records)
-            case ["approve", bytes(digest)]:
-                proposal = proposals.find(digest, time_ns=at.clock_ns)
-                proposals.approve(proposal, request, by.name, records)
-            case ["propose", int(kind), bytes(command), int(valid_ns)]:
-                if kind == RequestKind.ADMISSION:
-                    deciding.changed(command)  # a command that can never be applied is refused at once
-                proposal = PendingCommand.new(kind, command, by.name, now_ns=at.clock_ns, valid_ns=valid_ns)
-                proposals.propose(proposal, request, records)
+                proposal = proposals.find_open(digest, time_ns=at.clock_ns)
+                if proposal.proposer != member:
+                    raise OperationRefused(DENIED, f"only {proposal.proposer} withdraws this proposal")
+                proposals.close(proposal, _WITHDRAWN)
+            case ["approve", bytes(digest), bytes(signature)]:
+                proposal = proposals.find_open(digest, time_ns=at.clock_ns)
+                self._verify_approval(proposal, member, signature)
+                self._count_approval(proposal, member, signature, at)
+            case ["propose", int(kind), bytes(command), int(since_ns), int(until_ns), bytes(signature)]:
+                if kind not in _PROPOSED or len(command) > COMMAND_BYTES_MAX:
+                    raise OperationRefused("bad_operation", "a proposal is an admin command of at most 128 KiB")
+                if not 0 <= since_ns <= at.clock_ns <= until_ns <= since_ns + VALID_NS_MAX:
+                    raise OperationRefused("bad_operation", "a proposal has begun, and is open for 30 days at most")
+                proposal = PendingCommand(member, since_ns, until_ns, CommandKind(kind), command)
+                self._verify_approval(proposal, member, signature)
+                self._validate(proposal)
+                proposals.add(proposal, time_ns=at.clock_ns)
+                self._count_approval(proposal, member, signature, at)
             case _:
                 raise OperationRefused("bad_operation", "this is no request about proposals")
-        work = 0
-        if not proposal.outcome and len(proposal.approvals) >= deciding.threshold:
-            work = self._apply_approved(proposal, at)
-        answer = encode_proposals(at.clock_ns, self.administrators.without_clients(), [proposal])
-        return CommandResult(encode_ok(answer), work)
+        return proposal.encode()
 
-    def _apply_approved(self, proposal: PendingCommand, at: BatchTime) -> int:
-        """Returns the work."""
-        deciding, name = self.administrators, proposal.proposer
-        others = tuple([other for other in proposal.approvals if other != name])
-        by = Issuer(deciding.deciding[name], name, is_administrator=True, approved_by=others)
-        done = self.apply(proposal.kind, proposal.command, by, seq=at.seq, time_ns=at.wall_ns)
-        self.proposals.close(proposal, done.result, self._records)
-        if self.administrators.deciding != deciding.deciding or self.administrators.threshold != deciding.threshold:
-            self.proposals.on_administrators_changed(self.administrators, proposal, self._records)
-        return done.work
-
-    def apply(self, kind: RequestKind, command: bytes, by: Issuer, *, seq: Seq, time_ns: int) -> CommandResult:
-        """Apply one admin command in batch ``seq``.  ``time_ns``: the wall clock of the batch's primary."""
-        done = self._execute(kind, command, by, seq, time_ns)
-        if done.change:
-            self.trail.add(
-                kind,
-                done.change,
-                by=by.name,
-                approved_by=by.approved_by,
-                time_ns=time_ns,
-                records=self._records,
-            )
-        return done
-
-    def _execute(self, kind: RequestKind, command: bytes, by: Issuer, seq: Seq, time_ns: int) -> CommandResult:
-        if kind is RequestKind.AUDIT:
-            return self._read_audit_trail(command, by, time_ns)
-        if kind is RequestKind.REVOKE:
-            return self._revoke(command)
-        if kind is RequestKind.UPGRADE:
-            return self._upgrade(command, by)
-        if kind is RequestKind.CHANGE_REPLICA:
-            return self._change_replica(command, seq, time_ns)
-        if kind is RequestKind.ADMISSION:
-            return self._admit(command, by)
-        invariant(kind is RequestKind.RIGHTS, f"{kind!r} is no kind of admin command")
-        return self._change_rights(command, by)
-
-    def _revoke(self, command: bytes) -> CommandResult:
-        """Take over the CA's list of revoked certificates, from any client; the answer is the list that counts now."""
-        listed = self._admission.revoked(command)
-        before = self.revocations.serials
-        if listed is not None:
-            self.revocations.replace(command, listed, self._records)
-        result = _NO_REVOCATIONS if listed is None else encode_ok(self.revocations.encoded)
-        added = sorted(self.revocations.serials - before)
-        return CommandResult(
-            result,
-            _REVOCATION_WORK * len(command),
-            pack_strict([bytes_of(serial) for serial in added]) if added else b"",
-        )
-
-    def _upgrade(self, command: bytes, by: Issuer) -> CommandResult:
-        before = str(self._state.versions).encode()
-        result = self._state.upgrade(command, client_name=self._principal(by), is_administrator=by.is_administrator)
-        return CommandResult(result, change=command if result == encode_ok(command) != encode_ok(before) else b"")
-
-    def _change_replica(self, command: bytes, seq: Seq, time_ns: int) -> CommandResult:
-        """Apply the CA's command, from any client; the answer is the last sequence number of the epoch."""
-        if not self._admission.changes_replica(command, time_ns=time_ns):
-            return CommandResult(_NO_CHANGE)
-        last_seq = self.reconfiguration.change_replica(command, seq, self._records)
-        return (
-            CommandResult(_CHANGING)
-            if last_seq is None
-            else CommandResult(encode_ok(last_seq.to_bytes(8, "big")), change=command)
-        )
-
-    def _admit(self, command: bytes, by: Issuer) -> CommandResult:
-        """Change the admitted clients or the administrators."""
-        try:
-            after = self.administrators.changed(command)
-            if after.deciding != self.administrators.deciding or after.threshold != self.administrators.threshold:
-                self._require_known_keys(after, by)
-        except OperationRefused as error:
-            return CommandResult(encode_error(error.code, error.message))
-        self.administrators = after
-        self._records.put(SystemRecord.ADMINISTRATORS, self.administrators.record)
-        return CommandResult(encode_ok(b""), change=command)
-
-    def _require_known_keys(self, after: Administrators, by: Issuer) -> None:
-        """Raise OperationRefused if too few of the next administrators are known to hold their keys.
-
-        A wrong key could lock all administrators out for good.  A session proves that an administrator holds the key.
-        An administrator that signed the change knows its own next key.
-        """
-        signers = (by.name, *by.approved_by) if self.administrators.threshold else ()
-        able = [name for name, key in after.deciding.items() if name in signers or self._has_administrator(name, key)]
-        if len(able) < after.threshold:
+    def _verify_approval(self, proposal: PendingCommand, member: str, signature: bytes) -> None:
+        self._work += _SIGNATURE_WORK
+        if not self._admission.is_approval(member, proposal.digest, signature):
             raise OperationRefused(
-                "locked_out",
-                f"it would take {after.threshold} of them, and {len(able)} have connected with these keys so far: let "
-                "more of them connect first",
+                "not_signed", f"the administrator's key that {member} has in this epoch did not sign the proposal"
             )
 
-    def _principal(self, by: Issuer) -> str:
-        """The name against which access control checks the issuer's admin commands."""
-        return JOINT_ADMINISTRATORS if self.administrators.decides(by.name, by.key) else by.name
+    def _validate(self, proposal: PendingCommand) -> None:
+        """Refuse at once a command that is malformed, or is not for the present state."""
+        if self.reconfiguration.last_seq is not None:  # so no epoch has two successors
+            raise OperationRefused("changing", "a change of members is under way: try again in a moment")
+        self._work += _BYTE_WORK * len(proposal.command)
+        if proposal.kind is CommandKind.POLICY:
+            self._state.policy.require_base_of(PolicyChange.decode(proposal.command))
+        elif proposal.kind is CommandKind.UPGRADE:
+            self._next_versions(proposal.command)
+        elif error := self._admission.change_error(proposal.command):
+            raise OperationRefused("bad_change", error)
 
-    def _change_rights(self, command: bytes, by: Issuer) -> CommandResult:
-        before = self._records.get(SystemRecord.ACCESS_CONTROL)
-        result = self._state.change_rights(
-            command, client_name=self._principal(by), is_administrator=by.is_administrator
+    def _count_approval(self, proposal: PendingCommand, member: str, signature: bytes, at: BatchTime) -> None:
+        self.proposals.approve(proposal, member, signature)
+        if len(proposal.approvals) < self._admission.threshold:
+            return
+        try:
+            self._apply(proposal, at)
+        except OperationRefused as error:
+            self.proposals.close(proposal, encode_error(error.code, error.message))
+            return
+        self.proposals.close(proposal, encode_ok(b""))
+        self.trail.add(
+            proposal.kind,
+            proposal.command,
+            by=proposal.proposer,
+            approved_by=tuple(proposal.approvals)[1:],
+            time_ns=at.wall_ns,
+            records=self._state.records,
         )
-        is_changed = self._records.get(SystemRecord.ACCESS_CONTROL) != before
-        return CommandResult(
-            result, _ACCESS_CONTROL_WORK * max(len(command), len(result)), command if is_changed else b""
-        )
+        if proposal.kind is CommandKind.MEMBERS:
+            self.proposals.on_epoch_ending(proposal)
 
-    def _read_audit_trail(self, after: bytes, by: Issuer, time_ns: int) -> CommandResult:
-        """Answer a query for the audit trail, if the client may change access control."""
-        if not self._state.may_change_rights(self._principal(by), is_administrator=by.is_administrator):
-            return CommandResult(_AUDIT_DENIED)
-        return CommandResult(encode_ok(self.trail.after(int.from_bytes(after[:8]), time_ns=time_ns)))
+    def _apply(self, proposal: PendingCommand, at: BatchTime) -> None:
+        """Raises OperationRefused, and changes nothing, if another command came in between."""
+        if proposal.kind is CommandKind.POLICY:
+            self._work += _BYTE_WORK * (len(self._state.policy.record) + len(proposal.command))
+            self._state.set_policy(self._state.policy.changed(PolicyChange.decode(proposal.command)))
+        elif proposal.kind is CommandKind.UPGRADE:
+            self._state.upgrade(self._next_versions(proposal.command))
+        else:
+            self.reconfiguration.end_epoch(proposal, at.seq)
+
+    def _next_versions(self, command: bytes) -> Versions:
+        try:
+            wanted = Versions.parse(command.decode("ascii"))
+        except ValueError:
+            raise OperationRefused("bad_version", 'an upgrade names two versions, such as "1.2"') from None
+        if not wanted.is_next_after(self._state.versions):
+            raise OperationRefused("wrong_version", f"from {self._state.versions} there is no step to {wanted}")
+        return wanted

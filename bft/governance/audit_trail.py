@@ -38,9 +38,9 @@ class AuditTrail:
     ) -> None:
         """Record that an admin command changed something.
 
-        ``change``: the command, or the part of the command that describes the change.  ``by``: the certified name of
-        the issuer.  ``approved_by``: the other administrators that approved the command.  ``time_ns``: by the wall
-        clock of the batch's primary.
+        ``change``: the command, or the part of the command that describes the change.  ``by``: the member that
+        proposed, or the client that brought a list.  ``approved_by``: the other members that approved.
+        ``time_ns``: by the wall clock of the batch's primary.
         """
         before = sha256(self._records[-1]) if self._records else bytes(32)
         self._last += 1

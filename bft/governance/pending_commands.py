@@ -1,81 +1,62 @@
-"""Admin commands that wait for the approval of enough administrators, in the replicated state.
+"""Admin commands that wait for the approval of enough members, in the replicated state.
 
-An administrator signs a request to propose or to approve with the key on record.  An approval names the digest of the
-proposal, so the approval counts only for the command, proposer and time limit that the administrator was shown.
+An approval is the signature of a member's administrator over the proposal's digest, in the present epoch.  So an
+approval counts only for the command, proposer and time limit that the administrator was shown, and anybody can verify
+the approval later.
 
-Example: north, south and west decide, with a threshold of 2.  North proposes to admit a client, which counts as north's
-approval.  South approves; then the command is applied, and west is told so.
+Example: north, south, east and west decide, with a threshold of 3.  North proposes a policy, which counts as north's
+approval.  South and east approve; then the command is applied.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from enum import IntEnum
+from functools import cached_property
+from typing import Any, Final
 
-from bft.governance.administrators import Administrators, decode
-from bft.messagepack import pack_strict, unpack
-from bft.protocol.messages import Authenticated, Digest, Request, RequestKind
+from bft.messagepack import pack_strict, typed_reader, unpack_bounded
+from bft.protocol.messages import Digest, Request, RequestKind
 from bft.protocol.parameters import SECOND
 from bft.service import OperationRefused
-from bft.service.results import Error, decode_result, encode_error, encode_ok
+from bft.service.results import encode_error
 from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.digests import tagged
 
-COMMAND_BYTES_MAX: Final = 16 << 10
-# Proposals of one administrator, including closed proposals.  So all proposals fit into one answer.
-PER_ADMINISTRATOR_MAX: Final = 32
-PER_ADMINISTRATOR_BYTES_MAX: Final = 32 << 10  # of the proposed commands
+COMMAND_BYTES_MAX: Final = 128 << 10
+PER_MEMBER_MAX: Final = 16  # proposals, including closed proposals
+PER_MEMBER_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
 VALID_NS_MAX: Final = 30 * 86_400 * SECOND
-_TAG: Final = b"bft-proposal-v1"
-_VOID: Final = encode_error("void", "the administrators changed before it was approved: propose it again")
-# `expel` takes the place of REVOKE: a revocation list of the CA alone revokes no client.
-_CAN_BE_PROPOSED: Final = frozenset(
-    {
-        RequestKind.RIGHTS,
-        RequestKind.UPGRADE,
-        RequestKind.CHANGE_REPLICA,
-        RequestKind.ADMISSION,
-    }
-)
+_TAG: Final = b"bft-proposal-v2"
+_VOID: Final = encode_error("void", "the members or their keys changed before it was approved: propose it again")
+_read_record: Final = typed_reader(tuple[str, int, int, int, bytes, tuple[tuple[str, bytes], ...], bytes])
 
 
-class Approval(NamedTuple):
-    """An administrator's signed request, without the operation, which follows from the proposal."""
+class CommandKind(IntEnum):
+    """What an admin command changes."""
 
-    name: str
-    session: int
-    number: int
-    acked: int
-    signature: bytes
+    REVOKE = 1  # a member's own list of revoked certificates, which needs no approval
+    POLICY = 2  # `bft.governance.policy.PolicyChange`
+    UPGRADE = 3  # the next versions of execution, as "1.2"
+    MEMBERS = 4  # `bft.proofs.changes.Change`; ends the epoch
 
 
-@dataclass(slots=True)
+@dataclass
 class PendingCommand:
     """A proposed admin command, and the approvals so far."""
 
-    kind: RequestKind
-    command: bytes
-    proposer: str
-    since_ns: int  # on the agreed clock
+    proposer: str  # a member
+    since_ns: int  # on the agreed clock; higher than of the proposer's earlier proposals, so no proposal counts twice
     until_ns: int  # likewise; later approvals do not count
-    approvals: dict[str, Approval] = field(default_factory=dict)  # by name, the proposer's first
+    kind: CommandKind
+    command: bytes
+    approvals: dict[str, bytes] = field(default_factory=dict)  # each member's signature, the proposer's first
     outcome: bytes = b""  # encoded, as of an operation; empty: not yet applied, withdrawn or void
 
-    @classmethod
-    def new(cls, kind: int, command: bytes, proposer: str, *, now_ns: int, valid_ns: int) -> PendingCommand:
-        """Raises OperationRefused for a command that cannot be proposed."""
-        if kind not in _CAN_BE_PROPOSED or len(command) > COMMAND_BYTES_MAX:
-            raise OperationRefused(
-                "bad_operation", f"a proposal is an admin command of at most {COMMAND_BYTES_MAX} bytes"
-            )
-        if not 0 < valid_ns <= VALID_NS_MAX:
-            raise OperationRefused("bad_operation", "a proposal waits for approvals for 30 days at most")
-        return cls(RequestKind(kind), command, proposer, now_ns, now_ns + valid_ns)
-
-    @property
+    @cached_property
     def digest(self) -> Digest:
-        """The name that an approval signs."""
+        """What an approval signs."""
         times = self.since_ns.to_bytes(8, "big"), self.until_ns.to_bytes(8, "big")
         return tagged(_TAG, bytes((self.kind,)), self.command, self.proposer.encode(), *times)
 
@@ -85,31 +66,33 @@ class PendingCommand:
 
     def encode(self) -> bytes:
         """Return the record of the replicated state."""
-        approvals = list(self.approvals.values())
+        approvals = list(self.approvals.items())
         return pack_strict(
-            [self.kind, self.command, self.proposer, self.since_ns, self.until_ns, approvals, self.outcome]
+            [self.proposer, self.since_ns, self.until_ns, self.kind, self.command, approvals, self.outcome]
         )
 
     @classmethod
     def decode(cls, record: bytes) -> PendingCommand:
-        """Decode a record that `encode` returned."""
-        kind, command, proposer, since_ns, until_ns, approvals, outcome = unpack(record)
-        signed = {approval[0]: Approval(*approval) for approval in approvals}
-        return cls(RequestKind(kind), command, proposer, since_ns, until_ns, signed, outcome)
+        """Decode a record that `encode` returned.  Raises ValueError."""
+        proposer, since_ns, until_ns, kind, command, approvals, outcome = _read_record(record)
+        if min(since_ns, until_ns) < 0:
+            raise ValueError("a time is negative")
+        return cls(proposer, since_ns, until_ns, CommandKind(kind), command, dict(approvals), outcome)
 
 
 class PendingCommands:
-    """The proposals, bounded for each administrator, so that no administrator can use up another's capacity.
+    """The proposals, bounded for each member, so that no member can use up another's capacity.
 
     Every change happens while a batch executes, so all correct replicas have the same proposals.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, records: SystemRecords) -> None:
+        self._records = records
         self._held: dict[Digest, PendingCommand] = {}
 
-    def load(self, records: SystemRecords) -> None:
+    def load(self) -> None:
         """Load the proposals from the replicated state."""
-        found = [PendingCommand.decode(record) for _, record in records.items(SystemRecord.PENDING_COMMAND)]
+        found = [PendingCommand.decode(record) for _, record in self._records.items(SystemRecord.PENDING_COMMAND)]
         self._held = {proposal.digest: proposal for proposal in found}
 
     def __iter__(self) -> Iterator[PendingCommand]:
@@ -119,108 +102,94 @@ class PendingCommands:
         """
         return iter(sorted(self._held.values(), key=lambda proposal: (proposal.since_ns, proposal.digest)))
 
-    def propose(self, proposal: PendingCommand, request: Authenticated[Request], records: SystemRecords) -> None:
-        """Keep a new proposal, with the proposer's approval.  Raises OperationRefused."""
-        if proposal.digest in self._held:
-            raise OperationRefused("proposed_already", "the same command was proposed at the same time")
-        self._evict_closed(proposal, records)
-        self._held[proposal.digest] = proposal
-        self.approve(proposal, request, proposal.proposer, records)
-
-    def find(self, digest: bytes, *, time_ns: int) -> PendingCommand:
-        """Return an open proposal.  Raises OperationRefused."""
-        proposal = self._held.get(digest)
-        if proposal is None:
+    def find(self, digest: bytes) -> PendingCommand:
+        """Raises OperationRefused."""
+        if digest not in self._held:
             raise OperationRefused("no_proposal", "there is no such proposal, or no longer")
+        return self._held[digest]
+
+    def find_open(self, digest: bytes, *, time_ns: int) -> PendingCommand:
+        """Raises OperationRefused."""
+        proposal = self.find(digest)
         if not proposal.is_open(time_ns):
             why = "is over already" if proposal.outcome else "was not approved in time: propose it again"
             raise OperationRefused("proposal_over", f"the proposal of {proposal.proposer} {why}")
         return proposal
 
-    def approve(
-        self, proposal: PendingCommand, request: Authenticated[Request], name: str, records: SystemRecords
-    ) -> None:
-        """Record an administrator's approval; a second approval of the same administrator changes nothing."""
-        message = request.message
-        signed = Approval(name, message.session, message.number, message.acked, request.signature)
-        proposal.approvals.setdefault(name, signed)
-        self._write(proposal, records)
-
-    def close(self, proposal: PendingCommand, outcome: bytes, records: SystemRecords) -> None:
-        """Record that the command was applied with the encoded result ``outcome``, or never will be."""
-        is_error = isinstance(decode_result(outcome), Error)
-        proposal.outcome = outcome if is_error else encode_ok(b"")  # the answer may be long, and is not needed later
-        self._write(proposal, records)
-
-    def on_administrators_changed(self, now: Administrators, cause: PendingCommand, records: SystemRecords) -> None:
-        """Close all open proposals, because an approval counts only while the administrators stay the same.
-
-        The proposals of a former administrator are removed, except the proposal that is the ``cause``.
-        """
-        for proposal in self:
-            if proposal is cause:
-                continue
-            if proposal.proposer not in now.deciding:
-                self._remove(proposal, records)
-            elif not proposal.outcome:
-                self.close(proposal, _VOID, records)
-
-    def upgrade_in(self, request: Request) -> bytes | None:
-        """Return the upgrade command that the request issues, proposes or approves, or None.
-
-        The approval may come long after the proposal, when replicas have gone back to older code.
-        """
-        if request.kind is RequestKind.UPGRADE:
-            return request.operations[0]
-        if request.kind is RequestKind.PROPOSAL:
-            match decode(request.operations[0]):
-                case ["propose", RequestKind.UPGRADE, bytes(command), _]:
-                    return command
-                case ["approve", bytes(digest)] if digest in self._held:
-                    proposal = self._held[digest]
-                    return proposal.command if proposal.kind is RequestKind.UPGRADE and not proposal.outcome else None
-        return None
-
-    def _evict_closed(self, new: PendingCommand, records: SystemRecords) -> None:
-        """Evict the proposer's oldest closed proposals.  Raises OperationRefused, and changes nothing."""
+    def add(self, new: PendingCommand, *, time_ns: int) -> None:
+        """Keep a proposal, in place of the proposer's oldest closed ones.  Raises OperationRefused, changes nothing."""
         own = [held for held in self if held.proposer == new.proposer]
-        closed = [held for held in own if not held.is_open(new.since_ns)]
+        if own and own[-1].since_ns >= new.since_ns:
+            raise OperationRefused("overtaken", f"a later proposal of {new.proposer} came first: propose it again")
+        closed = [held for held in own if not held.is_open(time_ns)]
         count, size = len(own) + 1, sum([len(held.command) for held in (*own, new)])
         evicted = 0
-        while count > PER_ADMINISTRATOR_MAX or size > PER_ADMINISTRATOR_BYTES_MAX:
+        while count > PER_MEMBER_MAX or size > PER_MEMBER_BYTES_MAX:
             if evicted == len(closed):
-                still_open = len(own) - evicted
                 raise OperationRefused(
                     "too_many_proposals",
-                    f"{new.proposer} has {still_open} open proposals: withdraw one, or wait until it is over",
+                    f"{new.proposer} has {len(own) - evicted} open proposals: withdraw one, or wait until it is over",
                 )
             count, size = count - 1, size - len(closed[evicted].command)
             evicted += 1
         for held in closed[:evicted]:
-            self._remove(held, records)
+            self._remove(held)
+        self._held[new.digest] = new
 
-    def _remove(self, proposal: PendingCommand, records: SystemRecords) -> None:
+    def approve(self, proposal: PendingCommand, member: str, signature: bytes) -> None:
+        """Record a verified approval; a second approval of the same member changes nothing."""
+        proposal.approvals.setdefault(member, signature)
+        self._write(proposal)
+
+    def close(self, proposal: PendingCommand, outcome: bytes) -> None:
+        """Record that the command was applied with the encoded result ``outcome``, or never will be."""
+        proposal.outcome = outcome
+        self._write(proposal)
+
+    def on_epoch_ending(self, cause: PendingCommand) -> None:
+        """Close the open proposals, whose approvals count only in this epoch, and forget the other closed ones."""
+        for proposal in self:
+            if not proposal.outcome:
+                self.close(proposal, _VOID)
+            elif proposal is not cause:
+                self._remove(proposal)
+
+    def upgrade_in(self, request: Request) -> bytes | None:
+        """Return the upgrade command that the request proposes or approves, or None.
+
+        The approval may come long after the proposal, when replicas have gone back to older code.
+        """
+        if request.kind is RequestKind.PROPOSAL:
+            match decode_decision(request.operations[0]):
+                case ["propose", CommandKind.UPGRADE, bytes(command), *_]:
+                    return command
+                case ["approve", bytes(digest), _] if digest in self._held:
+                    proposal = self._held[digest]
+                    return proposal.command if proposal.kind is CommandKind.UPGRADE and not proposal.outcome else None
+        return None
+
+    def _remove(self, proposal: PendingCommand) -> None:
         del self._held[proposal.digest]
-        records.put(SystemRecord.PENDING_COMMAND, None, proposal.digest)
+        self._records.put(SystemRecord.PENDING_COMMAND, None, proposal.digest)
 
-    def _write(self, proposal: PendingCommand, records: SystemRecords) -> None:
-        records.put(SystemRecord.PENDING_COMMAND, proposal.encode(), proposal.digest)
+    def _write(self, proposal: PendingCommand) -> None:
+        self._records.put(SystemRecord.PENDING_COMMAND, proposal.encode(), proposal.digest)
 
 
 def encode_decision(*words: str | bytes | int) -> bytes:
-    """Return an administrator's request about proposals.
+    """Return a request about proposals; the session names the member.
 
-    ("propose", kind, command, ns until the proposal is void), ("approve", digest), ("withdraw", digest) or ("show",).
+    ("propose", kind, command, since_ns, until_ns, signature), ("approve", digest, signature), ("withdraw", digest) and
+    ("show", digest) are answered with the proposal's record.  ("list",) is answered with [agreed time, digest, ...].
     """
     return pack_strict(words)
 
 
-def encode_proposals(time_ns: int, administrators: Administrators, proposals: Iterable[PendingCommand]) -> bytes:
-    """Return the answer to an administrator's query for all proposals; `decode_proposals` reads the answer."""
-    return pack_strict([time_ns, administrators.record, [proposal.encode() for proposal in proposals]])
-
-
-def decode_proposals(answer: bytes) -> tuple[int, Administrators, list[PendingCommand]]:
-    """The agreed time, the administrators, and all proposals, oldest first."""
-    time_ns, administrators, proposals = unpack(answer)
-    return time_ns, Administrators(administrators), [PendingCommand.decode(record) for record in proposals]
+def decode_decision(operation: bytes) -> list[Any]:
+    """Return the words of a request about proposals; no words if the operation is no such request."""
+    try:
+        words = unpack_bounded(operation, array_max=6, arrays_max=1)
+    except ValueError:
+        words = None
+    # A pattern takes True for a number, but `PendingCommand.decode` does not.
+    return words if type(words) is list and bool not in map(type, words) else []

@@ -1,44 +1,56 @@
-"""Everything that governance asks of the CA's signatures and of the replicated state.  Both ports are pure."""
+"""Everything that governance asks of the members' keys and of the replicated state.  Both ports are pure."""
 
 from typing import NamedTuple, Protocol
 
+from bft.governance.policy import Policy
 from bft.governance.versions import Versions
-from bft.protocol.messages import ClientKey
+from bft.protocol.messages import ClientKey, Digest
 from bft.state.system_records import SystemRecords
 
 
 class CertifiedClient(NamedTuple):
     """The content of a client's certificate."""
 
-    name: str  # certified by the CA
-    serial: int  # names the certificate in the CA's revocation lists
+    name: str  # with the member's prefix
+    authority: bytes  # the key of the CA that issued the certificate
+    serial: int  # names the certificate in that CA's revocation lists
     is_administrator: bool = False
 
 
 class RevokedCertificates(NamedTuple):
-    """The content of a list of revoked certificates."""
+    """The content of a CA's list of revoked certificates."""
 
+    authority: bytes  # the CA's key
     number: int  # positive; a newer list has a higher number
     serials: frozenset[int]
 
 
 class Admission(Protocol):
-    """Verifies the statements that the cluster's CA signed; a pure function of the arguments and the CA."""
+    """The members of one epoch, and the verdict on everything that their keys signed."""
+
+    @property
+    def threshold(self) -> int:
+        """So many members approve an admin command."""
+        ...
 
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         """None when the certificate does not admit the client's key at ``time_ns``."""
         ...
 
-    def revoked(self, encoded: bytes) -> RevokedCertificates | None:
-        """None when ``encoded`` is no list that the CA signed."""
+    def has_authority(self, authority: bytes) -> bool:
+        """Whether the CA with this key is a member's."""
         ...
 
-    def changes_replica(self, command: bytes, *, time_ns: int) -> bool:
-        """Whether ``command`` is the CA's command, valid at ``time_ns``, to change one replica and keep the rest."""
+    def revoked(self, encoded: bytes, member: str) -> RevokedCertificates | None:
+        """None when ``encoded`` is no list that a CA of the member signed."""
         ...
 
-    def appointed(self, command: bytes, *, time_ns: int) -> bytes | None:
-        """The administrators that the CA appoints as successors; None unless the command is valid at ``time_ns``."""
+    def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
+        """Whether the member's administrator signed the proposal's digest, in this epoch."""
+        ...
+
+    def change_error(self, command: bytes) -> str | None:
+        """Why ``command`` is no possible change of the members; the same text on every replica."""
         ...
 
 
@@ -53,14 +65,13 @@ class GovernedState(Protocol):
         """The versions of execution in force."""
         ...
 
-    def may_change_rights(self, client_name: str, *, is_administrator: bool) -> bool:
-        """Whether the client may change access control now."""
+    @property
+    def policy(self) -> Policy: ...
+
+    def set_policy(self, policy: Policy) -> None:
+        """Enforce the policy from the next operation on."""
         ...
 
-    def change_rights(self, command: bytes, *, client_name: str, is_administrator: bool) -> bytes:
-        """Apply an admin command about access control, and return the encoded result."""
-        ...
-
-    def upgrade(self, command: bytes, *, client_name: str, is_administrator: bool) -> bytes:
-        """Apply an admin command to switch to the next versions of execution, and return the encoded result."""
+    def upgrade(self, versions: Versions) -> None:
+        """Execute by the next versions after this batch.  Raises OperationRefused if the batch has an upgrade."""
         ...

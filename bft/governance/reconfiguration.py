@@ -1,8 +1,8 @@
-"""The CA's command that changes one replica and so ends the epoch, in the replicated state.
+"""The approved change of members that ends the epoch, in the replicated state.
 
-The epoch ends with the next checkpoint, and the other replicas keep running.  The checkpoint's certificate and state
-prove the next epoch to any verifier.  Nothing is executed after that checkpoint, so there is one history, and no
-operation waits for the end.
+The epoch ends with the next checkpoint, and the replicas keep running.  The checkpoint's certificate and state prove
+the next epoch to any verifier.  Nothing is executed after that checkpoint, so there is one history, and no operation
+waits for the end.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final
 
+from bft.governance.pending_commands import PendingCommand
 from bft.protocol.messages import Seq
 from bft.protocol.parameters import Parameters
 from bft.state.system_records import SystemRecord, SystemRecords
@@ -18,31 +19,21 @@ SEQ: Final = Struct(">Q")
 
 
 class Reconfiguration:
-    """The epoch's first reconfiguration command; later commands are no-ops, so that no epoch has two successors."""
+    """When the epoch ends."""
 
-    def __init__(self, parameters: Parameters) -> None:
+    def __init__(self, parameters: Parameters, records: SystemRecords) -> None:
         self._begins_at = parameters.begins.seq
         self._interval = parameters.checkpoint_interval
-        self.change = b""  # as signed by the CA; empty: the epoch continues
-        self.last_seq: Seq | None = None  # of this epoch, because of the change
+        self._records = records
+        self.last_seq: Seq | None = None  # of this epoch; None: the epoch continues
 
-    def change_replica(self, command: bytes, seq: Seq, records: SystemRecords) -> Seq | None:
-        """Apply a reconfiguration command at ``seq``; return the last sequence number of the epoch.
-
-        None if the epoch already had such a command.
-        """
-        if self.last_seq is not None:
-            return None
-        self.change = command
+    def end_epoch(self, approved: PendingCommand, seq: Seq) -> None:
+        """Record the change, with the signatures that an epoch-change proof needs."""
         self.last_seq = -(-seq // self._interval) * self._interval
-        records.put(SystemRecord.NEXT_EPOCH, SEQ.pack(self.last_seq) + command)
-        return self.last_seq
+        self._records.put(SystemRecord.NEXT_EPOCH, SEQ.pack(self.last_seq) + approved.encode())
 
-    def load(self, records: SystemRecords) -> None:
-        """Load the change from the replicated state."""
-        self.change, self.last_seq = b"", None
-        record = records.get(SystemRecord.NEXT_EPOCH)
-        if record is not None:
-            (last_seq,) = SEQ.unpack_from(record)
-            if last_seq > self._begins_at:  # otherwise the record holds the command that began this epoch
-                self.change, self.last_seq = record[SEQ.size :], last_seq
+    def load(self) -> None:
+        """Load the end from the replicated state, whose record may still be the change that began this epoch."""
+        record = self._records.get(SystemRecord.NEXT_EPOCH)
+        last_seq = 0 if record is None else SEQ.unpack_from(record)[0]
+        self.last_seq = last_seq if last_seq > self._begins_at else None

@@ -1,43 +1,49 @@
-"""The CA's latest list of revoked certificates, in the replicated state.
+"""The latest list of revoked certificates of each CA, in the replicated state.
 
-Every change happens while a batch executes, so all correct replicas have the same list, under the Merkle root.
+Every change happens while a batch executes, so all correct replicas have the same lists, under the Merkle root.  The
+list of a CA that left stays on record, because the members may take the CA back.
 """
 
 from __future__ import annotations
 
-from bft.governance.ports import Admission, RevokedCertificates
-from bft.invariants import invariant
-from bft.state.system_records import SystemRecord, SystemRecords
+from collections.abc import Mapping
 
-_NONE = RevokedCertificates(0, frozenset())
+from bft.governance.ports import Admission, RevokedCertificates
+from bft.messagepack import pack_strict, unpack
+from bft.state.system_records import SystemRecord, SystemRecords
 
 
 class Revocations:
-    """The latest list that was executed: a higher number than the previous list, and all earlier serial numbers."""
+    """Of each CA the latest list: with a higher number than the previous list, and all earlier serial numbers."""
 
-    def __init__(self) -> None:
-        self._latest = _NONE
-        self.encoded = b""  # as signed by the CA; empty: there is no list yet
+    def __init__(self, admission: Admission, records: SystemRecords) -> None:
+        self._admission = admission
+        self._records = records
+        self.lists: Mapping[bytes, RevokedCertificates] = {}  # by the CA's key; the same object until a list changes
+        self.encoded: dict[bytes, bytes] = {}  # likewise, as signed
 
-    @property
-    def serials(self) -> frozenset[int]:
-        """The same object until another list replaces the present list."""
-        return self._latest.serials
+    def is_revoked(self, authority: bytes, serial: int) -> bool:
+        """Whether the issuer revoked the certificate.  No other CA can."""
+        return authority in self.lists and serial in self.lists[authority].serials
 
-    def replace(self, encoded: bytes, listed: RevokedCertificates, records: SystemRecords) -> bool:
-        """Execute a list that the CA signed; True if the list is newer than the present list, and replaces that list.
+    def replace(self, member: str, encoded: bytes, listed: RevokedCertificates) -> frozenset[int]:
+        """Take over a list that the member's CA signed, if newer; return the serial numbers that are new.
 
         The number alone does not tell, because an old copy of the CA's directory may have signed more lists since.
         """
-        if listed.number <= self._latest.number or not listed.serials >= self._latest.serials:
-            return False
-        self._latest, self.encoded = listed, encoded
-        records.put(SystemRecord.REVOCATIONS, encoded)
-        return True
+        latest = self.lists.get(listed.authority, RevokedCertificates(listed.authority, 0, frozenset()))
+        if listed.number <= latest.number or not listed.serials >= latest.serials:
+            return frozenset()
+        self.lists = {**self.lists, listed.authority: listed}
+        self.encoded[listed.authority] = encoded
+        self._records.put(SystemRecord.REVOCATIONS, pack_strict([member, encoded]), listed.authority)
+        return listed.serials - latest.serials
 
-    def load(self, records: SystemRecords, admission: Admission) -> None:
-        """Load the list from the replicated state, which a quorum certified."""
-        self.encoded = records.get(SystemRecord.REVOCATIONS) or b""
-        listed = admission.revoked(self.encoded) if self.encoded else _NONE
-        invariant(listed is not None, "the state holds a list of revoked certificates that the CA did not sign")
-        self._latest = listed or _NONE
+    def load(self) -> None:
+        """Load the lists of the present CAs from the replicated state."""
+        lists, self.encoded = {}, {}
+        for authority, record in self._records.items(SystemRecord.REVOCATIONS):
+            member, encoded = unpack(record)
+            if (listed := self._admission.revoked(encoded, member)) is not None:
+                lists[authority], self.encoded[authority] = listed, encoded
+        self.lists = lists

@@ -2,14 +2,14 @@
 
 import ssl
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 from weakref import WeakValueDictionary
 
 from bft.codec import MessageType, encode_frame
 from bft.config import Address
 from bft.core.effects import Rejection
-from bft.governance.administrators import CA_DECIDES, Administrators
+from bft.governance.ports import RevokedCertificates
 from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Connection, ConnectionRefused, ConnectionSettings
 from bft.net.inbox import Inbox, Sender
 from bft.net.listener import Listener
@@ -28,8 +28,7 @@ _LARGE_BYTES: Final = 4096
 _SENDING_NS: Final = 5  # a byte, to encrypt and to copy, which happens later
 _EVICTED: Final = "evicted: the connection limit is reached, and this tenant had the most connections"
 _TELL_REFUSED: Final = {  # for each reason to refuse a certificate, the frame that tells the client
-    reason: encode_frame(Refusal(0, 0, reason))
-    for reason in (Rejection.REVOKED, Rejection.NOT_ADMITTED, Rejection.ADMISSION_UNKNOWN)
+    reason: encode_frame(Refusal(0, 0, reason)) for reason in (Rejection.REVOKED, Rejection.ADMISSION_UNKNOWN)
 }
 _TELL_CLIENT_FULL: Final = encode_frame(Refusal(0, 0, CLIENT_HAS_TOO_MANY))
 _TELL_ALL_FULL: Final = encode_frame(Refusal(0, 0, ALL_HAVE_TOO_MANY))
@@ -72,8 +71,7 @@ class ClientPort:
         self._tenants: WeakValueDictionary[str, Sender] = WeakValueDictionary()  # a tenant's clients share a queue
         self._senders: dict[Connection, Sender] = {}
         self._unflushed: dict[Connection, None] = {}
-        self._revoked: frozenset[int] = frozenset()
-        self._administrators = CA_DECIDES
+        self._revoked: Mapping[bytes, RevokedCertificates] = {}
         self._knows_admission = True
         self.listener: Final = Listener(
             "client", listen, server_context, lambda: Connection(self, settings), warning_log
@@ -143,31 +141,27 @@ class ClientPort:
                 connection.flush()
             self._unflushed.clear()
 
-    def close_revoked(self, revoked: frozenset[int], administrators: Administrators, *, is_known: bool) -> None:
-        """From now on, refuse revoked certificates and certificates that the administrators do not admit.
+    def close_revoked(self, revoked: Mapping[bytes, RevokedCertificates], *, is_known: bool) -> None:
+        """From now on, refuse the certificates that their own CA revoked; `revoked` is by the CA's key.
 
         Open connections with such a certificate are told the reason and closed.  When the replica ceases to know who is
         admitted (`is_known`), all connections are closed, so that no watch or backup goes on.
         """
-        if revoked is self._revoked and administrators is self._administrators and is_known == self._knows_admission:
+        if revoked is self._revoked and is_known == self._knows_admission:
             return
-        self._revoked, self._administrators, self._knows_admission = revoked, administrators, is_known
+        self._revoked, self._knows_admission = revoked, is_known
         for connection in [connection for client in self._clients.values() for connection in client.connections]:
             if reason := self._refusal(connection.certificate) if is_known else Rejection.ADMISSION_UNKNOWN:
                 _refuse(connection, reason)
 
     def _refusal(self, certificate: Certificate) -> Rejection | None:
         """Why a client with this valid certificate is refused, or None."""
-        is_revoked = certificate.serial in self._revoked
-        subject = certificate.subject_identity
-        is_administrator = subject.role is Role.ADMIN
-        key = certificate.public_key.raw
-        is_in = self._administrators.admits(subject.name, key, is_administrator=is_administrator)
-        if not self._knows_admission:  # a client would take the other reasons as final
-            return None if is_administrator and is_in and not is_revoked else Rejection.ADMISSION_UNKNOWN
-        if is_revoked:
-            return Rejection.REVOKED
-        return None if is_in else Rejection.NOT_ADMITTED
+        listed = self._revoked.get(certificate.authority)
+        is_revoked = listed is not None and certificate.serial in listed.serials
+        if not self._knows_admission:  # a client would take the other reason as final
+            is_administrator = certificate.subject_identity.role is Role.ADMIN
+            return None if is_administrator and not is_revoked else Rejection.ADMISSION_UNKNOWN
+        return Rejection.REVOKED if is_revoked else None
 
     def close(self) -> None:
         """Close every connection."""

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from typing import Final, Protocol, cast
 
 from bft.codec import EpochProofs, FrameSplitter, Hello, Limits, MessageType, decode_body, encode_frame
+from bft.config import ClusterConfig
 from bft.errors import rejection_reason
 from bft.net.in_transit import InTransit, bytes_acknowledged
-from bft_crypto.certificates import Certificate, InvalidCertificate, Subject
-from bft_crypto.signatures import Domain
+from bft_crypto.certificates import Certificate, InvalidCertificate, Subject, verify_issued
 from bft_crypto.tls import peer_certificate
 
 HANDSHAKE_TIMEOUT_S: Final = 5.0
@@ -39,7 +39,7 @@ class ConnectionHandler(Protocol):
     """The owner of a connection."""
 
     def admit(self, connection: "Connection") -> None:
-        """Accept `connection.certificate`, which TLS verified.  Raises ConnectionRefused."""
+        """Accept `connection.certificate`, which a member's CA issued.  Raises ConnectionRefused."""
         ...
 
     def opened(self, connection: "Connection") -> None:
@@ -64,11 +64,20 @@ class Traffic:
 class ConnectionSettings:
     """The settings that all connections of one kind share."""
 
-    __slots__ = ("bounds", "domain", "epoch_proofs_since", "hello", "limits", "traffic", "waiting_bytes_max")
+    __slots__ = (
+        "authorities",
+        "bounds",
+        "domain",
+        "epoch_proofs_since",
+        "hello",
+        "limits",
+        "traffic",
+        "waiting_bytes_max",
+    )
 
     def __init__(
         self,
-        domain: Domain,
+        cluster: ClusterConfig,
         own: Subject,
         limits: Limits,
         bounds: Mapping[int, int],
@@ -76,8 +85,9 @@ class ConnectionSettings:
         waiting_bytes_max: int,
         epoch_proofs_since: Callable[[int], bytes] = lambda _: b"",
     ) -> None:
-        self.domain: Final = domain
-        self.hello: Final = encode_frame(Hello(domain.cluster, domain.epoch, own.role, own.name))
+        self.domain: Final = cluster.domain
+        self.authorities: Final = cluster.authorities
+        self.hello: Final = encode_frame(Hello(cluster.cluster, cluster.epoch, own.role, own.name))
         self.limits: Final = limits
         self.bounds: Final = bounds  # frame types taken, and how long
         self.waiting_bytes_max: Final = waiting_bytes_max  # frames kept for an end that does not read
@@ -90,7 +100,8 @@ class Connection(asyncio.Protocol):
     """Sends HELLO at once, and delivers frames after a HELLO that agrees with the remote end's certificate.
 
     An end that dialled from an earlier epoch receives the epoch-change proofs up to the listener's epoch and passes the
-    proofs to `follow`; then the connection ends.  `follow` raises InvalidMessage for invalid proofs.
+    proofs to `follow`; then the connection ends.  `follow` raises InvalidMessage for invalid proofs.  The proofs pass
+    also where one end does not admit the other, because the keys of either end may have changed.
     """
 
     def __init__(
@@ -99,7 +110,7 @@ class Connection(asyncio.Protocol):
         self._handler = handler
         self._follow = follow  # None: the remote end dialled
         self._is_behind = False  # the remote end is in a later epoch, and proofs follow the HELLO
-        self._refusal = ""  # why the remote end, perhaps of an earlier epoch, is not admitted
+        self._refusal = ""  # why the remote end, perhaps of another epoch, is not admitted
         self._settings = settings
         self._splitter = FrameSplitter(settings.bounds)
         self._transport: asyncio.Transport | None = None
@@ -130,8 +141,8 @@ class Connection(asyncio.Protocol):
 
     @property
     def reason(self) -> str:
-        """Why this side closed the connection."""
-        return self._reason
+        """Why this side closed the connection, or does not admit the other end."""
+        return self._reason or self._refusal
 
     @property
     def is_receiving(self) -> bool:
@@ -162,9 +173,10 @@ class Connection(asyncio.Protocol):
         """Hand the queue to the transport, piece by piece, until the transport holds too much.
 
         Otherwise 8 MiB for a slow reader would be copied and encrypted at once, while all other connections wait.
+        An end that is not admitted may be anybody, and gets no frame from the queue.
         """
         waiting = self._waiting
-        while waiting and self._writable and not self._closing and self._transport is not None:
+        while waiting and self._writable and not (self._closing or self._refusal) and self._transport is not None:
             piece = [waiting.popleft()]
             size = len(piece[0])
             while waiting and size < _WRITE_HIGH_BYTES:
@@ -219,16 +231,14 @@ class Connection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
         try:
-            self._certificate = peer_certificate(transport.get_extra_info("ssl_object"))
-            subject = self._certificate.subject_identity
-            if subject.cluster != self._settings.domain.cluster:
-                raise ConnectionRefused(f"certificate of cluster {subject.cluster}")
+            shown = peer_certificate(transport.get_extra_info("ssl_object"))
+            self._certificate = verify_issued(shown, self._settings.authorities)
             self._handler.admit(self)
         except (ConnectionRefused, InvalidCertificate) as error:
             final_frame = error.final_frame if isinstance(error, ConnectionRefused) else b""
             if final_frame:
                 self._transport.write(self._settings.hello + final_frame)
-            if final_frame or self._follow is not None or not self._settings.domain.epoch:
+            if final_frame or (self._follow is None and not self._settings.domain.epoch):
                 self.close(str(error))
                 return
             self._refusal = str(error)
@@ -295,7 +305,6 @@ class Connection(asyncio.Protocol):
             raise ConnectionRefused(f"the first frame is of type {frame_type} and not a HELLO")
         hello: Hello = decode_body(frame_type, body, self._settings.limits).unverified
         domain = self._settings.domain
-        subject = self.certificate.subject_identity
         if hello.cluster == domain.cluster and hello.epoch < domain.epoch and self._transport is not None:
             if proofs := self._settings.epoch_proofs_since(hello.epoch):
                 self._transport.write(encode_frame(EpochProofs(proofs)))
@@ -309,6 +318,7 @@ class Connection(asyncio.Protocol):
                 f"the peer is in epoch {hello.epoch} of cluster {hello.cluster}, this end in epoch {domain.epoch} of "
                 f"{domain.cluster}"
             )
+        subject = self.certificate.subject_identity
         if (hello.role, hello.name) != (subject.role, subject.name):
             raise ConnectionRefused(
                 f"its certificate is of {subject.role} {subject.name}, its HELLO of {hello.role} {hello.name}"

@@ -30,11 +30,9 @@ def check_replica(connection: Connection, cluster: ClusterConfig, own: int) -> i
     subject = connection.certificate.subject_identity
     if subject.role is not Role.REPLICA:
         raise ConnectionRefused(f"{subject.role} {subject.name} is not a replica: this is the replicas' port")
-    peer = int(subject.name)
-    if peer == own or peer >= len(cluster.replicas):
-        raise ConnectionRefused(f"there is no other replica {peer}")
-    if connection.certificate.public_key.raw != cluster.replicas[peer].public_key:
-        raise ConnectionRefused(f"replica {peer} shows another key than cluster.toml pins")
+    peer = cluster.replica_of(connection.certificate)
+    if peer is None or peer == own:
+        raise ConnectionRefused(f"the members pinned the key of {subject.uri} for no other replica")
     return peer
 
 
@@ -169,7 +167,7 @@ class PeerNetwork:
         self._senders[connection] = self._sources[check_replica(connection, self.cluster, self.own)]
 
     def opened(self, connection: Connection) -> None:
-        peer = int(connection.certificate.subject_identity.name)
+        peer = check_replica(connection, self.cluster, self.own)
         previous = self._inbound.get(peer)
         self._inbound[peer] = connection
         if previous is not None:
@@ -182,7 +180,7 @@ class PeerNetwork:
         self._inbox.put(self._senders[connection], connection, frames)
 
     def closed(self, connection: Connection, reason: str) -> None:
-        peer = int(connection.certificate.subject_identity.name)
+        peer = check_replica(connection, self.cluster, self.own)
         if self._inbound.get(peer) is connection:
             del self._inbound[peer]
         self._inbox.forget(self._senders.pop(connection), connection)

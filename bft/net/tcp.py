@@ -103,7 +103,7 @@ def explain(error: Exception) -> str:
     if not isinstance(error, OSError):  # TLS errors and timeouts are OSErrors
         return rejection_reason(error)
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"certificate not accepted ({error.verify_message}): is it of this cluster's CA?"
+        return f"certificate not accepted ({error.verify_message}): is it of a member's CA?"
     if isinstance(error, ssl.SSLError):
         return f"TLS: {(error.reason or str(error)).lower().replace('_', ' ')}"
     if error.errno and not isinstance(error, socket.gaierror):  # asyncio's own text repeats the address

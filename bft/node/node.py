@@ -40,10 +40,11 @@ from bft.net.inbox import Frame, Inbox
 from bft.net.peers import OUTBOUND_BYTES_MAX as PEER_OUTBOUND_BYTES_MAX
 from bft.net.peers import PeerNetwork
 from bft.net.warning_log import WarningLog
+from bft.node.admission import CertificateAdmission
 from bft.node.allocator import FreeMemory
 from bft.node.answers import Answers
 from bft.node.gate import ClientQuery, Gate, Opened, StateQuestion
-from bft.node.identity import CertificateAdmission, load_identity
+from bft.node.identity import load_identity
 from bft.node.observations import Observations
 from bft.node.outgoing import Outgoing, Round
 from bft.node.phases import Phase
@@ -64,7 +65,6 @@ from bft.protocol.messages import (
 )
 from bft.service import StateMachine
 from bft.service.loader import ServiceNotFound, load_service
-from bft.state.system_records import SystemRecord
 from bft.storage.directory import DataDirectory, Recovered
 from bft.storage.wal_format import Identity
 
@@ -147,8 +147,7 @@ class Node:
         self._epochs = epochs or Epochs((cluster,))
         self._handoff = handoff
         self._state = _new_state(cluster, make_state) if handoff is None else handoff.state
-        admission = CertificateAdmission(cluster.domain, identity.ca_der, cluster)
-        self.executor: Final = BatchExecutor(cluster.parameters, admission, self._state)
+        self.executor: Final = BatchExecutor(cluster.parameters, CertificateAdmission(cluster), self._state)
         verified = VerifiedStatements()
         self.core: Final = make_replica(
             id=config.id,
@@ -177,7 +176,7 @@ class Node:
             server_context=identity.server_context,
             client_context=identity.client_context,
             settings=ConnectionSettings(
-                cluster.domain,
+                cluster,
                 identity.subject,
                 limits,
                 limits.peer,
@@ -193,7 +192,7 @@ class Node:
             listen=config.listen_client,
             server_context=identity.server_context,
             settings=ConnectionSettings(
-                cluster.domain,
+                cluster,
                 identity.subject,
                 limits,
                 limits.client,
@@ -254,12 +253,6 @@ class Node:
             self.executor.admin_commands.load()
         self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
         self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
-        if self._state.initial_store_bytes_max != cluster.store_bytes_max:
-            _log.warning(
-                "store_bytes_max in cluster.toml has no effect: `bft rights set-store-limit` changes the limit",
-                configured=cluster.store_bytes_max,
-                agreed=self._state.store_bytes_max,
-            )
 
     def status(self) -> dict[str, Any]:
         """The replica's status document, for administrators."""
@@ -427,8 +420,7 @@ class Node:
 
     def _close_revoked(self) -> None:
         """Disconnect revoked clients, also before each read: one round may execute a revocation and later writes."""
-        governance, is_known = self.executor.admin_commands, self.core.knows_admission
-        self.clients.close_revoked(governance.revocations.serials, governance.administrators, is_known=is_known)
+        self.clients.close_revoked(self.executor.admin_commands.revocations.lists, is_known=self.core.knows_admission)
 
     def _refuse_if_disk_is_low(self, request: Request, size: int) -> list[Effect]:
         """Refuse a large request while disk space is low. Small requests pass, because deletes are small."""
@@ -560,7 +552,7 @@ def _open_data(
     if handoff is not None:
         handoff.data.enter_epoch(limits)
         return handoff.data, None
-    identity = Identity(config.cluster.cluster, config.id)
+    identity = Identity(config.cluster.cluster, config.first_id)
     return DataDirectory.open(config.data, config.first_start, identity, config.durability, limits)
 
 
@@ -571,9 +563,7 @@ def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedSt
         raise ConfigurationError(f"cluster.toml: {error}") from error
     state = make_state(service)
     state.on_bug = ServiceBugs()
-    state.initial_store_bytes_max = cluster.store_bytes_max
-    if cluster.administrators.threshold:  # an adopted state brings its own administrators
-        state.records.put(SystemRecord.ADMINISTRATORS, cluster.administrators.record)
+    state.set_policy(cluster.policy)
     return state
 
 

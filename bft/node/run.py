@@ -9,7 +9,6 @@ import signal
 import sys
 from collections.abc import Coroutine
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from shlex import quote
 from typing import Any, Final
@@ -27,7 +26,7 @@ from bft.node.allocator import keep_large_blocks, return_free_pages
 from bft.node.identity import load_identity
 from bft.node.monitoring_port import MonitoringServer
 from bft.node.node import EpochHandoff, NextEpoch, Node, ReplicaFactory, StateFactory
-from bft.node.non_member import NonMember, is_member
+from bft.node.non_member import NonMember
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs, known_epochs
 from bft.state.blocks import StateDamage
 from bft.storage.directory import note_lost
@@ -127,12 +126,14 @@ async def serve(
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     epochs = known_epochs(config)
+    key = load_identity(config, is_pinned=False).key.public.raw
     handoff: EpochHandoff | None = None
     while not stop.is_set():
-        config = replace(config, cluster=epochs.current)
-        identity = load_identity(config, is_pinned=False)
+        if epochs.proofs:
+            config = config.in_epoch(epochs.current, key)
+            structlog.contextvars.bind_contextvars(replica=config.id)
         inherited, handoff = handoff, None
-        if is_member(epochs, config.id, identity.key.public.raw) or not (config.joins or epochs.proofs):
+        if key in epochs.current.replica_keys or not (config.joins or epochs.proofs):
             try:
                 await _serve_epoch(config, stop, epochs, inherited, make_replica=make_replica, make_state=make_state)
             except NextEpoch as following:
@@ -141,6 +142,7 @@ async def serve(
         else:
             if inherited is not None:
                 await inherited.close()
+            identity = load_identity(config, is_pinned=False)
             epochs = await _unless(stop, NonMember(config, identity, epochs).run()) or epochs
         epochs.save(config.data / KNOWN_EPOCHS)  # from here on this replica signs nothing in an earlier epoch
     if handoff is not None:

@@ -101,7 +101,7 @@ class StatusReport:
                 {"accused": evidence.accused, "frame": encode_body(evidence)[1].hex()} for evidence in core.evidence
             ],
             "convictions": {str(accused): seq for accused, seq in core.convictions.items()},
-            "revocations": sha256(revocations).hex() if revocations else "",
+            "revocations": [[ca.hex(), sha256(signed).hex()] for ca, signed in sorted(revocations.items())],
             "peers": [
                 {
                     "id": peer,

@@ -1,16 +1,16 @@
 """Fetches the audit trail of a cluster, saves the trail with proofs, and verifies a saved trail."""
 
 import asyncio
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
 from bft.client import connect
 from bft.client.admin import Admin
 from bft.errors import EnvironmentFailure
+from bft.ops.descriptions import moment
 from bft.ops.receipts import save_receipt
 from bft.proofs.audit import AuditAnswer, AuditLine, Gap, follows, last_line, verified
-from bft.proofs.epochs import public_epochs
+from bft.proofs.epochs import load_epochs
 from bft.proofs.receipt import Receipt
 
 _SUFFIX: Final = ".receipt"
@@ -64,12 +64,7 @@ def verify_trail(directory: Path, cluster: Path) -> tuple[list[AuditLine | Gap],
     files = sorted(directory.glob("*" + _SUFFIX)) if directory.is_dir() else [directory]
     if not files:
         raise EnvironmentFailure(f"{directory}: no file there ends in {_SUFFIX}: `bft audit --save` writes them")
-    found, until_ns, retired = verified([Receipt.load(file) for file in files], public_epochs(cluster))
+    found, until_ns, retired = verified([Receipt.load(file) for file in files], load_epochs(cluster))
     first = found[0].number if isinstance(found[0], AuditLine) else 1
     which = "all changes" if first == 1 else f"all changes from line {first} on,"
     return found, f"valid: these are {which} until {moment(until_ns)}", retired
-
-
-def moment(time_ns: int) -> str:
-    """A time of the cluster's clock, for people."""
-    return f"{datetime.fromtimestamp(time_ns // 10**9, UTC):%Y-%m-%d %H:%M:%S} UTC"

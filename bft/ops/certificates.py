@@ -1,4 +1,4 @@
-"""Lists, renews and revokes the certificates in a cluster's directory."""
+"""Issues, lists, renews and revokes the certificates of a member's CA."""
 
 import time
 from collections.abc import Iterable, Iterator
@@ -7,219 +7,192 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, Self
 
-from bft.client.identity import CERTIFICATE_FILE, identity_directory, load_identity
+from bft.client.identity import CERTIFICATE_FILE, KEY_FILE
+from bft.config import ClusterConfig, read_file
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidArgument
-from bft.ops.directory import CA_DIRECTORY, CA_FILE, CLIENTS, ClusterDirectory
-from bft_crypto.ca import AUTHORITY_DAYS, LEAF_DAYS, CertificateAuthority, read_issued, read_revocations
-from bft_crypto.certificates import (
-    Certificate,
-    InvalidCertificate,
-    Role,
-    authority_of_pem,
-    is_name,
-    read_authority,
-    verify_certificate,
-)
+from bft.ops.directory import CA_DIRECTORY, CLIENTS, OLD_CA_DIRECTORY, REPLICA_CERTIFICATE
+from bft_crypto.ca import LEAF_DAYS, CertificateAuthority, read_issued, read_public, read_revocations
+from bft_crypto.certificates import Certificate, InvalidCertificate, Role, Subject, verify_issued
 from bft_crypto.digests import sha256
 from bft_crypto.files import replace
-from bft_crypto.keys import InvalidKey
+from bft_crypto.keys import InvalidKey, PrivateKey, PublicKey
+from bft_crypto.names import is_name, prefix_of
 from bft_crypto.revocation import RevocationList, verify_revocations
 
-REPLICA_CERTIFICATE: Final = "replica.crt"
 _SOON_NS: Final = 30 * 86_400 * 10**9
-_APPOINTED: Final = "appointed"  # in the CA's directory: the admin command that appointed several administrators
 _SERIAL_BITS: Final = 159  # RFC 5280 §4.1.2.2
 _NOT_REVOKED: Final = "a replica's key is pinned: `bft cluster reconfigure --replace` puts a new one in its place"
 
 
 class CertificateRegistry:
-    """The CA in a cluster's directory, and everything that the CA signed."""
+    """A CA in a member's directory, and everything that the CA signed."""
 
-    def __init__(self, cluster: ClusterDirectory, authority: CertificateAuthority) -> None:
-        self._cluster = cluster
-        self.authority = authority
+    def __init__(self, directory: Path, place: str = CA_DIRECTORY) -> None:
+        """Raises InvalidKey, InvalidCertificate or EnvironmentFailure."""
+        self._directory = directory
+        self._place = directory / place
+        try:
+            self.authority = CertificateAuthority.load(self._place)
+        except FileNotFoundError as error:
+            raise EnvironmentFailure(f"{error.filename}: no such file; do this where the CA's key is kept") from error
 
     @classmethod
     @contextmanager
-    def open(cls, directory: Path, *, may_be_expired: bool = False) -> Iterator[Self]:
+    def open(cls, directory: Path) -> Iterator[Self]:
         """Raises ConfigurationError for keys and certificates that cannot be used, also from within the block."""
-        cluster = ClusterDirectory.open(directory)
-        with _unusable_is_misconfigured():
-            try:
-                authority = CertificateAuthority.load(directory / CA_DIRECTORY, may_be_expired=may_be_expired)
-            except FileNotFoundError as error:
-                raise EnvironmentFailure(
-                    f"{error.filename}: no such file; do this where the CA's key is kept"
-                ) from error
-            if authority.cluster != cluster.config.cluster:
-                raise ConfigurationError(
-                    f"the CA in {directory} is of cluster {authority.cluster}, not {cluster.config.cluster}"
-                )
-            yield cls(cluster, authority)
+        with unusable_is_misconfigured():
+            yield cls(directory)
 
-    def renew_authority(self) -> str:
-        """Renew the CA's certificate, also in the cluster's and replicas' directories; returns the expiry."""
-        directory = self._cluster.directory
-        self.authority = self.authority.renew()
-        for path in (directory / CA_FILE, *directory.glob(f"replica-*/{CA_FILE}")):
-            replace(path, self.authority.pem, mode=0o644)
-        return _date(read_authority(self.authority.der).not_after)
+    def short_name(self, name: str) -> str:
+        """The name without the member's prefix, which people may give or leave out.  Raises InvalidArgument."""
+        member = self.authority.member
+        short = name.removeprefix(prefix_of(member))
+        if "/" in short:
+            raise InvalidArgument(f"{name}: the CA of {member} certifies only the names of {member}")
+        try:
+            return Subject.of(member, Role.CLIENT, short).short_name
+        except InvalidCertificate as error:
+            raise InvalidArgument(str(error)) from error
+
+    def certify(self, name: str, role: Role, public_key: Path, *, days: int) -> Path:
+        """Write DIR/NAME.crt for a key that stays with the owner. Raises ConfigurationError or EnvironmentFailure."""
+        try:
+            public = PublicKey.from_pem(read_file(public_key))
+        except InvalidKey as error:
+            advice = "`openssl pkey -in client.key -pubout` prints one"
+            raise ConfigurationError(f"{public_key}: {error}: {advice}") from error
+        path = self._directory / f"{name}.crt"
+        replace(path, self.authority.issue_client(name, public, role, days=days), mode=0o644)
+        return path
 
     def renew(self, name: str, *, days: int | None) -> tuple[Path, str]:
-        """Renew the certificate of a client or of `replica-N`; returns the file and the expiry.
+        """Renew the certificate of a client; returns the file and the expiry.
 
         The new certificate replaces the old file.  If the old file went to another machine, the new file is
         DIR/NAME.crt.
         """
-        directory = self._cluster.directory
-        places = (directory / CLIENTS / name / CERTIFICATE_FILE, directory / name / REPLICA_CERTIFICATE)
-        path = next((place for place in places if is_name(name) and place.exists()), directory / f"{name}.crt")
-        old = _read(path) if path in places else self._latest(name)
-        self._verify(old)  # only a key that the CA certified before is certified again
+        path = self._directory / CLIENTS / name / CERTIFICATE_FILE
+        old = _read(path) if path.exists() else max(self._of(name), key=lambda each: each.not_before, default=None)
+        if old is None and name.startswith("replica-"):
+            raise InvalidArgument(f"{name}: a replica's certificate never expires, and so is not renewed")
+        if old is None:
+            raise unknown_client(name)
+        verify_issued(old.der, [self.authority.public])  # only a key that the CA certified before is certified again
         if old.serial in _serials(self.authority.revocations):
             raise ConfigurationError(f"{name} is revoked: `bft ca issue DIR {name}` makes a new key and certificate")
         self.authority.keep(old.pem, old.serial)  # the CA may lack a copy of the old certificate
-        replace(path, self._issue_again(old, days), mode=0o644)
+        path = path if path.exists() else self._directory / f"{name}.crt"
+        replace(path, self.issue_again(old, days=days or LEAF_DAYS), mode=0o644)
         return path, _date(_read(path).not_after)
 
-    def _latest(self, name: str) -> Certificate:
-        """The CA's copy of the certificate that a client or `replica-N` got last.  Raises EnvironmentFailure."""
-        replicas = {f"replica-{entry.id}": entry.public_key for entry in self._cluster.config.replicas}
-        issued = [
-            certificate
-            for _, certificate in read_issued(self._cluster.directory / CA_DIRECTORY)
-            if (
-                certificate.public_key.raw == replicas.get(name)  # not that of an earlier epoch
-                if certificate.subject_identity.role is Role.REPLICA
-                else certificate.subject_identity.name == name
-            )
-        ]
-        if not issued:
-            raise EnvironmentFailure(f"{name}: no client and no replica of this cluster; `bft ca show` lists them")
-        return max(issued, key=lambda certificate: certificate.not_before)
-
-    def _issue_again(self, old: Certificate, days: int | None) -> bytes:
-        subject, key = old.subject_identity, old.public_key
+    def issue_again(self, old: Certificate, *, days: int) -> bytes:
+        """A new certificate for the same name, role and key."""
+        subject = old.subject_identity
         if subject.role is Role.REPLICA:
-            host = self._cluster.config.replicas[int(subject.name)].peer.host
-            return self.authority.issue_replica(int(subject.name), key, [host], days=days or AUTHORITY_DAYS)
-        issue = self.authority.issue_admin if subject.role is Role.ADMIN else self.authority.issue_client
-        return issue(subject.name, key, days=days or LEAF_DAYS)
+            return self.authority.issue_replica(old.public_key)
+        return self.authority.issue_client(subject.short_name, old.public_key, subject.role, days=days)
 
-    def find(self, names: Iterable[str], serials: Iterable[str]) -> dict[int, str]:
-        """The certificates to revoke, by serial number: all that were ever issued to `names`, and the `serials`."""
-        issued = [certificate for _, certificate in read_issued(self._cluster.directory / CA_DIRECTORY)]
-        found: dict[int, str] = {}
-        for name in names:
-            of_name = [
-                c
-                for c in (*issued, *self._in_use(name))
-                if c.subject_identity.name == name and c.subject_identity.role is not Role.REPLICA
-            ]
-            if not of_name and name in [f"replica-{entry.id}" for entry in self._cluster.config.replicas]:
-                raise InvalidArgument(f"{name}: {_NOT_REVOKED}")
-            if not of_name:
-                raise EnvironmentFailure(f"{name}: no client or administrator; `bft ca show` lists them")
-            found |= {c.serial: c.subject_identity.uri for c in of_name}
-        for text in serials:
-            serial = _serial(text)
-            who = next((c.subject_identity for c in issued if c.serial == serial), None)
-            if who is not None and who.role is Role.REPLICA:
-                raise InvalidArgument(f"--serial {text}: {_NOT_REVOKED}")
-            found[serial] = "a certificate that is not on file" if who is None else who.uri
-        return found
-
-    def _in_use(self, name: str) -> Iterator[Certificate]:
-        """The certificate in a client's directory, if issued by this CA; the CA may lack a copy."""
-        path = self._cluster.directory / CLIENTS / name / CERTIFICATE_FILE
-        if is_name(name) and path.exists():
+    def certificates(self) -> Iterator[tuple[Path, Certificate]]:
+        """Every certificate of this CA, once: the holder's file if it is here, otherwise the CA's copy."""
+        seen: set[int] = set()
+        for path, certificate in (*held_certificates(self._directory), *read_issued(self._place)):
             with suppress(InvalidCertificate):
-                found = Certificate.from_pem(path.read_bytes())
-                self._verify(found)
-                yield found
+                if certificate.serial not in seen:
+                    seen.add(certificate.serial)
+                    yield path, verify_issued(certificate.der, [self.authority.public])
 
-    def _verify(self, certificate: Certificate, *, at_time_ns: int | None = None) -> None:
-        """Raises InvalidCertificate unless issued by this CA and valid at `at_time_ns`, by default on the first day."""
-        authority, moment = self.authority, certificate.not_before if at_time_ns is None else at_time_ns
-        verify_certificate(certificate.der, authority.der, cluster=authority.cluster, at_time_ns=moment)
+    def _of(self, name: str) -> list[Certificate]:
+        found = [(each, each.subject_identity) for _, each in self.certificates()]
+        return [each for each, subject in found if subject.short_name == name and subject.role is not Role.REPLICA]
 
-    def check_not_revoked(self, identity: str, revoked: Iterable[int]) -> None:
-        """Refuse, before anything is signed, an administrator that is revoked or about to be revoked."""
-        who = load_identity(identity_directory(self._cluster.directory, identity), self._cluster.config)
-        if Certificate.from_der(who.certificate).serial in _serials(self.authority.revocations) | set(revoked):
-            raise InvalidArgument(f"{identity} is revoked itself, or would be: tell the cluster --as somebody else")
-
-    @property
-    def several_decide(self) -> bool:
-        """Whether several administrators decide in place of the CA, as far as the local files show."""
-        return self._cluster.config.administrators.threshold > 0 or self._appointed.exists()
-
-    def note_appointed(self, command: bytes) -> None:
-        """Record that the cluster accepted the appointment of administrators in the CA's place."""
-        replace(self._appointed, command, mode=0o644)
-
-    @property
-    def _appointed(self) -> Path:
-        return self._cluster.directory / CA_DIRECTORY / _APPOINTED
-
-    def in_force(self) -> list[Certificate]:
-        """The certificates of clients and administrators that are valid and not revoked today, the newest first."""
-        revoked = _serials(self.authority.revocations)
-        found = []
-        for _, certificate in _files(self._cluster.directory):
-            if certificate.subject_identity.role is not Role.REPLICA and certificate.serial not in revoked:
-                with suppress(InvalidCertificate):
-                    self._verify(certificate, at_time_ns=time.time_ns())
-                    found.append(certificate)
-        return sorted(found, key=lambda certificate: certificate.not_before, reverse=True)
+    def find(self, names: Iterable[str], serials: Iterable[str]) -> dict[int, Subject | None]:
+        """The holders by serial number, of all certificates that were ever issued to `names`, and of the `serials`."""
+        on_file = {each.serial: each.subject_identity for _, each in self.certificates()}
+        found = {each.serial: each.subject_identity for name in names for each in self._of(self.short_name(name))}
+        asked = {serial: on_file.get(serial) for serial in map(_serial, serials)}
+        if any(subject is not None and subject.role is Role.REPLICA for subject in asked.values()):
+            raise InvalidArgument(_NOT_REVOKED)
+        return {**found, **asked}
 
     def revoke(self, serials: Iterable[int], *, besides: bytes = b"") -> RevocationList:
         """Sign a revocation list that adds `serials`, and the entries of the list `besides`."""
-        held = verify_revocations(besides, self.authority.der) if besides else None
+        held = verify_revocations(besides, self.authority.public) if besides else None
         try:
             return self.authority.revoke(serials, besides=held)
         except ValueError as error:
             raise ConfigurationError(str(error)) from error
 
 
-def listed(directory: Path) -> Iterator[dict[str, Any]]:
-    """The CA's certificate first, then every other."""
-    cluster = ClusterDirectory.open(directory)
-    with _unusable_is_misconfigured():
-        ca_der = authority_of_pem(cluster.config.ca.read_bytes())
-        authority = read_authority(ca_der)
-        yield {
-            "identity": f"CA of {cluster.config.cluster}",
-            "public_key": authority.public_raw.hex(),
-            "serial": f"{authority.serial:x}",
-            "not_after": _date(authority.not_after),
-            "status": _status(authority.not_after),
-            "sha256": sha256(ca_der).hex(),
-            "file": str(directory / CA_FILE),
-        }
-        revoked = _serials(read_revocations(directory / CA_DIRECTORY, ca_der))
-        for path, certificate in _files(directory):
+def unknown_client(name: str) -> InvalidArgument | EnvironmentFailure:
+    """The error for a name to which no CA here issued a certificate."""
+    if name.startswith("replica-"):
+        return InvalidArgument(f"{name}: {_NOT_REVOKED}")
+    return EnvironmentFailure(f"{name}: no client of this CA; `bft ca show` lists them")
+
+
+def add_identity(directory: Path, authority: CertificateAuthority, name: str, role: Role, *, days: int) -> Path:
+    """Make key and certificate of a client in `directory`; `name` is without the member's prefix.
+
+    Raises EnvironmentFailure if the directory exists, unless the certificate there is revoked and therefore useless.
+    """
+    if not is_name(name):
+        raise ConfigurationError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
+    if directory.exists():
+        if not (directory / CERTIFICATE_FILE).exists():  # an earlier command may have been interrupted
+            raise EnvironmentFailure(f"{directory} exists without client.crt: name another, or remove it")
+        if _read(directory / CERTIFICATE_FILE).serial not in _serials(authority.revocations):
+            raise EnvironmentFailure(
+                f"{directory} exists and is never overwritten: `bft ca renew DIR {name}` gives its key a new "
+                f"certificate, `bft ca revoke DIR {name}` revokes the certificate"
+            )
+    key = PrivateKey.generate()
+    certificate = authority.issue_client(name, key.public, role, days=days)  # first, because a passphrase may be wrong
+    directory.mkdir(parents=True, mode=0o700, exist_ok=True)
+    replace(directory / KEY_FILE, key.to_pem(), mode=0o600)
+    # The certificate comes last: until then the old, revoked certificate stays, so that the command can be repeated.
+    replace(directory / CERTIFICATE_FILE, certificate, mode=0o644)
+    return directory
+
+
+def listed(directory: Path, cluster: ClusterConfig) -> Iterator[dict[str, Any]]:
+    """The members' CAs, then every certificate in the directory: the holder's file, or otherwise the CA's copy."""
+    places = [place for place in (directory / CA_DIRECTORY, directory / OLD_CA_DIRECTORY) if place.is_dir()]
+    with unusable_is_misconfigured():
+        for authority in cluster.authorities:
             yield {
-                "identity": certificate.subject_identity.uri,
+                "identity": f"CA of {authority.member}",
+                "public_key": authority.public_raw.hex(),
+                "serial": None,
+                "not_after": None,
+                "status": "valid",
+                "sha256": sha256(authority.der).hex(),
+                "file": None,
+            }
+        revoked = {serial for place in places for serial in _serials(read_revocations(place, read_public(place)))}
+        found: dict[int, tuple[Path, Certificate]] = {}
+        for path, certificate in (
+            *held_certificates(directory),
+            *[each for place in places for each in read_issued(place)],
+        ):
+            found.setdefault(certificate.serial, (path, certificate))
+        for path, certificate in found.values():
+            subject, number = certificate.subject_identity, cluster.replica_of(certificate)
+            is_replica = subject.role is Role.REPLICA
+            yield {
+                "identity": f"{subject.role} {subject.name if number is None else number}",
                 "public_key": certificate.public_key.hex(),
                 "serial": f"{certificate.serial:x}",
-                "not_after": _date(certificate.not_after),
-                "status": "revoked" if certificate.serial in revoked else _status(certificate.not_after),
+                "not_after": None if is_replica else _date(certificate.not_after),
+                "status": "revoked" if certificate.serial in revoked else _status(certificate, cluster),
                 "sha256": certificate.fingerprint.hex(),
                 "file": str(path),
             }
 
 
-def _files(directory: Path) -> Iterator[tuple[Path, Certificate]]:
-    """Every certificate in the directory, once: the holder's file, or otherwise the CA's copy."""
-    seen: set[int] = set()
-    for path in sorted((*directory.glob("replica-*/replica.crt"), *directory.glob(f"{CLIENTS}/*/{CERTIFICATE_FILE}"))):
-        certificate = _read(path)
-        seen.add(certificate.serial)
-        yield path, certificate
-    for path, certificate in read_issued(directory / CA_DIRECTORY):
-        if certificate.serial not in seen:
-            yield path, certificate
+def held_certificates(directory: Path) -> Iterator[tuple[Path, Certificate]]:
+    """The certificates of the replicas and clients whose files are in the directory."""
+    for pattern in (f"replica-*/{REPLICA_CERTIFICATE}", f"{CLIENTS}/*/{CERTIFICATE_FILE}"):
+        yield from ((path, _read(path)) for path in sorted(directory.glob(pattern)))
 
 
 def _read(path: Path) -> Certificate:
@@ -244,8 +217,14 @@ def _serials(revocations: RevocationList | None) -> frozenset[int]:
     return frozenset() if revocations is None else revocations.serials
 
 
-def _status(not_after_ns: int) -> str:
-    left_ns = not_after_ns - time.time_ns()
+def _status(certificate: Certificate, cluster: ClusterConfig) -> str:
+    try:
+        verify_issued(certificate.der, cluster.authorities)
+    except InvalidCertificate:
+        return "of no member's CA"
+    if certificate.subject_identity.role is Role.REPLICA and cluster.replica_of(certificate) is None:
+        return "not in the cluster"
+    left_ns = certificate.not_after - time.time_ns()
     return "expired" if left_ns < 0 else "expires soon" if left_ns < _SOON_NS else "valid"
 
 
@@ -254,7 +233,7 @@ def _date(moment_ns: int) -> str:
 
 
 @contextmanager
-def _unusable_is_misconfigured() -> Iterator[None]:
+def unusable_is_misconfigured() -> Iterator[None]:
     """Report keys and certificates that cannot be used as wrong settings."""
     try:
         yield

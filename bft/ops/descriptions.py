@@ -1,172 +1,143 @@
-"""Admin commands and proposals in plain words, for the audit trail and for approving administrators."""
+"""Admin commands and proposals in plain words, for the audit trail and for the members that approve.
 
-import re
-from contextlib import suppress
-from typing import Any, Final
+Nothing is shortened or left out, because an approval signs all of it.
+"""
 
-from bft.governance.administrators import Administrators
-from bft.governance.pending_commands import PendingCommand
-from bft.kv import prefix_end
+from datetime import UTC, datetime
+from typing import Final
+
+from bft.config import ClusterConfig
+from bft.config.cards import Card
+from bft.config.policy import key_text, keys_document, size_text
+from bft.errors import InvalidMessage
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.policy import PolicyChange, Rule
 from bft.messagepack import unpack
 from bft.ops.escaping import plain
-from bft.proofs.epochs import ReplicaChange
-from bft.protocol.messages import RequestKind
-from bft.service import OperationRefused
-from bft.service.grants import described
+from bft.ops.founding import risks
+from bft.proofs.changes import Change
 from bft.service.results import Error, decode_result
-from bft_crypto.ca_commands import COMMAND_SIZE
 
-_ID_LENGTH: Final = 12
-_SECOND_NS: Final = 10**9
+_ID_BYTES: Final = 20  # so that no member can make two proposals with the same id
 _ACCESSES: Final = {"read": "read", "write": "write", "readwrite": "read and write"}
+_INDENT: Final = " " * 13
 
 
-def describe_command(kind: RequestKind, command: bytes) -> str:
-    """Describe the effect of an admin command for people; names and keys are escaped where needed."""
-    if kind is RequestKind.RIGHTS:
-        return _about_access_control(unpack(command))
-    if kind is RequestKind.REVOKE:
-        serials = ", ".join([f"{int.from_bytes(serial):x}" for serial in unpack(command)])
-        return f"revoke the certificates {serials}"
-    if kind is RequestKind.CHANGE_REPLICA:
-        return _about_a_replica(command)
-    if kind is RequestKind.UPGRADE:
-        return f"execute by version {command.decode('ascii')} from now on"
-    if kind is RequestKind.ADMISSION:
-        return _about_admission(unpack(command))
-    return f"{kind.name.lower().replace('_', ' ')} {command.hex()}"
+def describe_command(kind: CommandKind, command: bytes) -> list[str]:
+    """The lines that say what a command does.  The cluster has checked the command's form."""
+    if kind is CommandKind.POLICY:
+        lines = describe_policy_change(PolicyChange.decode(command))
+    elif kind is CommandKind.MEMBERS:
+        lines = _about_members(Change.decode(command))
+    elif kind is CommandKind.UPGRADE:
+        lines = [f"execute by version {command.decode('ascii')} from now on"]
+    else:
+        lines = ["revoke the certificates " + ", ".join([f"{int.from_bytes(each):x}" for each in unpack(command)])]
+    return [plain(line) for line in lines]
 
 
-def _about_a_replica(command: bytes) -> str:
-    change = ReplicaChange.decode(command[COMMAND_SIZE:])
-    if change.entry is None:
-        return f"remove replica {change.replica}"
-    return f"add replica {change.replica} at {change.entry.peer}, with key {change.entry.public_key.hex()[:16]}"
+def describe_policy_change(change: PolicyChange) -> list[str]:
+    """A heading, and a line for each rule that goes or comes."""
+    lines = [f"- {_about_rule(rule)}" for rule in change.removed] + [f"+ {_about_rule(rule)}" for rule in change.added]
+    return [f"change revision {change.revision} of the policy:", *sorted(lines, key=lambda line: line[2:])]
 
 
-def _about_admission(command: list[Any]) -> str:
-    match command:
-        case ["admit", name, key, is_administrator]:
-            return f"admit the {'administrator' if is_administrator else 'client'} {name} with the key {key.hex()}"
-        case ["expel", name]:
-            return f"expel {name}"
-        case ["administrators", threshold, deciding]:
-            return f"let {threshold} of these administrators decide, and no others: {_with_keys(deciding)}"
-        case ["administrators", threshold, deciding, clients]:
-            names = ", ".join([name for name, *_ in clients])
-            together = f"let {threshold} of these administrators decide in place of the CA: {_with_keys(deciding)}"
-            return f"{together}; these clients stay: {names or 'none'}"
-    return repr(command)
+def _about_rule(rule: Rule) -> str:
+    match rule:
+        case ("store-limit", size):
+            return f"limit of the store: {size_text(size)}"
+        case ("role", role):
+            return f"role {role}"
+        case ("permit", role, access, start, end):
+            keys = keys_document(start, end)
+            shown = (
+                f'"{keys}"' if isinstance(keys, str) else " ".join([f'{word} "{key}"' for word, key in keys.items()])
+            )
+            return f"role {role} may {_ACCESSES[access]} {shown}"
+        case ("grant", name, role):
+            return f"grant of the role {role} to {name}"
+        case ("quota", prefix, size, keys):
+            limits = ([] if size is None else [size_text(size)]) + ([] if keys is None else [f"{keys} keys"])
+            return f'quota of "{key_text(prefix)}*": {", ".join(limits)}'
+    return "access control (without it every client may do everything)"
 
 
-def _with_keys(deciding: list[Any]) -> str:
-    return ", ".join([f"{name} with the key {key.hex()}" for name, key in deciding])
+def _about_members(change: Change) -> list[str]:
+    parts = [f"take the card of {change.card.member.name}"] if change.card else []
+    parts += [f"{change.leaves} leaves"] if change.leaves else []
+    heading = ", ".join([*parts, f"the threshold is {change.threshold}"])
+    return [heading, *(describe_card(change.card) if change.card else ()), f"replica {change.view} leads first"]
 
 
-def _about_access_control(command: list[Any]) -> str:
-    match command:
-        case ["enable" | "disable" as switch]:
-            return f"{switch} access control"
-        case ["add-role" | "delete-role" as verb, role]:
-            return f"{verb.removesuffix('-role')} the role {role}"
-        case ["grant-permission", role, access, start, end]:
-            return f"let the role {role} {_ACCESSES[access]} {described(start, end)}"
-        case ["revoke-permission", role, start, end]:
-            return f"take its permission on {described(start, end)} from the role {role}"
-        case ["grant-role", name, role]:
-            return f"give {name} the role {role}"
-        case ["revoke-role", name, role]:
-            return f"take the role {role} from {name}"
-    return _about_limits(command)
+def describe_card(card: Card) -> list[str]:
+    """Everything on a card but the signatures."""
+    lines = [f"card {card.fingerprint}", f"administrator's key {card.member.administrator.hex()}"]
+    lines += [f"CA's key {authority.public_raw.hex()}" for authority in card.member.authorities]
+    for replica in card.replicas:
+        lines += [
+            f"replica's key {replica.public_key.hex()}",
+            f"  at {replica.peer}, {replica.client}, {replica.admin}",
+        ]
+    return lines
 
 
-def _about_limits(command: list[Any]) -> str:
-    match command:
-        case ["set-store-limit", bytes_max]:
-            return f"set the store's limit to {bytes_max / 2**20:.10g} MiB"
-        case ["set-quota", prefix, bytes_max, keys_max]:
-            keys = described(prefix, prefix_end(prefix))
-            limits = [] if bytes_max is None else [f"{bytes_max / 2**20:g} MiB"]
-            limits += [] if keys_max is None else [f"{keys_max} keys"]
-            return f"set the quota of {keys} to {' and '.join(limits)}" if limits else f"remove the quota of {keys}"
-    return repr(command)
+def effects(change: Change, now: ClusterConfig) -> list[str]:
+    """How the next epoch differs from `now`, so that no key hides in a long list.  Raises InvalidMessage."""
+    after = change.apply(now)
+    found = [f"{member.name} leaves" for member in now.members if after.member(member.name) is None]
+    for member in after.members:
+        before = now.member(member.name)
+        if before is None:
+            found.append(f"{member.name} joins")
+            continue
+        if member.administrator != before.administrator:
+            found.append(f"ANOTHER KEY VOTES for {member.name}: ask {member.name} for the card's fingerprint")
+        found += [f"{member.name} gets a new CA" for each in member.authorities if each not in before.authorities]
+        found += [f"{member.name} gives up a CA" for each in before.authorities if each not in member.authorities]
+    gone = [entry for entry in now.replicas if entry.public_key not in after.replica_keys]
+    found += [f"replica {entry.id} of {entry.member} at {entry.peer} is removed" for entry in gone]
+    for entry, number in zip(after.replicas, after.parameters.begins.previous, strict=True):
+        if number is None:
+            found.append(f"replica {entry.id} of {entry.member} at {entry.peer} is added")
+        elif number != entry.id:
+            found.append(f"replica {number} gets the number {entry.id}")
+        elif entry != now.replicas[number]:
+            found.append(f"replica {number} of {entry.member} moves to {entry.peer}")
+    if after.threshold != now.threshold:
+        found.append(f"it takes {after.threshold} members to decide, and not {now.threshold}")
+    if after.threshold == len(after.members) > 1:
+        found.append("all members have to approve, so one lost key ends all changes")
+    return [plain(line) for line in (*found, *[f"RISK: {risk}" for risk in risks(after)])]
 
 
 def identifier(proposal: PendingCommand) -> str:
-    """The short prefix of the digest that names a proposal on the command line."""
-    return proposal.digest.hex()[:_ID_LENGTH]
+    """The beginning of the digest, which names a proposal on the command line."""
+    return proposal.digest[:_ID_BYTES].hex()
 
 
-def describe_proposal(proposal: PendingCommand) -> str:
-    """The command in words.  A hostile administrator may have proposed any bytes."""
-    try:
-        return plain(describe_command(proposal.kind, proposal.command))
-    except Exception:  # noqa: BLE001 (whatever a decoder makes of them)
-        return "an admin command that this version of bft cannot read: do not approve it"
-
-
-def brief(proposal: PendingCommand) -> str:
-    """As `describe_proposal`, with shortened keys, for a table."""
-    return re.sub(r"\b([0-9a-f]{12})[0-9a-f]{52}\b", r"\1", describe_proposal(proposal))
-
-
-def changes(proposal: PendingCommand, now: Administrators) -> list[str]:
-    """How a command changes the administrators and the admitted clients, so that no key hides in a long list."""
-    if proposal.kind is not RequestKind.ADMISSION:
-        return []
-    try:
-        after = now.changed(proposal.command)
-    except OperationRefused:
-        return []
-    found = [f"it takes {after.threshold} and not {now.threshold}"] if after.threshold != now.threshold else []
-    found += [f"{name} decides no more" for name in now.deciding if name not in after.deciding]
-    found += [f"{name} is new" for name in after.deciding if name not in now.deciding]
-    found += [f"{name} has another key" for name, key in after.deciding.items() if now.deciding.get(name, key) != key]
-    found += [
-        f"{name} has another key, and the current key loses access"
-        for name, client in after.admitted.items()
-        if now.admitted.get(name, client).key != client.key
-    ]
-    return found
-
-
-def exact_command(proposal: PendingCommand) -> str:
-    """The whole command; `describe_proposal` may shorten long keys."""
-    kind = proposal.kind.name.lower()
-    if proposal.kind in (RequestKind.RIGHTS, RequestKind.ADMISSION):
-        with suppress(ValueError, TypeError):
-            return plain(f"{kind} {' '.join(map(_word, unpack(proposal.command)))}")
-    return f"{kind} {proposal.command.hex()}"
-
-
-def _word(value: object) -> str:
-    return value.hex() if isinstance(value, bytes) and not value.isascii() else repr(value)
-
-
-def state(proposal: PendingCommand, time_ns: int, deciding: Administrators) -> str:
+def state(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig) -> str:
     """The proposal's outcome, or the approvals that are still missing."""
     if proposal.outcome:
         outcome = decode_result(proposal.outcome)
         return plain(f"{outcome.code}: {outcome.message}") if isinstance(outcome, Error) else "applied"
     if not proposal.is_open(time_ns):
         return "not approved in time"
-    missing = deciding.threshold - len(proposal.approvals)
-    return f"needs {missing} more, within {_duration(proposal.until_ns - time_ns)}"
+    return f"needs {cluster.threshold - len(proposal.approvals)} more, until {moment(proposal.until_ns)}"
 
 
-def _duration(ns: int) -> str:
-    hours = ns // (3600 * _SECOND_NS)
-    return (
-        f"{hours // 24} days" if hours >= 48 else f"{hours} hours" if hours >= 2 else f"{ns // (60 * _SECOND_NS)} min"
-    )
-
-
-def summary(proposal: PendingCommand, time_ns: int, deciding: Administrators) -> str:
+def summary(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig) -> str:
     """Several lines with everything that an approval is for."""
-    lines = [f"proposal {identifier(proposal)} of {proposal.proposer}", f"  what:      {describe_proposal(proposal)}"]
-    if proposal.kind is not RequestKind.ADMISSION:  # the description of an admission is already exact
-        lines.append(f"  exactly:   {exact_command(proposal)}")
-    if proposal.is_open(time_ns):
-        lines += [f"  changes:   {change}" for change in changes(proposal, deciding)]
-    lines += [f"  approved:  {', '.join(proposal.approvals)}", f"  state:     {state(proposal, time_ns, deciding)}"]
+    what = describe_command(proposal.kind, proposal.command)
+    lines = [f"proposal {identifier(proposal)} of {proposal.proposer}", "  what:      " + f"\n{_INDENT}  ".join(what)]
+    if proposal.kind is CommandKind.MEMBERS and proposal.is_open(time_ns):
+        try:
+            lines.append("  effects:   " + f"\n{_INDENT}".join(effects(Change.decode(proposal.command), cluster)))
+        except InvalidMessage:  # the epoch has just ended
+            lines.append("  effects:   none, because the members have changed")
+    lines += [f"  approved:  {', '.join(proposal.approvals)}", f"  state:     {state(proposal, time_ns, cluster)}"]
     return "\n".join(lines)
+
+
+def moment(time_ns: int) -> str:
+    """A time of the cluster's clock, for people."""
+    return f"{datetime.fromtimestamp(time_ns // 10**9, UTC):%Y-%m-%d %H:%M:%S} UTC"

@@ -19,7 +19,8 @@ from bft.ops.health import Verdict, is_stalled, judge, stuck
 from bft.ops.lifecycle import last_message
 from bft.ops.observation import Observation, check_certificate, observe
 from bft.ops.upgrade import NotYet, next_versions
-from bft_crypto.ca import KEY_FILE, REVOCATIONS_FILE
+from bft_crypto.ca import REVOCATIONS_FILE, read_public
+from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.digests import sha256
 
 
@@ -83,7 +84,7 @@ def _nearly_full(observations: Sequence[Observation], *, weak: int) -> list[str]
     stores = [store for o in observations if (store := o.get("store")) is not None]
     if sum(10 * store["bytes"] > 9 * store["bytes_max"] for store in stores) < weak:
         return []
-    return ["the store is nearly full: delete something, or raise its limit with `bft rights set-store-limit`"]
+    return ["the store is nearly full: delete something, or raise its limit with `bft policy apply`"]
 
 
 def _near_quota(observations: Sequence[Observation], *, weak: int) -> list[str]:
@@ -96,7 +97,7 @@ def _near_quota(observations: Sequence[Observation], *, weak: int) -> list[str]:
         f"{of} has nearly all the leases that it may have: its programs should revoke those that they do not need"
         if unit == "leases"
         else f"the quota of {unit} under {of!r} is nearly used up: delete something there, or give it more with "
-        "`bft rights set-quota`"
+        "`bft policy apply`"
         for (of, unit), replicas in sorted(said.items())
         if replicas >= weak
     ]
@@ -120,11 +121,12 @@ def _revocations_differ(cluster: ClusterDirectory, observations: Sequence[Observ
     authority = cluster.directory / CA_DIRECTORY
     revocations = authority / REVOCATIONS_FILE
     try:
-        (authority / KEY_FILE).stat()
+        own = read_public(authority).public_raw.hex()
         latest = sha256(revocations.read_bytes()).hex() if revocations.exists() else ""
-    except OSError:  # the CA is kept elsewhere, or the user may not read the key
+    except (OSError, InvalidCertificate):  # the CA is kept elsewhere, or the user may not read its files
         return []
-    if sum(o.get("revocations") not in (None, latest) for o in observations) < weak:
+    told = [lists for o in observations if (lists := o.get("revocations")) is not None]
+    if sum(next((each[-1] for each in lists if each[:1] == [own]), "") != latest for lists in told) < weak:
         return []
     if not latest:  # an old copy of the directory is back in place
         return ["the CA lacks the cluster's list of revoked certificates: the next `bft ca revoke` takes it over"]

@@ -73,7 +73,7 @@ def audit_logs(directories: Sequence[Path]) -> list[VerifiedEvidence]:
     authenticator = Authenticator(cluster.domain, cluster.replica_keys, limits)
     logs = [
         decode_records(of_epoch(entries, limits.parameters.begins.seq) or (), limits, truncated=truncated)
-        for truncated, entries in (read(config.data, Identity(cluster.cluster, config.id)) for config in configs)
+        for truncated, entries in (read(config.data, Identity(cluster.cluster, config.first_id)) for config in configs)
     ]
     proofs = proofs_in(logs, genuine=authenticator.is_genuine)
     provenance = known_epochs(loaded[0]).provenance(cluster.epoch)

@@ -1,7 +1,8 @@
-"""The Kubernetes objects that run a cluster, for `bft cluster kubernetes`.
+"""The Kubernetes objects that run a member's replicas, for `bft cluster kubernetes`.
 
 Every replica has a separate Secret, Service and StatefulSet, so that no pod can read the key of another replica. The
-Services have the host names of the replicas (`bft cluster init --host bft-0 --host bft-1 ...`).
+Services have the host names of the replicas (`bft cluster init --host bft-0 --host bft-1 ...`).  No name or label
+holds a replica's number, because the number may change, and the selector of a StatefulSet may not.
 """
 
 from __future__ import annotations
@@ -9,51 +10,70 @@ from __future__ import annotations
 import re
 from base64 import b64encode
 from collections.abc import Collection, Mapping
+from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 
-from bft.config import ClusterConfig, ReplicaEntry, read_file
+from bft.config import ReplicaEntry, read_file
+from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError
+from bft.proofs.epochs import KNOWN_EPOCHS, Epochs
 
 Manifest = dict[str, Any]
 
-_FILES: Final = ("ca.crt", "cluster.toml", "replica.crt", "replica.key", "replica.toml")
+_FILES: Final = ("cluster.toml", "replica.crt", "replica.key", "replica.toml")
 _LABEL: Final = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")
+_RESOURCES: Final = {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"memory": "6Gi"}}
 _USER: Final = 10001  # as in deploy/Dockerfile
-# In the data of a replica that joined later: the epoch-change proofs from cluster.toml to the epoch of the join.
-_EPOCHS: Final = "cluster.epochs"
 # Only the owner may read a key, and a Secret's files belong to root.  A replica without a WAL is marked as starting for
 # the first time.  If the old volume was lost instead, the peers report the replica's earlier votes.
 _PREPARE: Final = f"""\
 install -m 600 /secret/* /replica/
 ls /volume/data/base-* > /dev/null 2>&1 || touch /replica/first-start
-if [ -e /secret/{_EPOCHS} ] && [ ! -e /volume/data/{_EPOCHS} ]; then
+if [ -e /secret/{KNOWN_EPOCHS} ] && [ ! -e /volume/data/{KNOWN_EPOCHS} ]; then
     mkdir -p -m 700 /volume/data
-    mv /replica/{_EPOCHS} /volume/data/
+    mv /replica/{KNOWN_EPOCHS} /volume/data/
 fi
 """
 
 
-def manifests(config: ClusterConfig, directories: Mapping[ReplicaEntry, Path], *, image: str, storage: str) -> Manifest:
-    """All objects of a cluster as a single List, with the replicas' keys from `directories`.
+def manifests(
+    epochs: Epochs, directories: Mapping[ReplicaEntry, Path], *, image: str, storage: str, public: bool = False
+) -> Manifest:
+    """The objects of the replicas in `directories` as a single List, with the replicas' keys.
 
-    `storage` is the size of each replica's volume, as in "10Gi".  Raises ConfigurationError or EnvironmentFailure.
+    `storage` is the size of each replica's volume, as in "10Gi".  With `public` each replica gets a load balancer.
+    Raises ConfigurationError or EnvironmentFailure.
     """
-    if config.genesis_root is not None:
+    config = epochs.current
+    if epochs.configs[0].genesis_root is not None:
         raise ConfigurationError(
             "the state that a restored cluster begins with does not fit into a Secret: run it without Kubernetes"
         )
+    if not directories:
+        raise ConfigurationError("no replica's files are here: do this in the directory that has your replica-N")
     labels = {"app.kubernetes.io/name": "bft", "app.kubernetes.io/instance": _label(config.cluster.lower())}
-    items = [_disruption_budget(len(directories), labels), _network_policy(config.replicas[0], labels)]
-    for entry, replica_dir in directories.items():
-        name = _service_name(entry, directories)
-        own = labels | {"bft/replica": str(entry.id)}
+    are_all_here = {entry.id for entry in directories} >= set(range(len(config.replicas)))
+    items = [
+        _disruption_budget(len(directories) - min(1, Quorums.of(len(config.replicas)).f), labels),
+        _network_policy(directories, labels, has_outside_peers=public or len(config.members) > 1 or not are_all_here),
+    ]
+    names = [_service_name(entry, public=public) for entry in directories]
+    for name, (entry, replica_dir) in zip(names, directories.items(), strict=True):
+        if not _LABEL.fullmatch(name) or names.count(name) > 1:
+            raise ConfigurationError(
+                f"replica {entry.id} is reached at {entry.peer.host}, and Kubernetes needs a name of its own for each: "
+                "give the replicas hosts such as `--host bft-0 --host bft-1 ...`; a public address takes --public"
+            )
+        own = labels | {"bft/replica": name}
         files = {file: read_file(replica_dir / file) for file in _FILES}
-        if (replica_dir / "data" / _EPOCHS).exists():
-            files[_EPOCHS] = read_file(replica_dir / "data" / _EPOCHS)
+        if (proofs := replica_dir / "data" / KNOWN_EPOCHS).exists():  # of a replica that joined later
+            files[KNOWN_EPOCHS] = read_file(proofs)
         items += [
             _object("v1", "Secret", name, own, data={file: b64encode(data).decode() for file, data in files.items()}),
             _service(name, entry, own),
+            *([_load_balancer(name, entry, own)] if public else []),
             _stateful_set(name, entry, own, labels, image=image, storage=storage),
         ]
     return {"apiVersion": "v1", "kind": "List", "items": items}
@@ -68,15 +88,12 @@ def _label(text: str) -> str:
     return re.sub(r"[^-a-z0-9]", "-", text)[-63:].strip("-")
 
 
-def _service_name(entry: ReplicaEntry, replicas: Collection[ReplicaEntry]) -> str:
-    """The first label of the host name that the peers dial."""
-    name = entry.peer.host.partition(".")[0]
-    if not _LABEL.fullmatch(name) or len({other.peer.host for other in replicas}) < len(replicas):
-        raise ConfigurationError(
-            f"replica {entry.id} is reached at {entry.peer.host}, and Kubernetes needs a name of its own for each: "
-            "make the cluster with `--host bft-0 --host bft-1 ...`"
-        )
-    return name
+def _service_name(entry: ReplicaEntry, *, public: bool) -> str:
+    """The first label of the host name that the peers dial.  An address can only be a load balancer's."""
+    with suppress(ValueError):
+        address = ip_address(entry.peer.host)
+        return _label(f"bft-{address}") if public else ""
+    return entry.peer.host.partition(".")[0]
 
 
 def _service(name: str, entry: ReplicaEntry, labels: dict[str, str]) -> Manifest:
@@ -90,27 +107,47 @@ def _service(name: str, entry: ReplicaEntry, labels: dict[str, str]) -> Manifest
     return _object("v1", "Service", name, labels, spec=spec)
 
 
+def _load_balancer(name: str, entry: ReplicaEntry, labels: dict[str, str]) -> Manifest:
+    """For other members and their clients.  The admin port stays inside, because it has no authentication."""
+    spec = {
+        "type": "LoadBalancer",
+        "publishNotReadyAddresses": True,
+        "selector": labels,
+        "ports": [{"name": port, "port": _ports(entry)[port]} for port in ("peer", "client")],
+    }
+    return _object("v1", "Service", f"{name}-public", labels, spec=spec)
+
+
 def _ports(entry: ReplicaEntry) -> dict[str, int]:
     return {"peer": entry.peer.port, "client": entry.client.port, "admin": entry.admin.port}
 
 
-def _disruption_budget(replicas: int, labels: dict[str, str]) -> Manifest:
-    """At most one replica is drained at a time, and none if the remaining replicas could not make progress."""
-    spec = {"maxUnavailable": int(replicas > 3), "selector": {"matchLabels": labels}}
+def _disruption_budget(available: int, labels: dict[str, str]) -> Manifest:
+    """At most one replica is drained at a time, and none if the cluster tolerates no fault.
+
+    Kubernetes counts `maxUnavailable` from the StatefulSets of the pods that exist, and so would forget a missing pod.
+    """
+    spec = {"minAvailable": available, "selector": {"matchLabels": labels}}
     return _object("policy/v1", "PodDisruptionBudget", labels["app.kubernetes.io/instance"], labels, spec=spec)
 
 
-def _network_policy(entry: ReplicaEntry, labels: dict[str, str]) -> Manifest:
-    """Opens the peer port to replicas, the client port to all, and the admin port to this namespace."""
-    ports = _ports(entry)
-    replicas = {"podSelector": {"matchLabels": labels}}
+def _network_policy(entries: Collection[ReplicaEntry], labels: dict[str, str], *, has_outside_peers: bool) -> Manifest:
+    """Opens the peer port to replicas, the client port to all, and the admin port to this namespace.
+
+    A policy cannot name the hosts of outside replicas, so then only TLS and the pinned keys guard the peer port.
+    """
+
+    def ports(kind: str) -> list[dict[str, int]]:
+        return [{"port": number} for number in sorted({_ports(entry)[kind] for entry in entries})]
+
+    peers = {} if has_outside_peers else {"from": [{"podSelector": {"matchLabels": labels}}]}
     spec = {
         "podSelector": {"matchLabels": labels},
         "policyTypes": ["Ingress"],
         "ingress": [
-            {"from": [replicas], "ports": [{"port": ports["peer"]}]},
-            {"ports": [{"port": ports["client"]}]},
-            {"from": [{"podSelector": {}}], "ports": [{"port": ports["admin"]}]},
+            {**peers, "ports": ports("peer")},
+            {"ports": ports("client")},
+            {"from": [{"podSelector": {}}], "ports": ports("admin")},
         ],
     }
     return _object("networking.k8s.io/v1", "NetworkPolicy", labels["app.kubernetes.io/instance"], labels, spec=spec)
@@ -139,7 +176,7 @@ def _stateful_set(
         "ports": [{"name": port, "containerPort": number} for port, number in ports.items()],
         "startupProbe": alive | {"failureThreshold": 180},  # a replica does not answer while loading data
         "livenessProbe": alive | {"timeoutSeconds": 10, "failureThreshold": 6},
-        "resources": {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"memory": "6Gi"}},
+        "resources": _RESOURCES,
         "securityContext": restricted,
         "volumeMounts": [files, volume],
     }
@@ -147,6 +184,7 @@ def _stateful_set(
         "name": "prepare",
         "image": image,
         "command": ["sh", "-euc", _PREPARE],
+        "resources": _RESOURCES,  # a ResourceQuota asks for them; a pod counts the larger of its two steps, not the sum
         "securityContext": restricted,
         "volumeMounts": [files, volume, {"name": "secret", "mountPath": "/secret", "readOnly": True}],
     }

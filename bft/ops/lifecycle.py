@@ -5,17 +5,20 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from importlib import import_module
+from pathlib import Path
 from shlex import quote
 from typing import Final, NamedTuple
 
-from bft.config import ClusterConfig, load_replica
+from bft.config import Address, ClusterConfig, load_replica
 from bft.core.quorum import Quorums
-from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode
+from bft.errors import BftError, ConfigurationError, EnvironmentFailure, ExitCode, Removed
 from bft.ops import launcher
-from bft.ops.directory import CLUSTER_FILE, ClusterDirectory
+from bft.ops.directory import CLUSTER_FILE, ClusterDirectory, replicas_by_key
 from bft.ops.health import Verdict, judge
-from bft.ops.observation import Observation, observe
+from bft.ops.observation import Observation, fetch_json, observe
 from bft.ops.progress import Report, ignore
+from bft.ops.replica_status import read_identity
+from bft.proofs.epochs import load_epochs
 from bft.protocol.parameters import ORIGIN
 
 BYZANTINE_MODULE: Final = "bft.sim.run_byzantine"  # by name only: no product module imports the simulator
@@ -56,8 +59,10 @@ def bring_up(
     """Start `replica`, or all local replicas, and wait until each answers. A running replica is left alone.
 
     If all replicas of the cluster are started, the cluster must also make progress. Raises ConfigurationError,
-    EnvironmentFailure, ReplicaStopped or NotReady.
+    EnvironmentFailure, Removed, ReplicaStopped or NotReady.
     """
+    if replica is None and not cluster.local and _start_joining(cluster, report):
+        return None
     replicas = cluster.select(replica)
     check_settings(cluster, replicas)
     launches = {}
@@ -77,6 +82,15 @@ def bring_up(
         verdict = judge(observations, cluster.config.parameters) if is_whole else None
         if not waiting and (verdict is None or verdict.progress):
             return verdict
+        if waiting and (now := ClusterDirectory.open(cluster.directory)).config.epoch > cluster.config.epoch:
+            report(f"the members have changed meanwhile: this is epoch {now.config.epoch}")
+            if not any(cluster.config.replica_keys[number] in now.config.replica_keys for number in replicas):
+                raise Removed(
+                    f"replica {replicas[0]} was replaced or removed while it was down: it ends by itself, and its "
+                    "files can be deleted"
+                )
+            same = None if replica is None else now.config.number_of(cluster.config.replica_keys[replica])
+            return bring_up(now, same, timeout_s=deadline - time.monotonic(), report=report)
         if time.monotonic() > deadline:
             if not waiting and verdict is not None:
                 raise NotReady(
@@ -94,18 +108,49 @@ def bring_up(
         time.sleep(_POLL_S)
 
 
+def _start_joining(cluster: ClusterDirectory, report: Report) -> list[Path]:
+    """Start the replicas of a member that is not admitted yet, and wait until each listens.  Raises ReplicaStopped."""
+    known = {key for config in load_epochs(cluster.directory).configs for key in config.replica_keys}
+    configs = {
+        path: load_replica(path, launcher.replica_environment())
+        for key, path in replicas_by_key(cluster.directory).items()
+        if key not in known
+    }
+    joining = [path for path, config in configs.items() if config.joins]
+    for path in joining:
+        launch = launcher.start(path)
+        while not _answers(configs[path].listen_admin, launch):
+            check_running(path, launch)
+            time.sleep(_POLL_S)
+        report(f"{path.name} runs, pid {launch.process.pid}, and takes part as soon as the members have added it")
+    return joining
+
+
+def _answers(address: Address, launch: launcher.Launch) -> bool:
+    try:
+        return bool(read_identity(fetch_json(address, "/status"))["pid"] == launch.process.pid)
+    except (OSError, ValueError):
+        return False
+
+
 class Shutdown(NamedTuple):
     """The result of `shut_down`."""
 
     stopped: dict[int, bool]  # for each replica that ran: whether SIGKILL was needed
     still_running: list[str]  # a line for each replica that answers but was not started by `bring_up`
+    outsiders: list[str]  # the stopped replicas that are no part of the cluster, by the names of their directories
 
 
 def shut_down(cluster: ClusterDirectory, replica: int | None = None, *, grace_s: float = 10.0) -> Shutdown:
     """Stop `replica`, or all replicas that `bring_up` started here. A replica is killed after `grace_s`."""
-    replicas = {cluster.replica(number): number for number in cluster.select(replica)}
+    outsiders = cluster.outsiders if replica is None else []
+    left = [path.name for path in launcher.stop(outsiders, grace_s=grace_s)]
+    numbers = cluster.local if outsiders else cluster.select(replica)
+    replicas = {cluster.replica(number): number for number in numbers}
     stopped = {replicas[path]: killed for path, killed in launcher.stop(list(replicas), grace_s=grace_s).items()}
-    return Shutdown(stopped, _still_there(cluster, [number for number in replicas.values() if number not in stopped]))
+    return Shutdown(
+        stopped, _still_there(cluster, [number for number in replicas.values() if number not in stopped]), left
+    )
 
 
 def read_logs(
@@ -161,14 +206,16 @@ def start(cluster: ClusterDirectory, replica: int, behaviour: str | None = None)
 
 def check_alive(cluster: ClusterDirectory, replica: int, launch: launcher.Launch) -> None:
     """Raise ReplicaStopped, with the replica's last message, if the process has ended."""
-    directory = cluster.replica(replica).resolve()
-    if launcher.is_replica(launch.process, directory):
+    check_running(cluster.replica(replica), launch, f"replica {replica}")
+
+
+def check_running(directory: Path, launch: launcher.Launch, name: str = "the new replica") -> None:
+    """As `check_alive`, also for a replica that has no number yet."""
+    if launcher.is_replica(launch.process, directory.resolve()):
         return
     code = launcher.exit_code(launch.process)
-    lines = log_tail(cluster, replica, launch)
-    raise ReplicaStopped(
-        f"replica {replica} stopped: {last_message(lines) or 'it left no message'}", code=code, log_tail=lines
-    )
+    lines = launcher.tail(directory / launcher.LOG_FILE, _TAIL_LINES, since=launch.log_offset)
+    raise ReplicaStopped(f"{name} stopped: {last_message(lines) or 'it left no message'}", code=code, log_tail=lines)
 
 
 def still_waiting(
@@ -180,9 +227,7 @@ def still_waiting(
         if not o.reachable:
             waiting[o.id] = f"no answer at {o.asked}: {o.trouble}"
             continue
-        if (
-            o.get("pid") != launches[o.id].process.pid
-        ):  # another process has the port; the launched process is about to exit
+        if o.get("pid") != launches[o.id].process.pid:  # the launched process cannot have the port, and will exit
             waiting[o.id] = f"process {o.get('pid')} answers at {o.asked}"
             continue
         peers = o.get("peers") or []

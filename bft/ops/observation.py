@@ -20,9 +20,11 @@ from typing import TYPE_CHECKING, Any, Final
 from bft.config import Address
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
+from bft.ops import launcher
 from bft.ops.accusations import verify_accusations
-from bft.ops.directory import CLIENTS, ClusterDirectory
+from bft.ops.directory import CLIENTS, ClusterDirectory, local_epochs
 from bft.ops.replica_status import read_identity, read_status
+from bft.proofs.epochs import store_beside
 
 if TYPE_CHECKING:
     from bft.client.identity import ClientIdentity
@@ -86,6 +88,39 @@ class Observation:
         }
 
 
+def open_present(directory: Path) -> ClusterDirectory:
+    """The directory with the present members, however old the files are.  Raises BftError.
+
+    Asks the replicas as an administrator, and saves their epoch-change proofs.
+    """
+    cluster = ClusterDirectory.open(directory)
+    if all(launcher.find(cluster.replica(entry.id)) for entry in cluster.config.replicas):
+        return cluster  # all replicas run from this directory, and so their files have told
+    try:
+        identity = _Administrator(cluster).identity
+    except BftError:  # `observe` gives the reason for each replica that cannot be asked without a certificate
+        return cluster
+    from bft.client.admin import discover
+
+    known = local_epochs(directory)
+    with ThreadPoolExecutor(max_workers=1) as pool:  # as in `observe`: the caller's thread may run an event loop
+        epochs = pool.submit(asyncio.run, discover(known, identity)).result()
+    if epochs is not known:
+        with suppress(OSError):  # the user may not write there
+            epochs.save(store_beside(directory))
+    return ClusterDirectory(directory, epochs.current)
+
+
+def observe_present(cluster: ClusterDirectory) -> tuple[ClusterDirectory, list[Observation]]:
+    """As `observe`, for a process that outlives changes of the members; also returns the present cluster."""
+    observations = observe(cluster)
+    if not all(o.reachable for o in observations):  # a replica of a later epoch counts as unreachable
+        with suppress(BftError):
+            if (present := open_present(cluster.directory)).config.epoch > cluster.config.epoch:
+                return present, observe(present)
+    return cluster, observations
+
+
 def observe(cluster: ClusterDirectory, replicas: Sequence[int] | None = None) -> list[Observation]:
     """Ask the given replicas, or all, at the same time."""
     wanted = range(len(cluster.config.replicas)) if replicas is None else replicas
@@ -133,7 +168,7 @@ class _Administrator:
 
         async def ask() -> Any:
             async with asyncio.timeout(_CONNECTION_TIMEOUT_S):
-                return await inspect(self._cluster.config, replica, self._identity)
+                return await inspect(self._cluster.config, replica, self.identity)
 
         try:
             return asyncio.run(ask())
@@ -145,12 +180,13 @@ class _Administrator:
             raise BftError(explain(error).lower()) from error
 
     @cached_property
-    def _identity(self) -> "ClientIdentity":
+    def identity(self) -> "ClientIdentity":
+        """Raises BftError."""
         from bft.client.identity import load_identity
 
         if self.directory is None:
             raise EnvironmentFailure("no administrator's certificate is here")
-        return load_identity(self.directory, self._cluster.config)
+        return load_identity(self.directory)
 
 
 def _observe_one(cluster: ClusterDirectory, replica: int, administrator: _Administrator) -> Observation:

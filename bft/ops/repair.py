@@ -30,7 +30,9 @@ def repair_replica(directory: Path, *, force: bool = False, delete: bool = False
         if repair.is_lost(config.data):
             return RepairResult([], None, "it holds nothing that could be damaged: start the replica")
         try:
-            findings = repair.examine(config.data, Identity(cluster.cluster, config.id), Limits.of(cluster.parameters))
+            findings = repair.examine(
+                config.data, Identity(cluster.cluster, config.first_id), Limits.of(cluster.parameters)
+            )
         except ForeignDataError:
             if not force:
                 raise

@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
+from bft.config.members import AUTHORITIES_MAX, MEMBERS_MAX
 from bft.governance.versions import Versions
 from bft.ops.escaping import plain
 
@@ -25,6 +26,12 @@ def read_identity(document: Any) -> dict[str, Any]:
     """The replica, cluster, epoch and pid of the process that answers. Raises ValueError."""
     identity: dict[str, Any] = _IDENTITY(document)
     return identity
+
+
+def read_known_versions(document: Any) -> Versions:
+    """The versions of execution that a replica knows which waits to be added.  Raises ValueError."""
+    known: Versions = _object({"known_execution": _versions})(document)["known_execution"]
+    return known
 
 
 def read_status(document: Any, *, n: int) -> dict[str, Any]:
@@ -159,7 +166,7 @@ _STATUS: Final[dict[str, Reader]] = {
         "refused_connections": _object({"peer": _optional(_counters), "client": _optional(_counters)}),
         "closed_connections": _counters,
         "convictions": _by_replica,
-        "revocations": _text,
+        "revocations": _list(_list(_text, at_most=2), at_most=MEMBERS_MAX * AUTHORITIES_MAX),  # CA's key, list's hash
         "queues": _counters,
         "waits_ms": _counters,
         "disk": _counters,

@@ -1,4 +1,4 @@
-"""Revokes certificates of clients and administrators: the CA signs a list, and the cluster adopts the list."""
+"""Revokes certificates of a member's clients: the member's CA signs a list, and the cluster adopts the list."""
 
 import asyncio
 from collections.abc import Sequence
@@ -7,8 +7,11 @@ from shlex import quote
 
 from bft.client import connect
 from bft.client.admin import Admin
-from bft.errors import BftError, ConfigurationError, ExitCode, InvalidArgument
-from bft.ops.certificates import CertificateRegistry
+from bft.client.identity import identity_directory, load_identity
+from bft.errors import BftError, ExitCode, InvalidArgument
+from bft.ops.certificates import CertificateRegistry, unknown_client
+from bft.ops.directory import OLD_CA_DIRECTORY
+from bft_crypto.certificates import Certificate
 from bft_crypto.revocation import RevocationList
 
 
@@ -22,18 +25,29 @@ def revoke_certificates(
 ) -> tuple[dict[int, str], RevocationList]:
     """Revoke all certificates of `names`, and the certificates with the hexadecimal `serials`.
 
-    Returns the holder of each by serial number, and the list that the cluster has now.  Raises BftError.
+    Returns the holder of each by serial number, and the list that the cluster has now.  While the member has an old CA
+    beside the new, both sign a list.  Raises BftError.
     """
-    with CertificateRegistry.open(directory) as registry:
-        if registry.several_decide:
-            raise ConfigurationError(
-                "the CA alone revokes no certificate where several administrators decide: `bft propose expel NAME`"
-            )
-        if not names and not serials and registry.authority.revocations is None:
+    with CertificateRegistry.open(directory) as newest:
+        old = [CertificateRegistry(directory, OLD_CA_DIRECTORY)] if (directory / OLD_CA_DIRECTORY).is_dir() else []
+        found = [(registry, registry.find(names, serials)) for registry in (*old, newest)]
+        pairs = [pair for _, some in found for pair in some.items()]
+        holders = dict(pairs) | {serial: subject for serial, subject in pairs if subject is not None}
+        known = {subject.short_name for subject in holders.values() if subject is not None}
+        if missing := [name for name in names if newest.short_name(name) not in known]:
+            raise unknown_client(missing[0])
+        due = [(registry, some) for registry, some in found if some or registry.authority.revocations]
+        if not due:
             raise InvalidArgument("no list of revoked certificates is here: name a client, or a serial number")
-        revoked = registry.find(names, serials)
-        registry.check_not_revoked(identity, set(revoked))
-        return revoked, _send_list(directory, registry, registry.revoke(revoked), identity=identity, timeout=timeout_s)
+        own = Certificate.from_der(load_identity(identity_directory(directory, identity)).certificate).serial
+        if own in holders or any(
+            own in each.serials for registry, _ in due if (each := registry.authority.revocations)
+        ):
+            raise InvalidArgument(f"{identity} is revoked itself, or would be: tell the cluster --as somebody else")
+        signed = [(registry, registry.revoke(some)) for registry, some in due]
+        lists = [_send_list(directory, *each, identity=identity, timeout=timeout_s) for each in signed]
+    unknown = "a certificate that is not on file"
+    return {serial: unknown if subject is None else subject.name for serial, subject in holders.items()}, lists[-1]
 
 
 def _send_list(

@@ -5,16 +5,14 @@ import time
 from collections.abc import Collection, Sequence
 from typing import Final, TypeVar
 
-from bft.client import connect
-from bft.client.admin import Admin
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ExitCode
+from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import FIRST, Versions
-from bft.ops.approvals import submit
+from bft.ops.approvals import Administrator
 from bft.ops.directory import ClusterDirectory
 from bft.ops.observation import Observation, observe
 from bft.ops.progress import Report, ignore
-from bft.protocol.messages import RequestKind
 
 _POLL_S: Final = 0.2
 T = TypeVar("T", int, Versions)
@@ -66,7 +64,7 @@ def next_versions(
     claims = {o.id: claimed_versions(o) for o in observations if o.reachable}
     if len(claims) < quorums.quorum:
         raise NotYet(f"{len(claims)} of {quorums.n} replicas answer, and {quorums.quorum} are needed: start the others")
-    in_force = _vouched_for([claimed for claimed, _ in claims.values()], quorums)
+    in_force = versions_in_force(observations, quorums)
     bft = _vouched_for([known.bft for _, known in claims.values()], quorums)
     service = _vouched_for([known.service for _, known in claims.values()], quorums)
     wanted = Versions(in_force.bft + (bft > in_force.bft), in_force.service + (service > in_force.service))
@@ -83,6 +81,11 @@ def next_versions(
     return wanted
 
 
+def versions_in_force(observations: Sequence[Observation], quorums: Quorums) -> Versions:
+    """The versions by which at least one correct replica executes, or later ones."""
+    return _vouched_for([claimed_versions(o)[0] for o in observations], quorums)
+
+
 def _vouched_for(claims: Sequence[T], quorums: Quorums) -> T:
     """The highest value that f+1 replicas reach, and so at least one correct replica."""
     return sorted(claims, reverse=True)[quorums.f]
@@ -96,15 +99,8 @@ def claimed_versions(observation: Observation) -> tuple[Versions, Versions]:
 
 def _submit(cluster: ClusterDirectory, identity: str, wanted: Versions, *, timeout_s: float, report: Report) -> None:
     async def send() -> None:
-        async with connect(cluster.directory, identity=identity, timeout=timeout_s) as client:
-            versions = str(wanted)
-            await submit(
-                client,
-                RequestKind.UPGRADE,
-                lambda _: versions.encode(),
-                lambda _: Admin(client).upgrade(versions),
-                report=report,
-            )
+        async with Administrator.open(cluster.directory, identity=identity, timeout_s=timeout_s, report=report) as own:
+            await own.enact(CommandKind.UPGRADE, str(wanted).encode())
 
     asyncio.run(send())
 

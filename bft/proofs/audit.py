@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, Self
 from bft.codec.wire import blob, digest, natural, text
 from bft.config import ClusterConfig
 from bft.errors import InvalidMessage, VerificationFailed
+from bft.governance.pending_commands import CommandKind
 from bft.proofs.envelope import FILE_BYTES_MAX, flat_items
 from bft.proofs.epochs import Epochs, keys_of
 from bft.proofs.receipt import Receipt, Verified
@@ -28,9 +29,9 @@ class AuditLine(NamedTuple):
     number: int  # from 1, without a gap
     before: bytes  # SHA-256 of the record before
     time_ns: int  # since 1970, by the wall clock of the primary
-    by: str  # certified name of the client that issued the command
-    approved_by: tuple[str, ...]  # other administrators, if the command needed several
-    kind: RequestKind
+    by: str  # the member that proposed the command, or the client that brought a list of revoked certificates
+    approved_by: tuple[str, ...]  # the other members
+    kind: CommandKind
     change: bytes  # the command, or the part that describes the change
     record: bytes  # all fields, as the replicas store the line
 
@@ -40,7 +41,7 @@ class AuditLine(NamedTuple):
         number, before, time_ns, by, approved_by, kind, change = flat_items(record, "record", at_least=7, at_most=7)
         try:
             approved = blob(approved_by, "names", FILE_BYTES_MAX).decode("ascii").split()
-            known = RequestKind(natural(kind, "kind"))
+            known = CommandKind(natural(kind, "kind"))
         except ValueError as error:
             raise InvalidMessage("a record of a later version, or none at all") from error
         return cls(

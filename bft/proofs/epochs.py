@@ -1,25 +1,24 @@
-"""The epochs of a cluster: how the set of replicas changes while the cluster runs.
+"""The epochs of a cluster: how the members, their keys and their replicas change while the cluster runs.
 
 The replicas of an epoch agree on one change and on the checkpoint after which the change counts (docs/consensus.md).
-An *epoch-change proof* convinces any verifier that knows the epoch's replicas: a quorum signed the checkpoint, the
-state there names the change, and the cluster's CA signed the change.  So cluster.toml and the proofs since then lead to
-the present replicas.
+An *epoch-change proof* convinces any verifier that knows the epoch's keys: a quorum of replicas signed the checkpoint,
+the state there holds the change, and the threshold of the members signed the change.  So cluster.toml and the proofs
+since then lead to the present members.
 
     proof     [checkpoints, nodes]: as in a state proof (docs/receipts.md), from the root to the record
-    record    u64 sequence number of the checkpoint, command of the CA (`bft_crypto.ca_commands`), change
-    change    [replica, key, peer, client, admin, view]; without key and addresses the replica leaves
+    record    u64 sequence number of the checkpoint, then the proposal with its approvals (`PendingCommand.encode`),
+              whose command is a `bft.proofs.changes.Change`
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
 from bft.codec import Limits, MessageType
-from bft.codec.wire import blob, natural, text
-from bft.config import Address, ClusterConfig, ReplicaConfig, ReplicaEntry, load_cluster, read_file
+from bft.codec.wire import blob
+from bft.config import ClusterConfig, ReplicaConfig, load_cluster, read_file
 from bft.config.cluster import FILE_NAME
-from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage, VerificationFailed
 from bft.governance.reconfiguration import SEQ
 from bft.messagepack import pack
@@ -31,16 +30,13 @@ from bft.proofs.certified_state import (
     signed_checkpoints,
     verify_certificate,
 )
+from bft.proofs.changes import approved_change
 from bft.proofs.envelope import Kind, Provenance, blobs, flat_items, save_whole, statement_in
-from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, Seq, View
-from bft.protocol.parameters import Beginning
+from bft.protocol.messages import Authenticated, Checkpoint, CheckpointCertificate, ReplicaId, Seq
 from bft.state.merkle_proof import prove
 from bft.state.snapshot import Snapshot
 from bft.state.system_records import SystemRecord
-from bft_crypto.ca_commands import COMMAND_SIZE, CaCommand, digest_in, verify_command
-from bft_crypto.certificates import InvalidCertificate, authority_of_pem, read_authority
-from bft_crypto.digests import tagged
-from bft_crypto.keys import InvalidKey, PublicKey
+from bft_crypto.certificates import Certificate, InvalidCertificate
 
 KNOWN_EPOCHS: Final = "cluster.epochs"  # in a replica's data directory
 SUFFIX: Final = ".epochs"  # in place of that of cluster.toml
@@ -48,84 +44,7 @@ PROOFS_SENT_MAX: Final = 16  # at once; the receiver asks for more
 PROOF_BYTES_MAX: Final = 1 << 16
 _PROOFS_MAX: Final = 1 << 16
 _KIND: Final = Kind("list of epochs", "bft-epochs", b"bft-epochs-v1")
-_TAG: Final = b"bft-change-v1"
-_ADDRESS_BYTES_MAX: Final = 300
 _RECORD: Final = SystemRecord.NEXT_EPOCH.tree_key()
-
-
-@dataclass(frozen=True, slots=True)
-class ReplicaChange:
-    """One replica joins, leaves, or gets another key or address."""
-
-    replica: ReplicaId
-    entry: ReplicaEntry | None  # None: the replica leaves
-    view: View  # the first view of the next epoch, whose primary should be up
-
-    def encode(self) -> bytes:
-        """The bytes that the CA's command names."""
-        entry = self.entry
-        if entry is None:
-            return pack((self.replica, b"", "", "", "", self.view))
-        return pack((self.replica, entry.public_key, str(entry.peer), str(entry.client), str(entry.admin), self.view))
-
-    @classmethod
-    def decode(cls, encoded: bytes) -> Self:
-        """Raises InvalidMessage."""
-        replica, key, *addresses, view = flat_items(encoded, "change", at_least=6, at_most=6)
-        natural(replica, "replica")
-        natural(view, "view")
-        texts = [text(address, "address", _ADDRESS_BYTES_MAX) for address in addresses]
-        if not blob(key, "key", 32) and not any(texts):
-            return cls(replica, None, view)
-        try:
-            peer, client, admin = map(Address.parse, texts)
-            return cls(replica, ReplicaEntry(replica, PublicKey(key).raw, peer, client, admin), view)
-        except (ValueError, InvalidKey) as error:
-            raise InvalidMessage(f"a change that names no replica: {error}") from error
-
-    @property
-    def digest(self) -> bytes:
-        """The digest that the CA signs."""
-        return tagged(_TAG, self.encode())
-
-    def apply(self, replicas: Sequence[ReplicaEntry]) -> tuple[ReplicaEntry, ...]:
-        """The next epoch's replicas.  Raises InvalidMessage unless the replicas that stay form a quorum there.
-
-        So the next epoch works while the new replica is down.  The check depends only on the keys in ``replicas``,
-        which are the same at every replica.
-        """
-        n = len(replicas)
-        if self.entry is None:
-            if self.replica != n - 1:
-                raise InvalidMessage(
-                    f"replica {self.replica} cannot leave: the one with the highest number, {n - 1}, can"
-                )
-            following = tuple(replicas[:-1])
-        elif self.replica <= n:
-            following = (*replicas[: self.replica], self.entry, *replicas[self.replica + 1 :])
-        else:
-            raise InvalidMessage(f"the next new replica is {n}, not {self.replica}")
-        keys = {entry.public_key for entry in following}
-        staying = len(keys & {entry.public_key for entry in replicas})
-        if len(keys) < len(following):
-            raise InvalidMessage("two replicas have the same key")
-        if not following or staying < Quorums.of(len(following)).quorum:
-            raise InvalidMessage(f"{staying} replicas stay, which are no quorum of {len(following)}")
-        if self.view >= len(following) or (self.view == self.replica and staying < len(following)):
-            raise InvalidMessage(f"replica {self.view} cannot lead the next epoch")
-        return following
-
-
-def verify_change_command(command: bytes, config: ClusterConfig, ca_public: bytes, *, at_time_ns: int) -> ReplicaChange:
-    """The change in a CA command that is valid for the epoch in `config` at `at_time_ns`.  Raises InvalidMessage."""
-    signed, encoded = command[:COMMAND_SIZE], command[COMMAND_SIZE:]
-    if not verify_command(signed, config.domain, ca_public, CaCommand.CHANGE_REPLICA, at_time_ns=at_time_ns):
-        raise InvalidMessage("no command of the cluster's CA for this epoch, or the command has expired")
-    change = ReplicaChange.decode(encoded)
-    if digest_in(signed) != change.digest:
-        raise InvalidMessage("the CA signed another change")
-    change.apply(config.replicas)
-    return change
 
 
 def make_epoch_proof(certificate: CheckpointCertificate, state: Snapshot) -> bytes:
@@ -176,9 +95,8 @@ class Epochs:
     def extended(self, proofs: Sequence[bytes]) -> Self:
         """Advance along `proofs`.  Raises VerificationFailed."""
         configs = list(self.configs)
-        ca_public = _ca_public(configs[0])
         for proof in proofs:
-            configs.append(_next(configs[-1], proof, ca_public))
+            configs.append(_next(configs[-1], proof))
         return type(self)(tuple(configs), (*self.proofs, *proofs))
 
     def provenance(self, epoch: int) -> Provenance:
@@ -259,7 +177,11 @@ def known_epochs(config: ReplicaConfig) -> Epochs:
 
 def in_present_epoch(config: ReplicaConfig) -> ReplicaConfig:
     """The replica's configuration in the latest known epoch.  Raises as `known_epochs`."""
-    return replace(config, cluster=known_epochs(config).current)
+    try:
+        key = Certificate.from_pem(read_file(config.certificate)).public_key
+    except InvalidCertificate as error:
+        raise ConfigurationError(f"{config.certificate}: {error}") from error
+    return config.in_epoch(known_epochs(config).current, key.raw)
 
 
 def _known(config: ClusterConfig, store: Path) -> Epochs:
@@ -269,12 +191,6 @@ def _known(config: ClusterConfig, store: Path) -> Epochs:
         raise ConfigurationError(f"{error}: remove {store}, and the present replicas are found again") from error
     except OSError as error:
         raise EnvironmentFailure.of_file(store, error) from error
-
-
-def public_epochs(path: Path) -> Epochs:
-    """As `load_epochs`, but reads the CA's certificate only if there are later epochs to verify."""
-    file = path / FILE_NAME if path.is_dir() else path
-    return _known(ClusterConfig.load(file), store_beside(path))
 
 
 def keys_of(
@@ -287,7 +203,7 @@ def keys_of(
     """
     if isinstance(cluster, ClusterConfig):
         cluster = Epochs((cluster,))
-    epochs = cluster if isinstance(cluster, Epochs) else public_epochs(Path(cluster))
+    epochs = cluster if isinstance(cluster, Epochs) else load_epochs(Path(cluster))
     if provenance.cluster == epochs.current.cluster:
         epochs = epochs.including(provenance)
         for config in epochs.configs:
@@ -305,7 +221,7 @@ def store_beside(path: Path) -> Path:
     return (path / FILE_NAME if path.is_dir() else path).with_suffix(SUFFIX)
 
 
-def _next(config: ClusterConfig, proof: bytes, ca_public: bytes) -> ClusterConfig:
+def _next(config: ClusterConfig, proof: bytes) -> ClusterConfig:
     """The epoch to which the proof leads from `config`.  Raises VerificationFailed."""
     try:
         checkpoints, nodes = flat_items(blob(proof, "proof", PROOF_BYTES_MAX), "proof", at_least=2, at_most=2)
@@ -313,23 +229,6 @@ def _next(config: ClusterConfig, proof: bytes, ca_public: bytes) -> ClusterConfi
         record = proven_value(root, _RECORD, decode_nodes(nodes))
         if record is None or record[: SEQ.size] != SEQ.pack(seq):
             raise VerificationFailed(f"epoch {config.epoch} goes on after checkpoint {seq}")
-        change = verify_change_command(record[SEQ.size :], config, ca_public, at_time_ns=0)
+        return approved_change(record[SEQ.size :], config).apply(config, seq=seq, root=root)
     except InvalidMessage as error:
         raise VerificationFailed(f"no proof from epoch {config.epoch} to the next: {error}") from error
-    replicas = change.apply(config.replicas)
-    is_moved = change.entry is not None and change.entry.public_key in config.replica_keys
-    begins = Beginning(seq, root, change.view, None if is_moved else change.replica)
-    return replace(
-        config,
-        epoch=config.epoch + 1,
-        replicas=replicas,
-        parameters=replace(config.parameters, n=len(replicas), begins=begins),
-        genesis_root=None,
-    )
-
-
-def _ca_public(config: ClusterConfig) -> bytes:
-    try:
-        return read_authority(authority_of_pem(read_file(config.ca), at_time_ns=0)).public_raw
-    except InvalidCertificate as error:
-        raise VerificationFailed(f"{config.ca}: not a cluster's CA certificate: {error}") from error

@@ -27,8 +27,10 @@ class ProvenFault:
     """The content of a verified file of evidence."""
 
     cluster: str
+    fingerprint: str  # of the cluster.toml that verified the file
     epoch: int
     evidence: Evidence
+    member: str  # that runs the accused replica
     retired: tuple[ReplicaId, ...]  # the accused, if the accused's key is known to be replaced or removed since
 
 
@@ -73,7 +75,8 @@ class EvidenceFile:
         """
         config, epochs = keys_of("evidence", self.provenance, cluster)
         evidence = open_evidence(self.body, config)
-        return ProvenFault(config.cluster, config.epoch, evidence, epochs.retired(config, [evidence.accused]))
+        member, retired = config.replicas[evidence.accused].member, epochs.retired(config, [evidence.accused])
+        return ProvenFault(config.cluster, config.fingerprint, config.epoch, evidence, member, retired)
 
 
 def open_evidence(body: bytes, config: ClusterConfig) -> Evidence:

@@ -76,6 +76,7 @@ class Verified:
     """The content of a verified receipt."""
 
     cluster: str
+    fingerprint: str  # of the cluster.toml that verified the file
     epoch: int
     client: ClientKey
     name: str  # of the client, as certified when the session was opened
@@ -87,6 +88,7 @@ class Verified:
     seq: Seq  # of the batch that executed the request
     time_ns: int  # of that batch, by the primary's wall clock, ns since 1970
     signers: tuple[ReplicaId, ...]  # ascending, at least f+1
+    members: tuple[str, ...]  # for each signer, the member that runs the replica
     retired: tuple[ReplicaId, ...]  # the signers whose keys are known to be replaced or removed since
 
     def __str__(self) -> str:
@@ -188,6 +190,7 @@ class Receipt:
             raise VerificationFailed("the replicas vouch for a result that no service gives") from error
         return Verified(
             config.cluster,
+            config.fingerprint,
             config.epoch,
             request.client,
             self.name,
@@ -199,6 +202,7 @@ class Receipt:
             self.seq,
             self.time_ns,
             signers,
+            tuple([config.replicas[signer].member for signer in signers]),
             epochs.retired(config, signers),
         )
 

@@ -42,12 +42,14 @@ class ProvenState:
     """The content of a verified proof."""
 
     cluster: str
+    fingerprint: str  # of the cluster.toml that verified the file
     epoch: int
     key: bytes  # the service's own key
     value: bytes | None  # None: nothing was stored
     seq: Seq  # the stable checkpoint
     time_ns: int  # of the checkpoint's last batch, by the primary's wall clock, ns since 1970
     signers: tuple[ReplicaId, ...]  # ascending, a quorum
+    members: tuple[str, ...]  # for each signer, the member that runs the replica
     retired: tuple[ReplicaId, ...]  # the signers whose keys are known to be replaced or removed since
     referred: tuple[bytes, bytes] | None = None  # key and value of the record that the replica says the value refers to
 
@@ -147,9 +149,19 @@ class StateProof:
         time = proven_value(root, _CLOCK, self.clock)
         if time is None or len(time) != _TIME_BYTES:
             raise VerificationFailed("the certified state has no agreed time")
-        retired, time_ns = epochs.retired(config, signers), int.from_bytes(time)
-        referred = self._referred(root)
-        return ProvenState(config.cluster, config.epoch, self.key, value, seq, time_ns, signers, retired, referred)
+        return ProvenState(
+            config.cluster,
+            config.fingerprint,
+            config.epoch,
+            self.key,
+            value,
+            seq,
+            int.from_bytes(time),
+            signers,
+            tuple([config.replicas[signer].member for signer in signers]),
+            epochs.retired(config, signers),
+            self._referred(root),
+        )
 
     def _referred(self, root: bytes) -> tuple[bytes, bytes] | None:
         if not self.referred_key:

@@ -53,15 +53,10 @@ class RequestKind(IntEnum):
     # Opens a session: operations = (X.509 certificate in DER,); session = 0; number = a fresh nonce, by convention the
     # client's clock in ns.  When the session table is full, only a recent registration evicts a session.
     REGISTER = 1
-    # Admin commands (bft/governance) are sent in a session, and only the first operation is executed.
-    REVOKE = 2  # the CA's list of revoked certificates in DER
-    RIGHTS = 4  # a change of access control; see access_control.py
-    UPGRADE = 5  # the next versions of execution, as "1.2"
-    CHANGE_REPLICA = 6  # the CA's reconfiguration command; see reconfiguration.py
-    # The CA's command that several administrators decide in place of the CA.  Later commands about admission and about
-    # the administrators are in a PROPOSAL; see administrators.py.
-    ADMISSION = 7
-    PROPOSAL = 8  # an administrator's proposal, approval or query; see admin_commands.py
+    # Requests about governance (bft/governance) are sent in a session, and only the first operation is executed.
+    REVOKE = 2  # a CA's list of revoked certificates in DER
+    POLICY = 4  # asks for the policy
+    PROPOSAL = 8  # a member's proposal, approval or query; see pending_commands.py
     AUDIT = 9  # the number of a line of the audit trail, 8 bytes: asks for the following lines
 
 

@@ -16,7 +16,8 @@ class Beginning:
     seq: int = 0  # the last checkpoint of the epoch before, a multiple of K
     root: bytes = b""  # of the state there
     view: int = 0  # the first view, so that an epoch need not begin with a primary that is down
-    changed: int | None = None  # the replica that was replaced or removed
+    # For each replica, the number that the replica had in the epoch before; None: the replica is new.
+    previous: tuple[int | None, ...] = ()
 
 
 ORIGIN = Beginning()  # of a new cluster

@@ -102,7 +102,7 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     def require(self, role: str) -> None:
         """Refuse the operation unless the client has `role`, by OperationRefused `permission_denied`.
 
-        While access control is disabled no client has a role, so that a forgotten `bft rights enable` opens nothing.
+        While access control is disabled no client has a role, so that a forgotten `access_control` opens nothing.
         """
         if self.grants is None:
             raise OperationRefused("permission_denied", f"this takes the role {role}, and access control is disabled")

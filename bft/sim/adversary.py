@@ -10,7 +10,7 @@ from typing import Any
 from bft.core.effects import Broadcast, Effect, Send
 from bft.core.events import ClientRequest, Event, Received
 from bft.core.quorum import Quorums
-from bft.governance.pending_commands import encode_decision
+from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import FIRST
 from bft.protocol.messages import (
     Authenticated,
@@ -37,9 +37,10 @@ from bft.protocol.messages import (
 from bft.sim.attacks import Sabotage, Stream
 from bft.sim.behaviours.base import Behaviour, own_statement
 from bft.sim.behaviours.context import BehaviourContext
+from bft.sim.members import HOSTILE, Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND, WALL_EPOCH_NS, Scheduler
-from bft.sim.symbolic import Padded, Registry, symbolic_certificate
+from bft.sim.symbolic import Padded, Registry
 
 NO_SESSION: SessionId = 1  # no registration opens this session
 MADE_UP = b"made up "  # the beginning of every key that a replica made up
@@ -58,6 +59,7 @@ class Adversary:
         scheduler: Scheduler,
         registry: Registry,
         *,
+        members: Members,
         keys: list[ClientKey],
         primary: Callable[[], ReplicaId],
         transmit: Callable[[ClientKey, ReplicaId, Authenticated[Request]], None],
@@ -67,6 +69,7 @@ class Adversary:
         self._options = options
         self._scheduler = scheduler
         self._registry = registry
+        self._members = members
         self._primary = primary
         self._transmit = transmit
         self._window = options.parameters.session_window
@@ -128,7 +131,7 @@ class Adversary:
             is_tenants = stream.kind == "operations" and self.keys
             key = self.keys[serial % len(self.keys)] if is_tenants else MADE_UP + serial.to_bytes(24, "big")
         if stream.kind == "register":
-            certificate = Padded(symbolic_certificate(key) if key in self._sessions else b"", size, 0)
+            certificate = Padded(self._members.certificate_of(key) if key in self._sessions else b"", size, 0)
             nonce = WALL_EPOCH_NS + self._scheduler.now_ns + serial
             return self._registry.mint(Request(key, 0, nonce, 0, RequestKind.REGISTER, (certificate,)))
         sessions = self._sessions.get(key, [])[-1 - place :]
@@ -138,9 +141,7 @@ class Adversary:
         operations: tuple[bytes, ...] = (Padded(b"%d" % serial, size, work), *[b""] * (stream.operations - 1))
         if stream.kind == "upgrade":
             command = (str(FIRST) if serial % 5 else _UNKNOWN_VERSIONS).encode()
-            kind, operations = RequestKind.UPGRADE, (command,)
-            if self._options.administrators:
-                kind, operations = RequestKind.PROPOSAL, (encode_decision("propose", int(kind), command, SECOND),)
+            kind, operations = RequestKind.PROPOSAL, (self._members.propose(HOSTILE, CommandKind.UPGRADE, command)[1],)
         return self._registry.mint(Request(key, session, number, max(0, number - self._window), kind, operations))
 
 

@@ -14,17 +14,19 @@ from inspect import signature
 from random import Random
 from typing import Protocol
 
-from bft.governance.access_control import encode_access_command
-from bft.governance.administrators import encode_admission
-from bft.governance.pending_commands import encode_decision
+from bft import kv
+from bft.governance.pending_commands import CommandKind, PendingCommand, decode_decision, encode_decision
+from bft.governance.policy import PolicyChange
 from bft.protocol.messages import Authenticated, ClientKey, ReplicaId, Request, RequestKind, SessionId
 from bft.sim.behaviours.base import MS
-from bft.sim.symbolic import symbolic_name
+from bft.sim.members import HOSTILE, HOSTILE_PREFIX, KEYS, TRESPASS, Members
+from bft.sim.symbolic import symbolic_change
 
 __all__ = ["DESCRIPTIONS", "NAMES", "ClientBehaviour", "ClientContext", "parse"]
 
 NUMBER_MAX = 2**64 - 1
 _FLOOD = 20  # requests in a strike
+_NEW_NAMES = 3  # in a strike
 _HUGE = 1 << 18  # bytes; within the gate's limit
 
 Strike = list[tuple[ReplicaId, Authenticated[Request]]]
@@ -51,6 +53,8 @@ class ClientContext:
     session: SessionId  # 0: no session yet
     number: int  # the client has used every lower number
     heard: Sequence[Authenticated[Request]]  # requests of other clients, leaked by colluding replicas
+    members: Members  # an attacker signs as `HOSTILE` alone
+    register_new_name: Callable[[], Authenticated[Request]]  # with a new key and certificate of the client's member
 
     @property
     def f(self) -> int:
@@ -172,30 +176,88 @@ def _replay(context: ClientContext, count: int = 5) -> Strike:
 
 
 def _garbage_certificate(context: ClientContext) -> Strike:
-    """Registers, revokes and changes replicas without the CA's signature, and revokes with real lists."""
+    """Registers, revokes and proposes without the CA's signature, and revokes with real lists."""
     others = context.heard[-1].message.client if context.heard else bytes(32)
     certificate = context.random.choice((b"", bytes(64), context.certificate[:-1], context.certificate + others))
     request = context.registration(nonce=context.time_ns, certificate=certificate)
-    kind = (RequestKind.CHANGE_REPLICA, RequestKind.REVOKE)[context.number % 3 > 0]
+    kind = (RequestKind.PROPOSAL, RequestKind.REVOKE)[context.number % 3 > 0]
     signed = context.revocations if context.number % 2 else certificate
     commands = Request(context.key, context.session, context.number, 0, kind, (signed,) * 3)
     return context.to_all(context.signer.sign(request)) + context.to_all(context.signer.sign(commands))
 
 
 def _seize(context: ClientContext) -> Strike:
-    """An administrator that tries to take over: sends admin commands, proposes, and copies overheard approvals."""
-    mine = encode_admission("administrators", 1, [[symbolic_name(context.key), context.key]])
-    overheard = [r.message.operations[0] for r in context.heard if r.message.kind is RequestKind.PROPOSAL]
-    kind, command = context.random.choice(
-        (
-            (RequestKind.ADMISSION, mine),
-            (RequestKind.RIGHTS, encode_access_command("add-role", "hostile")),
-            (RequestKind.PROPOSAL, encode_decision("propose", int(RequestKind.ADMISSION), mine, MS * 10**4)),
-            *[(RequestKind.PROPOSAL, operation) for operation in overheard[-3:]],
-        )
+    """The hostile member, with its own CA and administrator's key, tries to exceed its rights or to take over."""
+    attack = context.random.choice((_trespass, _pass_as_another, _revoke_others, _copy_approvals, _propose, _new_names))
+    return attack(context)
+
+
+def _in_session(context: ClientContext, kind: RequestKind, operation: bytes) -> Strike:
+    request = Request(context.key, context.session, context.number, context.number - 1, kind, (operation,))
+    return context.to_all(context.signer.sign(request)) if context.session else []
+
+
+def _trespass(context: ClientContext) -> Strike:
+    """Writes and reads the other members' keys, and writes a key of its own."""
+    if not context.members.are_several:  # the owner's policy may allow everything
+        return []
+    key, tag = b"key-%d" % context.random.randrange(KEYS), context.random.randbytes(8)
+    operations = (
+        kv.encode_put(key, TRESPASS + tag),
+        kv.encode_cas(key, None, TRESPASS + tag),
+        kv.encode_range(key, key + TRESPASS + tag),
+        kv.encode_range(HOSTILE_PREFIX, b"key-~" + TRESPASS + tag),
+        kv.encode_put(HOSTILE_PREFIX, tag),
     )
-    request = Request(context.key, context.session, context.number, 0, kind, (command,))
-    return context.to_all(context.signer.sign(request))
+    return _in_session(context, RequestKind.APPLICATION, context.random.choice(operations))
+
+
+def _pass_as_another(context: ClientContext) -> Strike:
+    """Registers with the certificate of another member's client, and uses that client's session."""
+    strike = _other_session(context)
+    for overheard in context.heard[-1:]:
+        certificate = context.members.certificate_of(overheard.message.client)
+        registration = context.registration(nonce=context.time_ns, certificate=certificate)
+        strike += context.to_all(context.signer.sign(registration))
+    return strike
+
+
+def _revoke_others(context: ClientContext) -> Strike:
+    """Puts the serial numbers of other members' clients on the list of its own CA."""
+    authority = context.members.authorities[HOSTILE]
+    authority.revoked += sorted({overheard.message.client for overheard in context.heard} - set(authority.revoked))
+    return _in_session(context, RequestKind.REVOKE, authority.revocations())
+
+
+def _copy_approvals(context: ClientContext) -> Strike:
+    """Sends another member's proposal or approval as its own, withdraws the proposal, or approves it."""
+    operations = [r.message.operations[0] for r in context.heard if r.message.kind is RequestKind.PROPOSAL][-2:]
+    for overheard in [r.message for r in context.heard if r.message.kind is RequestKind.PROPOSAL][-1:]:
+        match decode_decision(overheard.operations[0]):
+            case ["propose", kind, command, since_ns, until_ns, _]:
+                proposer = context.members.member_of(overheard.client)
+                digest = PendingCommand(proposer, since_ns, until_ns, CommandKind(kind), command).digest
+            case words:
+                digest = words[1]
+        if context.number % 3 == 0:
+            return _in_session(context, RequestKind.PROPOSAL, context.members.approve(HOSTILE, digest))
+        operations.append(encode_decision("withdraw", digest))
+    return _in_session(context, RequestKind.PROPOSAL, context.random.choice(operations)) if operations else []
+
+
+def _propose(context: ClientContext) -> Strike:
+    """Proposes, beyond any bound, to make itself root or to change the members."""
+    members = context.members
+    change = PolicyChange(members.policy.revision, (), (("grant", f"{HOSTILE}/*", "root"),))
+    kind, command = context.random.choice(
+        ((CommandKind.POLICY, change.encode()), (CommandKind.MEMBERS, symbolic_change(members.begun)))
+    )
+    return _in_session(context, RequestKind.PROPOSAL, members.propose(HOSTILE, kind, command)[1])
+
+
+def _new_names(context: ClientContext) -> Strike:
+    """Opens sessions under new names, to evict the sessions of the other members."""
+    return [sent for _ in range(_NEW_NAMES) for sent in context.to_all(context.register_new_name())]
 
 
 # Each attack, and the default of the setting `every_ms`.  The parameters after the context are the other settings.
@@ -212,13 +274,13 @@ _REGISTRY: dict[str, tuple[Callable[..., Strike], int]] = {
     "other_session": (_other_session, 100),
     "replay": (_replay, 100),
     "garbage_certificate": (_garbage_certificate, 100),
-    "seize": (_seize, 100),
+    "seize": (_seize, 200),
 }
 
 NAMES = tuple(_REGISTRY)
 DESCRIPTIONS = {name: (attack.__doc__ or "").split("\n")[0] for name, (attack, _) in _REGISTRY.items()}
 
-# seeds choose from this list: each behaviour alone, and some together; runs with administrators add `seize`
+# seeds choose from this list: each behaviour alone, and some together; runs with several members add `seize`
 SWARM = (
     *NAMES[:-1],
     "two_faced+few_backups",

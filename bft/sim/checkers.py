@@ -55,17 +55,18 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Beginning
 from bft.scheduling.request_pool import ENTRY_BYTES
-from bft.sim.administrators import ApprovalChecker
 from bft.sim.amnesia import AmnesiaTracker
 from bft.sim.certificates import Certificates
 from bft.sim.contradictions import Contradictions, contradict
 from bft.sim.coverage import Coverage
 from bft.sim.delay_checker import DelayChecker
 from bft.sim.faults import ActiveFaults
+from bft.sim.governance_checker import GovernanceChecker
 from bft.sim.hosts import Host, Observer
+from bft.sim.members import Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND, Scheduler
-from bft.sim.symbolic import Registry, SymbolicAuthority
+from bft.sim.symbolic import Registry
 from bft.sim.trace import Trace, describe
 from bft.sim.violation import Violation
 
@@ -75,7 +76,9 @@ _SIZES_EVERY = 16  # events
 class Checker(Observer):
     """Safety: raises `Violation` at the first event after which something does not hold."""
 
-    def __init__(self, options: SimOptions, registry: Registry, scheduler: Scheduler, trace: Trace) -> None:
+    def __init__(
+        self, options: SimOptions, registry: Registry, scheduler: Scheduler, trace: Trace, members: Members
+    ) -> None:
         self._options = options
         self._events_per_second = options.events_per_second
         self._scheduler = scheduler
@@ -90,7 +93,9 @@ class Checker(Observer):
         self.rejections: Counter[str] = Counter()
         self.coverage = Coverage()
         self.active_faults = ActiveFaults()  # of the run, if anybody makes some
-        self.authority = SymbolicAuthority()
+        self.governance = GovernanceChecker(members, self._fail)
+        self._members = members
+        self.accused: set[ReplicaId] = set()  # by evidence in an executed batch
         self._executed: dict[Seq, Digest] = {}  # the one history
         self._answered: Seq = 0  # a correct replica sent a result of this batch: the history is final up to here
         self._executors: dict[Seq, set[ReplicaId]] = {}  # replicas that executed the batch and have not lost it
@@ -109,7 +114,6 @@ class Checker(Observer):
         self.amnesia = AmnesiaTracker(self._said, n)
         self._doubtful: list[str] = []  # right only if the replica turns out to be excused
         parameters = options.parameters
-        self._approvals = ApprovalChecker(options.administrators) if options.administrators else None
         self.delays = DelayChecker(options, scheduler, self._fail) if options.timely else None
         self._bounds = {  # of `Replica.sizes`
             "slots": parameters.window,
@@ -179,8 +183,7 @@ class Checker(Observer):
             self._check_doubtful(host)
         if host.state.applied:
             self._fail(f"replica {host.id} executed operations outside any batch")
-        if self._approvals is not None and (wrong := self._approvals.wrong(host.state, core.last_executed)):
-            self._fail(f"replica {host.id}: {wrong}")
+        self.governance.on_step(host.executor)
         replica, view, last_executed = host.id, core.view, core.last_executed
         if last_executed != self._position[replica] and not self._is_at(host, last_executed):
             self._fail(f"replica {replica} is at {last_executed}, its effects lead to {self._position[replica]}")
@@ -292,7 +295,7 @@ class Checker(Observer):
         """A correct client believes this outcome."""
         if self.delays is not None:
             self.delays.on_accepted(request)
-        is_revoked = request.client in self.authority.revoked
+        is_revoked = request.client in self._members.authority_of(request.client).revoked
         if outcome.status is ReplyStatus.RESULT_DISCARDED and self._options.limits and not is_revoked:
             return
         if outcome.status is not (ReplyStatus.REFUSED if is_revoked else ReplyStatus.EXECUTED):
@@ -323,10 +326,9 @@ class Checker(Observer):
             self._fail(f"replica {host.id} executed {digest[:4].hex()} at {seq}, another {known[:4].hex()}")
         if not all(self._registry.is_genuine(request) for request in effect.batch.requests):
             self._fail(f"replica {host.id} executed a request at {seq} that its client never signed")
-        if self._approvals is not None:
-            self._approvals.on_executed(effect.batch)
         for evidence in effect.batch.evidence:
             self._check_evidence(host, evidence)
+            self.accused.add(evidence.accused)
         self._check_applied(host, seq)
 
     def _is_at(self, host: Host, seq: Seq) -> bool:
@@ -387,6 +389,7 @@ class Checker(Observer):
         if not isinstance(reply, Reply) or reply.outcome.status is not ReplyStatus.EXECUTED:
             return
         outcome = reply.outcome
+        self.governance.on_executed(outcome)
         request = _place((outcome.client, outcome.session, outcome.number), outcome.seq)
         if self._outcomes.setdefault(request, (outcome.seq, outcome.leaf))[1] != outcome.leaf:
             self._fail(f"replica {host.id} answers request {outcome.number} otherwise than before, or than another")

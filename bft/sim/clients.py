@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -11,48 +12,42 @@ from bft.client.protocol.collector import ReplyCollector, ViewTracker
 from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.client.protocol.session import SessionWindow
 from bft.core.quorum import Quorums
-from bft.governance.access_control import encode_access_command
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import Policy
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
+    Digest,
     Outcome,
     Refusal,
     ReplicaId,
     ReplyStatus,
     Request,
     RequestKind,
-    Seq,
 )
 from bft.service.results import Ok, decode_result
 from bft.sim import ballast
-from bft.sim.administrators import SimulatedAdministrator
 from bft.sim.byzantine_clients import ClientBehaviour, ClientContext
 from bft.sim.conspiracy import Conspiracy
 from bft.sim.history import Action, CasAction, Operation, PutAction, RangeAction, Witness, decoded, encoded
-from bft.sim.observed_state import UPGRADED
+from bft.sim.members import KEYS, Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND, WALL_EPOCH_NS, Scheduler
-from bft.sim.symbolic import (
-    ClientSigner,
-    Registry,
-    SymbolicAuthority,
-    symbolic_certificate,
-    symbolic_change,
-    symbolic_name,
-)
+from bft.sim.symbolic import ClientSigner, Registry
 from bft_crypto.merkle import verify_inclusion
 
 _RETRY_NS = 700 * MS  # where the run is not timely
 _RETRY_MAX_NS = 4 * SECOND
 _DELAY_NS = 5 * MS  # of a message; on a slower network, Byzantine clients strike proportionally less often
-_KEYS = 5  # few, so that operations of different clients meet
 _NEXT_KEY = 1000  # between the numbers of one client's keys
 _SESSIONS_PER_KEY = 5
-_ACCESS_CHANGED = 0.15  # of a client's requests
+_POLICY_CHANGED = 0.15  # of a client's requests
 _STRANGERS = 100  # certificates that nobody uses, revoked while a Byzantine client strikes
+_STRIKES_PER_NAME = 25  # of a client of the hostile member
 
 Transmit = Callable[[int, ReplicaId, Authenticated[Request]], None]
 OnAccepted = Callable[[Request, Outcome], None]
+OnProposed = Callable[["SimulatedClient", Digest], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +55,7 @@ class _InFlight:
     """A request that has no result yet."""
 
     signed: Authenticated[Request]
-    actions: tuple[Action, ...]  # none in a registration or revocation
+    actions: tuple[Action, ...]  # only in a request for the service
     collector: ReplyCollector
     submitted_ns: int
     to_all: bool  # at once
@@ -72,8 +67,8 @@ class SimulatedClient:
     The client signs no operation twice, so that the checker can tell all operations apart.  After
     `options.session_requests` requests the client opens another session, like a program that restarts.  Now and then
     the new session uses a new certificate; the client then has the old certificate revoked, and checks that the old
-    certificate is refused.  With `options.access_control` the client also changes access rights: a refused operation
-    counts as done.
+    certificate is refused.  With `options.access_control` the client also proposes changes of the policy: a refused
+    operation counts as done.
     """
 
     def __init__(
@@ -83,9 +78,10 @@ class SimulatedClient:
         options: SimOptions,
         scheduler: Scheduler,
         registry: Registry,
-        authority: SymbolicAuthority,
+        members: Members,
         transmit: Transmit,
         on_accepted: OnAccepted,
+        on_proposed: OnProposed,
     ) -> None:
         self.index = index
         self._name = f"client {index}"
@@ -97,16 +93,19 @@ class SimulatedClient:
         self._scheduler = scheduler
         self._random = scheduler.random
         self._registry = registry
-        self._authority = authority
+        self._members = members
+        self._member = members.of_clients[index] if index < options.clients else members.of_attackers
+        members.enrol(self.key, self._member)
+        self._authority = members.authority_of(self.key)
+        self._on_proposed = on_proposed
         self._transmit = transmit
         self._on_accepted = on_accepted
         self._quorums = Quorums.of(options.n)
         self._views = ViewTracker(self._quorums)
         self._probe = PrimaryProbe(self._random.random)
-        self._access_random = random.Random(f"rights {options.seed} {index}") if options.access_control else None
-        # In a timely run the correct administrators remove no attacker.
-        is_deciding = options.administrators and not options.timely
-        self._administrator = _administrator(options, registry, index) if is_deciding else None
+        self._policy_random = random.Random(f"policy {options.seed} {index}")
+        self._unsent: deque[tuple[RequestKind, bytes]] = deque()  # about governance, until the window has room
+        self._proposed: dict[bytes, Digest] = {}  # by operation, until the answer
         self._retry_ns = options.request_timeout_ns // 4 if options.timely else _RETRY_NS
         self._issued = 0
         self._issued_before = 0  # in earlier sessions
@@ -119,7 +118,7 @@ class SimulatedClient:
 
     @property
     def done(self) -> bool:
-        return self.accepted == self._options.requests and not self._collecting
+        return self.accepted == self._options.requests and not (self._collecting or self._unsent)
 
     @property
     def waiting(self) -> list[tuple[int, int]]:
@@ -144,7 +143,7 @@ class SimulatedClient:
 
     def _registration(self, key: ClientKey) -> Request:
         nonce = WALL_EPOCH_NS + self._scheduler.now_ns
-        return Request(key, 0, nonce, 0, RequestKind.REGISTER, (symbolic_certificate(key),))
+        return Request(key, 0, nonce, 0, RequestKind.REGISTER, (self._members.certificate_of(key),))
 
     def _next(self) -> None:
         """Submit another request, if the session's window and `in_flight` allow, and come back later."""
@@ -156,18 +155,8 @@ class SimulatedClient:
                 self._move()
                 return
         elif window.is_open and len(self._collecting) < self._options.in_flight:
-            if self._access_random is not None and self._access_random.random() < _ACCESS_CHANGED:
-                command = _access_control_command(symbolic_name(self.key), self._access_random)
-                self._submit_in_session(window, RequestKind.RIGHTS, (command,))
-                self._scheduler.after(MS, self._next)
-                return
-            command = (
-                _access_control_command(symbolic_name(self.key), self._administrator.random)
-                if self._administrator
-                else b""
-            )
-            if self._administrator is not None and (decision := self._administrator.next(command)) is not None:
-                self._submit_in_session(window, RequestKind.PROPOSAL, (decision,))
+            if self._options.access_control and self._policy_random.random() < _POLICY_CHANGED:
+                self.change_policy()
                 self._scheduler.after(MS, self._next)
                 return
             self._issued += 1
@@ -181,19 +170,41 @@ class SimulatedClient:
         self._window = None
         self._issued_before = self._issued
         self._sessions += 1
-        if (
-            self._sessions % _SESSIONS_PER_KEY == 0 and not self._options.administrators
-        ):  # nobody would admit the new key
+        if self._sessions % _SESSIONS_PER_KEY == 0:
             self._former_key = self.key
             self._authority.revoked.append(self.key)
-            self.key = self._registry.client_key(self.index + _NEXT_KEY * len(self.keys))
-            self.keys.append(self.key)
+            self.key = self._new_key()
         self._register()
 
-    def change_replica(self, replica: ReplicaId, begun: Seq) -> None:
-        """Submit the CA's command that replaces `replica` in the epoch that began at `begun`."""
-        if self._window is not None and self._window.is_open:
-            self._submit_in_session(self._window, RequestKind.CHANGE_REPLICA, (symbolic_change(replica, begun),))
+    def _new_key(self) -> ClientKey:
+        """A key with a certificate of the client's member, under a new name."""
+        self.keys.append(self._registry.client_key(self.index + _NEXT_KEY * len(self.keys)))
+        self._members.enrol(self.keys[-1], self._member)
+        return self.keys[-1]
+
+    def change_policy(self) -> None:
+        """Ask for the policy, and then propose a change."""
+        self._govern(RequestKind.POLICY, b"")
+
+    def propose(self, kind: CommandKind, command: bytes, *, goal: bytes = b"") -> None:
+        """Propose the command for the client's member, unless a proposal of the same command is under way."""
+        if all(command not in operation for operation in self._proposed):
+            digest, operation = self._members.propose(self._member, kind, command, goal=goal)
+            self._proposed[operation] = digest
+            self._govern(RequestKind.PROPOSAL, operation)
+
+    def approve(self, digest: Digest) -> None:
+        """Approve a proposal for the client's member."""
+        self._govern(RequestKind.PROPOSAL, self._members.approve(self._member, digest))
+
+    def _govern(self, kind: RequestKind, operation: bytes) -> None:
+        self._unsent.append((kind, operation))
+        self._submit_unsent()
+
+    def _submit_unsent(self) -> None:
+        while self._unsent and self._window is not None and self._window.is_open:
+            kind, operation = self._unsent.popleft()
+            self._submit_in_session(self._window, kind, (operation,))
 
     def enter_epoch(self, options: SimOptions, transmit: Transmit, on_accepted: OnAccepted) -> None:
         """Go on with the next epoch's replicas, keeping the session and the requests in flight."""
@@ -206,11 +217,6 @@ class SimulatedClient:
             for request, entry in self._collecting.items()
         }
 
-    def upgrade(self) -> None:
-        """Submit the admin command to upgrade to version 2, if a session is open."""
-        if self._window is not None and self._window.is_open:
-            self._submit_in_session(self._window, RequestKind.UPGRADE, (str(UPGRADED).encode(),))
-
     def _submit_in_session(
         self, window: SessionWindow, kind: RequestKind, operations: tuple[bytes, ...], actions: tuple[Action, ...] = ()
     ) -> None:
@@ -219,7 +225,7 @@ class SimulatedClient:
 
     def _action(self, tag: bytes) -> Action:
         """The tag makes every operation unique, as the written value or as the end of the range."""
-        key = b"key-%d" % self._random.randrange(_KEYS)
+        key = b"key-%d" % self._random.randrange(KEYS)
         kind = self._random.random()
         is_long = self._options.ballast and key == ballast.KEY_OF_LONG_VALUES
         value = tag.ljust(ballast.LONG_VALUE_BYTES) if is_long else tag
@@ -277,10 +283,19 @@ class SimulatedClient:
             self.accepted += 1
             self.latencies_ns.append(took_ns)
             self._record(entry, outcome)
-        elif entry.signed.message.kind in (RequestKind.RIGHTS, RequestKind.UPGRADE, RequestKind.PROPOSAL):
-            if entry.signed.message.kind is RequestKind.PROPOSAL and self._administrator is not None:
-                self._administrator.hear(outcome.results)
-        elif self._former_key is not None:
+        else:
+            self._on_governed(entry.signed.message, outcome)
+        self._submit_unsent()
+
+    def _on_governed(self, request: Request, outcome: Outcome) -> None:
+        answer = decode_result(outcome.results[0]) if outcome.status is ReplyStatus.EXECUTED else None
+        if request.kind is RequestKind.POLICY and isinstance(answer, Ok):
+            policy = Policy.decode(answer.value)
+            wanted = self._members.draw_policy(policy, self.key, self._policy_random)
+            self.propose(CommandKind.POLICY, policy.change_to(wanted).encode(), goal=wanted.record)
+        elif request.operations[0] in self._proposed:
+            self._on_proposed(self, self._proposed.pop(request.operations[0]))
+        elif request.kind is RequestKind.REVOKE and self._former_key is not None:
             self._submit(self._registration(self._former_key))
             self._former_key = None
 
@@ -294,6 +309,7 @@ class SimulatedClient:
             self._window = window = SessionWindow(int.from_bytes(outcome.results[0], "big"), window_size)
             if self._former_key is not None:
                 self._submit_in_session(window, RequestKind.REVOKE, (self._authority.revocations(),))
+            self._submit_unsent()
             self._next()
 
     def _record(self, entry: _InFlight, outcome: Outcome) -> None:
@@ -312,41 +328,6 @@ class SimulatedClient:
                 self._last_known[action.key] = action.value
 
 
-def _administrator(options: SimOptions, registry: Registry, index: int) -> SimulatedAdministrator:
-    keys = [registry.client_key(number) for number in range(options.clients + len(options.byzantine_clients))]
-    correct, hostile = keys[: options.clients], keys[options.clients :]
-    return SimulatedAdministrator(f"{options.seed} {index}", keys[index], correct=correct, hostile=hostile)
-
-
-def _access_control_command(name: str, chance: random.Random) -> bytes:
-    """A random access control command, often invalid.  Roles are few, so that clients revoke each other's rights."""
-    role = f"role-{chance.randrange(2)}"
-    start = b"key-%d" % chance.randrange(_KEYS)
-    end = chance.choice((start + b"\0", b"key-3", b"key-~", None))
-    access = chance.choice(("read", "write", "readwrite"))
-    return encode_access_command(
-        *chance.choice(
-            (
-                ("enable",),
-                ("enable",),
-                ("disable",),
-                ("grant-role", name, "root"),
-                ("revoke-role", name, "root"),
-                ("add-role", role),
-                ("delete-role", role),
-                ("grant-role", name, role),
-                ("grant-role", name, role),
-                ("revoke-role", name, role),
-                ("grant-permission", role, access, start, end),
-                ("grant-permission", role, access, start, end),
-                ("revoke-permission", role, start, end),
-                ("set-store-limit", chance.choice((0, 1700, 1 << 30, 1 << 30))),
-                ("set-quota", start[: chance.randrange(6)], *chance.choice(((None, None), (3000, None), (1200, 2)))),
-            )
-        )
-    )
-
-
 class ByzantineClient(SimulatedClient):
     """Registers like a correct client, and from then on sends the behaviour's requests."""
 
@@ -360,7 +341,7 @@ class ByzantineClient(SimulatedClient):
         options: SimOptions,
         scheduler: Scheduler,
         registry: Registry,
-        authority: SymbolicAuthority,
+        members: Members,
         transmit: Transmit,
     ) -> None:
         super().__init__(
@@ -368,15 +349,17 @@ class ByzantineClient(SimulatedClient):
             options=options,
             scheduler=scheduler,
             registry=registry,
-            authority=authority,
+            members=members,
             transmit=transmit,
             on_accepted=lambda _request, _outcome: None,
+            on_proposed=lambda _client, _digest: None,
         )
         self._behaviour = behaviour
         self._heard = heard
         self._conspiracy = conspiracy
         self._every_ns = behaviour.every_ns * max(1, options.delay_ns // _DELAY_NS)
         self._number = 1
+        self._strikes = 0
 
     @property
     def done(self) -> bool:
@@ -386,16 +369,31 @@ class ByzantineClient(SimulatedClient):
         super().start()
         self._strike()
 
+    def enter_epoch(self, options: SimOptions, transmit: Transmit, on_accepted: OnAccepted) -> None:
+        super().enter_epoch(options, transmit, self._on_accepted)
+
     def _next(self) -> None:
         pass
 
+    def _on_registered(self, outcome: Outcome) -> None:
+        if outcome.status is ReplyStatus.EXECUTED:
+            self.key = outcome.client
+        super()._on_registered(outcome)
+
+    def _register_new_name(self) -> Authenticated[Request]:
+        key = self._new_key()
+        return ClientSigner(self._registry, key).sign(self._registration(key))
+
     def _strike(self) -> None:
+        self._strikes += 1
+        if self._members.are_several and self._strikes % _STRIKES_PER_NAME == 0 and not self._collecting:
+            self._submit(self._registration(self._new_key()))
         revoked = self._authority.revoked
         if self._number < _STRANGERS:
             revoked.append(bytes((self._number,)) * 32)
         context = ClientContext(
             key=self.key,
-            certificate=symbolic_certificate(self.key),
+            certificate=self._members.certificate_of(self.key),
             revocations=self._authority.revocations(len(revoked) // (1 + self._number % 3)),
             n=self._options.n,
             signer=ClientSigner(self._registry, self.key),
@@ -405,6 +403,8 @@ class ByzantineClient(SimulatedClient):
             session=0 if self._window is None else self._window.session,
             number=self._number,
             heard=tuple(self._heard),
+            members=self._members,
+            register_new_name=self._register_new_name,
         )
         self._number += self._behaviour.numbers
         strike = self._behaviour.strike(context)

@@ -48,12 +48,12 @@ from bft.sim.behaviours.replica import ByzantineReplica
 from bft.sim.clock import Clock
 from bft.sim.conspiracy import Conspiracy
 from bft.sim.disk import Disk, SavedState
+from bft.sim.members import Members
 from bft.sim.network import Address
 from bft.sim.observed_state import ObservedState
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import Scheduler
-from bft.sim.symbolic import Registry, SymbolicAdmission, SymbolicSigner, symbolic_name
-from bft.state.system_records import SystemRecord
+from bft.sim.symbolic import Registry, SymbolicSigner
 
 _INBOX_MAX = 20_000  # of a paused process; more is dropped, as full socket buffers would
 _OPERATION_NS = 10_000  # to execute an operation, where execution takes time
@@ -126,7 +126,7 @@ class Host:
         behaviour: Behaviour | None,
         address: Address,
         conspiracy: Conspiracy,
-        administrators: bytes,
+        members: Members,
     ) -> None:
         self.id = replica
         self.address = address  # differs only for the second twin
@@ -140,7 +140,7 @@ class Host:
         self.old_code = replica in options.old_code  # knows version 1 alone; changes with the next start
         self._options = options
         self._parameters = options.parameters
-        self._administrators = administrators  # the record that the state begins with, where several decide
+        self._members = members
         self._scheduler = scheduler
         self._carrier = carrier
         self._observer = observer
@@ -165,10 +165,8 @@ class Host:
     def _boot(self) -> Replica:
         self.clock = self._new_clock()
         self.state = ObservedState(
-            self._options.store_bytes_max, old_code=self.old_code, has_ballast=self._options.ballast
+            self._members.first_policy, old_code=self.old_code, has_ballast=self._options.ballast
         )
-        if self._administrators:
-            self.state.records.put(SystemRecord.ADMINISTRATORS, self._administrators)
         self._releases: deque[_Release] = deque()
         self._awaited = 0  # messages wait until so many WAL records are durable
         self._written = 0  # so many records are to be synced; the remainder are late records
@@ -190,7 +188,7 @@ class Host:
                 chance=self._behaviour_random,
                 conspiracy=self._conspiracy,
             )
-        self.executor = BatchExecutor(self._parameters, SymbolicAdmission(self._parameters.begins.seq), self.state)
+        self.executor = BatchExecutor(self._parameters, self._members.admission(), self.state)
         core = make(
             id=self.id,
             parameters=self._parameters,
@@ -306,7 +304,7 @@ class Host:
         if self.core is not None:
             request = self._registry.open_request(self.id, client, sealed)
             if request is not None:
-                self._handle(ClientRequest(request, symbolic_name(client)))
+                self._handle(ClientRequest(request, self._members.name_of(client)))
 
     def query(self, operation: bytes, client: ClientKey, on_answer: _OnAnswer) -> None:
         """Answer by the rules of `bft.node.answers`: once every batch is executed that is prepared now."""
@@ -325,7 +323,7 @@ class Host:
 
     def read(self, operation: bytes, client: ClientKey) -> tuple[Seq, bytes]:
         """The last executed sequence number, and the result of the query there."""
-        result = self.state.query(operation, client=client, client_name=symbolic_name(client))
+        result = self.state.query(operation, client=client, client_name=self._members.name_of(client))
         return self.executor.last_executed, result
 
     @property

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Sequence
 
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, Versions
 from bft.kv import KeyValue
 from bft.protocol.messages import Seq
@@ -31,7 +32,7 @@ class _NextKeyValue(KeyValue):
 class ObservedState(ReplicatedState):
     """The replicated state; keeps the executed operations until the checker has read them."""
 
-    def __init__(self, store_bytes_max: int, *, old_code: bool, has_ballast: bool) -> None:
+    def __init__(self, policy: Policy, *, old_code: bool, has_ballast: bool) -> None:
         options = ballast.SHORT_HISTORY if has_ballast else {}
         service: StateMachine = (KeyValue if old_code else _NextKeyValue)(**options)
         service.uncounted += (ballast.PREFIX,)  # so that the clients' keys alone fill the store
@@ -40,7 +41,8 @@ class ObservedState(ReplicatedState):
         self._scrub: Scrub | None = None
         self._blocks = MemoryBlockStore()
         self.keep_blocks_in(self._blocks)
-        self.initial_store_bytes_max = store_bytes_max
+        if policy.rules:
+            self.set_policy(policy)
         self.set_initial_versions(FIRST)
         self.applied: list[tuple[Seq, int, bytes, bytes]] = []  # (seq, time, client, operation)
         self.work = 0  # of the executed operations, until the host has taken the time for the work

@@ -104,9 +104,9 @@ class SimOptions:
     store_bytes_max: int = STORE_BYTES_MAX
     ballast: bool = False  # a tree of several levels, long values and a short history: see `bft.sim.ballast`
     changes: int = 0  # of a replica, one after the other while the clients' requests go on; each begins an epoch
-    access_control: bool = False  # clients change access rights, and so get each other refused
+    access_control: bool = False  # clients change the policy, and so get each other refused
     old_code: tuple[int, ...] = ()  # replicas that know version 1 alone until some time; then the cluster upgrades
-    administrators: int = 0  # so many clients have to approve each admin command; 0: no approvals
+    threshold: int = 1  # above 1, each correct client is a member, and the attackers one more: see `bft.sim.members`
 
     fault_phase_ns: int = 6 * SECOND
     liveness_bound_ns: int = 240 * SECOND  # from healing to the last result, were messages there at once
@@ -150,6 +150,8 @@ class SimOptions:
         faulty = {replica for replica, _ in self.byzantine} | set(self.crash_stop) | set(self.twins)
         if self.within_f and len(faulty) > (self.n - 1) // 3:
             raise ValueError(f"{len(faulty)} faulty replicas of {self.n}: no promise holds")
+        if not 1 <= self.threshold <= max(1, self.clients):
+            raise ValueError(f"{self.clients} correct members cannot reach a threshold of {self.threshold}")
 
     @classmethod
     def draw(cls, seed: int, n: int, families: Sequence[Family] = ALL_FAMILIES) -> SimOptions:
@@ -199,6 +201,9 @@ class SimOptions:
         requests = STANDARD_REQUESTS // clients
         timeout = chance.randint(400, 1200) * MS
         hostile_clients = tuple(apart.choices(CLIENT_SWARM, k=apart.randint(1, 3)) if hostile else ())
+        threshold = _draw_threshold(f"{seed} {n}", clients)
+        hostile_clients += ("seize",) if threshold > 1 and Family.BYZANTINE_CLIENT in families else ()
+        on |= {Family.BYZANTINE_CLIENT} if hostile_clients else set()
         return cls(
             seed=seed,
             n=n,
@@ -240,11 +245,9 @@ class SimOptions:
             byzantine_clients=hostile_clients,
             restarts=tables.choice((2, 4, 8)),
             changes=changes,
-            access_control=access_control,
+            access_control=access_control or (threshold > 1 and not old_code),
             old_code=old_code,
-            administrators=0
-            if old_code or changes
-            else _draw_administrators(f"{seed} {n}", clients, len(hostile_clients)),
+            threshold=threshold,
             session_requests=tables.choice((3, 10, 30)),
             limits=_draw_limits(tables, clients + len(hostile_clients)) if tables.random() < 0.7 else (),
             store_bytes_max=store.choice((600, 1700, 2300)) if store.random() < 0.3 else STORE_BYTES_MAX,
@@ -278,7 +281,7 @@ class SimOptions:
             queries=True,
             session_requests=chance.choice((0, 7)),
             request_timeout_ns=production.request_timeout_ns,
-            administrators=chance.choice((0, 2)),
+            threshold=chance.choice((1, 2)),
             fault_phase_ns=phase_ns,
             delay_ns=chance.choice((200_000, MS, 10 * MS)),
             link_mbit_per_s=chance.choice((100, 300, 1000)),
@@ -391,10 +394,9 @@ def _draw_limits(chance: random.Random, clients: int) -> tuple[tuple[str, int], 
     return tuple(drawn.items())
 
 
-def _draw_administrators(seed: str, clients: int, hostile: int) -> int:
-    """A threshold that the correct clients reach, and the hostile clients do not."""
-    threshold = max(2, hostile + 1)
-    return threshold if clients >= threshold and random.Random(f"administrators {seed}").random() < 0.4 else 0
+def _draw_threshold(seed: str, clients: int) -> int:
+    """A threshold that the correct members reach, and the hostile member does not."""
+    return min(clients, 3) if random.Random(f"members {seed}").random() < 0.25 else 1
 
 
 def _either(drawn: int, instead: int) -> int:

@@ -16,20 +16,26 @@ from bft.sim.options import SimOptions
 
 _N = (4, 7)  # replicas, between which a cluster grows and shrinks
 
+Previous = tuple[ReplicaId | None, ...]  # see `Beginning.previous`
 
-def draw_changed(options: SimOptions, chance: random.Random) -> tuple[ReplicaId, int]:
-    """The replica that changes, and the new cluster size.  A faulty replica, if any, is preferred for replacement."""
+
+def draw_previous(options: SimOptions, chance: random.Random) -> Previous:
+    """One replica is added, replaced or removed; the last replica takes a free number.  A faulty one often leaves."""
     n = options.n
+    size = chance.choice([size for size in (n - 1, n, n + 1) if _N[0] <= size <= _N[1]])
+    leaves = chance.randrange(n)
     if options.byzantine and chance.random() < 0.5:
-        return options.byzantine[0][0], n
-    sizes = [size for size in (n - 1, n, n + 1) if _N[0] <= size <= _N[1]]
-    size = chance.choice(sizes)
-    return (chance.randrange(n) if size == n else min(n, size)), size
+        leaves, size = options.byzantine[0][0], min(n, size)
+    if size > n:
+        return (*range(n), None)
+    successor = None if size == n else n - 1
+    return tuple([successor if replica == leaves else replica for replica in range(size)])
 
 
-def following(options: SimOptions, changed: ReplicaId, n: int, begins: Beginning, chance: random.Random) -> SimOptions:
+def following(options: SimOptions, begins: Beginning, chance: random.Random) -> SimOptions:
     """The options of the next epoch: as many replicas may be faulty as before, but not always the same replicas."""
-    byzantine = [(replica, text) for replica, text in options.byzantine if replica != changed and replica < n]
+    n, texts = len(begins.previous), dict(options.byzantine)
+    byzantine = [(new, texts[old]) for new, old in enumerate(begins.previous) if old is not None and old in texts]
     byzantine = byzantine[: (n - 1) // 3]
     others = [replica for replica in range(n) if replica not in dict(byzantine)]
     if options.byzantine and len(byzantine) < (n - 1) // 3:
@@ -44,19 +50,17 @@ def following(options: SimOptions, changed: ReplicaId, n: int, begins: Beginning
     )
 
 
-def inherited(
-    hosts: Sequence[Host], changed: ReplicaId, n: int, last_seq: Seq, chance: random.Random
-) -> list[dict[Seq, SavedState]]:
+def inherited(hosts: Sequence[Host], begins: Beginning, chance: random.Random) -> list[dict[Seq, SavedState]]:
     """The saved states of each replica of the next epoch.
 
     A new replica has no state, and neither has a replica that was faulty.  Some replicas may have been away when the
     epoch ended, but not so many that the last checkpoint could not have been certified.
     """
-    quorums = Quorums.of(len(hosts))
+    quorums, last_seq = Quorums.of(len(hosts)), begins.seq
     away = chance.randint(0, quorums.n - quorums.quorum)
     states: list[dict[Seq, SavedState]] = []
-    for replica in range(n):
-        if replica == changed or replica >= len(hosts) or not hosts[replica].correct:
+    for replica in begins.previous:
+        if replica is None or not hosts[replica].correct:
             states.append({})
         elif away:
             away -= 1

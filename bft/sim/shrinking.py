@@ -35,7 +35,7 @@ _ORDINARY = {
     "session_requests": 0,
     "changes": 0,
     "access_control": False,
-    "administrators": 0,
+    "threshold": 1,
     "old_code": (),
 }
 _TAIL = 40  # lines of the trace that are kept

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from bft.core.quorum import Quorums
+from bft.governance.pending_commands import CommandKind
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
@@ -24,7 +25,6 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import Beginning
 from bft.sim.accountability import AccountabilityChecker
-from bft.sim.administrators import first_administrators
 from bft.sim.adversary import Adversary, Saboteur
 from bft.sim.behaviours.base import Behaviour
 from bft.sim.behaviours.combinators import Together
@@ -39,18 +39,20 @@ from bft.sim.faults import Faults
 from bft.sim.hosts import Carrier, Host
 from bft.sim.keyed import KeyedRegistry
 from bft.sim.linearizability import check, check_by_witness
+from bft.sim.members import HOSTILE, Members
 from bft.sim.network import Address, Network
 from bft.sim.observed_state import UPGRADED
 from bft.sim.options import SimOptions
 from bft.sim.queries import Readers
-from bft.sim.reconfiguration import draw_changed, following, inherited
+from bft.sim.reconfiguration import draw_previous, following, inherited
 from bft.sim.scheduler import MS, SECOND, Scheduler
-from bft.sim.symbolic import Registry, SymbolicAuthority
+from bft.sim.symbolic import Registry, symbolic_change
 from bft.sim.trace import Trace
 from bft.sim.violation import Violation
 from bft.state.blocks import StateDamage
 
 _SETTLED_EVERY_NS = 100 * MS
+_DECISION_ATTEMPTS = 5  # a client of a small table may lose the answer that holds the policy
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,12 +92,16 @@ class Simulation(Carrier):
             self._scheduler = Scheduler(options.seed)
             self._registry = KeyedRegistry(options.parameters) if options.keyed else Registry(options.n)
             self._trace = Trace(show)
+            self.members = Members(
+                clients=options.clients, threshold=options.threshold, store_bytes_max=options.store_bytes_max
+            )
         else:
+            self.members = before.members
             self._scheduler, self._registry, self._trace = before.shared_parts
             self._registry.n = options.n
         self._network = Network(self._scheduler, options)
         checker_class = Checker if options.within_f else AccountabilityChecker
-        self.checker = checker_class(options, self._registry, self._scheduler, self._trace)
+        self.checker = checker_class(options, self._registry, self._scheduler, self._trace, self.members)
         self.conspiracy = Conspiracy()
         instances = (*range(options.n), *options.twins)
         clients = options.clients + len(options.byzantine_clients)
@@ -105,6 +111,7 @@ class Simulation(Carrier):
             options,
             self._scheduler,
             self._registry,
+            members=self.members,
             keys=keys[clients:],
             primary=lambda: max(host.core.view for host in self.correct if host.core is not None) % options.n,
             transmit=lambda key, replica, request: self._to_host(self._tenant_addresses[key], key, replica, request),
@@ -121,39 +128,39 @@ class Simulation(Carrier):
                 clock=self._new_clock,
                 behaviour=self._behaviour(replica),
                 conspiracy=self.conspiracy,
-                administrators=first_administrators(options.administrators, keys) if options.administrators else b"",
+                members=self.members,
             )
             for address, replica in enumerate(instances)
         ]
         self._instances = [[host for host in self.hosts if host.id == replica] for replica in range(options.n)]
         self._target_seq = 0
         self._is_over = False
+        self.convicted: set[ReplicaId] = set()  # at the end of the epoch
         self._client_address = len(instances)  # of the first
-        authority = SymbolicAuthority() if before is None else before.checker.authority
-        self.checker.authority = authority
         self.clients: list[SimulatedClient] = [
             SimulatedClient(
                 index,
                 options=options,
                 scheduler=self._scheduler,
                 registry=self._registry,
-                authority=authority,
+                members=self.members,
                 transmit=self._from_client,
                 on_accepted=self._on_accepted,
+                on_proposed=self._on_proposed,
             )
             for index in range(options.clients)
         ]
-        self._heard: deque[Authenticated[Request]] = deque(maxlen=100)  # correct clients' requests, overheard
+        self.heard: deque[Authenticated[Request]] = deque(maxlen=100)  # correct clients' requests, overheard
         self.clients += [
             ByzantineClient(
                 options.clients + index,
-                behaviour=parse_client(f"{text}+seize" if options.administrators else text),
-                heard=self._heard,
+                behaviour=parse_client(text),
+                heard=self.heard,
                 conspiracy=self.conspiracy,
                 options=options,
                 scheduler=self._scheduler,
                 registry=self._registry,
-                authority=authority,
+                members=self.members,
                 transmit=self._from_client,
             )
             for index, text in enumerate(options.byzantine_clients)
@@ -161,7 +168,7 @@ class Simulation(Carrier):
         self.readers = Readers(options, self._scheduler, self.hosts)
         if before is not None:
             self.readers.history = before.readers.history
-            self.clients = before.clients
+            self.clients, self.heard = before.clients, before.heard
             for client in self.clients:
                 client.enter_epoch(options, self._from_client, self._on_accepted)
         self._done_ns = 0
@@ -212,6 +219,9 @@ class Simulation(Carrier):
         self._settle()
         if self.options.old_code:
             self._upgrade()
+        if self.members.are_several and self.options.byzantine_clients:
+            self._change_policy()
+        self._check_convictions()
         self._check_history()
         return self._report()
 
@@ -227,41 +237,69 @@ class Simulation(Carrier):
         """Upgrade once a quorum reports the next version, as `bft cluster upgrade` does.  Liars always report it."""
         knowing = sum(not host.old_code for host in self.hosts[: self.options.n])
         if knowing >= Quorums.of(self.options.n).quorum:
-            self.clients[0].upgrade()
+            self.clients[0].propose(CommandKind.UPGRADE, str(UPGRADED).encode())
         else:
             self._scheduler.after(_SETTLED_EVERY_NS, self._upgrade_if_known)
 
     def _upgrade(self) -> None:
         """All have the new code now, and nobody is left behind."""
-        self.clients[0].upgrade()
+        self.clients[0].propose(CommandKind.UPGRADE, str(UPGRADED).encode())
         self._settle()
         versions = {host.state.versions for host in self.correct if host.core is not None}
         if versions != {UPGRADED}:
             raise self._violation(f"after the upgrade replicas execute by {', '.join(map(str, versions))}")
 
+    def _change_policy(self) -> None:
+        """Whatever the hostile member has done and still does, the correct members can decide."""
+        revision = self.members.policy.revision
+        for _ in range(_DECISION_ATTEMPTS):
+            self.clients[0].change_policy()
+            self._settle()
+            if self.members.policy.revision > revision:
+                return
+        raise self._violation("the correct members can no longer change the policy")
+
+    def _on_proposed(self, proposer: SimulatedClient, digest: Digest) -> None:
+        """The proposer tells the other correct members, who approve."""
+        for client in self.clients[: self.options.clients] if self.members.are_several else ():
+            if client is not proposer:
+                client.approve(digest)
+
+    def _check_convictions(self) -> None:
+        """A conviction follows its replica to a new number, and no other replica is convicted without evidence."""
+        before = set() if self._before is None else self._before.convicted
+        kept = {new for new, old in enumerate(self.options.parameters.begins.previous) if old in before}
+        cores = [host.core for host in self.correct if host.core is not None]
+        self.convicted = set(max(cores, key=lambda core: core.last_executed).convictions)
+        if not kept <= self.convicted <= kept | self.checker.accused:
+            raise self._violation(f"replicas {sorted(self.convicted)} are convicted; {sorted(kept)} were before")
+
     def _change_replica(self) -> Run:
         """Change a replica in the midst of faults and requests.  Go on in the next epoch, and report the end."""
         scheduler, chance = self._scheduler, self._scheduler.random
-        changed, n = draw_changed(self.options, chance)
+        previous = draw_previous(self.options, chance)
         healed_ns = scheduler.now_ns + self.options.fault_phase_ns
         deadline_ns = healed_ns + self.options.liveness_timeout_ns
         scheduler.run_until(scheduler.now_ns + chance.randrange(self.options.fault_phase_ns // 2))
         while not all(host.core is not None and host.core.is_over and not host.core.repairing for host in self.correct):
             if scheduler.now_ns >= deadline_ns:
                 raise Violation(f"the epoch does not end; {self._why_stuck()}", event=self.checker.events, now_ns=0)
-            # The command may be submitted before the client has a session, and wait behind the client's requests.
-            self.clients[0].change_replica(changed, self.options.parameters.begins.seq)
+            self.clients[0].propose(CommandKind.MEMBERS, symbolic_change(self.members.begun))
             scheduler.run_until(scheduler.now_ns + 2 * _SETTLED_EVERY_NS)
             if scheduler.now_ns >= healed_ns and not self._faults.is_healed:
                 self._faults.heal()
         last_seq, root = self._last_state()
-        view = chance.choice([replica for replica in range(min(n, self.options.n)) if replica != changed])
-        begins = Beginning(last_seq, root, view, changed)
-        states = inherited(self.hosts, changed, n, last_seq, chance)
+        self._check_convictions()
+        view = chance.choice([new for new, old in enumerate(previous) if old is not None])
+        begins = Beginning(last_seq, root, view, previous)
+        states = inherited(self.hosts, begins, chance)
         self._is_over = True
         for host in self.hosts:
             host.stop()
-        return Simulation(following(self.options, changed, n, begins, chance), before=self).advance_epoch(states)
+        self.members.begun = last_seq
+        if self.options.changes == 1:  # the last change also removes the hostile member, whose clients go on trying
+            self.members.present.discard(HOSTILE)
+        return Simulation(following(self.options, begins, chance), before=self).advance_epoch(states)
 
     def _last_state(self) -> tuple[Seq, Digest]:
         """Where the epoch ended: the same place and state at every correct replica."""
@@ -379,10 +417,12 @@ class Simulation(Carrier):
             client.receive(sender, sealed)
 
     def _from_client(self, index: int, replica: ReplicaId, request: Authenticated[Request]) -> None:
-        client = self.clients[index].key
-        if index < self.options.clients:
-            self._heard.append(request)
-            client = request.message.client  # any key that the client ever had
+        sender = self.clients[index]
+        client = request.message.client if request.message.client in sender.keys else sender.key
+        if index >= self.options.clients:
+            self.checker.governance.on_attack(request)
+        else:
+            self.heard.append(request)
             if self.checker.delays is not None:
                 self.checker.delays.on_sent(request.message)
         self._to_host(self._client_address + index, client, replica, request)

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any, Self, TypeVar, cast
 
+from bft.governance.pending_commands import VALID_NS_MAX, CommandKind, PendingCommand, encode_decision
 from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.messagepack import pack_strict
 from bft.protocol.messages import (
@@ -17,6 +18,7 @@ from bft.protocol.messages import (
     Checkpoint,
     ClientKey,
     Commit,
+    Digest,
     Evidence,
     NewView,
     PeerMessage,
@@ -35,6 +37,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft_crypto.digests import tagged
+from bft_crypto.names import OWNER, prefix_of
 
 S = TypeVar("S", bound=SignedMessage)
 OnSigned = Callable[[ReplicaId, Authenticated[Any]], None]
@@ -172,78 +175,103 @@ class ClientSigner:
         return self._registry.mint(request)
 
 
-_CERTIFICATE_PREFIX = b"symbolic certificate of "
-_REVOCATIONS_PREFIX = b"symbolic list of revoked certificates "
-_CHANGE_PREFIX = b"symbolic change of "
-_APPOINT_PREFIX = b"symbolic appointment of "
+# --- the members' keys.  Whoever calls one of these functions for a member acts as the holder of that member's key.
+
 _SERIAL_BYTES = 20
 
 
-def symbolic_certificate(client: ClientKey) -> bytes:
-    """The certificate that `SymbolicAdmission` admits."""
-    return _CERTIFICATE_PREFIX + client
+def symbolic_authority(member: str = OWNER) -> bytes:
+    """The key of the member's CA."""
+    return f"symbolic CA of {member}:".encode()
 
 
-def symbolic_revocations(number: int, clients: Iterable[ClientKey]) -> bytes:
-    """A revocation list of the CA, for `SymbolicAdmission`.  Nothing keeps a scenario from forging a list."""
-    return _REVOCATIONS_PREFIX + number.to_bytes(8, "big") + b"".join([client[:_SERIAL_BYTES] for client in clients])
+def symbolic_name(client: ClientKey, member: str = OWNER) -> str:
+    """The name in the client's certificate."""
+    return f"{prefix_of(member)}client-{client[:4].hex()}"
 
 
-def symbolic_change(replica: ReplicaId, begun: Seq = 0) -> bytes:
-    """The CA's command to change `replica` in the epoch that began at `begun`, for `SymbolicAdmission`."""
-    return _CHANGE_PREFIX + begun.to_bytes(8, "big") + replica.to_bytes(8, "big")
+def symbolic_certificate(client: ClientKey, member: str = OWNER, *, is_administrator: bool = True) -> bytes:
+    """The certificate that the member's CA issues for the client's key."""
+    return symbolic_authority(member) + (b"admin" if is_administrator else b"client") + client
 
 
-def symbolic_appointment(administrators: bytes) -> bytes:
-    """The CA's command that appoints `administrators` to decide in the CA's place, for `SymbolicAdmission`."""
-    return _APPOINT_PREFIX + administrators
+def symbolic_revocations(number: int, clients: Iterable[ClientKey], member: str = OWNER) -> bytes:
+    """A revocation list of the member's CA."""
+    serials = b"".join([client[:_SERIAL_BYTES] for client in clients])
+    return symbolic_authority(member) + b"list" + number.to_bytes(8, "big") + serials
+
+
+def symbolic_approval(digest: Digest, member: str = OWNER, *, begun: Seq = 0) -> bytes:
+    """The signature of the member's administrator over a proposal's digest, in the epoch that began at `begun`."""
+    return tagged(b"bft-testing-approval", digest, begun.to_bytes(8, "big"), member.encode())
+
+
+def symbolic_proposal(
+    kind: CommandKind,
+    command: bytes,
+    member: str = OWNER,
+    *,
+    since_ns: int = 0,
+    valid_ns: int = VALID_NS_MAX,
+    begun: Seq = 0,
+) -> bytes:
+    """The operation with which the member proposes a command; `since_ns` grows from proposal to proposal."""
+    digest = PendingCommand(member, since_ns, since_ns + valid_ns, kind, command).digest
+    signature = symbolic_approval(digest, member, begun=begun)
+    return encode_decision("propose", int(kind), command, since_ns, since_ns + valid_ns, signature)
+
+
+def symbolic_change(begun: Seq = 0) -> bytes:
+    """A change of the members that is possible in the epoch that began at `begun`."""
+    return b"symbolic change of the members " + begun.to_bytes(8, "big")
 
 
 class SymbolicAuthority:
-    """The CA of a simulation.  Each revocation list revokes all clients of the previous list, and one more."""
+    """A member's CA in a simulation.  Each revocation list revokes all clients of the previous list, and one more."""
 
-    def __init__(self) -> None:
+    def __init__(self, member: str = OWNER) -> None:
+        self._member = member
         self.revoked: list[ClientKey] = []
 
     def revocations(self, number: int | None = None) -> bytes:
         """The latest list, or an earlier one."""
         listed = self.revoked[:number]
-        return symbolic_revocations(len(listed), listed)
-
-
-def symbolic_name(client: ClientKey) -> str:
-    """The name in the client's certificate."""
-    return f"client-{client[:4].hex()}"
+        return symbolic_revocations(len(listed), listed, self._member)
 
 
 class SymbolicAdmission:
-    """Admits a client that has the `symbolic_certificate` of its own key, unless `symbolic_revocations` lists the key.
+    """The members of the epoch that began at `begun`, with the keys of the functions above."""
 
-    All clients are administrators.
-    """
-
-    def __init__(self, begun: Seq = 0) -> None:
-        self._begun = begun  # the epoch
+    def __init__(self, begun: Seq = 0, *, members: Iterable[str] = (OWNER,), threshold: int = 1) -> None:
+        self._begun = begun
+        self._members = {symbolic_authority(member): member for member in members}
+        self.threshold = threshold
 
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
-        if certificate != symbolic_certificate(client):
+        for authority, member in self._members.items():
+            for is_administrator in (True, False):
+                if certificate == symbolic_certificate(client, member, is_administrator=is_administrator):
+                    serial = int.from_bytes(client[:_SERIAL_BYTES], "big")
+                    return CertifiedClient(symbolic_name(client, member), authority, serial, is_administrator)
+        return None
+
+    def has_authority(self, authority: bytes) -> bool:
+        return authority in self._members
+
+    def revoked(self, encoded: bytes, member: str) -> RevokedCertificates | None:
+        authority = symbolic_authority(member)
+        if authority not in self._members or not encoded.startswith(authority + b"list"):
             return None
-        return CertifiedClient(
-            symbolic_name(client), int.from_bytes(client[:_SERIAL_BYTES], "big"), is_administrator=True
-        )
+        listed = encoded.removeprefix(authority + b"list")
+        serials = [int.from_bytes(listed[at : at + _SERIAL_BYTES]) for at in range(8, len(listed), _SERIAL_BYTES)]
+        return RevokedCertificates(authority, int.from_bytes(listed[:8]), frozenset(serials))
 
-    def revoked(self, encoded: bytes) -> RevokedCertificates | None:
-        if not encoded.startswith(_REVOCATIONS_PREFIX):
-            return None
-        number, serials = encoded[len(_REVOCATIONS_PREFIX) :][:8], encoded[len(_REVOCATIONS_PREFIX) + 8 :]
-        each = [serials[at : at + _SERIAL_BYTES] for at in range(0, len(serials), _SERIAL_BYTES)]
-        return RevokedCertificates(int.from_bytes(number, "big"), frozenset([int.from_bytes(s, "big") for s in each]))
+    def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
+        is_member = symbolic_authority(member) in self._members
+        return is_member and signature == symbolic_approval(digest, member, begun=self._begun)
 
-    def changes_replica(self, command: bytes, *, time_ns: int) -> bool:
-        return command.startswith(_CHANGE_PREFIX + self._begun.to_bytes(8, "big"))
-
-    def appointed(self, command: bytes, *, time_ns: int) -> bytes | None:
-        return command.removeprefix(_APPOINT_PREFIX) if command.startswith(_APPOINT_PREFIX) else None
+    def change_error(self, command: bytes) -> str | None:
+        return None if command.startswith(symbolic_change(self._begun)) else "this is no change of the members"
 
 
 def statements_of(message: PeerMessage) -> Iterable[Authenticated[Any]]:

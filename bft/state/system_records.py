@@ -20,7 +20,6 @@ class SystemRecord(Enum):
 
     # --- execution
     POSITION = b"execution/position", _KEPT  # the number of executed operations, and the versions in force
-    INITIAL_STORE_LIMIT = b"execution/store_bytes_max", _KEPT
     SPACE_AT_REFUSAL = b"execution/full", _KEPT  # see `Context.is_full`
     LOST_REVISIONS = b"execution/restored", _KEPT  # see `Context.lost_revisions`
     WALL_CLOCK = b"clock", _KEPT
@@ -31,11 +30,10 @@ class SystemRecord(Enum):
     CONVICTION = b"evidence/", _DROPPED  # the new cluster has other replicas
 
     # --- governance
-    ACCESS_CONTROL = b"rights", _KEPT
-    ADMINISTRATORS = b"administrators", _KEPT
-    PENDING_COMMAND = b"proposal/", _KEPT
+    POLICY = b"policy", _KEPT
+    PENDING_COMMAND = b"proposal/", _DROPPED  # an approval is signed for one cluster
     AUDIT_TRAIL = b"audit/", _KEPT
-    REVOCATIONS = b"revocations", _DROPPED  # the new cluster has another CA
+    REVOCATIONS = b"revocations/", _KEPT  # a member may keep its CA
     NEXT_EPOCH = b"next-epoch", _DROPPED  # the new cluster begins with epoch 0
 
     def __init__(self, prefix: bytes, survives_restore: bool) -> None:  # noqa: FBT001 (a column of the table)

@@ -6,7 +6,7 @@ from typing import Final
 
 from bft import errors
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.access_control import encode_access_command
+from bft.governance.policy import Policy, Rule
 from bft.service import OperationRefused, StateMachine
 from bft.service.grants import ROOT
 from bft.service.results import Ok, decode_result
@@ -77,8 +77,8 @@ class ServiceHarness:
 
 def grant(state: ReplicatedState, client: str, role: str) -> None:
     """Give a client a role, and enable access control."""
-    for command in (("add-role", role), ("grant-role", client, role), ("grant-role", "harness", ROOT), ("enable",)):
-        state.change_rights(encode_access_command(*command), client_name="harness", is_administrator=True)
+    rules: list[Rule] = [("access-control",), ("grant", client, role), *([("role", role)] if role != ROOT else [])]
+    state.set_policy(Policy([*state.policy.rules, *rules]))
 
 
 def _key(client: str) -> bytes:

@@ -1,6 +1,5 @@
-"""The cluster's certificate authority: one Ed25519 key in a directory, kept off the replicas."""
+"""A member's certificate authority: one Ed25519 key in a directory, kept off the replicas."""
 
-import dataclasses
 import ipaddress
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -10,39 +9,35 @@ from typing import Self
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    NoEncryption,
-    PrivateFormat,
-    load_pem_private_key,
-)
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from bft_crypto.asn1 import ORGANIZATION
-from bft_crypto.ca_commands import CaCommand, sign_command
 from bft_crypto.certificates import (
+    Authority,
     Certificate,
     InvalidCertificate,
     Role,
     Subject,
-    authority_of_pem,
-    is_name,
+    der_of_pem,
     read_authority,
 )
-from bft_crypto.digests import sha256
 from bft_crypto.files import locked, replace, write_new
-from bft_crypto.keys import PrivateKey, PublicKey
+from bft_crypto.key_files import Protection, SigningKey, create_key, library_key, open_key
+from bft_crypto.keys import PublicKey
+from bft_crypto.names import is_member_name
 from bft_crypto.revocation import REVOCATIONS_BYTES_MAX, RevocationList, verify_revocations
-from bft_crypto.signatures import Domain
 
 KEY_FILE = "ca.key"
 CERTIFICATE_FILE = "ca.crt"
 REVOCATIONS_FILE = "revoked.crl"
 ISSUED = "issued"  # a copy of every certificate, by serial number, so that a lost one can still be revoked
 LEAF_DAYS = 825
-AUTHORITY_DAYS = 3650
 
+# RFC 5280 §4.1.2.5.  The members pin the keys of CAs and replicas, so an expiry would protect nothing, and would stop
+# all replicas on the same day.
+_NEVER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 _BACKDATE = timedelta(hours=1)  # hosts whose clock is slow must be able to use a fresh certificate
 _BOTH_WAYS = (ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH)
 _CLIENT_ONLY = (ExtendedKeyUsageOID.CLIENT_AUTH,)
@@ -50,89 +45,63 @@ _CLIENT_ONLY = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
 @dataclass(frozen=True, slots=True)
 class CertificateAuthority:
-    """Issues the cluster's certificates; made by `create` or `load`."""
+    """Issues a member's certificates; made by `create` or `load`.  Signing may raise InvalidKey (`key_files`)."""
 
-    cluster: str
+    public: Authority
     certificate: x509.Certificate
-    _key: PrivateKey
+    _key: SigningKey
     _directory: Path
 
     @classmethod
-    def create(cls, directory: Path, cluster: str) -> Self:
-        """Make a CA for `cluster` in `directory` (ca.key, mode 0600, and ca.crt).
+    def create(cls, directory: Path, member: str, protection: Protection | None = None) -> Self:
+        """Make a CA for `member` in `directory` (ca.key and ca.crt).
 
-        Raises FileExistsError rather than overwrite, ValueError for a bad cluster name.
+        Raises FileExistsError rather than overwrite, ValueError for a bad name.
         """
-        if not is_name(cluster):
-            raise ValueError(f"{cluster!r} is no cluster name: use 1 to 64 of A-Z a-z 0-9 . _ -")
+        if not is_member_name(member):
+            raise ValueError(f"{member!r} can be no member's name: use 1 to 32 of a-z 0-9 -, and begin with a letter")
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         certificate_path = directory / CERTIFICATE_FILE
         if certificate_path.exists():
             raise FileExistsError(f"{certificate_path} exists: a CA is never overwritten")
-        key = PrivateKey.generate()
-        certificate = _self_signed(key, cluster, not_before=datetime.now(UTC) - _BACKDATE)
-        key.save(directory / KEY_FILE)
+        key = create_key(directory / KEY_FILE, protection or Protection())
+        certificate = _self_signed(key, member)
         write_new(certificate_path, certificate.public_bytes(Encoding.PEM), mode=0o644)
-        return cls(cluster, certificate, key, directory)
+        return cls(read_public(directory), certificate, key, directory)
 
     @classmethod
-    def load(cls, directory: Path, *, may_be_expired: bool = False) -> Self:
+    def load(cls, directory: Path) -> Self:
         """Open the CA that `create` made.  Raises InvalidKey, InvalidCertificate or OSError."""
-        key = PrivateKey.load(directory / KEY_FILE)
-        path = directory / CERTIFICATE_FILE
-        now = datetime.now(UTC)
-        der = authority_of_pem(path.read_bytes(), at_time_ns=0 if may_be_expired else int(now.timestamp()) * 10**9)
-        authority, certificate = read_authority(der), x509.load_der_x509_certificate(der)
-        if authority.public_raw != key.public.raw:
+        key, public, path = open_key(directory / KEY_FILE), read_public(directory), directory / CERTIFICATE_FILE
+        certificate = x509.load_der_x509_certificate(public.der)
+        if public.public_raw != key.public.raw:
             raise InvalidCertificate(f"{path} does not belong to {KEY_FILE}")
-        if now < certificate.not_valid_before_utc:
+        if (now := datetime.now(UTC)) < certificate.not_valid_before_utc:
             raise InvalidCertificate(f"the clock is wrong: it says {now.date()}, when {path} was not made yet")
-        return cls(authority.cluster, certificate, key, directory)
-
-    def renew(self) -> Self:
-        """The same CA with a certificate that is valid for ten years from now; durable on return.
-
-        Key and name stay.  So everything that the CA ever signed is valid under both certificates, and machines may get
-        the new certificate at any time before the old certificate expires.
-        """
-        certificate = _self_signed(self._key, self.cluster, not_before=self.certificate.not_valid_before_utc)
-        replace(self._directory / CERTIFICATE_FILE, certificate.public_bytes(Encoding.PEM), mode=0o644)
-        return dataclasses.replace(self, certificate=certificate)
+        return cls(public, certificate, key, directory)
 
     @property
-    def der(self) -> bytes:
-        """The CA's own certificate as DER, for `verify_certificate`."""
-        return self.certificate.public_bytes(Encoding.DER)
+    def member(self) -> str:
+        return self.public.member
 
     @property
     def pem(self) -> bytes:
         """The CA's own certificate as PEM."""
         return self.certificate.public_bytes(Encoding.PEM)
 
-    def issue_replica(
-        self, replica_id: int, public: PublicKey, hosts: Sequence[str], *, days: int = AUTHORITY_DAYS
-    ) -> bytes:
-        """PEM certificate of replica `replica_id`, which may serve and connect; `hosts` are DNS names or addresses.
+    def issue_replica(self, public: PublicKey, hosts: Sequence[str] = ()) -> bytes:
+        """PEM certificate of a replica, which may serve and connect; `hosts` are for programs that check host names."""
+        return self._issue_holder(Subject.of(self.member, Role.REPLICA, public.hex()[:8]), public, hosts, None)
 
-        It is valid as long as the CA.  A shorter life would protect nothing, because the configuration pins the key,
-        and would end all replicas on the same day.
-        """
-        return self._issue_member(Role.REPLICA, str(replica_id), public, hosts, days)
+    def issue_client(self, name: str, public: PublicKey, role: Role = Role.CLIENT, *, days: int = LEAF_DAYS) -> bytes:
+        """PEM certificate of the member's client `name`, given without prefix.  Raises InvalidCertificate."""
+        return self._issue_holder(Subject.of(self.member, role, name), public, (), days)
 
-    def issue_client(self, name: str, public: PublicKey, *, days: int = LEAF_DAYS) -> bytes:
-        """PEM certificate of client `name`."""
-        return self._issue_member(Role.CLIENT, name, public, (), days)
-
-    def issue_admin(self, name: str, public: PublicKey, *, days: int = LEAF_DAYS) -> bytes:
-        """PEM certificate of admin `name`."""
-        return self._issue_member(Role.ADMIN, name, public, (), days)
-
-    def _issue_member(self, role: Role, name: str, public: PublicKey, hosts: Sequence[str], days: int) -> bytes:
-        identity = Subject(self.cluster, role, name)
-        names = [x509.UniformResourceIdentifier(identity.uri), *map(host_name, dict.fromkeys(hosts))]
-        usages = _BOTH_WAYS if role is Role.REPLICA else _CLIENT_ONLY
+    def _issue_holder(self, subject: Subject, public: PublicKey, hosts: Sequence[str], days: int | None) -> bytes:
+        names = [x509.UniformResourceIdentifier(subject.uri), *map(host_name, dict.fromkeys(hosts))]
+        usages = _BOTH_WAYS if subject.role is Role.REPLICA else _CLIENT_ONLY
         serial = x509.random_serial_number()
-        pem = self._issue(_name(name, unit=role), serial, _library_public(public), names, usages, days)
+        pem = self._issue(_name(subject.name, unit=subject.role), serial, _library_public(public), names, usages, days)
         self.keep(pem, serial)
         return pem
 
@@ -161,9 +130,9 @@ class CertificateAuthority:
         public: Ed25519PublicKey | ec.EllipticCurvePublicKey,
         names: Sequence[x509.GeneralName],
         usages: Sequence[x509.ObjectIdentifier],
-        days: int,
+        days: int | None,
     ) -> bytes:
-        if days < 1:
+        if days is not None and days < 1:
             raise ValueError("a certificate is valid for at least one day")
         now = datetime.now(UTC)
         issuer = self.certificate
@@ -174,7 +143,7 @@ class CertificateAuthority:
             .public_key(public)
             .serial_number(serial)
             .not_valid_before(max(now - _BACKDATE, issuer.not_valid_before_utc))
-            .not_valid_after(min(now + timedelta(days=days), issuer.not_valid_after_utc))
+            .not_valid_after(_NEVER if days is None else now + timedelta(days=days))
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(_key_usage(digital_signature=True), critical=True)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -185,23 +154,12 @@ class CertificateAuthority:
         )
         if names:
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
-        return builder.sign(_library_private(self._key), None).public_bytes(Encoding.PEM)
-
-    def change_replica(self, epoch: int, change: bytes, *, until_ns: int) -> bytes:
-        """The CA command that makes `epoch` advance to the next epoch with `change`, a digest of 32 bytes."""
-        return sign_command(self._key, Domain(self.cluster, epoch), CaCommand.CHANGE_REPLICA, change, until_ns=until_ns)
-
-    def appoint(self, epoch: int, administrators: bytes, *, until_ns: int) -> bytes:
-        """The CA command that lets `administrators`, already encoded, decide in the CA's place from now on."""
-        signed = sign_command(
-            self._key, Domain(self.cluster, epoch), CaCommand.APPOINT, sha256(administrators), until_ns=until_ns
-        )
-        return signed + administrators
+        return builder.sign(library_key(self._key), None).public_bytes(Encoding.PEM)
 
     @property
     def revocations(self) -> RevocationList | None:
         """The latest list that the CA signed; None before the first.  Raises InvalidCertificate or OSError."""
-        return read_revocations(self._directory, self.der)
+        return read_revocations(self._directory, self.public)
 
     def revoke(self, serials: Iterable[int], *, besides: RevocationList | None = None) -> RevocationList:
         """Add `serials` to the list and sign the list anew; a list that already has all the serials stays unchanged.
@@ -226,16 +184,16 @@ class CertificateAuthority:
         else:
             signed = self._sign_revocations(1 + (latest.number if latest else 0), entries.values(), now)
         if len(signed) > REVOCATIONS_BYTES_MAX:
-            raise ValueError(f"{len(entries)} revoked certificates are more than replicas take: make a new cluster")
+            raise ValueError(f"{len(entries)} revoked certificates are more than replicas take: replace the CA")
         replace(self._directory / REVOCATIONS_FILE, signed, mode=0o644)
-        return verify_revocations(signed, self.der)
+        return verify_revocations(signed, self.public)
 
     def _sign_revocations(self, number: int, entries: Iterable[x509.RevokedCertificate], now: datetime) -> bytes:
         builder = (
             x509.CertificateRevocationListBuilder()
             .issuer_name(self.certificate.subject)
             .last_update(now)
-            .next_update(self.certificate.not_valid_after_utc)  # mandatory; replicas ignore the dates
+            .next_update(_NEVER)  # mandatory; replicas ignore the dates
             .add_extension(x509.CRLNumber(number), critical=False)
             .add_extension(
                 x509.AuthorityKeyIdentifier.from_issuer_public_key(_library_public(self._key.public)), critical=False
@@ -243,7 +201,12 @@ class CertificateAuthority:
         )
         for entry in entries:
             builder = builder.add_revoked_certificate(entry)
-        return builder.sign(_library_private(self._key), None).public_bytes(Encoding.DER)
+        return builder.sign(library_key(self._key), None).public_bytes(Encoding.DER)
+
+
+def read_public(directory: Path) -> Authority:
+    """The certificate of the CA in `directory`, read without the key.  Raises InvalidCertificate or OSError."""
+    return read_authority(der_of_pem((directory / CERTIFICATE_FILE).read_bytes()))
 
 
 def read_issued(directory: Path) -> Iterator[tuple[Path, Certificate]]:
@@ -256,30 +219,30 @@ def read_issued(directory: Path) -> Iterator[tuple[Path, Certificate]]:
         yield path, certificate
 
 
-def read_revocations(directory: Path, ca_der: bytes) -> RevocationList | None:
+def read_revocations(directory: Path, authority: Authority) -> RevocationList | None:
     """The latest list that the CA in `directory` signed, read without its key; None before the first.
 
     Raises InvalidCertificate or OSError.
     """
     path = directory / REVOCATIONS_FILE
-    return verify_revocations(path.read_bytes(), ca_der) if path.exists() else None
+    return verify_revocations(path.read_bytes(), authority) if path.exists() else None
 
 
-def _self_signed(key: PrivateKey, cluster: str, *, not_before: datetime) -> x509.Certificate:
+def _self_signed(key: SigningKey, member: str) -> x509.Certificate:
     public = _library_public(key.public)
-    name = _name(cluster, unit="ca")
+    name = _name(member, unit="ca")
     return (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
         .public_key(public)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(not_before)
-        .not_valid_after(datetime.now(UTC) + timedelta(days=AUTHORITY_DAYS))
+        .not_valid_before(datetime.now(UTC) - _BACKDATE)
+        .not_valid_after(_NEVER)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_key_usage(key_cert_sign=True, crl_sign=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
-        .sign(_library_private(key), None)
+        .sign(library_key(key), None)
     )
 
 
@@ -321,10 +284,3 @@ def _key_usage(
 
 def _library_public(public: PublicKey) -> Ed25519PublicKey:
     return Ed25519PublicKey.from_public_bytes(public.raw)
-
-
-def _library_private(key: PrivateKey) -> Ed25519PrivateKey:
-    loaded = load_pem_private_key(key.to_pem(), password=None)
-    if not isinstance(loaded, Ed25519PrivateKey):
-        raise TypeError("an Ed25519 key did not read back as one")
-    return loaded

@@ -1,20 +1,22 @@
-"""X.509 certificates of the cluster: the holder of a key, and the holder's role.  RFC 5280, RFC 8410
+"""X.509 certificates of the members' CAs: the holder of a key, and the holder's role.  RFC 5280, RFC 8410
 
 `verify_certificate` is a pure function: no clock, no files, no trust store, so that every replica reaches the same
-verdict when executing a registration.  No library parses a certificate: a certificate has exactly the shape that the CA
-writes (see `asn1`).  In TLS, OpenSSL checks the chain and the time, and then `verify_issued` applies the same rules as
-in a registration.
+verdict when executing a registration.  No library parses a certificate: a certificate has exactly the shape that a CA
+writes (see `asn1`).  After a TLS handshake `verify_issued` applies the same rules as in a registration.
 
 A subject is the only URI among the subject alternative names:
 
-    bft://CLUSTER/replica/ID    bft://CLUSTER/client/NAME    bft://CLUSTER/admin/NAME
+    bft://MEMBER/replica/NAME    bft://MEMBER/client/NAME    bft://MEMBER/admin/NAME
+
+A CA speaks only for its own member.  This module enforces that rule, and not X.509's name constraints, which TLS
+libraries interpret differently.  A certificate names no cluster: it counts in each cluster that has the member's CA.
 """
 
 import re
 from base64 import b64decode, b64encode
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
 from functools import lru_cache
@@ -23,11 +25,10 @@ from typing import NamedTuple, Self
 from bft_crypto import asn1
 from bft_crypto.digests import sha256
 from bft_crypto.keys import InvalidKey, PublicKey
+from bft_crypto.names import NAME_LENGTH_MAX, is_member_name, is_name, member_of, prefix_of
 
 CERTIFICATE_BYTES_MAX = 8 * 1024
 
-_NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
-_REPLICA_ID = re.compile(r"0|[1-9][0-9]{0,5}")  # one spelling a number
 _URI = re.compile(r"bft://([^/]*)/([^/]*)/([^/]*)")
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----")
 _CACHE_SIZE = 512  # parsed certificates kept, at most 8 KiB of DER each
@@ -38,7 +39,7 @@ _OF_AUTHORITY = (
     asn1.extension(19, bytes.fromhex("30060101ff020100"), critical=True),
     asn1.extension(15, bytes.fromhex("03020106"), critical=True),
 )
-_OF_MEMBER = (
+_OF_HOLDER = (
     asn1.extension(19, bytes.fromhex("3000"), critical=True),
     asn1.extension(15, bytes.fromhex("03020780"), critical=True),
 )
@@ -59,48 +60,55 @@ class Role(StrEnum):
 
     REPLICA = "replica"
     CLIENT = "client"
-    ADMIN = "admin"
-
-
-def is_name(text: str) -> bool:
-    """Whether `text` can name a cluster, client or admin: 1 to 64 of A-Z a-z 0-9 . _ - and no path component."""
-    return _NAME.fullmatch(text) is not None and text not in {".", ".."}
+    ADMIN = "admin"  # a client that also sees the status, and carries the administrator's proposals and approvals
 
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """The holder of a certificate.  Raises InvalidCertificate for names that `is_name` refuses."""
+    """The holder of a certificate.  Raises InvalidCertificate for a name that no CA may certify."""
 
-    cluster: str
     role: Role
-    name: str  # of a replica: the number in decimal, without leading zeros
+    name: str  # with the member's prefix (`bft_crypto.names`); of a replica: the beginning of its key
 
     def __post_init__(self) -> None:
-        if not is_name(self.cluster):
-            raise InvalidCertificate(f"{self.cluster!r} is no cluster name")
-        if not is_name(self.name):
-            raise InvalidCertificate(f"{self.name!r} is no {self.role} name")
-        if self.role is Role.REPLICA and _REPLICA_ID.fullmatch(self.name) is None:
-            raise InvalidCertificate(f"{self.name!r} is no replica number")
+        is_canonical = self.name == prefix_of(self.member) + self.short_name and len(self.name) <= NAME_LENGTH_MAX
+        if not (is_canonical and is_member_name(self.member) and is_name(self.short_name)):
+            raise InvalidCertificate(
+                f"{self.name!r} can be no name: use A-Z a-z 0-9 . _ -, and with the member's at most {NAME_LENGTH_MAX}"
+            )
+
+    @classmethod
+    def of(cls, member: str, role: Role, short_name: str) -> Self:
+        """One of the member's own names.  Raises InvalidCertificate."""
+        subject = cls(role, prefix_of(member) + short_name)
+        if subject.member != member:
+            raise InvalidCertificate(f"{short_name!r} is no name of {member}")
+        return subject
+
+    @property
+    def member(self) -> str:
+        return member_of(self.name)
+
+    @property
+    def short_name(self) -> str:
+        """The name without the member's prefix."""
+        return self.name.rpartition("/")[2]
 
     @property
     def uri(self) -> str:
         """The one spelling that `parse` accepts."""
-        return f"bft://{self.cluster}/{self.role}/{self.name}"
+        return f"bft://{self.member}/{self.role}/{self.short_name}"
 
     @classmethod
     def parse(cls, uri: str) -> Self:
         """Read a URI; a subject has exactly one spelling.  Raises InvalidCertificate."""
         match = _URI.fullmatch(uri)
         if match is None:
-            raise InvalidCertificate(f"{uri!r} is not of the form bft://CLUSTER/ROLE/NAME")
-        cluster, role, name = match.groups()
-        try:
-            return cls(cluster, Role(role), name)
-        except InvalidCertificate:
-            raise
-        except ValueError as error:
-            raise InvalidCertificate(f"{role!r} is no role") from error
+            raise InvalidCertificate(f"{uri!r} is not of the form bft://MEMBER/ROLE/NAME")
+        member, role, name = match.groups()
+        if role not in tuple(Role):
+            raise InvalidCertificate(f"{role!r} is no role")
+        return cls.of(member, Role(role), name)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +121,7 @@ class Certificate:
     not_after: int  # ns since the epoch, inclusive
     serial: int  # positive
     der: bytes
+    authority: bytes = b""  # the raw key of the CA that `verify_issued` proved to be the issuer
 
     @property
     def fingerprint(self) -> bytes:
@@ -122,8 +131,7 @@ class Certificate:
     @property
     def pem(self) -> bytes:
         """The certificate as PEM."""
-        lines = re.findall(rb".{1,64}", b64encode(self.der))
-        return b"\n".join([b"-----BEGIN CERTIFICATE-----", *lines, b"-----END CERTIFICATE-----\n"])
+        return pem_of(self.der)
 
     @staticmethod
     def from_der(der: bytes) -> "Certificate":
@@ -136,95 +144,75 @@ class Certificate:
         return _read(der_of_pem(pem))[0]
 
 
+def pem_of(der: bytes) -> bytes:
+    """A certificate as PEM."""
+    lines = re.findall(rb".{1,64}", b64encode(der))
+    return b"\n".join([b"-----BEGIN CERTIFICATE-----", *lines, b"-----END CERTIFICATE-----\n"])
+
+
 def der_of_pem(pem: bytes) -> bytes:
     """The DER of the one certificate in `pem`.  Raises InvalidCertificate."""
     if len(pem) > 2 * CERTIFICATE_BYTES_MAX:
         raise InvalidCertificate("PEM is too large")
-    first, *others = _all_of_pem(pem)
-    if others:
-        raise InvalidCertificate(f"PEM holds {1 + len(others)} certificates instead of one")
-    return first
-
-
-def _all_of_pem(pem: bytes) -> list[bytes]:
     with malformed_is_invalid("certificate"):
         found = [b64decode(text) for text in _PEM.findall(pem)]
     if not found:
         raise InvalidCertificate("malformed certificate: no PEM block holds a certificate")
-    return found
-
-
-def authority_of_pem(pem: bytes, *, at_time_ns: int = 0) -> bytes:
-    """The CA's certificate in `pem`, as DER.  Raises InvalidCertificate, ExpiredCertificate if expired by then.
-
-    After `CertificateAuthority.renew` the old and the new certificate may both be there, in any order: the certificate
-    that is valid longest counts.
-    """
-    authorities = {read_authority(der): der for der in _all_of_pem(pem)}
-    if len({(authority.cluster, authority.public_raw) for authority in authorities}) != 1:
-        raise InvalidCertificate("these are the certificates of several CAs")
-    latest = max(authorities, key=lambda authority: authority.not_after)
-    if at_time_ns > latest.not_after:
-        raise ExpiredCertificate("the CA's certificate has expired: `bft ca renew-ca`, where the CA is, renews it")
-    return authorities[latest]
-
-
-def verify_certificate(
-    der: bytes, ca_der: bytes, *, cluster: str, at_time_ns: int, role: Role | None = None
-) -> Certificate:
-    """The certificate `der`, proven to be issued by the CA `ca_der` for `cluster` and valid at `at_time_ns`.
-
-    With `role` given, the certificate must also be for that role.  Deterministic: the same arguments give the same
-    verdict everywhere, also where some replicas have the CA's old certificate and some the renewed.  So only the
-    validity of `der` counts here, which never exceeds the CA's; TLS checks the CA's validity.  Raises only
-    InvalidCertificate, whatever the bytes.
-    """
-    certificate = verify_issued(der, ca_der)
-    if at_time_ns < certificate.not_before:
-        raise InvalidCertificate("the certificate is not valid yet")
-    if at_time_ns > certificate.not_after:
-        raise ExpiredCertificate("the certificate has expired")
-    subject = certificate.subject_identity
-    if subject.cluster != cluster:
-        raise InvalidCertificate(f"the certificate is of cluster {subject.cluster!r}, not {cluster!r}")
-    if role is not None and subject.role is not role:
-        raise InvalidCertificate(f"the certificate is a {subject.role}'s, not a {role}'s")
-    return certificate
+    if len(found) > 1:
+        raise InvalidCertificate(f"PEM holds {len(found)} certificates instead of one")
+    return found[0]
 
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """The public key and the name of a cluster's CA."""
+    """The self-signed certificate of a member's CA.  The certificate never expires: a CA is replaced, not renewed."""
 
-    cluster: str
+    member: str
     public_raw: bytes
-    not_before: int
-    not_after: int
-    serial: int
+    der: bytes
 
 
-@lru_cache(maxsize=16)
-def read_authority(ca_der: bytes) -> Authority:
-    """Check that `ca_der` is the self-signed certificate of a cluster's CA.  Raises InvalidCertificate."""
+def read_authority(der: bytes) -> Authority:
+    """Check the certificate of a CA, which also proves that somebody holds the key.  Raises InvalidCertificate."""
     with malformed_is_invalid("certificate of a CA"):
-        fields = _Fields.of(ca_der)
+        fields = _Fields.of(der)
         fields.require_shape(asn1.name(fields.issuer, unit="ca"), *_OF_AUTHORITY, fields.subject_key_identifier)
-    if not asn1.is_signed_by(ca_der, fields.key.raw):
+    if not asn1.is_signed_by(der, fields.key.raw):
         raise InvalidCertificate("the CA's certificate is not self-signed")
-    return Authority(fields.issuer, fields.key.raw, *fields.validity_ns, fields.serial)
+    return Authority(fields.issuer, fields.key.raw, der)
 
 
-@lru_cache(maxsize=_CACHE_SIZE)
-def verify_issued(der: bytes, ca_der: bytes) -> Certificate:
-    """The part of `verify_certificate` that depends on the two certificates alone.  Raises InvalidCertificate."""
-    authority = read_authority(ca_der)
-    _require_size(der)
-    # The signature comes first: after the check, only bytes that the cluster's CA wrote are read.
-    if asn1.is_signed_by(der, authority.public_raw):
-        certificate, issuer = _read(der)
-        if issuer == (authority.cluster, asn1.key_identifier(authority.public_raw)):
-            return certificate
-    raise InvalidCertificate("the certificate is not issued by this CA")
+def verify_certificate(der: bytes, authorities: Iterable[Authority], *, at_time_ns: int) -> Certificate:
+    """As `verify_issued`, and the certificate is valid at `at_time_ns`.  Raises also ExpiredCertificate."""
+    certificate = verify_issued(der, authorities)
+    require_valid(certificate, at_time_ns=at_time_ns)
+    return certificate
+
+
+def require_valid(certificate: Certificate, *, at_time_ns: int) -> None:
+    """Raise InvalidCertificate before the certificate's time, and ExpiredCertificate afterwards."""
+    if at_time_ns < certificate.not_before:
+        raise InvalidCertificate("the certificate is not valid yet")
+    if at_time_ns > certificate.not_after:
+        raise ExpiredCertificate("the certificate has expired")
+
+
+def verify_issued(der: bytes, authorities: Iterable[Authority]) -> Certificate:
+    """The certificate `der`, proven to be issued by a CA of the member whose name the certificate bears.
+
+    Deterministic: the same arguments give the same verdict everywhere.  Raises only InvalidCertificate, whatever the
+    bytes.
+    """
+    certificate, issuer = _read(der)
+    member = certificate.subject_identity.member
+    for authority in authorities:
+        is_named = authority.member == member and issuer == (member, asn1.key_identifier(authority.public_raw))
+        if is_named and _is_signed_by(der, authority.public_raw):
+            return replace(certificate, authority=authority.public_raw)
+    raise InvalidCertificate(f"no CA of a member {member} issued the certificate")
+
+
+_is_signed_by = lru_cache(maxsize=_CACHE_SIZE)(asn1.is_signed_by)
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
@@ -240,7 +228,7 @@ def _read(der: bytes) -> tuple[Certificate, tuple[str, bytes]]:
         issuer_key = authority_key[-20:]
         fields.require_shape(
             asn1.name(subject.name, unit=subject.role),
-            *_OF_MEMBER,
+            *_OF_HOLDER,
             asn1.extension(37, asn1.sequence(_CLIENT_AUTH, _SERVER_AUTH * is_replica)),
             fields.subject_key_identifier,
             asn1.authority_key_identifier(issuer_key),
@@ -264,7 +252,7 @@ class _Fields(NamedTuple):
 
     body: bytes
     serial: int
-    issuer: str  # the common name, which is the cluster's name
+    issuer: str  # the common name, which is the member's name
     validity: tuple[datetime, datetime]
     key: PublicKey
     extensions: list[bytes]
@@ -277,9 +265,9 @@ class _Fields(NamedTuple):
         _, serial, _, issuer, validity, _, key_info, extensions = asn1.split(body)
         _, _, common_name = asn1.split(issuer)
         _, text = asn1.split(asn1.content_of(common_name))
-        cluster = asn1.content_of(text).decode("ascii")
-        if not is_name(cluster):
-            raise ValueError("no cluster name")
+        member = asn1.content_of(text).decode("ascii")
+        if not is_member_name(member):
+            raise ValueError("no member's name")
         not_before, not_after = map(asn1.read_time, asn1.split(validity))
         algorithm, _ = asn1.split(key_info)
         if algorithm != asn1.ED25519:
@@ -289,7 +277,7 @@ class _Fields(NamedTuple):
         except InvalidKey as error:
             raise InvalidCertificate(str(error)) from error
         listed = asn1.split(asn1.content_of(extensions))
-        return cls(body, asn1.read_number(serial), cluster, (not_before, not_after), key, listed)
+        return cls(body, asn1.read_number(serial), member, (not_before, not_after), key, listed)
 
     @property
     def validity_ns(self) -> tuple[int, int]:

@@ -12,6 +12,11 @@ def sha256(data: bytes) -> bytes:
     return hashlib.sha256(data).digest()
 
 
+def fingerprint(digest: bytes) -> str:
+    """The first 160 bits for people to compare, in groups: so many that nobody can make two things with the same."""
+    return digest[:20].hex(" ", 2)
+
+
 def tagged(tag: bytes, *parts: bytes) -> bytes:
     """SHA-256 bound to a purpose and to the borders of its parts.
 

@@ -1,4 +1,4 @@
-"""The list of revoked certificates: a standard CRL, signed by the cluster's CA.  RFC 5280 §5
+"""The list of revoked certificates: a standard CRL, signed by a member's CA.  RFC 5280 §5
 
 `verify_revocations` is a pure function of its arguments, like `verify_certificate`, and accepts exactly the shape that
 the CA writes.  A list's number says which of two lists is newer; the dates are for other tools.
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from bft_crypto import asn1
-from bft_crypto.certificates import Authority, InvalidCertificate, malformed_is_invalid, read_authority
+from bft_crypto.certificates import Authority, InvalidCertificate, malformed_is_invalid
 
 REVOCATIONS_BYTES_MAX = 128 * 1024  # about 3300 certificates
 
@@ -23,16 +23,15 @@ class RevocationList:
 
 
 @lru_cache(maxsize=4)  # a client that sends one list again and again costs little
-def verify_revocations(der: bytes, ca_der: bytes) -> RevocationList:
-    """The list `der`, proven to be signed by the CA `ca_der`.
+def verify_revocations(der: bytes, authority: Authority) -> RevocationList:
+    """The list `der`, proven to be signed by the CA.
 
     Deterministic: the same arguments give the same verdict everywhere.  Raises InvalidCertificate, and nothing else,
     whatever the bytes.
     """
     if len(der) > REVOCATIONS_BYTES_MAX:
         raise InvalidCertificate(f"the list of revoked certificates is larger than {REVOCATIONS_BYTES_MAX} bytes")
-    authority = read_authority(ca_der)
-    # The signature comes first: after the check, only bytes that the cluster's CA wrote are read.
+    # The signature comes first: after the check, only bytes that the CA wrote are read.
     if not asn1.is_signed_by(der, authority.public_raw):
         raise InvalidCertificate("the list of revoked certificates is not issued by this CA")
     with malformed_is_invalid("list of revoked certificates"):
@@ -52,7 +51,7 @@ def _read(der: bytes, authority: Authority) -> RevocationList:
     expected = asn1.sequence(
         asn1.integer(1),  # version 2
         asn1.ED25519,
-        asn1.name(authority.cluster, unit="ca"),
+        asn1.name(authority.member, unit="ca"),
         asn1.time(asn1.read_time(this_update)),
         asn1.time(asn1.read_time(next_update)),
         asn1.sequence(*entries) if entries else b"",

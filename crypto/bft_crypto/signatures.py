@@ -8,6 +8,7 @@ Every part before the payload has a fixed or a stated length, so two different i
 """
 
 from dataclasses import dataclass, field
+from enum import IntEnum
 
 from bft_crypto.keys import PrivateKey
 from bft_crypto.verifier import verify as verify_raw
@@ -15,6 +16,14 @@ from bft_crypto.verifier import verify as verify_raw
 _TAG = b"bft-signature-v1\0"
 _CLUSTER_BYTES_MAX = 2**16 - 1
 _EPOCH_MAX = 2**64 - 1
+
+
+class MemberStatement(IntEnum):
+    """The kinds under which a member signs outside the protocol; no message has the same kind."""
+
+    POSSESSION = 252  # by a replica's key: the member holds the key
+    CARD = 253  # by the administrator's key
+    APPROVAL = 254  # by the administrator's key: of a proposal's digest
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,8 +1,10 @@
-"""TLS contexts: both sides certified by the cluster's CA, and protocol connections with TLS 1.3 only.
+"""TLS contexts: both sides certified by a member's CA, and protocol connections with TLS 1.3 only.
 
-Protocol connections do not check host names, on purpose.  A peer is identified by the URI in its certificate and, if it
-is a replica, by the key pinned in the configuration; the caller compares both (`peer_certificate`) before the first
-application byte.  A host name would add nothing and would stop a replica that moves to another address.
+The handshake proves that the peer holds the key in its certificate.  Before the first application byte the caller
+checks the issuer (`verify_issued`) and, for a replica, the key that the members pinned.  A host name would add nothing.
+
+OpenSSL also checks a dialler's chain and time, but not a listener's.  So a dialler that knows none of the present CAs
+can still read the epoch-change proofs that introduce the CAs; a proof counts whoever sends it.
 
 In TLS 1.3 a client's handshake ends before the server has judged the client's certificate.  So a refused client
 connects, and fails at its first read.  No application byte passes.
@@ -11,35 +13,40 @@ Sessions are not resumed: every connection proves its certificate anew.
 """
 
 import ssl
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from bft_crypto.certificates import Certificate, InvalidCertificate, authority_of_pem, verify_issued
+from bft_crypto.certificates import Authority, InvalidCertificate
 from bft_crypto.files import UnsafeFile, read_secret
 from bft_crypto.keys import InvalidKey
 
 _POST_QUANTUM_OPENSSL: Final = (3, 5)  # from this version on, the default key exchange is X25519MLKEM768
 
 
-def server_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
-    """Context of a listening protocol port: clients must hold a certificate of `ca`.
+def server_context(*, certificate: Path, key: Path, authorities: Iterable[Authority]) -> ssl.SSLContext:
+    """Context of a listening protocol port: clients must hold a certificate of one of the `authorities`.
 
     Raises InvalidKey, InvalidCertificate or OSError.
     """
-    return _mutual(_context(ssl.PROTOCOL_TLS_SERVER), certificate, key, ca)
+    return _listening(_context(ssl.PROTOCOL_TLS_SERVER), certificate, key, authorities)
 
 
-def client_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
-    """Context of an outgoing protocol connection: the server must hold a certificate of `ca`.
+def client_context(*, certificate: Path, key: Path) -> ssl.SSLContext:
+    """Context of an outgoing protocol connection; the caller must verify `peer_certificate`.
 
     Raises InvalidKey, InvalidCertificate or OSError.
     """
-    return _mutual(_context(ssl.PROTOCOL_TLS_CLIENT), certificate, key, ca)
+    context = _context(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    _load_identity(context, certificate, key)
+    return context
 
 
-def etcd_server_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
-    """Context of an etcd gateway's port: clients must hold a certificate of `ca`.
+def etcd_server_context(*, certificate: Path, key: Path, authorities: Iterable[Authority]) -> ssl.SSLContext:
+    """Context of an etcd gateway's port: clients must hold a certificate of one of the `authorities`.
 
     etcd's clients are not ours, so the context takes TLS 1.2, as etcd does, and OpenSSL's own list of groups.
     Raises InvalidKey, InvalidCertificate or OSError.
@@ -49,32 +56,27 @@ def etcd_server_context(*, certificate: Path, key: Path, ca: Path) -> ssl.SSLCon
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
     context.num_tickets = 0
     context.set_alpn_protocols(["h2", "http/1.1"])
-    return _mutual(context, certificate, key, ca)
+    return _listening(context, certificate, key, authorities)
 
 
-def peer_certificate(ssl_object: ssl.SSLObject | ssl.SSLSocket) -> Certificate:
-    """The peer's certificate after a handshake in which TLS verified chain and time, judged as in a registration.
-
-    Raises InvalidCertificate: without certificate, before the handshake, or for one that is no protocol certificate.
-    """
+def peer_certificate(ssl_object: ssl.SSLObject | ssl.SSLSocket) -> bytes:
+    """The peer's certificate in DER, for `verify_issued`.  Raises InvalidCertificate if there is none, or none yet."""
     try:
         der = ssl_object.getpeercert(binary_form=True)
     except ValueError as error:
         raise InvalidCertificate("the TLS handshake is not complete") from error
     if der is None:
         raise InvalidCertificate("the peer has no certificate")
-    (ca_der,) = ssl_object.context.get_ca_certs(binary_form=True)  # `_mutual` loaded exactly one
-    return verify_issued(der, ca_der)
+    return der
 
 
-def _mutual(context: ssl.SSLContext, certificate: Path, key: Path, ca: Path) -> ssl.SSLContext:
-    context.check_hostname = False  # the identity is the URI and the pinned key, see above
+def _listening(
+    context: ssl.SSLContext, certificate: Path, key: Path, authorities: Iterable[Authority]
+) -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_STRICT
-    try:
-        context.load_verify_locations(cadata=authority_of_pem(ca.read_bytes()))
-    except InvalidCertificate as error:
-        raise InvalidCertificate(f"{ca} is no PEM certificate of a CA: {error}") from error
+    for authority in authorities:
+        context.load_verify_locations(cadata=authority.der)
     _load_identity(context, certificate, key)
     return context
 

@@ -44,12 +44,12 @@ groups:
         expr: sum(bft_store_bytes / bft_store_bytes_max > bool 0.9) > floor((count(up{job="bft"}) - 1) / 3)
         labels: {severity: warning}
         annotations:
-          summary: The store is nearly full, and a full store takes no new data. Delete something, or raise its limit with `bft rights set-store-limit`.
+          summary: The store is nearly full, and a full store takes no new data. Delete something, or raise its limit with `bft policy apply`.
       - alert: BftQuotaNearlyExhausted
         expr: sum by (scope, unit) (bft_quota_used / bft_quota_max > bool 0.9) > scalar(floor((count(up{job="bft"}) - 1) / 3))
         labels: {severity: warning}
         annotations:
-          summary: "The quota of {{ $labels.unit }} of {{ $labels.scope }} is nearly used up. Delete something there, or see `bft rights set-quota`."
+          summary: "The quota of {{ $labels.unit }} of {{ $labels.scope }} is nearly used up. Delete something there, or raise the quota with `bft policy apply`."
       - alert: BftReplicaDown
         expr: up{job="bft"} == 0
         for: 1m

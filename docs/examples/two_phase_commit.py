@@ -121,7 +121,7 @@ def _trusted(home: bytes) -> ClusterConfig:
         ReplicaEntry(replica, bytes.fromhex(key.decode()), nowhere, nowhere, nowhere)
         for replica, key in enumerate(keys.split(b","))
     )
-    return ClusterConfig(name.decode(), int(epoch), "", Path(), entries, Parameters(n=len(entries)))
+    return ClusterConfig(name.decode(), int(epoch), "", (), entries, Parameters(n=len(entries)))
 
 
 def _balance(store: ReadWriteStore, account: bytes) -> int:

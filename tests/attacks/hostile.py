@@ -19,7 +19,7 @@ from bft.codec import FrameSplitter, Hello, Limits, MessageType, Prove, Query, W
 from bft.codec.auth import KeySigner
 from bft.codec.limits import QUERY_OPERATIONS
 from bft.config import Address, ClusterConfig, load_cluster, load_replica
-from bft.governance.pending_commands import encode_decision
+from bft.governance.pending_commands import CommandKind, encode_decision
 from bft.node import identity as replica_identity
 from bft.protocol.messages import Outcome, Request, RequestKind
 from bft.protocol.parameters import SECOND
@@ -151,7 +151,7 @@ class Tenant:
 
     def __init__(self, directory: Path, name: str, tasks: asyncio.TaskGroup, relayer: Relayer | None) -> None:
         self._cluster = cluster = load_cluster(directory)
-        self._identity = identity = load_identity(directory / "clients" / name, cluster)
+        self._identity = identity = load_identity(directory / "clients" / name)
         self._signer = KeySigner(identity.key, cluster.domain)
         self._limits = Limits.of(cluster.parameters)
         self._tasks, self._relayer = tasks, relayer
@@ -249,7 +249,8 @@ class Tenant:
     async def administrator(self) -> None:
         """Propose an upgrade in a session that the tenant's registrations end before the backups see the batch."""
         session, most = await self.registers(), self._cluster.parameters.sessions_per_client_max
-        upgrade = encode_decision("propose", int(RequestKind.UPGRADE), str(self._cluster.versions).encode(), SECOND)
+        versions, now_ns = str(self._cluster.versions).encode(), time.time_ns()
+        upgrade = encode_decision("propose", int(CommandKind.UPGRADE), versions, now_ns, now_ns + SECOND, bytes(64))
         registrations = [self._registration(time.time_ns()) for _ in range(most)]
         ends_the_batch = self._frame(session, 1, (bytes(self._cluster.parameters.batch_bytes_max),))
         proposal = self._frame(session, 2, (upgrade,), RequestKind.PROPOSAL)

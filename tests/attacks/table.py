@@ -14,7 +14,7 @@ class Attack:
     primary: str = ""  # the behaviour of replica 0, from `replicas.BEHAVIOURS`
     backup: str = ""  # the behaviour of replica 3
     relays: str = ""  # replica 3 does not run, and its key sends the requests that `hostile.RELAYS` makes
-    administrators: bool = False  # the victim and its two neighbours are administrators, and two of them decide
+    administrators: bool = False  # the victim and its two neighbours have admin certificates
 
     @property
     def faulty(self) -> int | None:

@@ -15,10 +15,12 @@ from typing import Any, Final, cast
 
 import bft
 from bft.ops import launcher
+from bft.ops.founding import Terms, create_cluster
 from bft.ops.observation import fetch_json
 from bft.ops.ports import free_base_port
-from bft.ops.provisioning import Plan, create_cluster
+from bft.ops.provisioning import MemberPlan
 from bft.protocol.parameters import SECOND
+from bft_crypto.certificates import Role
 from tests.attacks.neighbours import PATIENCE_S, VALUE, keys_of
 from tests.attacks.table import ATTACKS, VICTIM
 from tests.e2e.harness import ENVIRONMENT, ROOT
@@ -44,12 +46,10 @@ class Target:
         self.directory, self._name = directory, name
         self.attack = attack = ATTACKS[name]
         names = [VICTIM, *attack.ordinary_names, *attack.hostile_names]
-        deciding = names if attack.administrators else []
-        plan = Plan(base_port=free_base_port(4), administrators=deciding, threshold=2 if deciding else 0)
-        self._cluster = create_cluster(directory, plan)
+        self._cluster = create_cluster(directory, MemberPlan(base_port=free_base_port(4)), Terms())
         self.bound_s = BOUND_TIMEOUTS * self._cluster.parameters.request_timeout_ns / SECOND
-        for client in [] if deciding else names:
-            add_client(directory, client)
+        for client in names:
+            add_client(directory, client, Role.ADMIN if attack.administrators else Role.CLIENT)
         self.replicas = [directory / f"replica-{number}" for number in range(4)]
         self.correct = [replica for number, replica in enumerate(self.replicas) if number != attack.faulty]
 

@@ -23,7 +23,7 @@ from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft.ops import launcher
 from bft_crypto import tls
-from bft_crypto.certificates import Role
+from bft_crypto.certificates import Certificate, Role
 from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, kill, load, read_back, wait_until
 
 pytestmark = pytest.mark.e2e
@@ -224,7 +224,7 @@ def test_garbage_without_tls_is_counted_and_harms_nobody(shared: Cluster) -> Non
 def test_a_bad_frame_of_a_certified_client_is_counted_and_harms_nobody(shared: Cluster, frame: bytes) -> None:
     config = load_cluster(shared.directory)
     config_dir = shared.directory / "clients" / "default"
-    context = tls.client_context(certificate=config_dir / "client.crt", key=config_dir / "client.key", ca=config.ca)
+    context = tls.client_context(certificate=config_dir / "client.crt", key=config_dir / "client.key")
     hello = encode_frame(Hello(config.cluster, config.epoch, Role.CLIENT, "default"))
     address = config.replicas[0].client
     with (
@@ -241,8 +241,9 @@ def test_a_bad_frame_of_a_certified_client_is_counted_and_harms_nobody(shared: C
 def test_a_bad_frame_of_a_certified_replica_is_counted_and_harms_nobody(shared: Cluster, frame: bytes) -> None:
     config = load_cluster(shared.directory)
     config_dir = shared.replica(3)
-    context = tls.client_context(certificate=config_dir / "replica.crt", key=config_dir / "replica.key", ca=config.ca)
-    hello = encode_frame(Hello(config.cluster, config.epoch, Role.REPLICA, "3"))
+    context = tls.client_context(certificate=config_dir / "replica.crt", key=config_dir / "replica.key")
+    name = Certificate.from_pem((config_dir / "replica.crt").read_bytes()).subject_identity.name
+    hello = encode_frame(Hello(config.cluster, config.epoch, Role.REPLICA, name))
     address = config.replicas[0].peer
     with (
         socket.create_connection((address.host, address.port)) as plain,
@@ -258,11 +259,13 @@ def test_the_client_of_another_ca_is_told_in_one_line_and_harms_nobody(shared: C
     stranger = Cluster(tmp_path / "stranger")
     stranger.bft("cluster", "init", stranger.directory, "--replicas", "4", "--name", "stranger")
     identity = stranger.directory / "clients" / "default"
-    text = shared.bft("kv", "get", "x", "--cluster", shared.directory, "--as", identity, code=ExitCode.CONFIGURATION)
+    get = ("kv", "get", "x", "--cluster", shared.directory, "--as", identity, "--timeout", "3")
+    text = shared.bft(*get, code=ExitCode.UNAVAILABLE)  # the client has to ask: the CA could be of a later epoch
+    assert "is it for another cluster?" in text
     assert text.startswith("error: ")
     assert text.count("\n") == 1
     config = load_cluster(shared.directory)
-    context = tls.client_context(certificate=identity / "client.crt", key=identity / "client.key", ca=config.ca)
+    context = tls.client_context(certificate=identity / "client.crt", key=identity / "client.key")
     address = config.replicas[0].client
     with (
         contextlib.suppress(OSError),

@@ -49,7 +49,7 @@ def prepare(cluster: Cluster) -> ClusterConfig:
         service_options={"history_seconds": 86_400},
     )
     for config_dir in (cluster.directory, *(cluster.replica(replica) for replica in range(cluster.n))):
-        (config_dir / "cluster.toml").write_text(config.dump(ca="ca.crt"))
+        (config_dir / "cluster.toml").write_text(config.dump())
     for name in CLIENTS:
         cluster.bft("ca", "issue", cluster.directory, name)
     return config
@@ -242,7 +242,7 @@ async def client_lines(config: ClusterConfig, path: Path) -> AsyncIterator[list[
             stack.callback(server.close)
             lines.append(line)
             entries.append(replace(entry, client=Address("127.0.0.1", server.sockets[0].getsockname()[1])))
-        await asyncio.to_thread(path.write_text, replace(config, replicas=tuple(entries)).dump(ca="ca.crt"))
+        await asyncio.to_thread(path.write_text, replace(config, replicas=tuple(entries)).dump())
         yield lines
 
 

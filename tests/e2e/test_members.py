@@ -9,31 +9,34 @@ import pytest
 
 import bft
 from bft.client import connect
-from bft.errors import ExitCode, VerificationFailed
 from bft.ops import launcher
+from bft.ops.ports import free_base_port
 from bft.proofs.epochs import Epochs, load_epochs
-from tests.e2e.harness import Cluster, kill, load, read_back, wait_until
+from tests.e2e.harness import Cluster, kill, load, read_back, stop, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
 
 CONCURRENCY = 64
 
 
-def reconfigure(cluster: Cluster, *arguments: str, code: int = 0) -> str:
-    return cluster.bft("cluster", "reconfigure", cluster.directory, *arguments, code=code)
+def reconfigure(cluster: Cluster, *arguments: str) -> str:
+    return cluster.bft("cluster", "reconfigure", cluster.directory, *arguments)
 
 
 def addresses(cluster: Cluster) -> list[str]:
     return [str(entry.peer) for entry in load_epochs(cluster.directory).current.replicas]
 
 
-async def test_four_replicas_become_seven_and_four_again_and_no_call_fails(running: Cluster, tmp_path: Path) -> None:
+@pytest.mark.parametrize("most", [5, pytest.param(7, marks=pytest.mark.slow)])
+async def test_four_replicas_become_more_and_four_again_and_no_call_fails(
+    running: Cluster, tmp_path: Path, most: int
+) -> None:
     """A client with only the first cluster.toml finds the current replicas, and old and new receipts verify."""
     async with connect(running.directory, timeout=60.0) as client:
         first = await client.call(bft.kv.encode_put(b"first", b"1"))
         async with load(client, concurrency=CONCURRENCY) as work:
             await work.grows(by=500)
-            for count in ("7", "4"):
+            for count in (str(most), "4"):
                 await asyncio.to_thread(reconfigure, running, "--replicas", count)
                 await work.grows(by=500)
                 assert len(client.cluster.replicas) == int(count)
@@ -44,14 +47,12 @@ async def test_four_replicas_become_seven_and_four_again_and_no_call_fails(runni
 
     origin, present = Epochs(load_epochs(running.directory).configs[:1]), running.directory
     assert first.receipt.verify(origin).epoch == first.receipt.verify(present).epoch == 0
-    assert last.receipt.verify(present).epoch == 6
-    with pytest.raises(VerificationFailed, match="in epoch 6, not of"):
-        last.receipt.verify(origin)
+    assert last.receipt.verify(origin).epoch == last.receipt.verify(present).epoch == 2 * (most - 4)
 
     (running.directory / "cluster.epochs").rename(tmp_path / "away")
     async with connect(running.directory, timeout=60.0) as client:
         assert await client.get(b"last")
-        assert client.cluster.epoch == 6
+        assert client.cluster.epoch == 2 * (most - 4)
     await asyncio.to_thread(wait_until, (running.directory / "cluster.epochs").exists)
 
 
@@ -90,6 +91,19 @@ async def test_replicas_that_are_killed_while_an_epoch_ends_go_on_in_one_of_the_
     await asyncio.to_thread(wait_until, lambda: running.status()["tolerates"] == 1)
 
 
-def test_a_command_that_names_no_possible_change_is_refused_with_the_reason(running: Cluster) -> None:
-    assert "how many --replicas" in reconfigure(running, code=ExitCode.USAGE)
-    assert "replicas 0 to 3" in reconfigure(running, "--replace", "4", code=ExitCode.USAGE)
+@pytest.mark.slow
+def test_seven_replicas_of_which_two_are_lost_are_healed(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path / "c", n=7)
+    cluster.bft("cluster", "init", cluster.directory, "--replicas", "7", "--base-port", str(free_base_port(9)))
+    try:
+        cluster.up("--timeout", "120")
+        for lost in (2, 5):
+            kill(cluster, lost)
+            shutil.rmtree(cluster.replica(lost))
+        cluster.bft("kv", "put", "still", "working", "--cluster", cluster.directory)
+        for lost in (2, 5):
+            reconfigure(cluster, "--replace", str(lost))
+        wait_until(lambda: cluster.status()["tolerates"] == 2)
+        assert cluster.bft("kv", "get", "still", "--cluster", cluster.directory) == "working"
+    finally:
+        stop(cluster)

@@ -26,10 +26,11 @@ def test_a_raised_limit_outlives_a_restart_a_new_replica_and_a_restore(tmp_path:
         cluster.up()
         for key in "ab":
             cluster.bft("kv", "put", key, VALUE, *at)
-        assert "bft rights set-store-limit" in cluster.bft("kv", "put", "c", VALUE, *at, code=ExitCode.FAILED)
-        cluster.bft("rights", "set-store-limit", "--mib", "2", *at)
+        assert "bft policy apply" in cluster.bft("kv", "put", "c", VALUE, *at, code=ExitCode.FAILED)
+        (tmp_path / "policy.toml").write_text(cluster.bft("policy", "show", *at).replace("1 MiB", "2 MiB"))
+        cluster.bft("policy", "apply", tmp_path / "policy.toml", *at)
         cluster.bft("kv", "put", "c", VALUE, *at)
-        assert json.loads(cluster.bft("rights", "show", "--json", *at))["store_bytes_max"] == 2 << 20
+        assert json.loads(cluster.bft("policy", "show", "--json", *at))["store_limit"] == "2 MiB"
 
         cluster.bft("cluster", "restart", cluster.directory, "--together")
         cluster.bft("cluster", "reconfigure", cluster.directory, "--replace", "2")

@@ -61,3 +61,9 @@ def test_a_replica_without_the_new_version_stops_after_the_upgrade_and_goes_on_w
     cluster.up("--replica", "3")
     cluster.bft("cluster", "down", cluster.directory, "--replica", "1")  # now every quorum needs replica 3
     assert "rules 2" in call()
+
+    install(1)  # the command asks the new replica itself, so the machine makes no difference
+    replace = ("cluster", "reconfigure", cluster.directory, "--replace", "1")
+    assert "version 1.2, and the new replica at" in cluster.bft(*replace, code=ExitCode.OUTDATED)
+    assert cluster.status()["epoch"] == 0
+    assert launcher.find(cluster.directory / "replica-1-new") is None

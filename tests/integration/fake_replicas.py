@@ -21,8 +21,7 @@ from bft.protocol.messages import (
     RequestKind,
 )
 from bft.service.results import encode_ok
-from bft_crypto import tls
-from bft_crypto.certificates import Role, Subject
+from tests.integration.harness import replica_identity
 
 SESSION = 77
 
@@ -89,6 +88,7 @@ class FakeReplicas:
         self.bundles: list[Request] = []
         self.deaf: set[int] = set()  # replicas that take no request
         self.received = [0] * n  # requests, by replica
+        self.proofs = [b""] * n  # the epoch-change proofs that each replica shows to a client of an earlier epoch
         self._directory = directory
         self._cluster = cluster
         self._homes = homes or range(n)  # whose key and certificate each replica uses
@@ -119,17 +119,24 @@ class FakeReplicas:
         self._servers[replica].close()
 
     async def _listen(self, replica: int) -> None:
-        home = self._directory / f"replica-{self._homes[replica]}"
-        context = tls.server_context(
-            certificate=home / "replica.crt", key=home / "replica.key", ca=self._directory / "ca" / "ca.crt"
-        )
+        own = replica_identity(self._directory, self._homes[replica], self._cluster)
         limits = Limits.of(self._cluster.parameters)
-        own = Subject(self._cluster.cluster, Role.REPLICA, str(self._homes[replica]))
-        settings = ConnectionSettings(self._cluster.domain, own, limits, limits.client, waiting_bytes_max=1 << 20)
+        settings = ConnectionSettings(
+            self._cluster,
+            own.subject,
+            limits,
+            limits.client,
+            waiting_bytes_max=1 << 20,
+            epoch_proofs_since=lambda _: self.proofs[replica],
+        )
         port = _Port(self, replica, limits)
         address = self._cluster.replicas[replica].client
         server = await asyncio.get_running_loop().create_server(
-            lambda: Connection(port, settings), address.host, address.port, ssl=context, ssl_shutdown_timeout=0.2
+            lambda: Connection(port, settings),
+            address.host,
+            address.port,
+            ssl=own.server_context,
+            ssl_shutdown_timeout=0.2,
         )
         self._servers.append(server)
 

@@ -10,23 +10,30 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
+from bft.client import connect
+from bft.client.admin import Admin
+from bft.client.identity import ClientIdentity, load_identity
 from bft.codec import FrameSplitter, Hello, Limits, MessageType, QueryAnswer, WatchAnswer, decode_body, encode_frame
 from bft.codec.auth import KeySigner
-from bft.config import Address, ClusterConfig, ReplicaConfig, ReplicaEntry, dump_replica, load_replica
+from bft.config import Address, ClusterConfig, Member, ReplicaConfig, ReplicaEntry, dump_replica, load_replica
 from bft.core.effects import Effect
 from bft.core.events import Event, Instant
 from bft.core.replica import Replica
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import Policy
 from bft.kv import decode_get, encode_get
 from bft.node import Node
+from bft.node.identity import OwnIdentity
+from bft.node.identity import load_identity as load_replica_identity
 from bft.ops.ports import free_base_port
 from bft.protocol.messages import Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
 from bft.service.results import Ok, decode_result
 from bft.storage.directory import begin
-from bft_crypto import tls
 from bft_crypto.ca import CertificateAuthority
-from bft_crypto.certificates import Role, der_of_pem
+from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey
+from bft_crypto.names import OWNER, prefix_of
 
 KEY_VALUE = "bft.kv:KeyValue"
 
@@ -36,44 +43,106 @@ def make_cluster(
     n: int = 4,
     *,
     name: str = "test-0badcafe",
+    members: Sequence[str] = (OWNER,),
+    threshold: int = 1,
+    policy: Policy | None = None,
     service: str = KEY_VALUE,
     service_options: Any = None,
     durability: str = "fsync",
     **parameters: Any,
 ) -> ClusterConfig:
-    """Write the files of a cluster with one client, `clients/test`."""
-    authority = CertificateAuthority.create(directory / "ca", name)
-    keys = [PrivateKey.generate() for _ in range(n)]
+    """Write the files of a cluster whose members take turns to run the replicas, `replica-0` and so on.
+
+    Each member has the clients `test` and `admin`, and keeps its keys and clients in `home_of`.
+    """
     base = free_base_port(n, apart=n)
     addresses = [Address("127.0.0.1", port) for port in range(base, base + 3 * n)]
-    entries = tuple(ReplicaEntry(i, key.public.raw, *addresses[3 * i : 3 * i + 3]) for i, key in enumerate(keys))
-    ca = directory / "ca" / "ca.crt"
+    founders = tuple(make_member(directory, member) for member in sorted(members))
+    entries = tuple(
+        make_replica(directory, i, members[i % len(members)], addresses[3 * i : 3 * i + 3], durability=durability)
+        for i in range(n)
+    )
     limits = Parameters(n=n, **parameters)
-    cluster = ClusterConfig(name, 0, service, ca, entries, limits, service_options or {})
-    (directory / "cluster.toml").write_text(cluster.dump(ca="ca/ca.crt"))
-    for i, key in enumerate(keys):
-        home = directory / f"replica-{i}"
-        home.mkdir()
-        (home / "cluster.toml").write_text(cluster.dump(ca="ca.crt"))
-        (home / "ca.crt").write_bytes(authority.pem)
-        (home / "replica.crt").write_bytes(authority.issue_replica(i, key.public, ["127.0.0.1"]))
-        key.save(home / "replica.key")
-        (home / "replica.toml").write_text(dump_replica(i, durability=durability, log_level="warning"))
-        begin(home)
-    add_client(directory, "test")
+    cluster = ClusterConfig(
+        name, 0, service, founders, entries, limits, service_options or {}, threshold, policy=policy or Policy()
+    )
+    homes = [home_of(directory, member) for member in members] + [directory / f"replica-{i}" for i in range(n)]
+    for home in {directory, *homes}:
+        (home / "cluster.toml").write_text(cluster.dump())
     return cluster
 
 
-def add_client(directory: Path, name: str) -> None:
+def home_of(directory: Path, member: str) -> Path:
+    """The directory of a member: the cluster's own for `owner`, and otherwise one with the member's name."""
+    return directory / prefix_of(member)
+
+
+def make_member(directory: Path, name: str) -> Member:
+    """Write a member's CA, administrator's key and clients."""
+    home = home_of(directory, name)
+    authority, key = CertificateAuthority.create(home / "ca", name), PrivateKey.generate()
+    key.save(home / "administrator.key")
+    add_client(home, "test")
+    add_client(home, "admin", Role.ADMIN)
+    return Member(name, key.public.raw, (authority.public,))
+
+
+def make_replica(
+    directory: Path, number: int, member: str, addresses: Sequence[Address], *, durability: str
+) -> ReplicaEntry:
+    """Write all files of a replica but cluster.toml."""
+    home = directory / f"replica-{number}"
+    home.mkdir()
+    key = give_new_key(directory, number, member)
+    (home / "replica.toml").write_text(dump_replica(number, durability=durability, log_level="warning"))
+    begin(home)
+    peer, client, admin = addresses
+    return ReplicaEntry(number, key.public.raw, peer, client, admin, member)
+
+
+def add_client(directory: Path, name: str, role: Role = Role.CLIENT) -> None:
+    """`directory` is a member's, and `name` is without the member's prefix."""
     key = PrivateKey.generate()
     home = directory / "clients" / name
     home.mkdir(parents=True)
-    (home / "client.crt").write_bytes(CertificateAuthority.load(directory / "ca").issue_client(name, key.public))
+    (home / "client.crt").write_bytes(CertificateAuthority.load(directory / "ca").issue_client(name, key.public, role))
     key.save(home / "client.key")
 
 
 def replica_config(directory: Path, replica: int, **changes: Any) -> ReplicaConfig:
     return replace(load_replica(directory / f"replica-{replica}", {}), **changes)
+
+
+def identity_of(directory: Path, name: str) -> ClientIdentity:
+    return load_identity(directory / "clients" / name)
+
+
+def replica_identity(directory: Path, replica: int, cluster: ClusterConfig | None = None) -> OwnIdentity:
+    """A replica's key, name and TLS contexts, whether or not the key is pinned; by default for the first epoch."""
+    config = replica_config(directory, replica)
+    return load_replica_identity(replace(config, cluster=cluster or config.cluster), is_pinned=False)
+
+
+def give_new_key(directory: Path, replica: int, member: str = OWNER) -> PrivateKey:
+    """Replace a replica's key and certificate by new ones of the member's CA, which nobody has approved."""
+    key, home = PrivateKey.generate(), directory / f"replica-{replica}"
+    (home / "replica.key").unlink(missing_ok=True)
+    key.save(home / "replica.key")
+    authority = CertificateAuthority.load(home_of(directory, member) / "ca")
+    (home / "replica.crt").write_bytes(authority.issue_replica(key.public))
+    return key
+
+
+async def decide(directory: Path, kind: CommandKind, command: bytes, members: Sequence[str] = (OWNER,)) -> None:
+    """The first member proposes an admin command and the others approve, after which the command must be applied."""
+    proposal = None
+    for home in [home_of(directory, member) for member in members]:
+        key = PrivateKey.load(home / "administrator.key")
+        async with connect(home, identity="admin", timeout=60) as client:
+            admin = Admin(client)
+            proposal = await (admin.propose(kind, command, key) if proposal is None else admin.approve(proposal, key))
+    assert proposal is not None
+    assert isinstance(decode_result(proposal.outcome), Ok), proposal.outcome
 
 
 EffectsFilter = Callable[[list[Effect], Instant], list[Effect]]
@@ -133,14 +202,12 @@ class RawClient:
     """One session; sends each request to all replicas and accepts f+1 equal outcomes."""
 
     def __init__(self, directory: Path, cluster: ClusterConfig, name: str = "test") -> None:
-        home = directory / "clients" / name
-        self.name = name
+        identity = identity_of(directory, name)
         self.cluster = cluster
-        self.key = PrivateKey.load(home / "client.key")
-        self.certificate = der_of_pem((home / "client.crt").read_bytes())
-        self.context = tls.client_context(
-            certificate=home / "client.crt", key=home / "client.key", ca=directory / "ca" / "ca.crt"
-        )
+        self.subject = identity.subject
+        self.key = identity.key
+        self.certificate = identity.certificate
+        self.context = identity.context
         self.signer = KeySigner(self.key, cluster.domain)
         self.limits = Limits.of(cluster.parameters)
         self.session = 0
@@ -170,7 +237,7 @@ class RawClient:
                 reader, writer = await asyncio.open_connection(address.host, address.port, ssl=self.context)
             except OSError:
                 continue
-            hello = Hello(self.cluster.cluster, self.cluster.epoch, Role.CLIENT, self.name)
+            hello = Hello(self.cluster.cluster, self.cluster.epoch, self.subject.role, self.subject.name)
             writer.write(encode_frame(hello))
             self.writers[replica] = writer
             self.tasks.append(asyncio.ensure_future(self._read(replica, reader)))

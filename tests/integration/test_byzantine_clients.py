@@ -12,6 +12,7 @@ from bft.kv import encode_put
 from bft.protocol.messages import Authenticated, Request
 from bft.scheduling.request_pool import ENTRY_BYTES
 from bft.sim.byzantine_clients import NAMES, ClientContext, parse
+from bft.sim.members import Members
 from bft_crypto.ca import CertificateAuthority
 from tests.integration.harness import RawClient, add_client, make_cluster, running_cluster
 
@@ -34,6 +35,8 @@ def context_of(mallory: RawClient, heard: list[Authenticated[Request]], revocati
         session=mallory.session,
         number=mallory.number + 1,
         heard=heard,
+        members=Members(),
+        register_new_name=lambda: heard[-1],  # a connection has one name, so a request of another name will do
     )
 
 

@@ -18,6 +18,8 @@ import pytest
 import bft
 from bft.client import Client
 from bft.client.admin import Admin
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft_crypto.keys import PrivateKey
 from tests.integration.harness import add_client, make_cluster
 from tests.integration.test_sdk_nodes import cluster_on_a_thread
 
@@ -89,23 +91,28 @@ def test_every_public_method_has_an_example_that_does_what_it_says(home, name):
     text = inspect.cleandoc(METHODS[name].__doc__ or "")
     assert ">>>" in text
     examples = doctest.DocTestParser().get_examples(text)
+    identity = "admin" if METHODS[name].__module__ == Admin.__module__ else "default"
+    administrator = PrivateKey.load(home / "mycluster" / "administrator.key")
 
     async def run_all() -> None:
-        async with bft.connect(home / "mycluster", timeout=60) as client:
+        async with bft.connect(home / "mycluster", identity=identity, timeout=60) as client:
             for key in [key async for key, _ in client.scan()]:
                 await client.delete(key)
-            await asyncio.wait_for(run_examples(client, examples), 100)
+            await asyncio.wait_for(run_examples(client, administrator, examples), 100)
 
     asyncio.run(run_all())
 
 
-async def run_examples(client: Client, examples: list[doctest.Example]) -> None:
+async def run_examples(client: Client, key: PrivateKey, examples: list[doctest.Example]) -> None:
     """As doctest would at a prompt that awaits."""
     told: list[str] = []
     names: dict[str, object] = {
         "client": client,
         "admin": Admin(client),
+        "key": key,
         "bft": bft,
+        "CommandKind": CommandKind,
+        "PendingCommand": PendingCommand,
         "print": lambda *words: told.append(" ".join(map(str, words))),
     }
     for example in examples:

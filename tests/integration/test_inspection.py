@@ -8,17 +8,14 @@ import pytest
 
 from bft.cli import main
 from bft.client.admin import BadResponse, inspect
-from bft.client.identity import load_identity
 from bft.errors import ExitCode
 from bft.ops import observation
 from bft.ops.directory import ClusterDirectory
-from tests.integration.harness import make_cluster, running_cluster
-from tests.integration.test_state_reader import administrator
+from tests.integration.harness import identity_of, make_cluster, running_cluster
 
 
 async def test_the_status_comes_over_the_clients_port_with_an_administrators_certificate(tmp_path):
     cluster = make_cluster(tmp_path)
-    administrator(tmp_path)
     async with running_cluster(tmp_path):
         elsewhere = tmp_path / "elsewhere"
         elsewhere.mkdir()
@@ -34,22 +31,23 @@ async def test_the_status_comes_over_the_clients_port_with_an_administrators_cer
 async def test_no_client_reads_the_status(tmp_path):
     cluster = make_cluster(tmp_path)
     async with running_cluster(tmp_path):
-        client = load_identity(tmp_path / "clients" / "test", cluster)
+        client = identity_of(tmp_path, "test")
         with pytest.raises(BadResponse, match="administrator"):
             await inspect(cluster, 0, client)
 
 
 async def test_a_replica_in_the_place_of_another_is_not_taken_for_it(tmp_path):
     cluster = make_cluster(tmp_path)
-    who = load_identity(administrator(tmp_path), cluster)
+    who = identity_of(tmp_path, "admin")
     async with running_cluster(tmp_path):
         misled = replace(cluster.replicas[0], client=cluster.replicas[1].client)
-        with pytest.raises(BadResponse, match="replica/1 answers there"):
+        with pytest.raises(BadResponse, match=f"replica/{cluster.replica_keys[1].hex()[:8]} answers there"):
             await inspect(replace(cluster, replicas=(misled, *cluster.replicas[1:])), 0, who)
 
 
 async def test_a_client_is_not_told_that_a_cluster_is_dead_which_only_administrators_see(tmp_path, capsys):
     make_cluster(tmp_path)
+    shutil.rmtree(tmp_path / "clients" / "admin")
     for replica in range(4):
         shutil.rmtree(tmp_path / f"replica-{replica}")
     for command in (["cluster", "status"], ["doctor"], ["evidence", "list"]):

@@ -5,25 +5,28 @@ import threading
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import pytest
 
 from bft.client import connect
-from bft.client.admin import Admin
 from bft.config import ReplicaConfig, load_cluster
+from bft.config.cards import Card, CardReplica
 from bft.core import effects as fx
 from bft.core.effects import Effect
 from bft.core.events import Instant
+from bft.governance.pending_commands import CommandKind
 from bft.kv import encode_put
 from bft.messagepack import pack
 from bft.node import Node
 from bft.node.node import NextEpoch
 from bft.node.run import serve
-from bft.proofs.epochs import Epochs, ReplicaChange, make_epoch_proof
-from bft.protocol.messages import Checkpoint, Request, RequestKind, StableCheckpoint
+from bft.proofs.changes import Change
+from bft.proofs.epochs import Epochs, make_epoch_proof
+from bft.protocol.messages import Checkpoint, StableCheckpoint
 from bft.storage.directory import LOST
-from bft_crypto.ca import CertificateAuthority
-from tests.integration.harness import Filtered, RawClient, make_cluster, replica_config, running
+from bft_crypto.keys import PrivateKey
+from tests.integration.harness import Filtered, decide, make_cluster, replica_config, running
 from tests.integration.test_node import until
 from tests.unit.storage.test_snapshot import before_each_commit
 
@@ -38,6 +41,13 @@ def tell_only_replica_0(effects: list[Effect], _: Instant) -> list[Effect]:
         elif not isinstance(message, StableCheckpoint):
             told.append(effect)
     return told
+
+
+def keeping(directory: Path, *replicas: int) -> bytes:
+    """The change after which the only member runs these of its replicas."""
+    cluster, key = load_cluster(directory), PrivateKey.load(directory / "administrator.key")
+    staying = [CardReplica.of(cluster.replicas[number]) for number in replicas]
+    return Change(1, card=Card.signed(cluster.members[0], staying, key, made_ns=0)).encode()
 
 
 async def ending(node: Node) -> NextEpoch:
@@ -58,18 +68,12 @@ async def test_a_replica_saves_the_last_state_of_an_epoch_before_it_follows_othe
     """
     may_save = threading.Event()
     before_each_commit(monkeypatch, may_save.wait)
-    cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
+    make_cluster(tmp_path, checkpoint_interval=4, window=8)
     make_replica = partial(Filtered, tell_only_replica_0)
     nodes = [Node(replica_config(tmp_path, replica), make_replica=make_replica) for replica in range(4)]
     endings = [asyncio.ensure_future(ending(node)) for node in nodes]
-    async with RawClient(tmp_path, cluster) as client:
-        await client.register()
-        change = ReplicaChange(3, None, 0)
-        order = CertificateAuthority.load(tmp_path / "ca").change_replica(0, change.digest, until_ns=1 << 62)
-        operation = order + change.encode()
-        kind = RequestKind.CHANGE_REPLICA
-        await client.submit(Request(client.key.public.raw, client.session, 1, 0, kind, (operation,)))
-        await until(lambda: all(node.core.is_over for node in nodes) and nodes[0].core.stable.seq == 4)
+    await decide(tmp_path, CommandKind.MEMBERS, keeping(tmp_path, 0, 1, 2))
+    await until(lambda: all(node.core.is_over for node in nodes) and nodes[0].core.stable.seq == 4)
     state = nodes[0]._state.snapshot_at(4)
     assert state is not None
     for node in nodes:
@@ -122,9 +126,7 @@ async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_
             await until(lambda: all(node.core.asked_before(9) for node in old))
         for _ in range(8):
             await client.put(b"before", b"1")
-        change = ReplicaChange(3, None, 0)
-        order = CertificateAuthority.load(tmp_path / "ca").change_replica(0, change.digest, until_ns=1 << 62)
-        await Admin(client).change_replica(order + change.encode())
+        await decide(tmp_path, CommandKind.MEMBERS, keeping(tmp_path, 0, 1, 2))
         found = await asyncio.gather(*endings)
         await until(lambda: client.cluster.epoch == 1)
 

@@ -182,11 +182,8 @@ def break_service(home: Path) -> None:
     edit(home / "cluster.toml", "kv:KeyValue", "kv:Nothing")
 
 
-def break_ca(home: Path) -> None:
-    other = home / "other"
-    other.mkdir()
-    make_cluster(other)
-    (home / "ca.crt").write_bytes((other / "ca" / "ca.crt").read_bytes())
+def swap_certificate(home: Path) -> None:
+    (home / "replica.crt").write_bytes((home.parent / "clients" / "test" / "client.crt").read_bytes())
 
 
 def break_certificate(home: Path) -> None:
@@ -202,7 +199,7 @@ def break_cluster(home: Path) -> None:
 
 
 def upgrade_cluster(home: Path) -> None:
-    edit(home / "cluster.toml", 'ca = "ca.crt"', 'ca = "ca.crt"\nexecution = "2.1"')
+    edit(home / "cluster.toml", "threshold = 1", 'threshold = 1\nexecution = "2.1"')
 
 
 def damage_data(home: Path) -> None:
@@ -214,9 +211,9 @@ def damage_data(home: Path) -> None:
     [
         (break_key, ExitCode.CONFIGURATION, 'unknown key "log_levle"; did you mean "log_level"?'),
         (break_service, ExitCode.CONFIGURATION, "has no Nothing"),
-        (break_ca, ExitCode.CONFIGURATION, "must be the CA that issued it"),
+        (swap_certificate, ExitCode.CONFIGURATION, "is the certificate of a client, not of a replica"),
         (break_key_mode, ExitCode.CONFIGURATION, "run chmod 600"),
-        (break_cluster, ExitCode.CONFIGURATION, "is the certificate of replica 0, not of replica 1"),
+        (break_cluster, ExitCode.CONFIGURATION, "holds another key than cluster.toml pins for replica 1"),
         (break_certificate, ExitCode.ENVIRONMENT, "replica.crt: No such file or directory"),
         (upgrade_cluster, ExitCode.OUTDATED, "executes by version 2.1, this replica knows 1.1: install a newer bft"),
         (damage_data, ExitCode.DATA_DIRECTORY, "damaged at byte 0: not a WAL file, or its header"),
@@ -249,4 +246,4 @@ def test_a_port_in_use_is_said_in_one_line(tmp_path, port):
 def test_a_missing_directory_is_said_in_one_line(tmp_path):
     code, (line,) = fail_to_start(tmp_path)
     assert code == ExitCode.ENVIRONMENT
-    assert "replica.toml: no such file" in line
+    assert "replica.toml: No such file" in line

@@ -9,7 +9,6 @@ import pytest
 import bft
 from bft.cli import main
 from bft.client.admin import Admin, StateReader
-from bft.client.identity import load_identity
 from bft.codec import Query, Watch, encode_body, encode_frame
 from bft.errors import ExitCode, NoQuorum
 from bft.kv import encode_get
@@ -20,19 +19,24 @@ from tests.integration.fake_replicas import until
 from tests.integration.harness import (
     RawClient,
     add_client,
+    identity_of,
     make_cluster,
     replica_config,
     running,
     running_cluster,
     until_all_executed,
 )
-from tests.integration.test_state_reader import administrator
 
 
 def sign(directory, *names: str) -> bytes:
     """The revocation list that `bft ca revoke` submits to the cluster."""
     with CertificateRegistry.open(directory) as register:
         return register.revoke(register.find(names, ())).der
+
+
+def revoked_at(node) -> int:
+    """The number of certificates that a replica knows as revoked."""
+    return sum(len(listed.serials) for listed in node.executor.admin_commands.revocations.lists.values())
 
 
 async def test_a_revoked_client_loses_everything_and_the_others_nothing(tmp_path):
@@ -80,10 +84,10 @@ async def test_the_command_tells_the_cluster_and_mends_a_ca_directory_that_is_an
     assert f"`bft ca revoke {tmp_path}` tells it" in capfd.readouterr().err
     async with running_cluster(tmp_path) as nodes:
         assert await revoke() == ExitCode.OK
-        await until(lambda: all(len(node.executor.admin_commands.revocations.serials) == 1 for node in nodes))
+        await until(lambda: all(revoked_at(node) == 1 for node in nodes))
         latest.unlink()
         assert await revoke("eve") == ExitCode.OK
-        await until(lambda: all(len(node.executor.admin_commands.revocations.serials) == 2 for node in nodes))
+        await until(lambda: all(revoked_at(node) == 2 for node in nodes))
         for name in ("alice", "eve"):
             with pytest.raises(bft.NotAuthorised, match="revoked"):
                 async with bft.connect(tmp_path, identity=name, timeout=60):
@@ -101,7 +105,7 @@ async def test_an_old_copy_of_the_ca_whose_list_has_the_higher_number_lets_nobod
         sign(tmp_path, "eve")
         command = ["ca", "revoke", str(tmp_path), "mallory", "--as", "bob"]
         assert await asyncio.to_thread(main.run, command) == ExitCode.OK
-        await until(lambda: all(len(node.executor.admin_commands.revocations.serials) == 3 for node in nodes))
+        await until(lambda: all(revoked_at(node) == 3 for node in nodes))
 
 
 async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_path, monkeypatch, capfd):
@@ -111,7 +115,7 @@ async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as client:
 
         async def findings() -> str:
-            documents = {node.config.entry.admin: json.dumps(node.status()) for node in nodes}
+            documents = {node.config.listen_admin: json.dumps(node.status()) for node in nodes}
             monkeypatch.setattr(observation, "fetch_json", lambda address, _: json.loads(documents[address]))
             await asyncio.to_thread(main.run, ["doctor", str(tmp_path)])
             told: str = capfd.readouterr().out
@@ -121,7 +125,7 @@ async def test_doctor_says_that_the_cluster_and_the_ca_hold_different_lists(tmp_
         revocations = sign(tmp_path, "alice")
         assert f"`bft ca revoke {tmp_path}` tells it" in await findings()
         await Admin(client).revoke(revocations)
-        await until(lambda: all(node.executor.admin_commands.revocations.serials for node in nodes))
+        await until(lambda: all(revoked_at(node) for node in nodes))
         assert "revoke" not in await findings()
         (tmp_path / "ca" / "revoked.crl").unlink()
         assert f"the next `bft ca revoke {tmp_path}` takes it over" in await findings()
@@ -166,11 +170,10 @@ async def test_a_replica_that_catches_up_in_one_round_shows_a_revoked_client_no_
 
 async def test_a_revoked_administrator_reads_no_state(tmp_path):
     cluster = make_cluster(tmp_path)
-    home = administrator(tmp_path)
     async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as client:
-        await Admin(client).revoke(sign(tmp_path, "root"))
+        await Admin(client).revoke(sign(tmp_path, "admin"))
         await until_all_executed(nodes)
-        reader = StateReader(cluster, load_identity(home, cluster), open_certificate, lambda *_: None)
+        reader = StateReader(cluster, identity_of(tmp_path, "admin"), open_certificate, lambda *_: None)
         with pytest.raises(NoQuorum, match="certificate revoked"):
             await reader.read()
 
@@ -186,11 +189,11 @@ async def test_a_replica_that_was_away_refuses_clients_that_the_fetched_state_re
         for number in range(40):
             await client.put(b"k%d" % number, b"v")
         late = await stack.enter_async_context(running(replica_config(tmp_path, 3)))
-        await until(lambda: len(late.executor.admin_commands.revocations.serials) == 1)
+        await until(lambda: revoked_at(late) == 1)
         assert late.counters.executed_batches < 40
         reader = StateReader(
             late.config.cluster,
-            load_identity(tmp_path / "clients" / "alice", late.config.cluster),
+            identity_of(tmp_path, "alice"),
             open_certificate,
             lambda *_: None,
         )

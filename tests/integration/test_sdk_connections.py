@@ -8,11 +8,8 @@ import pytest
 import bft
 from bft.client import ClientSettings, RetryPolicy
 from bft.codec import Replies, encode_frame
-from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.errors import EnvironmentFailure
 from bft.protocol.messages import Outcome
-from bft_crypto import tls
-from bft_crypto.ca import CertificateAuthority
-from bft_crypto.keys import PrivateKey
 from tests.integration.fake_replicas import (
     SESSION,
     Answer,
@@ -26,7 +23,7 @@ from tests.integration.fake_replicas import (
     silent,
     until,
 )
-from tests.integration.harness import make_cluster
+from tests.integration.harness import give_new_key, make_cluster, make_member, replica_identity
 from tests.integration.rude_server import rude_server
 
 
@@ -137,23 +134,16 @@ async def test_replicas_that_are_long_in_saying_a_result_are_not_asked_for_it_ag
 
 
 async def test_a_replica_with_another_key_than_the_pinned_one_is_not_believed(tmp_path, cluster):
-    home = tmp_path / "replica-3"
-    key = PrivateKey.generate()
-    for file in ("replica.key", "replica.crt"):
-        (home / file).unlink()
-    key.save(home / "replica.key")
-    (home / "replica.crt").write_bytes(
-        CertificateAuthority.load(tmp_path / "ca").issue_replica(3, key.public, ["127.0.0.1"])
-    )
+    give_new_key(tmp_path, 3)
     async with FakeReplicas(tmp_path, cluster), client_of(tmp_path) as client:
         assert (await client.call(b"a")).value == b"a"
-        await until(lambda: "pins" in client.status().replicas[3].last_error)
+        await until(lambda: "pinned" in client.status().replicas[3].last_error)
         assert not client.status().replicas[3].connected
 
 
 async def test_a_replica_at_the_address_of_another_is_not_believed(tmp_path, cluster):
     async with FakeReplicas(tmp_path, cluster, homes=(0, 1, 2, 2)), client_of(tmp_path) as client:
-        await until(lambda: "replica 2" in client.status().replicas[3].last_error)
+        await until(lambda: cluster.replica_keys[2].hex()[:8] in client.status().replicas[3].last_error)
         assert not client.status().replicas[3].connected
 
 
@@ -264,23 +254,17 @@ def test_an_identity_that_does_not_exist_is_named(tmp_path, cluster):
         bft.connect(tmp_path, identity="nobody")
 
 
-def test_an_identity_of_another_authority_is_refused_before_connecting(tmp_path, cluster):
-    authority = CertificateAuthority.create(tmp_path / "other", cluster.cluster)
-    key = PrivateKey.generate()
-    home = tmp_path / "stranger"
-    home.mkdir()
-    key.save(home / "client.key")
-    (home / "client.crt").write_bytes(authority.issue_client("stranger", key.public))
-    with pytest.raises(ConfigurationError, match="not issued by this CA"):
-        bft.connect(tmp_path, identity=home)
+async def test_a_client_of_an_unknown_ca_is_told_the_likely_reason_why_it_gets_no_session(tmp_path, cluster):
+    make_member(tmp_path, "west")
+    async with FakeReplicas(tmp_path, cluster) as replicas:
+        with pytest.raises(bft.NoQuorum, match="no CA of a member west issued the certificate of west/test"):
+            await bft.connect(tmp_path, identity=tmp_path / "west" / "clients" / "test", timeout=0.3).__aenter__()
+        assert replicas.received == [0] * 4
 
 
 @pytest.mark.campaign
 async def test_a_replica_that_resets_every_connection_after_its_handshake_does_not_end_the_client(tmp_path, cluster):
-    home = tmp_path / "replica-3"
-    context = tls.server_context(
-        certificate=home / "replica.crt", key=home / "replica.key", ca=tmp_path / "ca" / "ca.crt"
-    )
+    context = replica_identity(tmp_path, 3).server_context
     async with FakeReplicas(tmp_path, cluster) as replicas:
         replicas.close_port(3)
         with rude_server(cluster.replicas[3].client, context) as server:

@@ -7,22 +7,11 @@ import pytest
 
 from bft.client import _state_reader as state_reader
 from bft.client.admin import StateReader
-from bft.client.identity import load_identity
 from bft.errors import NoQuorum
 from bft.kv import encode_put
 from bft.storage.backup import open_certificate
-from bft_crypto.ca import CertificateAuthority
-from bft_crypto.keys import PrivateKey
-from tests.integration.harness import RawClient, make_cluster, running_cluster
+from tests.integration.harness import RawClient, identity_of, make_cluster, running_cluster
 from tests.integration.test_node import until
-
-
-def administrator(directory):
-    key, home = PrivateKey.generate(), directory / "clients" / "root"
-    home.mkdir()
-    (home / "client.crt").write_bytes(CertificateAuthority.load(directory / "ca").issue_admin("root", key.public))
-    key.save(home / "client.key")
-    return home
 
 
 async def filled(tmp_path, cluster, nodes):
@@ -34,7 +23,7 @@ async def filled(tmp_path, cluster, nodes):
 
 
 def reader(tmp_path, cluster, said):
-    who = load_identity(administrator(tmp_path), cluster)
+    who = identity_of(tmp_path, "admin")
     return StateReader(cluster, who, open_certificate, lambda *told: said.append(told))
 
 
@@ -114,7 +103,7 @@ async def test_only_an_administrator_is_served(tmp_path):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
-        who = load_identity(tmp_path / "clients" / "test", cluster)
+        who = identity_of(tmp_path, "test")
         with pytest.raises(NoQuorum, match="closed the connection"):
             await StateReader(cluster, who, open_certificate, lambda *_: None).read()
         assert nodes[0].gate.invalid["FETCH_STATE"] > 0

@@ -9,39 +9,36 @@ import pytest
 import bft
 from bft.client._admin_connection import connected
 from bft.client.admin import Admin, BadResponse, inspect
-from bft.client.identity import load_identity
 from bft.codec import Inspect, Prove, Query, Watch
 from bft.codec.auth import KeySigner
 from bft.core.effects import Rejection
 from bft.core.events import StateDamaged
-from bft.governance.administrators import Administrators
+from bft.governance.pending_commands import CommandKind
 from bft.kv import encode_get, stored_key
 from bft.node import Node
-from bft.proofs.epochs import ReplicaChange
+from bft.proofs.changes import Change
 from bft.protocol.messages import FetchState, Request, RequestKind
-from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import Role
 from bft_crypto.keys import PrivateKey
 from tests.integration.fake_replicas import until
-from tests.integration.harness import RawClient, make_cluster, replica_config, running, running_cluster
+from tests.integration.harness import (
+    RawClient,
+    add_client,
+    decide,
+    identity_of,
+    make_cluster,
+    replica_config,
+    running,
+    running_cluster,
+)
 from tests.integration.test_next_epoch import ending
 from tests.integration.test_revocation import sign
 
 UNKNOWN = Rejection.ADMISSION_UNKNOWN
 
 
-def add_administrator(directory, name: str) -> None:
-    key, home = PrivateKey.generate(), directory / "clients" / name
-    home.mkdir()
-    (home / "client.crt").write_bytes(CertificateAuthority.load(directory / "ca").issue_admin(name, key.public))
-    key.save(home / "client.key")
-
-
-def identity(directory, node: Node, name: str):
-    return load_identity(directory / "clients" / name, node.config.cluster)
-
-
 async def assert_serves_only_the_status(directory, node: Node) -> None:
-    cluster, operator = node.config.cluster, identity(directory, node, "operator")
+    cluster, operator = node.config.cluster, identity_of(directory, "operator")
     assert (await inspect(cluster, node.core.id, operator))["id"] == node.core.id
     key = PrivateKey.load(directory / "clients" / "operator" / "client.key")
     register = Request(key.public.raw, 0, 1, 0, RequestKind.REGISTER, (operator.certificate,))
@@ -56,7 +53,7 @@ async def assert_serves_only_the_status(directory, node: Node) -> None:
             with pytest.raises(BadResponse, match=UNKNOWN):
                 await connection.ask(question)
     with pytest.raises(BadResponse, match=UNKNOWN):
-        await inspect(cluster, node.core.id, identity(directory, node, "test"))
+        await inspect(cluster, node.core.id, identity_of(directory, "test"))
     assert node.clients.closed_for_cause == 0
 
 
@@ -64,7 +61,7 @@ async def assert_serves_only_the_status(directory, node: Node) -> None:
 def cluster(tmp_path):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
     for name in ("operator", "thief"):
-        add_administrator(tmp_path, name)
+        add_client(tmp_path, name, Role.ADMIN)
     return cluster
 
 
@@ -78,16 +75,14 @@ async def test_a_replica_that_missed_an_epoch_serves_no_client_until_its_state_t
             for _ in range(4):
                 await client.put(b"secret", b"1")
             await until(lambda: laggard.status()["snapshot_seq"] >= 4)
-        change = ReplicaChange(1, client.cluster.replicas[1], 0)
-        command = CertificateAuthority.load(tmp_path / "ca").change_replica(0, change.digest, until_ns=1 << 62)
-        await Admin(client).change_replica(command + change.encode())
+        await decide(tmp_path, CommandKind.MEMBERS, Change(1).encode())
         found = await asyncio.gather(*endings)
     epochs = found[0].epochs
     configs = [replace(replica_config(tmp_path, replica), cluster=epochs.current) for replica in range(4)]
     async with AsyncExitStack() as stack:
         laggard = await stack.enter_async_context(running(configs[3], epochs=epochs))
         await assert_serves_only_the_status(tmp_path, laggard)
-        thief = identity(tmp_path, laggard, "thief")
+        thief = identity_of(tmp_path, "thief")
         with pytest.raises(BadResponse, match=UNKNOWN):
             await inspect(epochs.current, 3, thief)
 
@@ -96,7 +91,7 @@ async def test_a_replica_that_missed_an_epoch_serves_no_client_until_its_state_t
         await until(lambda: laggard.core.readable)
         with pytest.raises(BadResponse, match=Rejection.REVOKED):
             await inspect(epochs.current, 3, thief)
-        async with connected(epochs.current, 3, identity(tmp_path, laggard, "test")) as connection:
+        async with connected(epochs.current, 3, identity_of(tmp_path, "test")) as connection:
             await connection.ask(Query(1, (encode_get(b"secret"),)))
 
 
@@ -106,7 +101,7 @@ async def test_a_replica_that_lost_its_disk_serves_no_client_and_routes_no_reply
     (tmp_path / "replica-3" / "data").rename(tmp_path / "lost")
     async with running(replica_config(tmp_path, 3)) as node:
         await assert_serves_only_the_status(tmp_path, node)
-        async with connected(cluster, 3, identity(tmp_path, node, "thief")) as connection:
+        async with connected(cluster, 3, identity_of(tmp_path, "thief")) as connection:
             await connection.ask(Inspect(0))
             key = PrivateKey.load(tmp_path / "clients" / "thief" / "client.key").public.raw
             assert not node.clients.route(key, 1)
@@ -124,18 +119,3 @@ async def test_a_replica_that_begins_a_repair_closes_the_connections_of_all_clie
         await asyncio.wait_for(client.tasks[3], 30)
         assert [refusal.reason for refusal in client.refusals] == [UNKNOWN]
         await assert_serves_only_the_status(tmp_path, node)
-
-
-async def test_an_expelled_administrator_sees_no_status_and_hears_no_verdict_from_an_old_state(tmp_path, cluster):
-    key = PrivateKey.load(tmp_path / "clients" / "operator" / "client.key").public.raw
-    config = replica_config(tmp_path, 3)
-    begins = replace(cluster.parameters.begins, seq=4, root=bytes(32))
-    later = replace(
-        config.cluster,
-        administrators=Administrators.of(1, {"operator": key}),
-        parameters=replace(cluster.parameters, begins=begins),
-    )
-    async with running(replace(config, cluster=later)) as node:
-        await assert_serves_only_the_status(tmp_path, node)
-        with pytest.raises(BadResponse, match=UNKNOWN):
-            await inspect(cluster, 3, identity(tmp_path, node, "thief"))

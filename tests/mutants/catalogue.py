@@ -29,10 +29,9 @@ _READ_COLLECTOR = "bft/client/protocol/read_collector.py"
 _SESSIONS = "bft/execution/sessions.py"
 _EXECUTOR = "bft/execution/executor.py"
 _ADMIN_COMMANDS = "bft/governance/admin_commands.py"
-_ADMINISTRATORS = "bft/governance/administrators.py"
+_CHANGES = "bft/proofs/changes.py"
 _PENDING_COMMANDS = "bft/governance/pending_commands.py"
 _REVOCATIONS = "bft/governance/revocations.py"
-_RECONFIGURATION = "bft/governance/reconfiguration.py"
 _VIEW_CHANGE = "bft/core/view_change.py"
 _TRANSFER = "bft/core/state_transfer.py"
 _LEADERSHIP_TRANSFER = "bft/core/leadership_transfer.py"
@@ -45,7 +44,7 @@ _REQUEST_TIMERS = "bft/core/request_timers.py"
 _SUSPICION = "bft/core/suspicion.py"
 _REJOIN_HELP = "bft/core/rejoin_help.py"
 _SLOW_PRIMARY = "bft/core/slow_primary.py"
-_ACCESS_CONTROL = "bft/governance/access_control.py"
+_POLICY = "bft/governance/policy.py"
 _STATE = "bft/execution/replicated_state.py"
 _KEY_VALUE = "bft/kv/service.py"
 _KEY_VALUE_TABLE = "bft/kv/table.py"
@@ -445,27 +444,22 @@ MUTANTS = (
     Mutant(
         "an old revocation list replaces the latest list",
         _REVOCATIONS,
-        "if listed.number <= self._latest.number or",
-        "if listed == self._latest or",
+        "if listed.number <= latest.number or",
+        "if listed == latest or",
     ),
     Mutant(
         "a list with a high number readmits revoked clients",
         _REVOCATIONS,
-        " or not listed.serials >= self._latest.serials:",
+        " or not listed.serials >= latest.serials:",
         ":",
     ),
     Mutant(
         "revoked clients keep their sessions",
         _EXECUTOR,
-        "if self.admin_commands.revocations.encoded != revoked:",
+        "if self.admin_commands.revocations.lists is not lists:",
         "if False:",
     ),
-    Mutant(
-        "revoked clients register again",
-        _EXECUTOR,
-        "if serial in self.admin_commands.revocations.serials:",
-        "if False:",
-    ),
+    Mutant("revoked clients register again", _EXECUTOR, "if self._is_revoked(admitted):", "if False:"),
     Mutant(
         "batches are executed after the end of an epoch",
         _REPLICA,
@@ -474,15 +468,15 @@ MUTANTS = (
     ),
     Mutant(
         "an epoch ends with two changes of replicas",
-        _RECONFIGURATION,
-        "        if self.last_seq is not None:\n            return None\n",
-        "",
+        _ADMIN_COMMANDS,
+        "if self.reconfiguration.last_seq is not None:",
+        "if False:",
     ),
     Mutant(
-        "anybody changes a replica",
+        "members: an impossible change ends the epoch",
         _ADMIN_COMMANDS,
-        "if not self._admission.changes_replica(command, time_ns=time_ns):",
-        "if False:",
+        "elif error := self._admission.change_error(proposal.command):",
+        "elif error := None:",
     ),
     Mutant(
         "a replica answers reads after the end of its epoch",
@@ -493,73 +487,104 @@ MUTANTS = (
     Mutant(
         "a new replica inherits its predecessor's conviction",
         _EXECUTOR,
-        "if seq == begins.seq and begins.changed is not None:",
-        "if False:",
+        "self.convictions.renumber(begins.previous, self.state.records)",
+        "pass",
+    ),
+    Mutant(
+        "a conviction stays with the number when its replica moves",
+        "bft/execution/convictions.py",
+        "self._at[replica], record = before[earlier]",
+        "self._at[earlier], record = before[earlier]",
     ),
     Mutant(
         "an idle epoch never ends", _REPLICA, "if self._execution.wants_batch(following):  # many", "if False:  # many"
     ),
     Mutant(
-        "administrators: one approval is enough",
+        "members: one approval less than the threshold is enough",
         _ADMIN_COMMANDS,
-        "len(proposal.approvals) >= deciding.threshold",
-        "proposal.approvals",
+        "len(proposal.approvals) < self._admission.threshold:",
+        "len(proposal.approvals) < self._admission.threshold - 1:",
     ),
     Mutant(
-        "administrators: one issues an admin command alone",
+        "members: an approval is not verified",
         _ADMIN_COMMANDS,
-        "if self.administrators.threshold and not self._is_read_only(kind, command):",
+        "self._verify_approval(proposal, member, signature)\n                self._count_approval(",
+        "self._count_approval(",
+    ),
+    Mutant(
+        "members: a proposer's signature is not verified",
+        _ADMIN_COMMANDS,
+        "self._verify_approval(proposal, member, signature)\n                self._validate(",
+        "self._validate(",
+    ),
+    Mutant(
+        "members: a proposal is accepted twice",
+        _PENDING_COMMANDS,
+        "own[-1].since_ns >= new.since_ns",
+        "own[-1].since_ns > new.since_ns",
+    ),
+    Mutant(
+        "members: a member withdraws another's proposal",
+        _ADMIN_COMMANDS,
+        "if proposal.proposer != member:",
         "if False:",
     ),
     Mutant(
-        "administrators: any client makes itself the only one",
-        _ADMIN_COMMANDS,
-        "appointed = self._admission.appointed(command, time_ns=at.wall_ns)",
-        "appointed = command",
-    ),
-    Mutant(
-        "administrators: keys that nobody holds take over",
-        _ADMIN_COMMANDS,
-        "if len(able) < after.threshold:",
-        "if not able:",
-    ),
-    Mutant(
-        "administrators: a client's certificate is as good as an administrator's",
-        _SESSIONS,
-        "return any(session.is_administrator and session.name == name for session in sessions)",
-        "return any(session.name == name for session in sessions)",
-    ),
-    Mutant(
-        "administrators: a lower threshold applies a command that lacked an approval",
-        _ADMIN_COMMANDS,
-        "if self.administrators.deciding != deciding.deciding or self.administrators.threshold != deciding.threshold:",
-        "if self.administrators.deciding != deciding.deciding:",
-    ),
-    Mutant(
-        "administrators: the first ones keep every client that the CA certifies",
-        _EXECUTOR,
-        "if self.admin_commands.administrators is not administrators:",
-        "if self.admin_commands.administrators is not administrators and administrators.threshold:",
-    ),
-    Mutant(
-        "administrators: approvals count after the administrators have changed",
+        "members: all members share one capacity for proposals",
         _PENDING_COMMANDS,
-        "            elif not proposal.outcome:\n                self.close(proposal, _VOID, records)\n",
-        "",
+        "count, size = len(own) + 1,",
+        "count, size = len(self._held) + 1,",
     ),
     Mutant(
-        "administrators: a known name is admitted with another key",
-        _ADMINISTRATORS,
-        "return self.deciding.get(name) == key",
-        "return name in self.deciding",
+        "members: a new key counts without a proof",
+        _CHANGES,
+        "if number is None and replica.is_held_by(name):",
+        "if number is None:",
     ),
     Mutant(
-        "administrators: a restart forgets the pending commands",
+        "members: an epoch-change proof needs one approval less than the threshold",
+        _CHANGES,
+        "if signers < config.threshold:",
+        "if signers < config.threshold - 1:",
+    ),
+    Mutant(
+        "members: a plain client proposes and reads the audit trail",
         _ADMIN_COMMANDS,
-        "        self.proposals.load(self._records)\n",
-        "",
+        "if not by.is_administrator:",
+        "if False:",
     ),
-    Mutant("long lists cost nothing", _ADMIN_COMMANDS, "_REVOCATION_WORK * len(command)", "0"),
+    Mutant(
+        "members: a CA revokes another CA's clients",
+        _REVOCATIONS,
+        "authority in self.lists and serial in self.lists[authority].serials",
+        "any(serial in listed.serials for listed in self.lists.values())",
+    ),
+    Mutant(
+        "members: the sessions of a removed CA stay",
+        _EXECUTOR,
+        "not self._admission.has_authority(certified.authority)",
+        "False",
+    ),
+    Mutant(
+        "members: approvals count after the members have changed",
+        _PENDING_COMMANDS,
+        "self.close(proposal, _VOID)",
+        "pass",
+    ),
+    Mutant(
+        "members: a CA certifies another member's name",
+        _CERTIFICATES,
+        "authority.member == member and issuer == (member, asn1",
+        "issuer == (authority.member, asn1",
+    ),
+    Mutant(
+        "members: a change of the policy is applied to another revision",
+        _POLICY,
+        "if change.revision != self.revision:",
+        "if False:",
+    ),
+    Mutant("members: a restart forgets the proposals", _ADMIN_COMMANDS, "        self.proposals.load()\n", ""),
+    Mutant("long lists cost nothing", _ADMIN_COMMANDS, "_BYTE_WORK * len(encoded)", "0"),
     Mutant(
         "a forged VIEW-CHANGE convicts",
         _CONTEXT,
@@ -808,13 +833,13 @@ MUTANTS = (
     Mutant(
         "a restart forgets whose certificate opened a session",
         _SESSIONS,
-        '        int.from_bytes(serial, "big"),',
-        "        1,",
+        'authority, int.from_bytes(serial, "big"),',
+        "authority, 1,",
     ),
     Mutant(
         "a restart or a state transfer forgets the revoked certificates",
         _ADMIN_COMMANDS,
-        "        self.revocations.load(self._records, self._admission)\n",
+        "        self.revocations.load()\n",
         "",
     ),
     Mutant(
@@ -826,7 +851,7 @@ MUTANTS = (
     Mutant(
         "a restart or a state transfer forgets that the epoch ended",
         _ADMIN_COMMANDS,
-        "        self.reconfiguration.load(self._records)\n",
+        "        self.reconfiguration.load()\n",
         "",
     ),
     Mutant(
@@ -850,8 +875,8 @@ MUTANTS = (
     Mutant(
         "revocation closes sessions in memory alone",
         _SESSIONS,
-        "revoked]:\n            self._evict(session)",
-        "revoked]:\n            self._evict(session)\n            del self._dirty[session.id]",
+        "certified)]:\n            self._evict(session)",
+        "certified)]:\n            self._evict(session)\n            del self._dirty[session.id]",
     ),
     Mutant(
         "access control: a transaction's branches are not checked",
@@ -898,16 +923,10 @@ MUTANTS = (
     ),
     Mutant("access control: a foreign key blocks a lease", _PERMISSIONS, 'foreign=access == "read"', "foreign=True"),
     Mutant(
-        "access control: the last administrator can lock itself out",
-        _ACCESS_CONTROL,
-        "if after.enabled and name != JOINT_ADMINISTRATORS and ROOT not in after.users.get(name, ()):",
-        "if after.enabled and not any(ROOT in held for held in after.users.values()):",
-    ),
-    Mutant(
         "access control: a proof shows its neighbours to everybody",
         _STATE,
-        'if grants is not None and not grants.may("read", b"", None):',
-        'if grants is not None and not grants.may("read", key[1:], key[1:] + b"\\0"):',
+        "if not self.may_read_all_state(client_name):",
+        'if (grants := self.policy.of(client_name)) and not grants.may("read", key[1:], key[1:] + b"\\0"):',
     ),
     Mutant(
         "quotas: a delete counts twice",
@@ -927,17 +946,24 @@ MUTANTS = (
     Mutant(
         "access control: a restored cluster begins without access rights",
         "bft/state/system_records.py",
-        'b"rights", _KEPT',
-        'b"rights", _DROPPED',
+        'b"policy", _KEPT',
+        'b"policy", _DROPPED',
     ),
-    Mutant("the store's limit stays the initial one", _STATE, "self._access_control.store_bytes_max or ", ""),
-    Mutant("the store's limit may be any number", _ACCESS_CONTROL, " or not 0 < bytes_max <= STORE_LIMIT_MAX", ""),
-    Mutant("the store's limit is not in the state", _ACCESS_CONTROL, "quotas, self.store_bytes_max]", "quotas, None]"),
+    Mutant(
+        "the store's limit stays the initial one",
+        _STATE,
+        "return self.policy.store_bytes_max",
+        "return Policy().store_bytes_max",
+    ),
+    Mutant("the store's limit may be any number", _POLICY, " and 0 < size <= STORE_LIMIT_MAX", ""),
+    Mutant(
+        "the policy is not in the state", _STATE, "        self.records.put(SystemRecord.POLICY, policy.record)\n", ""
+    ),
     Mutant(
         "access control: a fetched state brings no access rights",
         _STATE,
-        'self._enforce(AccessControl(access_control or b""))',
-        "self._enforce(AccessControl())",
+        "Policy.decode(policy) if policy else Policy()",
+        "Policy()",
     ),
     Mutant(
         "names: each key of a name has a share of its own",
@@ -980,10 +1006,10 @@ MUTANTS = (
         "self.first.digest)",
     ),
     Mutant(
-        "digest: the CA's signature of a change of replicas leaves out the view",
-        "bft/proofs/epochs.py",
-        "tagged(_TAG, self.encode())",
-        "tagged(_TAG, self.encode()[:-1])",
+        "digest: a proposal's digest leaves out its proposer",
+        _PENDING_COMMANDS,
+        "self.command, self.proposer.encode(), *times)",
+        "self.command, *times)",
     ),
     Mutant(
         "range: a permission inside another one cuts the outer one short", _GRANTS, "else max(last, end)", "else end"
@@ -1115,10 +1141,10 @@ MUTANTS = (
         "if first.number <= earlier.number:",
     ),
     Mutant(
-        "audit: everybody sees who changed what",
-        "bft/governance/admin_commands.py",
-        "if not self._state.may_change_rights(self._principal(by), is_administrator=by.is_administrator):",
-        "if not by.name:",
+        "access control: a plain client sees the whole policy",
+        _ADMIN_COMMANDS,
+        "policy if by.is_administrator else policy.visible_to(by.name)",
+        "policy",
     ),
     Mutant(
         "a primary keeps proposing during a leadership transfer",
@@ -1172,14 +1198,14 @@ MUTANTS = (
     Mutant(
         "replicas take new rules in the middle of a batch",
         _STATE,
-        "            self._pending_versions = wanted\n",
-        "            self.versions = wanted\n",
+        "self._pending_versions = versions\n",
+        "self.versions = versions\n",
     ),
     Mutant(
         "an upgrade skips a version",
-        _STATE,
-        "if not wanted.is_next_after(self.versions):",
-        "if wanted < self.versions:",
+        _ADMIN_COMMANDS,
+        "if not wanted.is_next_after(self._state.versions):",
+        "if wanted <= self._state.versions:",
     ),
     Mutant(
         "a replica goes on by rules that it does not know",
@@ -1191,14 +1217,14 @@ MUTANTS = (
     Mutant(
         "a certificate needs no signature",
         _CERTIFICATES,
-        "if asn1.is_signed_by(der, authority.public_raw):",
-        "if True:",
+        "if is_named and _is_signed_by(der, authority.public_raw):",
+        "if is_named:",
     ),
     Mutant(
         "a certificate may name another issuer",
         _CERTIFICATES,
-        "if issuer == (authority.cluster, asn1.key_identifier(authority.public_raw)):",
-        "if True:",
+        " and issuer == (member, asn1.key_identifier(authority.public_raw))",
+        "",
     ),
     Mutant("a certificate has a second outer encoding", _ASN1, "if signed(*parts) != data:", "if False:"),
     Mutant(

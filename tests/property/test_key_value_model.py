@@ -189,7 +189,7 @@ class Run:
             each.name = ROOT
             each.admit(**{TENANT: b"b"})
             for prefix in (b"", b"b"):
-                each.change_rights("set-quota", prefix, 1 << 30, None)
+                each.change_policy(("quota", prefix, 1 << 30, None))
 
     # --- what is drawn
 

@@ -42,6 +42,7 @@ from bft.protocol.messages import (
     ViewChange,
 )
 from bft.sim.checkers import Checker
+from bft.sim.members import Members
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import SECOND, Scheduler
 from bft.sim.symbolic import ClientSigner, Registry, SymbolicSigner
@@ -57,7 +58,7 @@ class World:
     def __init__(self, n=4, **options):
         self.registry = Registry(n)
         self.scheduler = Scheduler(0)
-        self.checker = Checker(SimOptions(seed=0, n=n, **options), self.registry, self.scheduler, Trace())
+        self.checker = Checker(SimOptions(seed=0, n=n, **options), self.registry, self.scheduler, Trace(), Members())
         self.signers = [SymbolicSigner(self.registry, replica) for replica in range(n)]
         self.hosts = [self._host(replica) for replica in range(n)]
 
@@ -67,7 +68,10 @@ class World:
             last_executed=0, view=0, active=True, sizes=sizes, state_root=A, repairing=False, is_over=False
         )
         state = SimpleNamespace(applied=[], root_at=lambda _: None, damaged=False)
-        return SimpleNamespace(id=replica, correct=True, core=core, state=state, incarnation=1, is_outdated=False)
+        executor = SimpleNamespace(last_executed=0)  # test_members.py has the checks of governance
+        return SimpleNamespace(
+            id=replica, correct=True, core=core, state=state, executor=executor, incarnation=1, is_outdated=False
+        )
 
     def step(self, replica, *effects, last_executed=0):
         self.hosts[replica].core.last_executed = last_executed

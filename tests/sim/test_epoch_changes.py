@@ -2,8 +2,11 @@
 
 import pytest
 
+from bft.execution.convictions import Convictions
+from bft.sim import simulation
 from bft.sim.options import SimOptions
 from bft.sim.simulation import scenario, simulate
+from bft.sim.violation import Violation
 
 
 @pytest.mark.parametrize("n", [4, 5, 6, 7])
@@ -18,6 +21,15 @@ def test_a_faulty_replica_does_not_keep_an_epoch_from_its_end(behaviour):
 
 def test_replicas_that_crash_while_an_epoch_ends_find_the_next_one():
     assert scenario(2, n=7, crashes=10, planned_stops=4, changes=3).accepted == 36
+
+
+def test_a_conviction_follows_its_replica_to_another_number(monkeypatch):
+    monkeypatch.setattr(simulation, "draw_previous", lambda *_: (1, 0, 2, 3))
+    settings = {"byzantine": ((0, "equivocate_split"),), "changes": 1, "requests": 4}
+    assert scenario(1, **settings).convicted == (1,)
+    monkeypatch.setattr(Convictions, "renumber", lambda *_: None)
+    with pytest.raises(Violation, match="were before"):
+        scenario(1, **settings)
 
 
 def test_a_tenth_of_the_seeds_has_changes():

@@ -55,7 +55,7 @@ def test_a_backup_that_relays_made_up_requests_gets_little_of_them_ordered(size)
 def test_one_administrator_that_ends_the_session_of_its_upgrade_proposal_deposes_no_primary():
     registrations = Stream(kind="register", to="primary", count=64, every_ms=2216)
     upgrade = Stream(kind="upgrade", to="primary", every_ms=2216, offset_ms=5)
-    run = timely(seed=6, administrators=2, sync_ns=10 * MS, link_mbit_per_s=100, tenants=((registrations, upgrade),))
+    run = timely(seed=6, threshold=2, sync_ns=10 * MS, link_mbit_per_s=100, tenants=((registrations, upgrade),))
     assert run.view_changes == 0
 
 

@@ -161,7 +161,7 @@ def test_some_seeds_hold_requests_back_until_they_are_worth_a_batch_beside_those
         return worth
 
     monkeypatch.setattr(Ordering, "is_worth_a_batch", noted)
-    for options in large[:3]:
+    for options in [options for options in large if options.delay_ns == MS][:2]:
         simulate(options)
     assert judged[True]
     assert judged[False]

@@ -13,7 +13,7 @@ from bft.net.http import Document, HttpServer, Page
 from bft.net.tcp import explain
 from bft.ops.directory import ClusterDirectory
 from bft.ops.health import describe
-from bft.ops.observation import observe
+from bft.ops.observation import observe_present
 
 _FRESH_S: Final = 0.9  # the page asks each second
 _FILES: Final = {
@@ -53,7 +53,8 @@ class _Condition:
     async def document(self) -> dict[str, Any]:
         async with self._asking:
             if time.monotonic() - self._latest["time"] > _FRESH_S:
-                said = describe(self._cluster, await asyncio.to_thread(observe, self._cluster))
+                self._cluster, observations = await asyncio.to_thread(observe_present, self._cluster)
+                said = describe(self._cluster, observations)
                 self._latest = said | {"time": time.monotonic()}
         return self._latest
 

@@ -1,3 +1,4 @@
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -36,6 +37,19 @@ def _made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def cluster(_made: Path, tmp_path: Path) -> Path:
     """A cluster's directory for a single test; nothing listens on the cluster's ports."""
-    import shutil
-
     return Path(shutil.copytree(_made, tmp_path / "acme"))
+
+
+@pytest.fixture(scope="session")
+def _members(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    root = tmp_path_factory.mktemp("members")
+    for port, name in enumerate(("north", "south", "east", "west", "fifth"), 1):
+        assert main.run(["member", "init", str(root / name), "--base-port", str(port)]) == 0
+    return root
+
+
+@pytest.fixture
+def cards(_members: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The cards of four founders.  The current directory has their directories, and that of the member `fifth`."""
+    monkeypatch.chdir(shutil.copytree(_members, tmp_path / "members"))
+    return [f"{name}/{name}.card" for name in ("north", "south", "east", "west")]

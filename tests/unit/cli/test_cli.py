@@ -34,11 +34,6 @@ def test_every_command_explains_itself_with_an_example(bft, command):
     assert " ".join(("bft", *command)) in result.out.split("Example")[1]
 
 
-def test_the_examples_of_propose_rights_name_only_commands_that_can_be_proposed(bft):
-    examples = bft("propose", "rights", "--help").out.split("Example")[1].splitlines()[1:]
-    assert {tuple(line.split()[1:4]) for line in examples if " bft " in line} <= set(COMMANDS)
-
-
 @pytest.mark.parametrize("command", COMMANDS, ids=" ".join)
 def test_every_help_is_plain_text_that_fits_a_terminal(bft, command):
     text = bft(*command, "--help").out

@@ -1,6 +1,5 @@
 """Certificates that expire, and certificates that are revoked."""
 
-import io
 import json
 import shutil
 import time
@@ -11,10 +10,10 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
 from bft.config import load_replica
-from bft.errors import ConfigurationError, ExitCode
+from bft.errors import ExitCode
 from bft.node.identity import load_identity
-from bft_crypto.ca import AUTHORITY_DAYS, CertificateAuthority
-from bft_crypto.certificates import Certificate
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import Certificate, Role
 from bft_crypto.keys import PrivateKey
 
 
@@ -78,7 +77,7 @@ def test_a_foreign_certificate_in_a_clients_directory_has_nobody_else_revoked(bf
     alice, bob = certificate(cluster, "alice"), certificate(cluster, "bob")
     planted = bob.pem
     if is_forged:
-        stranger = CertificateAuthority.create(cluster / "other", alice.subject_identity.cluster)
+        stranger = CertificateAuthority.create(cluster / "other", alice.subject_identity.member)
         monkeypatch.setattr("cryptography.x509.random_serial_number", lambda: bob.serial)
         planted = stranger.issue_client("alice", PrivateKey.generate().public)
     (cluster / "clients" / "alice" / "client.crt").write_bytes(planted)
@@ -135,19 +134,6 @@ def test_a_renewed_certificate_is_of_the_same_key_and_name_and_lasts_longer(bft,
 
 
 @pytest.mark.parametrize("command", [("issue", "alice"), ("renew", "default"), ("revoke", "default")], ids=" ".join)
-def test_a_ca_that_expired_signs_nothing_and_says_so(bft, cluster, monkeypatch, command):
-    class Later(datetime):
-        @classmethod
-        def now(cls, tz=None):
-            return datetime.now(tz) + timedelta(days=AUTHORITY_DAYS + 1)
-
-    monkeypatch.setattr("bft_crypto.ca.datetime", Later)
-    result = bft("ca", command[0], cluster, *command[1:])
-    assert result.code == ExitCode.CONFIGURATION
-    assert f"the CA's certificate has expired: `bft ca renew-ca {cluster}`" in result.err
-
-
-@pytest.mark.parametrize("command", [("issue", "alice"), ("renew", "default"), ("revoke", "default")], ids=" ".join)
 def test_a_ca_on_a_machine_whose_clock_was_not_set_says_so(bft, cluster, monkeypatch, command):
     class Earlier(datetime):
         @classmethod
@@ -161,56 +147,35 @@ def test_a_ca_on_a_machine_whose_clock_was_not_set_says_so(bft, cluster, monkeyp
 
 
 def test_a_client_with_an_expired_certificate_is_told_how_to_renew_it(bft, cluster, monkeypatch):
-    bft("ca", "renew", cluster, "default", "replica-2", "--days", "9")
-    config = load_replica(cluster / "replica-2")
+    bft("ca", "renew", cluster, "default", "--days", "9")
     later = time.time_ns() + 10 * 86_400 * 10**9
     monkeypatch.setattr(time, "time_ns", lambda: later)
     result = bft("kv", "get", "x", "--cluster", cluster)
     assert result.code == ExitCode.CONFIGURATION
     assert f"the certificate has expired: `bft ca renew {cluster} default`" in result.err
-    with pytest.raises(ConfigurationError, match=f"expired: `bft ca renew {cluster} replica-2`"):
-        load_identity(config)
 
 
-def test_a_ca_that_expired_is_renewed_and_everything_that_it_signed_works_again(bft, cluster, monkeypatch):
-    replica = load_replica(cluster / "replica-2")
-    later = time.time_ns() + (AUTHORITY_DAYS + 1) * 86_400 * 10**9
-
-    class Later(datetime):
-        @classmethod
-        def now(cls, tz=None):
-            return datetime.fromtimestamp(later / 1e9, tz)
-
-    monkeypatch.setattr("bft_crypto.ca.datetime", Later)
+def test_a_replica_starts_decades_later_and_so_needs_no_renewal(bft, cluster, monkeypatch):
+    result = bft("ca", "renew", cluster, "replica-2")
+    assert result.code == ExitCode.USAGE
+    assert "never expires" in result.err
+    config, later = load_replica(cluster / "replica-2"), time.time_ns() + 50 * 365 * 86_400 * 10**9
     monkeypatch.setattr(time, "time_ns", lambda: later)
-    with pytest.raises(ConfigurationError, match="the CA's certificate has expired: `bft ca renew-ca`"):
-        load_identity(replica)
-    assert bft("ca", "renew-ca", cluster).code == ExitCode.OK
-    assert bft("ca", "renew", cluster, "replica-2").code == ExitCode.OK
-    assert load_identity(replica).subject.name == "2"
-
-
-def test_a_renewed_replica_can_start(bft, cluster):
-    path = cluster / "replica-2" / "replica.crt"
-    old = Certificate.from_pem(path.read_bytes())
-    assert bft("ca", "renew", cluster, "replica-2", "--days", "9").code == ExitCode.OK
-    new = Certificate.from_pem(path.read_bytes())
-    assert (new.subject_identity, new.public_key) == (old.subject_identity, old.public_key)
-    assert new.serial != old.serial
+    assert load_identity(config).subject.role is Role.REPLICA
 
 
 def test_a_key_that_the_ca_did_not_certify_is_not_renewed(bft, cluster, tmp_path):
     """Otherwise an attacker that can write to a client's directory has the CA certify the attacker's key."""
-    stranger = CertificateAuthority.create(tmp_path / "other", CertificateAuthority.load(cluster / "ca").cluster)
-    forged = stranger.issue_admin("admin", PrivateKey.generate().public)
+    stranger = CertificateAuthority.create(tmp_path / "other", "owner")
+    forged = stranger.issue_client("admin", PrivateKey.generate().public, Role.ADMIN)
     (cluster / "clients" / "default" / "client.crt").write_bytes(forged)
     assert bft("ca", "renew", cluster, "default").code == ExitCode.CONFIGURATION
     assert (cluster / "clients" / "default" / "client.crt").read_bytes() == forged
 
 
-@pytest.mark.parametrize("name", ["nobody", "replica-9", "../default", "clients"])
+@pytest.mark.parametrize("name", ["nobody", "clients", "../default"])
 def test_an_unknown_name_is_not_renewed(bft, cluster, name):
-    assert bft("ca", "renew", cluster, name).code == ExitCode.ENVIRONMENT
+    assert bft("ca", "renew", cluster, name).code == (ExitCode.USAGE if "/" in name else ExitCode.ENVIRONMENT)
 
 
 def test_a_revoked_client_is_not_renewed_but_issued_anew(bft, cluster):
@@ -226,13 +191,9 @@ def test_a_revoked_client_is_not_renewed_but_issued_anew(bft, cluster):
     assert new.serial not in revoked(cluster)
 
 
-def test_after_an_interrupted_issue_the_next_one_says_what_to_do(bft, cluster, monkeypatch):
-    def interrupted(*_, **__):
-        raise KeyboardInterrupt
-
-    with monkeypatch.context() as patch:
-        patch.setattr(CertificateAuthority, "issue_client", interrupted)
-        assert bft("ca", "issue", cluster, "alice").code == 130
+def test_after_an_interrupted_issue_the_next_one_says_what_to_do(bft, cluster):
+    (cluster / "clients" / "alice").mkdir()
+    PrivateKey.generate().save(cluster / "clients" / "alice" / "client.key")
     result = bft("ca", "issue", cluster, "alice")
     assert result.code == ExitCode.ENVIRONMENT
     assert "remove it" in result.err
@@ -242,19 +203,16 @@ def test_after_an_interrupted_issue_the_next_one_says_what_to_do(bft, cluster, m
 def test_the_list_says_who_is_revoked_and_who_expires_soon(bft, cluster):
     bft("ca", "issue", cluster, "alice", "--days", "20")
     revoke(bft, cluster, "default")
-    found = {c["identity"].split("/")[-1]: c["status"] for c in json.loads(bft("ca", "show", cluster, "--json").out)}
+    found = {c["identity"].split()[-1]: c["status"] for c in json.loads(bft("ca", "show", cluster, "--json").out)}
     assert (found["alice"], found["default"], found["admin"]) == ("expires soon", "revoked", "valid")
 
 
-@pytest.mark.parametrize(("name", "directory"), [("replica-2", "replica-2"), ("alice", "clients/alice")])
-def test_a_certificate_whose_files_went_to_another_machine_is_renewed_here(bft, cluster, name, directory):
-    """docs/deploy.md says to remove a replica's directory once the replica's machine has a copy."""
+def test_a_certificate_whose_files_went_to_another_machine_is_renewed_here(bft, cluster):
     bft("ca", "issue", cluster, "alice")
-    (old_file,) = (cluster / directory).glob("*.crt") if name == "alice" else [cluster / directory / "replica.crt"]
-    old = Certificate.from_pem(old_file.read_bytes())
-    shutil.rmtree(cluster / directory)
-    assert f"{cluster / name}.crt, valid until" in bft("ca", "renew", cluster, name).out
-    new = Certificate.from_pem((cluster / f"{name}.crt").read_bytes())
+    old = certificate(cluster, "alice")
+    shutil.rmtree(cluster / "clients" / "alice")
+    assert f"{cluster / 'alice.crt'}, valid until" in bft("ca", "renew", cluster, "alice").out
+    new = Certificate.from_pem((cluster / "alice.crt").read_bytes())
     assert (new.public_key, new.subject_identity) == (old.public_key, old.subject_identity)
     assert new.serial != old.serial
 
@@ -267,26 +225,6 @@ def test_a_key_that_its_owner_keeps_gets_a_certificate(bft, cluster, tmp_path):
     issued = Certificate.from_pem((cluster / "west.crt").read_bytes())
     assert (issued.public_key, issued.subject_identity.name) == (key.public, "west")
     assert not (cluster / "clients" / "west").exists()
-
-
-def test_the_clients_that_stay_when_several_decide_are_those_with_a_valid_certificate(
-    bft, cluster, tmp_path, monkeypatch
-):
-    """Neither revoked certificates, nor another cluster's certificates that lie in the directory."""
-    revoke(bft, cluster, "default")
-    bft("cluster", "init", tmp_path / "other")
-    shutil.copytree(tmp_path / "other" / "clients" / "default", cluster / "clients" / "stranger")
-    for name in ("north", "alice"):
-        bft("ca", "issue", cluster, name, *(["--admin"] if name == "north" else []))
-    bft("ca", "issue", cluster, "north", "--out", tmp_path / "north")
-    second = Certificate.from_pem((tmp_path / "north" / "client.crt").read_bytes()).public_key
-    monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
-    told = bft("cluster", "administrators", cluster, "north").out
-    assert f"north with the key {certificate(cluster, 'north').public_key.hex()}" in told
-    assert "these clients stay: admin, alice\n" in told
-    assert [line for line in told.splitlines() if line.startswith("loses access")] == [
-        f"loses access, because a name has one key: client north with the key {second.hex()}"
-    ]
 
 
 def test_what_is_no_public_key_gets_none(bft, cluster, tmp_path):

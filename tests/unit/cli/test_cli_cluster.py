@@ -90,7 +90,7 @@ def test_every_replicas_directory_is_complete_in_itself(cluster, tmp_path):
         shutil.move(cluster / f"replica-{replica}", moved)
         config = load_replica(moved, {})
         assert config.id == replica
-        assert config.cluster.ca.parent == moved
+        assert config.cluster == load_cluster(cluster)
         assert config.key.is_file()
         assert config.certificate.is_file()
         assert config.first_start.is_file()
@@ -108,7 +108,7 @@ def test_all_replicas_get_the_same_cluster_file(cluster):
 
 def test_keys_are_readable_by_their_owner_alone(cluster):
     keys = list(cluster.rglob("*.key"))
-    assert len(keys) == 4 + 1 + 2
+    assert len(keys) == 4 + 2 + 2  # replicas, CA and administrator, clients
     assert all(stat.S_IMODE(key.stat().st_mode) == 0o600 for key in keys)
 
 
@@ -116,7 +116,7 @@ def test_the_certificates_say_who_everybody_is(cluster):
     config = load_cluster(cluster)
     for entry in config.replicas:
         certificate = Certificate.from_pem((cluster / f"replica-{entry.id}" / "replica.crt").read_bytes())
-        assert certificate.subject_identity.uri == f"bft://{config.cluster}/replica/{entry.id}"
+        assert config.replica_of(certificate) == entry.id
         assert certificate.public_key.raw == entry.public_key
     for name, role in (("default", Role.CLIENT), ("admin", Role.ADMIN)):
         certificate = Certificate.from_pem((cluster / "clients" / name / "client.crt").read_bytes())
@@ -180,7 +180,7 @@ def test_every_file_of_a_new_cluster_is_on_disk_before_it_can_be_used(bft, tmp_p
 )
 def test_init_refuses_what_no_replica_could_start_with(bft, tmp_path, option):
     result = bft("cluster", "init", tmp_path / "c", "--replicas", "4", *option)
-    assert_one_line(result, ExitCode.CONFIGURATION, *option)
+    assert_one_line(result, ExitCode.CONFIGURATION, option[0].lstrip("-"), option[1])
     assert list(tmp_path.iterdir()) == []
 
 
@@ -214,7 +214,7 @@ def test_replicas_of_several_hosts_listen_elsewhere_than_they_advertise(bft, tmp
     hosts = [part for i in range(1, 5) for part in ("--host", f"10.0.0.{i}")]
     bft("cluster", "init", tmp_path / "c", "--replicas", "4", "--listen", "10.9.9.9", *hosts)
     config = load_replica(tmp_path / "c" / "replica-2", {})
-    assert config.entry.peer == Address("10.0.0.3", 7100)
+    assert config.cluster.replicas[2].peer == Address("10.0.0.3", 7100)
     assert config.listen_peer == Address("10.9.9.9", 7100)
     assert config.listen_client == Address("10.9.9.9", 7200)
     assert config.listen_admin == Address("127.0.0.1", 7300)
@@ -279,12 +279,6 @@ def test_up_starts_nothing_where_a_setting_is_not_the_same_everywhere(bft, clust
     assert not (cluster / "replica-0" / "replica.pid").exists()
 
 
-def test_a_cluster_that_still_sets_fast_reads_is_told_to_remove_the_setting(bft, cluster):
-    with (cluster / "cluster.toml").open("a") as file:
-        file.write("[protocol]\nfast_reads = true\n")
-    assert_one_line(bft("cluster", "status", cluster), ExitCode.CONFIGURATION, "remove fast_reads")
-
-
 def test_a_replica_with_an_unknown_key_does_not_run(cluster):
     with (cluster / "replica-3" / "replica.toml").open("a") as file:
         file.write("lisen_peer = 1\n")
@@ -301,7 +295,7 @@ def test_the_certificate_of_another_ca_is_one_line(bft, cluster, tmp_path):
     for name in ("replica.crt", "replica.key"):
         shutil.copy(tmp_path / "other" / "replica-0" / name, cluster / "replica-0" / name)
     result = run_replica(cluster / "replica-0")
-    assert_one_line(result, ExitCode.CONFIGURATION, "not issued by this CA")
+    assert_one_line(result, ExitCode.CONFIGURATION, "holds another key than cluster.toml pins")
 
 
 def test_a_clock_that_is_not_set_yet_is_no_wrong_setting(cluster, monkeypatch):
@@ -399,7 +393,7 @@ def test_the_status_of_a_cluster_that_does_not_run(bft, cluster):
     assert not any(replica["reachable"] for replica in document["replicas"])
 
 
-@pytest.mark.parametrize(("command", "row"), [(("cluster", "status"), "no answer"), (("ca", "show"), "replica/0")])
+@pytest.mark.parametrize(("command", "row"), [(("cluster", "status"), "no answer"), (("ca", "show"), "replica 0")])
 def test_a_table_about_the_cluster_fits_into_a_terminal_of_80_columns(bft, cluster, command, row):
     table, _, _ = bft(*command, cluster).out.partition("\ncluster ")
     assert row in table

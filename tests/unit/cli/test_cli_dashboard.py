@@ -78,11 +78,11 @@ def test_the_words_of_replicas_reach_the_page_as_text_only():
 async def test_replicas_are_asked_once_for_all_open_pages(cluster, monkeypatch):
     asked = []
 
-    def observe(directory: ClusterDirectory) -> list[object]:
+    def observe(directory: ClusterDirectory) -> tuple[ClusterDirectory, list[object]]:
         asked.append(directory)
-        return []
+        return directory, []
 
-    monkeypatch.setattr(server, "observe", observe)
+    monkeypatch.setattr(server, "observe_present", observe)
     monkeypatch.setattr(server, "describe", lambda directory, observations: {"replicas": observations})
     condition = server._Condition(ClusterDirectory.open(cluster))
     await asyncio.gather(*[condition.document() for _ in range(5)])
@@ -91,7 +91,7 @@ async def test_replicas_are_asked_once_for_all_open_pages(cluster, monkeypatch):
 
 async def test_replicas_are_asked_again_though_the_clock_was_set_back(cluster, monkeypatch):
     """The page showed the state of an hour ago as live."""
-    monkeypatch.setattr(server, "observe", lambda directory: [])
+    monkeypatch.setattr(server, "observe_present", lambda directory: (directory, []))
     monkeypatch.setattr(server, "describe", lambda directory, observations: {"replicas": observations})
     monkeypatch.setattr(server, "_FRESH_S", 0)
     condition = server._Condition(ClusterDirectory.open(cluster))

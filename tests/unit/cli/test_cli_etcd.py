@@ -5,7 +5,7 @@
 
 import socket
 from contextlib import nullcontext
-from datetime import datetime, timedelta
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -13,6 +13,7 @@ import grpc
 import pytest
 
 from bft.cli import main
+from bft.config import load_cluster
 from bft.errors import ExitCode
 from bft.etcd.importer import Imported
 from bft_crypto import ca
@@ -52,21 +53,13 @@ def test_a_certificate_that_is_none_is_named_before_anything_is_served(tmp_path:
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_clients_are_let_in_when_the_old_certificate_of_a_renewed_ca_has_expired(
-    tmp_path: Path, monkeypatch, order: int
-):
-    class ElevenYearsAgo(datetime):
-        @classmethod
-        def now(cls, tz=None):
-            return datetime.now(tz) - timedelta(days=11 * 365)
-
+def test_clients_are_let_in_while_the_member_has_two_cas(tmp_path: Path, monkeypatch, order: int):
     cluster, certificate, key = tmp_path / "c", tmp_path / "gateway.crt", tmp_path / "gateway.key"
     assert main.run(["cluster", "init", str(cluster)]) == ExitCode.OK
-    with monkeypatch.context() as patch:
-        patch.setattr(ca, "datetime", ElevenYearsAgo)
-        old = ca.CertificateAuthority.create(tmp_path / "ca", "test")
-    new = ca.CertificateAuthority.load(tmp_path / "ca", may_be_expired=True).renew()
-    (cluster / "ca.crt").write_bytes(b"".join([old.pem, new.pem][::order]))
+    old, new = ca.CertificateAuthority.load(cluster / "ca"), ca.CertificateAuthority.create(tmp_path / "ca", "owner")
+    config = load_cluster(cluster)
+    owner = replace(config.members[0], authorities=(old.public, new.public)[::order])
+    (cluster / "cluster.toml").write_text(replace(config, members=(owner,)).dump())
     for path, pem in zip((key, certificate), new.issue_etcd("gateway", ["127.0.0.1"], days=1), strict=True):
         path.touch(mode=0o600)
         path.write_bytes(pem)
@@ -94,7 +87,7 @@ def test_clients_are_let_in_when_the_old_certificate_of_a_renewed_ca_has_expired
         ("--endpoint 10.0.0.9:2379", "write https://host:port", ExitCode.USAGE),
         ("--endpoint https://a:1 --cert a.crt", "--cert and --key belong together", ExitCode.USAGE),
         ("--endpoint http://a:1 --cacert ca.crt", "begins with https://", ExitCode.USAGE),
-        ("--endpoint http://a:1 --holder clients/a", "(see bft etcd import --help)", ExitCode.USAGE),
+        ("--endpoint http://a:1 --holder north/clients/a", "(see bft etcd import --help)", ExitCode.USAGE),
         ("--endpoint https://a:1 --cacert missing.crt", "missing.crt: No such file", ExitCode.CONFIGURATION),
         ("--endpoint https://a:1 --cert a.crt --key a.key", "give --cert and --key", ExitCode.CONFIGURATION),
     ],

@@ -124,11 +124,11 @@ def test_without_the_ca_key_nothing_is_issued(bft, cluster):
 def test_the_client_that_a_receipt_names_is_found_among_the_certificates(bft, cluster):
     key = PrivateKey.load(cluster / "clients" / "default" / "client.key").public.raw.hex()
     found = json.loads(bft("ca", "show", cluster, "--json").out)
-    assert [c["identity"].rpartition("/")[2] for c in found if c["public_key"] == key] == ["default"]
+    assert [c["identity"] for c in found if c["public_key"] == key] == ["client default"]
     assert key[:12] in bft("ca", "show", cluster).out
 
 
 def test_the_certificates_are_listed(bft, cluster):
     found = json.loads(bft("ca", "show", cluster, "--json").out)
-    names = [certificate["identity"].rsplit("/", 2)[-2:] for certificate in found[1:]]
-    assert sorted(names) == [["admin", "admin"], ["client", "default"], *(["replica", str(i)] for i in range(4))]
+    names = sorted(certificate["identity"] for certificate in found)
+    assert names == ["CA of owner", "admin admin", "client default", *(f"replica {i}" for i in range(4))]

@@ -135,10 +135,10 @@ def test_a_proof_of_what_is_stored_is_verified_as_well(bft, cluster):
     result = bft("receipt", "verify", write_proof(cluster, b"greeting"), "--cluster", cluster)
     assert (result.code, result.err) == (ExitCode.OK, "")
     assert "replicas 0, 1, 2 of" in result.out
-    assert "key         'greeting'\n  held        'hello'\n" in result.out
-    assert "checkpoint  128, at 2001-09-09T01:46:40+00:00" in result.out
+    assert "key             'greeting'\n  held            'hello'\n" in result.out
+    assert "checkpoint      128, at 2001-09-09T01:46:40+00:00" in result.out
     result = bft("receipt", "verify", write_proof(cluster, b"farewell"), "--cluster", cluster)
-    assert "held        nothing\n" in result.out
+    assert "held            nothing\n" in result.out
     found = json.loads(bft("receipt", "verify", write_proof(cluster, b"greeting"), "--cluster", cluster, "--json").out)
     assert (found["valid"], found["seq"], found["value_base64"]) == (True, 128, "aGVsbG8=")
 

@@ -84,7 +84,7 @@ def test_a_result_made_by_hand_has_no_receipt():
         _ = Result(b"value", 1).receipt
 
 
-@pytest.mark.parametrize("kind", [RequestKind.REVOKE, RequestKind.RIGHTS])
+@pytest.mark.parametrize("kind", [RequestKind.REVOKE, RequestKind.PROPOSAL])
 def test_an_admin_command_has_no_receipt(kind):
     """The client used to give a receipt that `Receipt.verify` refused."""
     world, waiter = World.registered(), Waiter()

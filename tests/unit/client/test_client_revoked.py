@@ -7,9 +7,9 @@ from bft.protocol.messages import Refusal, RequestKind
 from tests.unit.client.world import Waiter, World
 
 
-def close_revoked(world: World, *replicas: int, reason: Rejection = Rejection.REVOKED) -> None:
+def close_revoked(world: World, *replicas: int) -> None:
     for replica in replicas:
-        world.dispatcher.on_refusal(replica, Refusal(0, 0, reason), world.now)
+        world.dispatcher.on_refusal(replica, Refusal(0, 0, Rejection.REVOKED), world.now)
 
 
 def test_a_revoked_client_learns_what_may_have_executed_and_what_did_not():
@@ -30,19 +30,6 @@ def test_one_liar_cannot_convince_a_client_that_it_is_revoked():
     (request,) = world.take()
     world.answer(request, replicas=(0, 1))
     assert waiter.answer.value == b"result of a"
-
-
-def test_a_liar_and_a_replica_that_has_just_joined_cannot_close_an_admitted_client() -> None:
-    """The new replica has not fetched the list of clients yet."""
-    world = World.registered()
-    (waiter,) = world.submit(b"a")
-    close_revoked(world, 0, 3, reason=Rejection.NOT_ADMITTED)
-    assert not waiter.done()
-    world.dispatcher.on_connected(3, world.now)
-    close_revoked(world, 2, reason=Rejection.NOT_ADMITTED)
-    assert not waiter.done()
-    close_revoked(world, 3, reason=Rejection.NOT_ADMITTED)
-    assert isinstance(waiter.error, NotAuthorised)
 
 
 def test_a_list_of_revoked_certificates_travels_in_a_request_of_its_own():

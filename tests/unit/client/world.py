@@ -1,7 +1,6 @@
 """A dispatcher with scripted connections, waiters without an event loop, and replicas that are a few lines."""
 
 from dataclasses import dataclass, field
-from pathlib import Path
 
 from bft.client._bundler import PendingCall
 from bft.client._dispatcher import Dispatcher
@@ -88,7 +87,7 @@ def cluster_of(parameters: Parameters, name: str = "test", *, epoch: int = 0) ->
     nowhere = Address("127.0.0.1", 1)
     keys = [key.public.raw for key in REPLICA_KEYS[: parameters.n]]
     replicas = tuple(ReplicaEntry(replica, key, nowhere, nowhere, nowhere) for replica, key in enumerate(keys))
-    return ClusterConfig(name, epoch, "bft.kv:KeyValue", Path("ca.crt"), replicas, parameters)
+    return ClusterConfig(name, epoch, "bft.kv:KeyValue", (), replicas, parameters)
 
 
 class World:

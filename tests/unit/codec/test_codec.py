@@ -385,9 +385,15 @@ class TestCounts:
 
 
 @pytest.mark.parametrize("field", ["cluster", "name"])
-@pytest.mark.parametrize("wrong", ["", "a b", "a/b", "..", "x" * 65, "é"])
+@pytest.mark.parametrize("wrong", ["", "a b", "a/b/c", "a/", "/a", "a/..", "..", "x" * 65, "é"])
 def test_a_hello_with_an_impossible_name_is_refused(field, wrong):
     assert body_refusal(replace(Hello("demo-1", 0, Role.REPLICA, "0"), **{field: wrong}))
+
+
+def test_in_a_hello_only_the_holders_name_has_a_members_prefix():
+    hello = Hello("demo-1", 0, Role.CLIENT, "north/alice")
+    assert decode_body(*encode_body(hello), LIMITS).unverified == hello
+    assert body_refusal(replace(hello, cluster="north/demo"))
 
 
 def test_a_hello_in_an_unknown_role_is_refused():

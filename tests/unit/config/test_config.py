@@ -1,36 +1,55 @@
 """Configuration: a written file reads back, and each error is a single line that names the setting."""
 
-from dataclasses import replace
+from base64 import b64encode
+from hashlib import sha256
 
 import pytest
 
-from bft.config import Address, ClusterConfig, Durability, ReplicaEntry, dump_replica, load_cluster, load_replica
+from bft.config import (
+    Address,
+    ClusterConfig,
+    Durability,
+    Member,
+    ReplicaEntry,
+    dump_replica,
+    load_cluster,
+    load_replica,
+)
 from bft.errors import ConfigurationError, EnvironmentFailure
-from bft.governance.administrators import Administrators
+from bft.governance.policy import Policy
 from bft.protocol.parameters import MS, Parameters
-from bft_crypto.keys import PrivateKey
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import Certificate, Role, Subject
+from bft_crypto.keys import PrivateKey, PublicKey
+
+NAMES = ("north", "south")
+POLICY = Policy([("access-control",), ("store-limit", 1 << 33)])
+
+
+def key_of(number: int) -> bytes:
+    return PrivateKey(bytes([number + 1]) * 32).public.raw
 
 
 def entry(replica: int) -> ReplicaEntry:
-    key = PrivateKey(bytes([replica + 1]) * 32).public.raw
-    return ReplicaEntry(
-        replica, key, Address("10.0.0.1", 7100 + replica), Address("::1", 7200 + replica), Address("localhost", 7300)
+    addresses = Address("10.0.0.1", 7100 + replica), Address("::1", 7200 + replica), Address("localhost", 7300)
+    return ReplicaEntry(replica, key_of(replica), *addresses, NAMES[replica % 2])
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory) -> ClusterConfig:
+    members = tuple(
+        Member(name, key_of(10 + place), (CertificateAuthority.create(tmp_path_factory.mktemp(name), name).public,))
+        for place, name in enumerate(NAMES)
     )
+    parameters = Parameters(n=4, request_timeout_ns=1500 * MS, window=512)
+    replicas = tuple(entry(i) for i in range(4))
+    return ClusterConfig("c-1", 0, "a.b:C", members, replicas, parameters, {"history_seconds": 7}, 2, policy=POLICY)
 
 
 @pytest.fixture
-def home(tmp_path):
-    """A directory with a valid cluster.toml, CA file and replica.toml."""
-    parameters = Parameters(n=4, request_timeout_ns=1500 * MS, window=512)
-    cluster = ClusterConfig("c-1", 0, "a.b:C", tmp_path / "ca.crt", tuple(entry(i) for i in range(4)), parameters)
-    cluster = replace(
-        cluster,
-        service_options={"history_seconds": 7},
-        store_bytes_max=1 << 33,
-        administrators=Administrators.of(2, {"north": entry(0).public_key, "south": entry(1).public_key}),
-    )
-    (tmp_path / "cluster.toml").write_text(cluster.dump(ca="ca.crt"))
-    (tmp_path / "ca.crt").write_text("-")
+def home(tmp_path, cluster):
+    """A directory with a valid cluster.toml and replica.toml."""
+    (tmp_path / "cluster.toml").write_text(cluster.dump())
     (tmp_path / "replica.toml").write_text(dump_replica(1, listen_peer="10.9.9.9:9"))
     return tmp_path
 
@@ -41,20 +60,40 @@ def replace_in(path, old, new):
     path.write_text(text.replace(old, new, 1))
 
 
-def test_a_dumped_cluster_reads_back_equal(home):
-    found = load_cluster(home)
-    assert found == load_cluster(home / "cluster.toml")
-    assert found.service_options == {"history_seconds": 7}
-    assert found.store_bytes_max == 1 << 33
-    assert found.administrators.threshold == 2
-    assert found.administrators.decides("south", entry(1).public_key)
-    assert found.replicas == tuple(entry(i) for i in range(4))
-    assert found.parameters == Parameters(n=4, request_timeout_ns=1500 * MS, window=512)
-    assert (found.domain.cluster, found.domain.epoch, found.ca) == ("c-1", 0, home / "ca.crt")
+def test_a_dumped_cluster_reads_back_equal(home, cluster):
+    assert load_cluster(home) == load_cluster(home / "cluster.toml") == cluster
+
+
+def test_the_fingerprint_is_the_beginning_of_the_files_sha256(home):
+    digits = "".join(filter(str.isalnum, load_cluster(home).fingerprint))
+    assert len(digits) >= 32
+    assert sha256((home / "cluster.toml").read_bytes()).hexdigest().startswith(digits)
+
+
+@pytest.mark.parametrize(
+    ("role", "name", "key", "number"),
+    [
+        (Role.REPLICA, "south/a", 1, 1),
+        (Role.REPLICA, "south/a", 5, None),
+        (Role.REPLICA, "north/a", 1, None),
+        (Role.REPLICA, "a", 1, None),
+        (Role.CLIENT, "south/a", 1, None),
+        (Role.ADMIN, "south/a", 1, None),
+    ],
+)
+def test_a_certificate_is_a_replicas_only_with_role_pinned_key_and_member(cluster, role, name, key, number):
+    assert cluster.replica_of(Certificate(Subject(role, name), PublicKey(key_of(key)), 0, 0, 1, b"")) == number
+
+
+def test_no_member_has_the_ca_of_another(home, cluster):
+    north, south = (b64encode(authority.der).decode() for authority in cluster.authorities)
+    replace_in(home / "cluster.toml", north, south)
+    with pytest.raises(ConfigurationError, match="north needs one or two CAs that bear its name"):
+        load_cluster(home)
 
 
 def test_a_cluster_of_the_older_format_is_called_so_and_not_a_matter_of_one_key(home):
-    replace_in(home / "cluster.toml", "service =", "epoch = 0\nservice =")
+    replace_in(home / "cluster.toml", "service =", 'ca = "ca.crt"\nservice =')
     with pytest.raises(ConfigurationError, match="older format"):
         load_replica(home)
 
@@ -66,7 +105,7 @@ def test_times_are_in_milliseconds_in_the_file(home):
 def test_a_replica_listens_where_it_is_advertised_unless_told_otherwise(home):
     config = load_replica(home, {})
     assert config.listen_peer == Address("10.9.9.9", 9)
-    assert config.listen_client == config.entry.client
+    assert config.listen_client == entry(1).client
     assert config.durability is Durability.FSYNC
 
 
@@ -88,12 +127,22 @@ def test_environment_variables_override_the_file(home):
         ("cluster.toml", "request_timeout_ms", "request_timeout_m", 'did you mean "request_timeout_ms"?'),
         ("cluster.toml", "window = 512", "window = 5", "window must be at least twice"),
         ("cluster.toml", "id = 2", "id = 5", "replicas are numbered from 0, in order"),
-        ("cluster.toml", entry(2).public_key.hex(), entry(1).public_key.hex(), "the same public_key"),
+        ("cluster.toml", entry(2).public_key.hex(), entry(1).public_key.hex(), "a key is there twice"),
         ("cluster.toml", entry(2).public_key.hex(), "00" * 32, '"public_key" is not usable'),
         ("cluster.toml", 'cluster = "c-1"', "", '"cluster" is missing'),
         ("cluster.toml", "history_seconds = 7", "size = 1.5", "size must be a whole number, a text, true or false"),
         ("cluster.toml", "service = ", "service = = ", "not valid TOML"),
-        ("cluster.toml", "threshold = 2", "threshold = 3", "3 of 2 administrators can never approve anything"),
+        ("cluster.toml", "threshold = 2", "threshold = 3", "the threshold is from 1 to the number of members, 2"),
+        ("cluster.toml", "threshold = 2", "threshold = 0", "the threshold is from 1"),
+        ("cluster.toml", key_of(10).hex(), key_of(11).hex(), "a key is there twice"),
+        ("cluster.toml", key_of(10).hex(), key_of(0).hex(), "a key is there twice"),
+        ("cluster.toml", key_of(10).hex(), "00" * 32, "names no usable member"),
+        ("cluster.toml", key_of(10).hex(), "xyz", '"administrator"'),
+        ("cluster.toml", 'name = "north"', 'name = "North"', "a member's name is 1 to 32 of a-z"),
+        ("cluster.toml", '"MII', '"AII', "malformed certificate of a CA"),
+        ("cluster.toml", '"MII', '"II', "names no usable member"),
+        ("cluster.toml", 'member = "south"', 'member = "west"', "replica 1 is of no member"),
+        ("cluster.toml", "access_control", "acces_control", 'did you mean "access_control"?'),
         ("cluster.toml", "threshold = 2", "", '"threshold" is missing'),
     ],
 )
@@ -117,10 +166,10 @@ def test_a_wrong_environment_variable_is_named(home):
 
 
 def test_a_missing_file_is_a_failure_of_the_environment(home):
-    (home / "ca.crt").unlink()
-    with pytest.raises(EnvironmentFailure, match=r"ca\.crt: no such file"):
+    (home / "cluster.toml").unlink()
+    with pytest.raises(EnvironmentFailure, match=r"cluster\.toml: no such file"):
         load_cluster(home)
-    with pytest.raises(EnvironmentFailure, match=r"replica\.toml: no such file"):
+    with pytest.raises(EnvironmentFailure, match=r"replica\.toml: No such file"):
         load_replica(home / "nowhere", {})
 
 

@@ -9,11 +9,12 @@ import pytest
 
 from bft.core.effects import Broadcast, Executed, Rejection, Send
 from bft.core.events import ClientGone, ClientRequest, Instant, Received, Tick
-from bft.governance.pending_commands import encode_decision
+from bft.core.ports import Upgrade
+from bft.governance.pending_commands import CommandKind
 from bft.governance.versions import FIRST
 from bft.protocol.messages import Authenticated, Batch, Prepare, Proposal, Request, RequestKind
 from bft.protocol.parameters import MS, SECOND
-from bft.sim.symbolic import symbolic_name
+from bft.sim.symbolic import symbolic_name, symbolic_proposal
 from tests.paper.stage import TENANT, Stage, left, rejections, sent
 from tests.unit.core.requests import SESSION, operation, outcomes, register
 from tests.unit.core.tenants import EXPENSIVE, ask, commit, key_of, proposed, request_of, with_tenants
@@ -151,7 +152,12 @@ def test_a_primary_takes_a_relay_though_the_tenants_quota_is_full() -> None:
 
 
 def upgrade(number: int, *, session: int = SESSION) -> Authenticated[Request]:
-    return operation(number, str(FIRST).encode(), kind=RequestKind.UPGRADE, session=session)
+    proposal = symbolic_proposal(CommandKind.UPGRADE, str(FIRST).encode())
+    return operation(number, proposal, kind=RequestKind.PROPOSAL, session=session)
+
+
+def not_permitted(request: Request) -> Upgrade | None:
+    return Upgrade.NOT_PERMITTED if request.kind is RequestKind.PROPOSAL else None
 
 
 def test_a_backup_votes_for_an_upgrade_that_the_administrator_may_no_longer_order(
@@ -160,7 +166,7 @@ def test_a_backup_votes_for_an_upgrade_that_the_administrator_may_no_longer_orde
     """One administrator deposed correct primaries: the primary had judged by an earlier state than the backups."""
     backup = Stage(n=4, me=1)
     backup.order(1, register())
-    monkeypatch.setattr(backup.executor.admin_commands, "may_upgrade", lambda _: False)
+    monkeypatch.setattr(backup.executor, "upgrade_in", not_permitted)
     assert rejections(backup.step(ClientRequest(upgrade(1), TENANT))) == [Rejection.UPGRADE_REFUSED]
     proposal = backup.proposal(seq=2, batch=Batch(backup.now.wall_ns, (upgrade(1),)))
     assert sent(backup.receive(0, proposal), Prepare)
@@ -176,7 +182,7 @@ def test_a_backup_stops_waiting_for_an_upgrade_that_was_not_permitted_for_a_sing
     for seq in range(2, 10, 2):
         backup.wait(MS)
         with monkeypatch.context() as patched:
-            patched.setattr(backup.executor.admin_commands, "may_upgrade", lambda _: False)
+            patched.setattr(backup.executor, "upgrade_in", not_permitted)
             backup.order(seq, operation(seq))  # the primary gets the relay in this state
         backup.order(seq + 1, operation(seq + 1))
         backup.wait(TIMEOUT_NS // 4)
@@ -195,17 +201,9 @@ def test_a_backup_votes_for_a_request_that_it_would_not_take_from_a_client(refus
     assert sent(backup.receive(0, backup.proposal(seq=2, batch=Batch(backup.now.wall_ns, (refused,)))), Prepare)
 
 
-@pytest.mark.parametrize(
-    "command",
-    [
-        upgrade(1),
-        operation(1, encode_decision("propose", int(RequestKind.UPGRADE), b"1.1", SECOND), kind=RequestKind.PROPOSAL),
-    ],
-    ids=["ordered", "proposed"],
-)
-def test_a_new_view_drops_an_upgrade_and_takes_it_again_from_the_administrator(command: Authenticated[Request]) -> None:
+def test_a_new_view_drops_an_upgrade_and_takes_it_again_from_the_administrator() -> None:
     """If too few replicas know the version, no primary can have it agreed on, and view would follow view."""
-    backup = Stage(n=4, me=3)
+    backup, command = Stage(n=4, me=3), upgrade(1)
     backup.order(1, register())
     prepared = (backup.prepared(view=0, seq=1, digest=Batch(backup.now.wall_ns, (register(),)).digest),)
     for view in (1, 2):

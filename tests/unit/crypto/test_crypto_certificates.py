@@ -1,4 +1,4 @@
-"""The CA's certificates and the verdict on a certificate: holder, role, cluster and time."""
+"""The CA's certificates and the verdict on a certificate: holder, role, member and time."""
 
 import itertools
 from collections.abc import Iterator
@@ -20,18 +20,16 @@ from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import (
     CERTIFICATE_BYTES_MAX,
     Certificate,
-    ExpiredCertificate,
     InvalidCertificate,
     Role,
     Subject,
-    authority_of_pem,
     der_of_pem,
     read_authority,
     verify_certificate,
 )
 from bft_crypto.keys import InvalidKey, PrivateKey
 
-CLUSTER = "demo-3f9a2c1b"
+MEMBER = "north"
 KEY = PrivateKey(b"\x0b" * 32)
 DAY_NS = 86_400 * 10**9
 NOW_NS = int(datetime.now(UTC).timestamp()) * 10**9
@@ -39,17 +37,17 @@ NOW_NS = int(datetime.now(UTC).timestamp()) * 10**9
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory):
-    return CertificateAuthority.create(tmp_path_factory.mktemp("ca"), CLUSTER)
+    return CertificateAuthority.create(tmp_path_factory.mktemp("ca"), MEMBER)
 
 
 @pytest.fixture(scope="module")
 def other_authority(tmp_path_factory):
     """Another CA with the same names."""
-    return CertificateAuthority.create(tmp_path_factory.mktemp("other"), CLUSTER)
+    return CertificateAuthority.create(tmp_path_factory.mktemp("other"), MEMBER)
 
 
-def check(authority, pem, *, cluster=CLUSTER, at=NOW_NS, role=None):
-    return verify_certificate(der_of_pem(pem), authority.der, cluster=cluster, at_time_ns=at, role=role)
+def check(authority, pem, *, at=NOW_NS):
+    return verify_certificate(der_of_pem(pem), [authority.public], at_time_ns=at)
 
 
 @contextmanager
@@ -90,12 +88,12 @@ class Forge:
             "purposes": (x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]), False),
             "own_key": (x509.SubjectKeyIdentifier.from_public_key(public), False),
             "issuer_key": (x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key()), False),
-            "names": (self.uris(f"bft://{CLUSTER}/client/alice"), False),
+            "names": (self.uris(f"bft://{MEMBER}/client/alice"), False),
         } | parts
         now = datetime.now(UTC)
         builder = (
             x509.CertificateBuilder()
-            .subject_name(subject or ca._name("alice", unit="client"))
+            .subject_name(subject or ca._name(f"{self.authority.member}/alice", unit="client"))
             .issuer_name(issuer or self.authority.certificate.subject)
             .public_key(public)
             .serial_number(serial)
@@ -108,7 +106,7 @@ class Forge:
         return builder.sign(signer or self.key, hash_).public_bytes(Encoding.DER)
 
     def verify(self, **parts):
-        return verify_certificate(self(**parts), self.authority.der, cluster=CLUSTER, at_time_ns=NOW_NS)
+        return verify_certificate(self(**parts), [self.authority.public], at_time_ns=NOW_NS)
 
     @staticmethod
     def uris(*uris):
@@ -129,10 +127,29 @@ class Forge:
         )
 
 
+CLAIMS = [(), ("name",), ("key",), ("name", "key")]
+
+
+def impersonation(forger, victim, public, claims=()):
+    """A certificate for the victim's client alice, signed by the forger's CA.
+
+    `claims` says whether the certificate gives the "name" or the "key" identifier of the victim's CA as its issuer's.
+    """
+    subject = Subject.of(victim.member, Role.CLIENT, "alice")
+    claimed = Ed25519PublicKey.from_public_bytes((victim if "key" in claims else forger).public.public_raw)
+    return Forge(forger)(
+        public=Ed25519PublicKey.from_public_bytes(public.raw),
+        subject=ca._name(subject.name, unit="client"),
+        names=(Forge.uris(subject.uri), False),
+        issuer=(victim if "name" in claims else forger).certificate.subject,
+        issuer_key=(x509.AuthorityKeyIdentifier.from_issuer_public_key(claimed), False),
+    )
+
+
 @pytest.fixture(scope="module")
 def template(authority):
     """The DER that hostile certificates start from."""
-    return der_of_pem(authority.issue_replica(0, KEY.public, ["h"]))
+    return der_of_pem(authority.issue_replica(KEY.public, ["h"]))
 
 
 @pytest.fixture(scope="module")
@@ -144,9 +161,10 @@ class TestSubject:
     @pytest.mark.parametrize(
         ("subject", "uri"),
         [
-            (Subject(CLUSTER, Role.REPLICA, "0"), f"bft://{CLUSTER}/replica/0"),
-            (Subject(CLUSTER, Role.CLIENT, "a.b_c-D"), f"bft://{CLUSTER}/client/a.b_c-D"),
-            (Subject("c", Role.ADMIN, "x" * 64), f"bft://c/admin/{'x' * 64}"),
+            (Subject(Role.REPLICA, "north/0badcafe"), "bft://north/replica/0badcafe"),
+            (Subject(Role.CLIENT, "north/a.b_c-D"), "bft://north/client/a.b_c-D"),
+            (Subject(Role.CLIENT, "north"), "bft://owner/client/north"),
+            (Subject(Role.ADMIN, "x" * 64), f"bft://owner/admin/{'x' * 64}"),
         ],
     )
     def test_a_subject_survives_its_uri(self, subject, uri):
@@ -179,11 +197,10 @@ class TestSubject:
             "bft://" + "x" * 65 + "/client/a",
             "bft://u@c/client/a",
             "bft://c:1/client/a",
-            "bft://c/replica/00",
-            "bft://c/replica/01",
-            "bft://c/replica/-1",
-            "bft://c/replica/a",
-            "bft://c/replica/٣",
+            "bft://c/client/" + "x" * 63,  # too long with the prefix
+            "bft://C/client/a",
+            "bft://owner/client/north/a",
+            "bft://owner/client/owner/a",
         ],
     )
     def test_anything_but_the_one_spelling_is_refused(self, uri):
@@ -201,25 +218,22 @@ class TestSubject:
 
 
 class TestIssued:
-    def test_a_replicas_certificate_says_who_it_is(self, authority):
-        certificate = check(authority, authority.issue_replica(3, KEY.public, ["127.0.0.1"]), role=Role.REPLICA)
-        assert certificate.subject_identity == Subject(CLUSTER, Role.REPLICA, "3")
-        assert certificate.public_key == KEY.public
+    def test_a_replicas_certificate_names_the_member_and_the_beginning_of_the_key(self, authority):
+        certificate = check(authority, authority.issue_replica(KEY.public))
+        assert certificate.subject_identity == Subject(Role.REPLICA, f"north/{KEY.public.hex()[:8]}")
+        assert (certificate.public_key, certificate.authority) == (KEY.public, authority.public.public_raw)
 
-    def test_a_clients_certificate_says_who_it_is(self, authority):
-        certificate = check(authority, authority.issue_client("alice", KEY.public), role=Role.CLIENT)
-        assert certificate.subject_identity == Subject(CLUSTER, Role.CLIENT, "alice")
+    @pytest.mark.parametrize("role", [Role.CLIENT, Role.ADMIN])
+    def test_a_clients_certificate_names_role_member_and_client(self, authority, role):
+        certificate = check(authority, authority.issue_client("alice", KEY.public, role))
+        assert certificate.subject_identity == Subject(role, "north/alice")
 
-    def test_an_admins_certificate_says_who_it_is(self, authority):
-        certificate = check(authority, authority.issue_admin("root", KEY.public), role=Role.ADMIN)
-        assert certificate.subject_identity == Subject(CLUSTER, Role.ADMIN, "root")
-
-    def test_a_replicas_certificate_lasts_as_long_as_the_ca(self, authority):
-        certificate = x509.load_pem_x509_certificate(authority.issue_replica(0, KEY.public, ["127.0.0.1"]))
-        assert certificate.not_valid_after_utc == authority.certificate.not_valid_after_utc
+    def test_the_certificates_of_a_replica_and_of_its_ca_never_expire(self, authority):
+        assert check(authority, authority.issue_replica(KEY.public), at=NOW_NS + 1000 * 365 * DAY_NS)
+        assert authority.certificate.not_valid_after_utc.year == 9999
 
     def test_a_replicas_hosts_are_listed_once_as_addresses_or_names(self, authority):
-        pem = authority.issue_replica(0, KEY.public, ["10.0.0.1", "::1", "r0.example", "10.0.0.1"])
+        pem = authority.issue_replica(KEY.public, ["10.0.0.1", "::1", "r0.example", "10.0.0.1"])
         names = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(x509.SubjectAlternativeName)
         assert [str(ip) for ip in names.value.get_values_for_type(x509.IPAddress)] == ["10.0.0.1", "::1"]
         assert names.value.get_values_for_type(x509.DNSName) == ["r0.example"]
@@ -232,11 +246,6 @@ class TestIssued:
         certificate = check(authority, authority.issue_client("alice", KEY.public, days=10))
         assert abs(certificate.not_after - (NOW_NS + 10 * DAY_NS)) < DAY_NS
 
-    def test_no_certificate_outlives_its_ca(self, authority):
-        certificate = check(authority, authority.issue_client("alice", KEY.public, days=100_000))
-        end = authority.certificate.not_valid_after_utc.timestamp()
-        assert certificate.not_after // 10**9 == end
-
     def test_a_certificate_survives_pem(self, authority):
         certificate = Certificate.from_pem(authority.issue_client("alice", KEY.public))
         assert Certificate.from_pem(certificate.pem) == certificate
@@ -244,47 +253,28 @@ class TestIssued:
     @pytest.mark.parametrize("host", ["", "a b", "http://x", "é.example", "x/y"])
     def test_a_host_that_is_none_is_refused(self, authority, host):
         with pytest.raises(ValueError, match="host"):
-            authority.issue_replica(0, KEY.public, [host])
+            authority.issue_replica(KEY.public, [host])
 
     @pytest.mark.parametrize("name", ["", "a/b", "..", "x" * 65, "a\nb"])
     def test_a_name_that_is_none_is_refused(self, authority, name):
         with pytest.raises(ValueError, match="name"):
             authority.issue_client(name, KEY.public)
 
-    def test_a_negative_replica_number_is_refused(self, authority):
-        with pytest.raises(ValueError, match="replica number"):
-            authority.issue_replica(-1, KEY.public, [])
-
 
 class TestVerdict:
     def test_a_certificate_of_another_ca_of_the_same_name_is_refused(self, authority, other_authority):
-        with pytest.raises(InvalidCertificate, match="not issued by this CA"):
+        with pytest.raises(InvalidCertificate, match="no CA of a member north issued"):
             check(authority, other_authority.issue_client("alice", KEY.public))
-
-    def test_a_certificate_of_another_cluster_is_refused(self, authority):
-        with pytest.raises(InvalidCertificate, match="of cluster"):
-            check(authority, authority.issue_client("alice", KEY.public), cluster="demo-00000000")
-
-    @pytest.mark.parametrize("role", [Role.REPLICA, Role.ADMIN])
-    def test_a_clients_certificate_is_refused_for_another_role(self, authority, role):
-        with pytest.raises(InvalidCertificate, match=f"not a {role}'s"):
-            check(authority, authority.issue_client("alice", KEY.public), role=role)
 
     def test_the_time_given_decides_and_both_ends_count(self, authority):
         pem = authority.issue_client("alice", KEY.public, days=10)
         certificate = Certificate.from_pem(pem)
         check(authority, pem, at=certificate.not_before)
         check(authority, pem, at=certificate.not_after)
-        # The CA began in the same hour, so a moment before the certificate may be before the CA too.
         with pytest.raises(InvalidCertificate, match="not valid"):
             check(authority, pem, at=certificate.not_before - 1)
         with pytest.raises(InvalidCertificate, match="has expired"):
             check(authority, pem, at=certificate.not_after + 1)
-
-    def test_a_certificate_lasts_no_longer_than_the_ca(self, authority):
-        pem = authority.issue_client("alice", KEY.public, days=100_000)
-        with pytest.raises(InvalidCertificate, match="has expired"):
-            check(authority, pem, at=NOW_NS + 20 * 365 * DAY_NS)
 
     def test_a_repeated_question_gets_the_same_answer(self, authority):
         pem = authority.issue_client("alice", KEY.public)
@@ -298,39 +288,39 @@ class TestVerdict:
             check(authority, authority.pem)
 
     def test_a_certificate_does_not_do_as_a_ca(self, authority):
-        leaf = der_of_pem(authority.issue_replica(0, KEY.public, []))
+        leaf = der_of_pem(authority.issue_replica(KEY.public, []))
         with pytest.raises(InvalidCertificate):
-            verify_certificate(leaf, leaf, cluster=CLUSTER, at_time_ns=NOW_NS)
+            read_authority(leaf)
 
     def test_a_flipped_bit_anywhere_is_refused(self, authority):
         der = der_of_pem(authority.issue_client("alice", KEY.public))
         for position, bit in itertools.product(range(len(der)), range(8)):
             hostile = der[:position] + bytes([der[position] ^ (1 << bit)]) + der[position + 1 :]
             with pytest.raises(InvalidCertificate):
-                verify_certificate(hostile, authority.der, cluster=CLUSTER, at_time_ns=NOW_NS)
+                verify_certificate(hostile, [authority.public], at_time_ns=NOW_NS)
 
     def test_a_second_encoding_of_a_certificate_is_refused(self, authority):
         """A bit string may declare trailing zero bits unused, outside of the signed bytes."""
         ders = (der_of_pem(authority.issue_client("alice", KEY.public)) for _ in range(100))
         der = next(der for der in ders if not der[-1] & 1)
         assert der[-65] == 0
-        with pytest.raises(InvalidCertificate, match="not issued by this CA"):
-            verify_certificate(der[:-65] + b"\x01" + der[-64:], authority.der, cluster=CLUSTER, at_time_ns=NOW_NS)
+        with pytest.raises(InvalidCertificate, match="exact shape"):
+            verify_certificate(der[:-65] + b"\x01" + der[-64:], [authority.public], at_time_ns=NOW_NS)
 
     def test_trailing_bytes_are_refused(self, authority):
         der = der_of_pem(authority.issue_client("alice", KEY.public))
         with pytest.raises(InvalidCertificate):
-            verify_certificate(der + b"\0", authority.der, cluster=CLUSTER, at_time_ns=NOW_NS)
+            verify_certificate(der + b"\0", [authority.public], at_time_ns=NOW_NS)
 
 
 class TestProfile:
     """A certificate that the CA signed by mistake is refused as well."""
 
     def test_the_forged_certificate_is_good_when_nothing_is_replaced(self, forge):
-        assert forge.verify().subject_identity == Subject(CLUSTER, Role.CLIENT, "alice")
+        assert forge.verify().subject_identity == Subject(Role.CLIENT, "north/alice")
 
     def test_two_uris_are_refused(self, forge):
-        names = forge.uris(f"bft://{CLUSTER}/client/alice", f"bft://{CLUSTER}/replica/0")
+        names = forge.uris(f"bft://{MEMBER}/client/alice", f"bft://{MEMBER}/replica/0")
         with pytest.raises(InvalidCertificate, match="exact shape"):
             forge.verify(names=(names, False))
 
@@ -345,7 +335,9 @@ class TestProfile:
 
     def test_a_replica_that_may_not_serve_is_refused(self, forge):
         with pytest.raises(InvalidCertificate, match="exact shape"):
-            forge.verify(subject=ca._name("0", unit="replica"), names=(forge.uris(f"bft://{CLUSTER}/replica/0"), False))
+            forge.verify(
+                subject=ca._name("north/0", unit="replica"), names=(forge.uris(f"bft://{MEMBER}/replica/0"), False)
+            )
 
     def test_missing_extended_key_usages_are_refused(self, forge):
         with pytest.raises(InvalidCertificate, match="exact shape"):
@@ -377,19 +369,19 @@ class TestProfile:
 
     def test_a_subject_name_that_differs_from_the_uri_is_refused(self, forge):
         with pytest.raises(InvalidCertificate, match="exact shape"):
-            forge.verify(subject=ca._name("bob", unit="client"))
+            forge.verify(subject=ca._name("north/bob", unit="client"))
 
     def test_a_client_with_a_host_is_refused(self, forge):
-        names = x509.SubjectAlternativeName([*forge.uris(f"bft://{CLUSTER}/client/alice"), x509.DNSName("h")])
+        names = x509.SubjectAlternativeName([*forge.uris(f"bft://{MEMBER}/client/alice"), x509.DNSName("h")])
         with pytest.raises(InvalidCertificate, match="exact shape"):
             forge.verify(names=(names, False))
 
     def test_another_issuer_name_is_refused(self, forge):
-        with pytest.raises(InvalidCertificate, match="not issued by this CA"):
+        with pytest.raises(InvalidCertificate, match="no CA of a member north issued"):
             forge.verify(issuer=ca._name("x", unit="ca"))
 
     def test_another_issuer_key_identifier_is_refused(self, forge):
-        with pytest.raises(InvalidCertificate, match="not issued by this CA"):
+        with pytest.raises(InvalidCertificate, match="no CA of a member north issued"):
             forge.verify(issuer_key=(x509.AuthorityKeyIdentifier(bytes(20), None, None), False))
 
     def test_a_key_that_is_not_ed25519_is_refused(self, forge):
@@ -401,7 +393,7 @@ class TestProfile:
             forge.verify(public=Ed25519PublicKey.from_public_bytes(b"\x01" + bytes(31)))
 
     def test_a_signature_of_another_algorithm_is_refused(self, forge):
-        with pytest.raises(InvalidCertificate, match="not issued by this CA"):
+        with pytest.raises(InvalidCertificate, match="exact shape"):
             forge.verify(signer=ec.generate_private_key(ec.SECP256R1()), hash_=SHA256())
 
     def test_a_certificate_over_the_size_limit_is_refused(self, forge):
@@ -410,72 +402,72 @@ class TestProfile:
             forge.verify(extra=(padding, False))
 
 
+class TestMembers:
+    """A CA speaks only for its own member."""
+
+    @pytest.mark.parametrize("claims", CLAIMS)
+    @pytest.mark.parametrize(("forger", "victim"), [("north", "south"), ("owner", "north"), ("north", "owner")])
+    def test_no_ca_certifies_a_name_of_another_member(self, tmp_path, forger, victim, claims):
+        own, other = (CertificateAuthority.create(tmp_path / name, name) for name in (forger, victim))
+        forged = impersonation(own, other, KEY.public, claims)
+        assert Certificate.from_der(forged).subject_identity == Subject.of(victim, Role.CLIENT, "alice")
+        with pytest.raises(InvalidCertificate, match=f"no CA of a member {victim} issued"):
+            verify_certificate(forged, [own.public, other.public], at_time_ns=NOW_NS)
+
+    def test_the_ca_of_owner_issues_no_name_with_a_prefix(self, tmp_path):
+        with pytest.raises(InvalidCertificate, match="no name of owner"):
+            CertificateAuthority.create(tmp_path, "owner").issue_client("north/alice", KEY.public)
+
+    def test_of_a_members_two_cas_the_verdict_names_the_issuer(self, authority, other_authority):
+        both = [authority.public, other_authority.public]
+        for issuer in (authority, other_authority):
+            der = der_of_pem(issuer.issue_client("alice", KEY.public))
+            assert verify_certificate(der, both, at_time_ns=NOW_NS).authority == issuer.public.public_raw
+
+
 class TestAuthority:
-    def test_a_created_ca_loads_and_issues_for_its_cluster(self, tmp_path):
-        created = CertificateAuthority.create(tmp_path / "new" / "ca", CLUSTER)
+    def test_a_created_ca_loads_and_issues_for_its_member(self, tmp_path):
+        created = CertificateAuthority.create(tmp_path / "new" / "ca", MEMBER)
         loaded = CertificateAuthority.load(tmp_path / "new" / "ca")
-        assert loaded.cluster == CLUSTER
+        assert loaded.member == MEMBER
         assert check(created, loaded.issue_client("alice", KEY.public))
 
     def test_the_cas_key_file_has_mode_0600(self, tmp_path):
-        CertificateAuthority.create(tmp_path, CLUSTER)
+        CertificateAuthority.create(tmp_path, MEMBER)
         assert (tmp_path / "ca.key").stat().st_mode & 0o7777 == 0o600
 
     @pytest.mark.parametrize("kept", ["ca.key", "ca.crt"])
     def test_a_ca_is_never_overwritten(self, tmp_path, kept):
         (tmp_path / kept).write_bytes(b"precious")
         with pytest.raises(FileExistsError, match=kept):
-            CertificateAuthority.create(tmp_path, CLUSTER)
+            CertificateAuthority.create(tmp_path, MEMBER)
         assert [path.name for path in tmp_path.iterdir()] == [kept]
         assert (tmp_path / kept).read_bytes() == b"precious"
 
-    def test_a_bad_cluster_name_is_refused(self, tmp_path):
-        with pytest.raises(ValueError, match="cluster name"):
-            CertificateAuthority.create(tmp_path, "a/b")
+    @pytest.mark.parametrize("name", ["a/b", "North", "", "1st", "x" * 33])
+    def test_a_bad_name_of_a_member_is_refused(self, tmp_path, name):
+        with pytest.raises(ValueError, match="no member's name"):
+            CertificateAuthority.create(tmp_path, name)
         assert not list(tmp_path.iterdir())
 
     def test_a_ca_whose_key_others_can_read_is_refused(self, tmp_path):
-        CertificateAuthority.create(tmp_path, CLUSTER)
+        CertificateAuthority.create(tmp_path, MEMBER)
         (tmp_path / "ca.key").chmod(0o644)
         with pytest.raises(InvalidKey, match="chmod 600"):
             CertificateAuthority.load(tmp_path)
 
     def test_a_ca_whose_files_do_not_belong_together_is_refused(self, tmp_path, other_authority):
-        CertificateAuthority.create(tmp_path, CLUSTER)
+        CertificateAuthority.create(tmp_path, MEMBER)
         (tmp_path / "ca.crt").write_bytes(other_authority.pem)
         with pytest.raises(InvalidCertificate, match="does not belong"):
             CertificateAuthority.load(tmp_path)
 
-    def test_a_renewed_ca_and_the_old_one_reach_the_same_verdicts(self, tmp_path):
-        """Otherwise replicas with the new file would admit other clients than replicas with the old file."""
-        with travel(-9 * 365):
-            old = CertificateAuthority.create(tmp_path, CLUSTER)
-            early = old.issue_client("early", KEY.public, days=3650)
-        new = CertificateAuthority.load(tmp_path).renew()
-        late = new.issue_client("late", KEY.public, days=3650)
-        for pem, days in ((early, 300), (early, 400), (late, 0), (late, 3000), (late, 3700)):
-            told = [refusal_of(check, authority, pem, at=NOW_NS + days * DAY_NS) for authority in (old, new)]
-            assert told[0] == told[1]
-        assert check(old, late, at=NOW_NS + 3000 * DAY_NS).subject_identity.name == "late"
-
-    @pytest.mark.parametrize("order", [1, -1])
-    def test_beside_the_old_certificate_of_a_ca_the_renewed_one_counts(self, tmp_path, order):
-        with travel(-11 * 365):
-            old = CertificateAuthority.create(tmp_path, CLUSTER)
-        with pytest.raises(ExpiredCertificate, match="renew-ca"):
-            CertificateAuthority.load(tmp_path)
-        new = CertificateAuthority.load(tmp_path, may_be_expired=True).renew()
-        both = b"".join([old.pem, new.pem][::order])
-        assert authority_of_pem(both, at_time_ns=NOW_NS) == new.der
-
-    def test_the_certificates_of_two_cas_are_not_one(self, authority, other_authority):
-        with pytest.raises(InvalidCertificate, match="several CAs"):
-            authority_of_pem(authority.pem + other_authority.pem)
-
-    @pytest.mark.parametrize("path_length", [0, None, 1])
-    def test_a_ca_that_may_have_subordinates_is_refused(self, path_length):
+    @pytest.mark.parametrize(("path_length", "is_own"), [(0, True), (None, True), (1, True), (0, False)])
+    def test_a_ca_that_may_have_subordinates_or_bears_another_key_identifier_is_refused(self, path_length, is_own):
+        """With the key identifier of another member's CA, a CA could take that CA's place in a TLS library."""
         key = Ed25519PrivateKey.generate()
-        name = ca._name(CLUSTER, unit="ca")
+        identified = (key if is_own else Ed25519PrivateKey.generate()).public_key()
+        name = ca._name(MEMBER, unit="ca")
         now = datetime.now(UTC)
         forged = (
             x509.CertificateBuilder()
@@ -487,22 +479,22 @@ class TestAuthority:
             .not_valid_after(now + timedelta(days=1))
             .add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
             .add_extension(ca._key_usage(key_cert_sign=True, crl_sign=True), critical=True)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(identified), critical=False)
             .sign(key, None)
         )
-        assert bool(refusal_of(read_authority, forged.public_bytes(Encoding.DER))) == (path_length != 0)
+        assert bool(refusal_of(read_authority, forged.public_bytes(Encoding.DER))) == (path_length != 0 or not is_own)
 
-    def test_a_ca_whose_dates_reach_beyond_2049_issues_certificates_that_are_accepted(self, tmp_path):
+    def test_a_certificate_whose_dates_reach_beyond_2049_is_accepted(self, tmp_path):
         """X.509 writes later years in another form."""
         days = (datetime(2049, 6, 1, tzinfo=UTC) - datetime.now(UTC)).days
         with travel(days):
-            late = CertificateAuthority.create(tmp_path, CLUSTER)
+            late = CertificateAuthority.create(tmp_path, MEMBER)
             pem = late.issue_client("alice", KEY.public)
         assert check(late, pem, at=NOW_NS + (days + 800) * DAY_NS).pem == pem
 
     def test_a_ca_that_did_not_sign_itself_is_refused(self, authority):
         with pytest.raises(InvalidCertificate, match="not self-signed"):
-            read_authority(authority.der[:-1] + bytes((authority.der[-1] ^ 1,)))
+            read_authority(authority.public.der[:-1] + bytes((authority.public.der[-1] ^ 1,)))
 
     @pytest.mark.parametrize("count", [0, 2])
     def test_pem_with_no_or_two_certificates_is_refused(self, authority, count):
@@ -518,7 +510,7 @@ class TestHostileBytes:
         for read in (Certificate.from_der, read_authority):
             assert "\n" not in refusal_of(read, der)
         with pytest.raises(InvalidCertificate):
-            verify_certificate(der, authority.der, cluster=CLUSTER, at_time_ns=NOW_NS)
+            verify_certificate(der, [authority.public], at_time_ns=NOW_NS)
 
     @given(der=st.binary(max_size=200))
     @settings(max_examples=200, deadline=None)

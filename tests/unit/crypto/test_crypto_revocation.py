@@ -1,4 +1,4 @@
-"""Lists of revoked certificates: believed from the cluster's own CA alone, and read alike everywhere."""
+"""Lists of revoked certificates: believed only with the CA's signature, and read alike everywhere."""
 
 import signal
 import subprocess
@@ -18,19 +18,19 @@ from bft_crypto.certificates import InvalidCertificate
 from bft_crypto.keys import PrivateKey
 from bft_crypto.revocation import REVOCATIONS_BYTES_MAX, verify_revocations
 
-CLUSTER = "demo-0badcafe"
+MEMBER = "north"
 NOW = datetime.now(UTC)
 
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory) -> CertificateAuthority:
-    return CertificateAuthority.create(tmp_path_factory.mktemp("ca"), CLUSTER)
+    return CertificateAuthority.create(tmp_path_factory.mktemp("ca"), MEMBER)
 
 
 @pytest.fixture
 def empty(tmp_path) -> CertificateAuthority:
     """A CA that has revoked nothing yet."""
-    return CertificateAuthority.create(tmp_path / "ca", CLUSTER)
+    return CertificateAuthority.create(tmp_path / "ca", MEMBER)
 
 
 def forge(authority: CertificateAuthority, *extensions: tuple[x509.ExtensionType, bool], issuer=None) -> bytes:
@@ -43,14 +43,14 @@ def forge(authority: CertificateAuthority, *extensions: tuple[x509.ExtensionType
     )
     for extension, critical in extensions:
         builder = builder.add_extension(extension, critical=critical)
-    key = Ed25519PrivateKey.from_private_bytes(authority._key._seed)
+    key = Ed25519PrivateKey.from_private_bytes(PrivateKey.load(authority._directory / "ca.key")._seed)
     builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), False)
     return builder.sign(key, None).public_bytes(Encoding.DER)
 
 
 def test_what_the_ca_revokes_is_on_its_list(empty):
     signed = empty.revoke([1, 2**158 + 1])
-    assert verify_revocations(signed.der, empty.der).serials == {1, 2**158 + 1}
+    assert verify_revocations(signed.der, empty.public).serials == {1, 2**158 + 1}
 
 
 def test_each_new_list_has_all_that_the_one_before_had_and_a_higher_number(empty):
@@ -94,20 +94,20 @@ def test_those_who_revoke_at_the_same_time_undo_nothing(empty):
 
 def test_more_than_replicas_take_is_not_signed(empty):
     signed = empty.revoke([1])
-    with pytest.raises(ValueError, match="new cluster"):
+    with pytest.raises(ValueError, match="replace the CA"):
         empty.revoke(range(2**150, 2**150 + 4000))
     assert empty.revocations == signed
 
 
 def test_the_list_of_another_ca_of_the_same_name_is_refused(authority, empty):
     with pytest.raises(InvalidCertificate, match="not issued by this CA"):
-        verify_revocations(empty.revoke([1]).der, authority.der)
+        verify_revocations(empty.revoke([1]).der, authority.public)
 
 
 def test_a_list_under_another_name_is_refused(authority):
     other = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "other")])
     with pytest.raises(InvalidCertificate, match="exact shape"):
-        verify_revocations(forge(authority, (x509.CRLNumber(1), False), issuer=other), authority.der)
+        verify_revocations(forge(authority, (x509.CRLNumber(1), False), issuer=other), authority.public)
 
 
 @pytest.mark.parametrize(
@@ -117,18 +117,18 @@ def test_a_list_under_another_name_is_refused(authority):
 )
 def test_a_list_that_is_none_of_ours_is_refused_though_the_ca_signed_it(authority, extensions):
     with pytest.raises(InvalidCertificate, match="exact shape"):
-        verify_revocations(forge(authority, *extensions), authority.der)
+        verify_revocations(forge(authority, *extensions), authority.public)
 
 
 def test_a_list_over_the_size_limit_is_refused_unread(authority):
     with pytest.raises(InvalidCertificate, match="larger than"):
-        verify_revocations(bytes(REVOCATIONS_BYTES_MAX + 1), authority.der)
+        verify_revocations(bytes(REVOCATIONS_BYTES_MAX + 1), authority.public)
 
 
 def test_a_list_of_any_date_says_the_same(authority, monkeypatch):
     """The number says which list is newer: replicas with different clocks must reach the same verdict."""
     monkeypatch.setattr("tests.unit.crypto.test_crypto_revocation.NOW", datetime(1999, 1, 1, tzinfo=UTC))
-    assert verify_revocations(forge(authority, (x509.CRLNumber(7), False)), authority.der).number == 7
+    assert verify_revocations(forge(authority, (x509.CRLNumber(7), False)), authority.public).number == 7
 
 
 @given(st.data())
@@ -139,18 +139,18 @@ def test_any_changed_byte_makes_it_invalid(authority, data):
     changed = bytearray(signed)
     changed[at] ^= data.draw(st.integers(1, 255))
     with pytest.raises(InvalidCertificate):
-        verify_revocations(bytes(changed), authority.der)
+        verify_revocations(bytes(changed), authority.public)
 
 
 @given(st.binary(max_size=300))
 def test_noise_is_refused_with_no_other_error(authority, noise):
     with pytest.raises(InvalidCertificate):
-        verify_revocations(noise, authority.der)
+        verify_revocations(noise, authority.public)
 
 
 def test_the_ca_keeps_every_certificate_that_it_issued(empty):
     key = PrivateKey.generate().public
-    issued = {empty.issue_client("alice", key), empty.issue_client("alice", key), empty.issue_admin("root", key)}
+    issued = {empty.issue_client("alice", key), empty.issue_client("alice", key), empty.issue_replica(key)}
     assert {path.read_bytes() for path in (empty._directory / "issued").iterdir()} == issued
 
 

@@ -4,8 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from bft.codec import MessageType
 from bft_crypto.keys import PrivateKey
-from bft_crypto.signatures import Domain, sign, verify
+from bft_crypto.signatures import Domain, MemberStatement, sign, verify
 
 KEY = PrivateKey(b"\x05" * 32)
 DOMAIN = Domain("demo-3f9a2c1b", 7)
@@ -68,3 +69,8 @@ def test_an_epoch_beyond_64_bits_is_refused(epoch):
 def test_a_cluster_id_too_long_for_its_length_field_is_refused():
     with pytest.raises(ValueError, match="at most"):
         Domain("x" * 65536, 0)
+
+
+def test_no_statement_of_a_member_has_the_kind_of_a_message():
+    """A replica's key signs both, so a proof of possession could otherwise pass as a vote."""
+    assert not set(map(int, MemberStatement)) & set(map(int, MessageType))

@@ -8,17 +8,17 @@ import asyncio
 import ssl
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from bft_crypto.ca import CertificateAuthority
-from bft_crypto.certificates import Certificate, InvalidCertificate, Role, Subject
+from bft_crypto.certificates import Certificate, InvalidCertificate, Role, Subject, verify_issued
 from bft_crypto.keys import InvalidKey, PrivateKey
 from bft_crypto.tls import client_context, peer_certificate, server_context
 
-CLUSTER = "demo-3f9a2c1b"
 X25519, X25519MLKEM768 = 0x001D, 0x11EC  # the numbers of these groups in TLS
 KEY_SHARE = 51  # the number of this extension
 
@@ -29,22 +29,21 @@ class Files:
 
     directory: Path
     authority: CertificateAuthority
-    ca: Path = field(init=False)
-
-    def __post_init__(self):
-        self.ca = self.directory / "ca.crt"
 
     def of(self, name):
-        return {"certificate": self.directory / f"{name}.crt", "key": self.directory / f"{name}.key", "ca": self.ca}
+        return {"certificate": self.directory / f"{name}.crt", "key": self.directory / f"{name}.key"}
+
+    def listening(self, name="replica", *, trusting=()):
+        return server_context(**self.of(name), authorities=[each.authority.public for each in trusting or [self]])
 
 
 def issue(directory):
-    files = Files(directory, CertificateAuthority.create(directory, CLUSTER))
+    files = Files(directory, CertificateAuthority.create(directory, "north"))
     for name in ("replica", "client"):
         key = PrivateKey.generate()
         key.save(directory / f"{name}.key")
         pem = (
-            files.authority.issue_replica(0, key.public, ["127.0.0.1"])
+            files.authority.issue_replica(key.public)
             if name == "replica"
             else files.authority.issue_client("alice", key.public)
         )
@@ -78,7 +77,7 @@ async def serving(context):
 
     async def application(reader, writer):
         try:
-            seen.peers.append(peer_certificate(writer.get_extra_info("ssl_object")))
+            seen.peers.append(Certificate.from_der(peer_certificate(writer.get_extra_info("ssl_object"))))
             writer.write(b"secret")
             seen.received += await reader.read(100)
         except InvalidCertificate:
@@ -122,17 +121,17 @@ async def assert_nothing_passes(server, client):
 
 
 async def test_both_sides_learn_who_the_other_is(files):
-    async with serving(server_context(**files.of("replica"))) as (port, seen):
+    async with serving(files.listening()) as (port, seen):
         read, ssl_object = await talk(port, client_context(**files.of("client")))
-        server = peer_certificate(ssl_object)
+        server = verify_issued(peer_certificate(ssl_object), [files.authority.public])
     assert read == b"secret"
     assert seen.received == b"hello"
-    assert server.subject_identity == Subject(CLUSTER, Role.REPLICA, "0")
-    assert [peer.subject_identity for peer in seen.peers] == [Subject(CLUSTER, Role.CLIENT, "alice")]
+    assert server.pem == files.of("replica")["certificate"].read_bytes()
+    assert [peer.subject_identity for peer in seen.peers] == [Subject(Role.CLIENT, "north/alice")]
 
 
 async def test_the_connection_is_tls_1_3_and_cannot_be_resumed(files):
-    async with serving(server_context(**files.of("replica"))) as (port, _):
+    async with serving(files.listening()) as (port, _):
         _, ssl_object = await talk(port, client_context(**files.of("client")))
     assert ssl_object.version() == "TLSv1.3"
     assert ssl_object.compression() is None
@@ -153,7 +152,7 @@ def negotiated_group(server: ssl.SSLContext, client: ssl.SSLContext) -> int:
 
 
 def test_the_key_exchange_is_post_quantum_where_openssl_has_that(files):
-    group = negotiated_group(server_context(**files.of("replica")), client_context(**files.of("client")))
+    group = negotiated_group(files.listening(), client_context(**files.of("client")))
     assert group == (X25519MLKEM768 if ssl.OPENSSL_VERSION_INFO >= (3, 5) else X25519)
 
 
@@ -161,12 +160,12 @@ def test_the_key_exchange_is_post_quantum_where_openssl_has_that(files):
 def test_only_an_openssl_without_post_quantum_key_exchange_is_pinned_to_x25519(files, monkeypatch, version, pinned):
     monkeypatch.setattr(ssl, "OPENSSL_VERSION_INFO", (*version, 0, 0, 0))
     monkeypatch.setattr(ssl.SSLContext, "set_ecdh_curve", pin := Mock())
-    server_context(**files.of("replica"))
+    files.listening()
     assert pin.called == pinned
 
 
 async def test_a_python_that_does_not_know_x25519_by_name_connects_to_one_that_does(files, monkeypatch):
-    server = server_context(**files.of("replica"))
+    server = files.listening()
     refusal = ssl.SSLError("[EC: UNKNOWN_GROUP] unknown group")
     monkeypatch.setattr(ssl.SSLContext, "set_ecdh_curve", Mock(side_effect=refusal))  # as Python 3.11.2 does
     async with serving(server) as (port, _):
@@ -175,7 +174,7 @@ async def test_a_python_that_does_not_know_x25519_by_name_connects_to_one_that_d
 
 
 async def test_a_replica_connects_to_a_replica(files):
-    async with serving(server_context(**files.of("replica"))) as (port, seen):
+    async with serving(files.listening()) as (port, seen):
         read, _ = await talk(port, client_context(**files.of("replica")))
     assert read == b"secret"
     assert seen.peers[0].subject_identity.role is Role.REPLICA
@@ -184,27 +183,37 @@ async def test_a_replica_connects_to_a_replica(files):
 async def test_no_application_byte_passes_to_a_client_without_certificate(files):
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
-    client.load_verify_locations(files.ca)
-    await assert_nothing_passes(server_context(**files.of("replica")), client)
+    client.load_verify_locations(files.directory / "ca.crt")
+    await assert_nothing_passes(files.listening(), client)
 
 
 async def test_no_application_byte_passes_to_a_client_of_another_ca(files, stranger):
-    client = client_context(**(stranger.of("client") | {"ca": files.ca}))
-    await assert_nothing_passes(server_context(**files.of("replica")), client)
+    client = client_context(**stranger.of("client"))
+    await assert_nothing_passes(files.listening(), client)
 
 
-async def test_no_application_byte_passes_to_a_server_of_another_ca(files, stranger):
-    server = server_context(**(stranger.of("replica") | {"ca": files.ca}))
-    await assert_nothing_passes(server, client_context(**files.of("client")))
+async def test_a_dialler_reaches_a_listener_of_an_unknown_ca_and_is_left_to_judge_the_certificate(files, stranger):
+    async with serving(stranger.listening(trusting=[files])) as (port, _):
+        _, ssl_object = await talk(port, client_context(**files.of("client")))
+    with pytest.raises(InvalidCertificate, match="no CA of a member north"):
+        verify_issued(peer_certificate(ssl_object), [files.authority.public])
+
+
+async def test_a_listener_takes_the_clients_of_both_cas_of_one_member(files, stranger):
+    """The two CAs have the same name, so OpenSSL has to choose by the key identifier."""
+    async with serving(files.listening(trusting=[files, stranger])) as (port, _):
+        for each in (files, stranger):
+            read, _ = await talk(port, client_context(**each.of("client")))
+            assert read == b"secret"
 
 
 async def test_no_application_byte_passes_over_tls_1_2(files):
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
     client.maximum_version = ssl.TLSVersion.TLSv1_2
-    client.load_verify_locations(files.ca)
+    client.load_verify_locations(files.directory / "ca.crt")
     client.load_cert_chain(files.of("client")["certificate"], files.of("client")["key"])
-    await assert_nothing_passes(server_context(**files.of("replica")), client)
+    await assert_nothing_passes(files.listening(), client)
 
 
 async def test_a_tls_1_2_server_is_refused(files):
@@ -214,13 +223,8 @@ async def test_a_tls_1_2_server_is_refused(files):
     await assert_nothing_passes(server, client_context(**files.of("client")))
 
 
-async def test_a_clients_certificate_does_not_serve(files):
-    """A client could otherwise pose as a replica whose key is not pinned."""
-    await assert_nothing_passes(server_context(**files.of("client")), client_context(**files.of("replica")))
-
-
 async def test_plain_bytes_do_not_reach_the_application(files):
-    async with serving(server_context(**files.of("replica"))) as (port, seen):
+    async with serving(files.listening()) as (port, seen):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET / HTTP/1.1\r\n\r\n")
         answer = await reader.read(100)
@@ -236,7 +240,7 @@ def test_before_the_handshake_there_is_no_peer(files):
         peer_certificate(ssl_object)
 
 
-@pytest.mark.parametrize("make", [server_context, client_context])
+@pytest.mark.parametrize("make", [partial(server_context, authorities=()), client_context], ids=["server", "client"])
 class TestFiles:
     def test_a_key_open_to_others_is_refused(self, tmp_path, make):
         files = issue(tmp_path)
@@ -244,7 +248,7 @@ class TestFiles:
         with pytest.raises(InvalidKey, match="chmod 600"):
             make(**files.of("client"))
 
-    @pytest.mark.parametrize("part", ["certificate", "key", "ca"])
+    @pytest.mark.parametrize("part", ["certificate", "key"])
     def test_a_missing_file_is_an_os_error(self, files, make, part):
         absent = files.directory / "absent"
         with pytest.raises(FileNotFoundError):
@@ -253,11 +257,6 @@ class TestFiles:
     def test_a_key_of_another_certificate_is_refused(self, files, make):
         with pytest.raises(InvalidCertificate, match="are no certificate"):
             make(**(files.of("client") | {"key": files.of("replica")["key"]}))
-
-    def test_a_ca_file_without_certificate_is_refused(self, files, make, tmp_path):
-        (tmp_path / "empty").touch()
-        with pytest.raises(InvalidCertificate, match="no PEM certificate"):
-            make(**(files.of("client") | {"ca": tmp_path / "empty"}))
 
     def test_an_encrypted_key_is_refused_without_asking_for_a_password(self, files, make, tmp_path):
         from cryptography.hazmat.primitives.serialization import (

@@ -13,17 +13,19 @@ from bft.client import Change, Read, Result
 from bft.errors import ApplicationError, Compacted
 from bft.etcd.errors import Refused, refusal_of
 from bft.etcd.gateway import Gateway
-from bft.governance.access_control import encode_access_command
+from bft.governance.policy import Policy, Rule
 from bft.service import OperationRefused
 from bft.testing import ServiceHarness
 
 
 class Harness(ServiceHarness):
-    """A service whose access rights a test sets."""
+    """A service whose policy a test sets."""
 
-    def rights(self, *words) -> None:
-        """Execute a subcommand of `bft rights`."""
-        self._state.change_rights(encode_access_command(*words), client_name="harness", is_administrator=True)
+    def add_rules(self, *rules: Rule) -> None:
+        self._state.set_policy(Policy([*self._state.policy.rules, *rules]))
+
+    def remove_rule(self, rule: Rule) -> None:
+        self._state.set_policy(Policy(set(self._state.policy.rules) - {rule}))
 
 
 class HarnessCluster:
@@ -48,7 +50,7 @@ class HarnessCluster:
         """Enable access control; return a client that may read and write only below the prefixes."""
         self.harness.grant(name, name)
         for prefix in prefixes:
-            self.harness.rights("grant-permission", name, "readwrite", prefix, kv.prefix_end(prefix))
+            self.harness.add_rules(("permit", name, "readwrite", prefix, kv.prefix_end(prefix)))
         return self.client(name)
 
     async def call(self, operation, *, timeout=None) -> Result:

@@ -20,7 +20,7 @@ async def members(gateway):
 
 async def test_a_store_that_has_refused_a_write_has_the_alarm_until_it_has_more_space():
     cluster = HarnessCluster()
-    cluster.harness.rights("set-store-limit", 10_000)
+    cluster.harness.add_rules(("store-limit", 10_000))
     async with gateway_on(cluster) as gateway:
         cluster.put(b"a", bytes(5000))
         assert not await members(gateway)
@@ -46,7 +46,7 @@ async def test_an_alarm_that_one_gateway_sets_holds_at_another_until_it_is_clear
 async def test_only_root_sets_or_clears_an_alarm_and_every_tenant_sees_the_alarm():
     cluster = HarnessCluster()
     cluster.harness.grant(cluster.name, "root")
-    async with gateway_on(cluster) as root, gateway_on(cluster.tenant("all keys", b"")) as tenant:
+    async with gateway_on(cluster) as root, gateway_on(cluster.tenant("all-keys", b"")) as tenant:
         assert await refusal(alarm(tenant, AlarmAction.ACTIVATE)) is PERMISSION_DENIED
         await alarm(root, AlarmAction.ACTIVATE)
         assert await refusal(alarm(tenant, AlarmAction.DEACTIVATE)) is PERMISSION_DENIED

@@ -51,7 +51,7 @@ async def test_a_gateway_without_a_cluster_is_alive_but_not_ready(cluster, get, 
 
 async def test_a_full_store_is_unhealthy_until_it_has_more_space_unless_the_probe_excludes_that(cluster, get):
     cluster.put(b"a", bytes(5000))
-    cluster.harness.rights("set-store-limit", 1000)
+    cluster.harness.add_rules(("store-limit", 1000))
     with pytest.raises(ApplicationError, match="full"):
         cluster.put(b"b")
     assert await get("/health") == (503, '{"health":"false","reason":"ALARM NOSPACE"}')

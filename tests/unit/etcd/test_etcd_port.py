@@ -115,8 +115,7 @@ def written(folder: Path, name: str, pems: tuple[bytes, bytes]) -> tuple[Path, P
 
 def credentials_for(folder: Path, ca: CertificateAuthority, *admitted: bytes) -> Credentials:
     certificate, key = written(folder, "gateway", ca.issue_etcd("gateway", ["127.0.0.1"], days=1))
-    (folder / "trusted.crt").write_bytes(ca.pem)
-    context = tls.etcd_server_context(certificate=certificate, key=key, ca=folder / "trusted.crt")
+    context = tls.etcd_server_context(certificate=certificate, key=key, authorities=[ca.public])
     return Credentials(context, frozenset(ssl.PEM_cert_to_DER_cert(pem.decode()) for pem in admitted))
 
 
@@ -140,7 +139,7 @@ async def test_with_tls_only_the_holders_of_admitted_certificates_of_the_ca_are_
         assert await outcome(*foreign) is grpc.StatusCode.UNAVAILABLE
         assert await outcome(*ca.issue_etcd("alice", [], days=1)) is grpc.StatusCode.UNAVAILABLE  # a stolen CA key
         replica = PrivateKey.generate()  # a faulty replica must not use the store as a client
-        certificate = ca.issue_replica(0, replica.public, ["localhost"])
+        certificate = ca.issue_replica(replica.public, ["localhost"])
         assert await outcome(replica.to_pem(), certificate) is grpc.StatusCode.UNAVAILABLE
 
 

@@ -246,7 +246,7 @@ async def test_a_stream_ends_when_the_gateway_loses_the_right_to_read():
         async with streams(cluster, 1) as (client,):
             await client.create(b"a/1")
             await turns()
-            cluster.harness.rights("revoke-role", "north", "north")
+            cluster.harness.remove_rule(("grant", "north", "north"))
             cluster.tell()
             await turns()
     assert not cluster.watches

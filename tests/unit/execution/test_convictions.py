@@ -78,6 +78,30 @@ def test_a_replica_that_transfers_the_state_learns_who_is_convicted() -> None:
     assert list(learnt.items()) == [(3, 5)]
 
 
+@pytest.mark.parametrize(
+    ("previous", "expected"),
+    [
+        ((0, 1, 2, 3, 4), {1: 11, 4: 14}),
+        ((0, None, 2, 3, 4), {4: 14}),
+        ((0, 4, 2, 3), {1: 14}),
+        ((0, 1, 4, 3), {1: 11, 2: 14}),
+    ],
+    ids=["all stay", "replaced", "in a convicted replica's place", "in another place"],
+)
+def test_a_conviction_follows_its_replica_into_the_next_epoch_and_not_its_number(previous, expected) -> None:
+    stage, records, convictions, loaded = (
+        Stage(n=5, me=0),
+        ReplicatedState(KeyValue()).records,
+        Convictions(),
+        Convictions(),
+    )
+    for accused in (1, 4):
+        convictions.record(proof(stage, accused), seq=10 + accused, records=records)
+    convictions.renumber(previous, records)
+    loaded.load(records)
+    assert dict(convictions) == dict(loaded) == expected
+
+
 def test_a_replica_that_starts_from_a_snapshot_knows_who_is_convicted() -> None:
     stage, application = Stage(n=4, me=1), ReplicatedState(KeyValue())
     Convictions().record(proof(stage), seq=5, records=application.records)

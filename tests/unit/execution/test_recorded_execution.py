@@ -15,13 +15,15 @@ from bft import kv
 from bft.codec.auth import KeySigner
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.access_control import encode_access_command
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
+from bft.governance.policy import Policy, PolicyChange, Rule
 from bft.governance.ports import CertifiedClient, RevokedCertificates
 from bft.kv import Compare, Delete, DeleteRange, Get, Put, Range, Txn
 from bft.protocol.messages import (
     Batch,
     ClientKey,
     Commit,
+    Digest,
     Evidence,
     Request,
     RequestKind,
@@ -29,12 +31,13 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import SECOND, Parameters
 from bft_crypto.digests import sha256
 from bft_crypto.keys import PrivateKey
+from bft_crypto.names import member_of
 from bft_crypto.signatures import Domain
 
 RECORDED = Path(__file__).with_name("recorded_execution.txt")
 DOMAIN = Domain("recorded", 0)
 START_NS = 1_800_000_000 * SECOND
-NAMES = ("admin", "ada", "bob", "eve")
+NAMES = ("admin", "ada", "bob", "eve", "north/admin")
 KEYS = {name: PrivateKey(name.encode().ljust(32)) for name in NAMES}
 REPLICA = KeySigner(PrivateKey(b"replica".ljust(32)), DOMAIN)
 LONG = b"v" * 449
@@ -43,25 +46,30 @@ CHECKPOINT_INTERVAL = 8
 
 
 class Authority:
-    """A certificate is a name, a serial number and whether it is an administrator's."""
+    """The members `owner` and `north`, who both approve.  A certificate is a name and a serial number."""
+
+    threshold = 2
 
     def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
         if not certificate:
             return None
         name, serial = certificate.decode().split()
-        return CertifiedClient(name, int(serial), name == "admin")
+        return CertifiedClient(name, member_of(name).encode(), int(serial), name.endswith("admin"))
 
-    def revoked(self, encoded: bytes) -> RevokedCertificates | None:
+    def has_authority(self, authority: bytes) -> bool:
+        return True
+
+    def revoked(self, encoded: bytes, member: str) -> RevokedCertificates | None:
         if not encoded.startswith(b"revoked"):
             return None
         _, number, *serials = encoded.split()
-        return RevokedCertificates(int(number), frozenset(map(int, serials)))
+        return RevokedCertificates(member.encode(), int(number), frozenset(map(int, serials)))
 
-    def changes_replica(self, command: bytes, *, time_ns: int) -> bool:
-        return False
+    def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
+        return signature == member.encode()
 
-    def appointed(self, command: bytes, *, time_ns: int) -> bytes | None:
-        return None
+    def change_error(self, command: bytes) -> str | None:
+        return None if command else "no change"
 
 
 class Script:
@@ -74,7 +82,7 @@ class Script:
             checkpoint_interval=CHECKPOINT_INTERVAL,
             window=16,
             session_window=16,
-            sessions_max=6,
+            sessions_max=7,
             sessions_per_client_max=2,
             result_bytes_max=128 << 10,
             batch_cost_max=1 << 20,
@@ -100,8 +108,22 @@ class Script:
             KEYS[name].public.raw, self.sessions.get(name, 7), number, max(0, number - skip - 4), kind, operations
         )
 
-    def command(self, name: str, *words: str | bytes | int | None) -> Request:
-        return self.call(name, encode_access_command(*words), kind=RequestKind.RIGHTS)
+    def decide(self, name: str, *words: str | bytes | int) -> Request:
+        return self.call(name, encode_decision(*words), kind=RequestKind.PROPOSAL)
+
+    def proposal(self, kind: CommandKind, command: bytes) -> tuple[Request, Digest]:
+        """A proposal of `owner`, and its digest."""
+        self.now_ns += 1
+        since_ns, until_ns = self.now_ns, self.now_ns + 60 * SECOND
+        digest = PendingCommand("owner", since_ns, until_ns, kind, command).digest
+        return self.decide("admin", "propose", kind, command, since_ns, until_ns, b"owner"), digest
+
+    def agreed(self, kind: CommandKind, command: bytes) -> tuple[Request, Request]:
+        request, digest = self.proposal(kind, command)
+        return request, self.decide("north/admin", "approve", digest, b"north")
+
+    def policy(self, *rules: Rule) -> tuple[Request, Request]:
+        return self.agreed(CommandKind.POLICY, self.state.policy.change_to(Policy(rules)).encode())
 
     def batch(self, subject: str, *requests: Request, wait_s: float = 0.01, evidence: tuple[Evidence, ...] = ()) -> str:
         """Execute one; its line."""
@@ -151,6 +173,7 @@ def lines() -> Iterator[str]:
     yield batch("a revocation", call("bob", b"revoked 1 2", kind=RequestKind.REVOKE), call("eve", kv.encode_status()))
     yield batch("older lists, and none", *[call("bob", b, kind=RequestKind.REVOKE) for b in (b"revoked 0 1", b"x")])
     yield batch("the revoked come again", register("eve", 2))
+    yield from _proposals(script)
 
 
 def _import(script: Script) -> Iterator[str]:
@@ -241,7 +264,7 @@ def _limits(script: Script) -> Iterator[str]:
     yield batch("results too large", call("ada", kv.encode_txn((), (Get(b"big0"), Get(b"big1")))))
     compares = [Compare.value(b"big0", "!=", b"other")] * 100
     yield batch("conditions on a large value", call("ada", kv.encode_txn(compares)))
-    state.initial_store_bytes_max = state.store_bytes + 1500
+    yield batch("a limit", *script.policy(("store-limit", state.store_bytes + 1500)))
     yield batch("a full store", *[call("ada", kv.encode_put(b"f%d" % i, b"f" * 200)) for i in range(4)])
     yield batch("the status of a full store", call("ada", kv.encode_status()))
     yield batch(
@@ -249,30 +272,28 @@ def _limits(script: Script) -> Iterator[str]:
         call("ada", kv.encode_delete(b"big0"), kv.encode_delete_range(b"big"), kv.encode_put(b"f9", b"")),
     )
     yield batch("too much history", call("ada", kv.encode_status(), kv.encode_events(50)))
-    state.initial_store_bytes_max += 1 << 20
+    yield batch("a higher limit", *script.policy(("store-limit", state.store_bytes_max + (1 << 20))))
 
 
 def _access_control(script: Script) -> Iterator[str]:
-    batch, call, command = script.batch, script.call, script.command
-    yield batch("no administrator", command("ada", "add-role", "clerk"), command("ada", "show"))
-    commands = (
-        ("add-role", "clerk"),
-        ("add-role", "clerk"),
-        ("add-role", "guest"),
-        ("grant-permission", "clerk", "readwrite", b"a", b"b"),
-        ("grant-permission", "guest", "read", b"", None),
-        ("grant-permission", "nobody", "read", b"", None),
-        ("grant-role", "ada", "clerk"),
-        ("grant-role", "bob", "guest"),
-        ("revoke-role", "eve", "guest"),
-        ("set-quota", b"a", 18_000, 60),
-        ("enable",),
-        ("grant-role", "admin", "root"),
-        ("enable",),
-        ("nonsense",),
-        ("show",),
+    batch, call, policy = script.batch, script.call, script.policy
+    yield batch("no administrator", script.decide("ada", "list"), call("ada", bytes(8), kind=RequestKind.AUDIT))
+    rules: tuple[Rule, ...] = (
+        ("access-control",),
+        ("role", "clerk"),
+        ("role", "guest"),
+        ("permit", "clerk", "readwrite", b"a", b"b"),
+        ("permit", "guest", "read", b"", None),
+        ("grant", "ada", "clerk"),
+        ("grant", "bob", "guest"),
+        ("grant", "north/*", "guest"),
+        ("grant", "admin", "root"),
+        ("quota", b"a", 18_000, 60),
     )
-    yield batch("roles", *[command("admin", *words) for words in commands])
+    yield batch("roles, and a change that comes too late", *policy(*rules), *policy())
+    wrong = PolicyChange(script.state.policy.revision, (), (("grant", "eve", "nobody"),)).encode()
+    yield batch("no policy", *script.agreed(CommandKind.POLICY, wrong), *script.agreed(CommandKind.POLICY, b"x"))
+    yield batch("who sees which rules", *[call(name, b"", kind=RequestKind.POLICY) for name in NAMES])
     writes = [kv.encode_put(b"a1", b"w"), kv.encode_put(b"b1", b"w"), kv.encode_get(b"b1"), kv.encode_range()]
     yield batch("who may what", *[call(name, *writes) for name in NAMES])
     yield batch("a quota", *[call("ada", kv.encode_put(b"a%d" % i, b"q" * 400)) for i in range(9)])
@@ -287,15 +308,26 @@ def _access_control(script: Script) -> Iterator[str]:
     yield batch(
         "a tenant compacts", call("ada", kv.encode_compact(120), status), call("bob", kv.encode_status((b"b", None)))
     )
-    later = (
-        ("revoke-permission", "clerk", b"a", b"b"),
-        ("revoke-permission", "clerk", b"a", b"b"),
-        ("delete-role", "guest"),
-        ("set-quota", b"a", None, None),
-        ("revoke-role", "admin", "root"),
-        ("disable",),
-    )
-    yield batch("roles end", *[command("admin", *words) for words in later], command("eve", "show"))
+    yield batch("roles end", *policy(("role", "clerk")), call("eve", b"", kind=RequestKind.POLICY))
+
+
+def _proposals(script: Script) -> Iterator[str]:
+    batch, decide = script.batch, script.decide
+    yield batch("north comes again", script.register("north/admin"))
+    upgrades = [request for versions in (b"1.1", b"x") for request in script.agreed(CommandKind.UPGRADE, versions)]
+    yield batch("no upgrade", *upgrades, decide("admin", "nonsense"))
+    flood = [script.proposal(CommandKind.MEMBERS, b"%d" % number) for number in range(17)]
+    for part in (flood[:8], flood[8:]):
+        yield batch("too many proposals", *[request for request, _ in part])
+    _, digest = flood[0]
+    yield batch("withdrawals", *[decide(name, "withdraw", digest) for name in ("north/admin", "admin", "admin")])
+    yield batch("a forged approval", decide("north/admin", "approve", flood[1][1], b"owner"), decide("admin", "list"))
+    yield batch("a late approval", decide("north/admin", "approve", flood[1][1], b"north"), wait_s=61)
+    changes = [
+        request for change in (b"", b"first", b"second") for request in script.agreed(CommandKind.MEMBERS, change)
+    ]
+    yield batch("the members change", *changes, decide("admin", "show", flood[9][1]))
+    yield batch("the audit trail", script.call("admin", bytes(8), kind=RequestKind.AUDIT))
 
 
 def _at_random(script: Script) -> Iterator[str]:

@@ -13,6 +13,7 @@ from bft.core.events import ClientRequest
 from bft.core.ports import Disposition
 from bft.execution.replicated_state import ReplicatedState
 from bft.execution.sessions import Session, Sessions
+from bft.governance.ports import CertifiedClient
 from bft.kv import KeyValue
 from bft.protocol.messages import Outcome, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import SECOND, Parameters
@@ -21,6 +22,7 @@ from tests.paper.stage import CLIENT, TENANT, Stage
 from tests.unit.core import requests
 
 LARGEST = 2**64 - 1
+CERTIFIED = CertifiedClient("x", b"the CA's key", 2**158 + 1)
 
 
 def table(**overrides: Any) -> Sessions:
@@ -36,7 +38,7 @@ def opened(
 ) -> Session:
     """`name`: by default each key has its own."""
     session = sessions.open(
-        register(nonce, client), name=name or client.hex(), serial=2**158 + 1, position=position, time_ns=0
+        register(nonce, client), CERTIFIED._replace(name=name or client.hex()), position=position, time_ns=0
     )
     assert session is not None
     return session
@@ -177,7 +179,7 @@ def test_an_old_registration_evicts_none_of_the_clients_newer_sessions() -> None
     sessions = table(sessions_per_client_max=2)
     for nonce in (1, 2, 3):
         opened(sessions, nonce=nonce, position=nonce << 16)
-    assert sessions.open(register(1), name="x", serial=1, position=9 << 16, time_ns=0) is None
+    assert sessions.open(register(1), CERTIFIED, position=9 << 16, time_ns=0) is None
 
 
 def test_a_session_in_use_outlives_all_others_that_come_and_go_under_its_name() -> None:
@@ -198,7 +200,7 @@ def test_no_replayed_registration_takes_the_place_of_a_session_in_use() -> None:
         opened(sessions, nonce=nonce, position=(2 * nonce) << 16)
         execute(sessions, busy, request(busy, nonce), position=(2 * nonce + 1) << 16)
     for nonce in range(2, 8):
-        assert sessions.open(register(nonce), name="x", serial=1, position=(50 + nonce) << 16, time_ns=0) is None
+        assert sessions.open(register(nonce), CERTIFIED, position=(50 + nonce) << 16, time_ns=0) is None
     assert sessions.judge(request(busy, 10)) is Disposition.FRESH
 
 
@@ -220,7 +222,7 @@ def test_in_a_full_table_replayed_registrations_do_not_evict_a_session_in_use() 
     for position in range(7, 11):
         for nonce in (2, 3):
             if sessions.registered(register(nonce)) is None:
-                sessions.open(register(nonce), name="x", serial=1, position=position << 16 | nonce, time_ns=0)
+                sessions.open(register(nonce), CERTIFIED, position=position << 16 | nonce, time_ns=0)
     assert sessions.judge(request(busy, 2)) is Disposition.FRESH
 
 
@@ -228,14 +230,14 @@ def test_an_old_registration_that_is_not_remembered_evicts_no_newer_session_of_i
     sessions = table(sessions_per_client_max=2, registration_age_max_ns=1_000)
     for nonce in (901, 902):
         opened(sessions, nonce=nonce, position=nonce << 16)
-    assert sessions.open(register(7), name="x", serial=1, position=5_000 << 16, time_ns=5_000) is None
+    assert sessions.open(register(7), CERTIFIED, position=5_000 << 16, time_ns=5_000) is None
 
 
 def test_in_a_full_table_only_a_recent_registration_evicts() -> None:
     sessions = table(sessions_max=1, registration_age_max_ns=1000)
     opened(sessions, client=b"1" * 32)
-    assert sessions.open(register(5, b"2" * 32), name="x", serial=1, position=9 << 16, time_ns=5_000) is None
-    assert sessions.open(register(4_500, b"2" * 32), name="x", serial=1, position=9 << 16, time_ns=5_000) is not None
+    assert sessions.open(register(5, b"2" * 32), CERTIFIED, position=9 << 16, time_ns=5_000) is None
+    assert sessions.open(register(4_500, b"2" * 32), CERTIFIED, position=9 << 16, time_ns=5_000) is not None
 
 
 def test_cached_results_of_all_sessions_together_are_bounded() -> None:
@@ -374,7 +376,7 @@ def test_closed_sessions_are_part_of_the_state() -> None:
     sessions.flush(state.records)
     restored = table(sessions_per_client_max=2)
     restored.load(state.records)
-    assert restored.open(register(1), name="x", serial=1, position=9 << 16, time_ns=0) is None
+    assert restored.open(register(1), CERTIFIED, position=9 << 16, time_ns=0) is None
 
 
 def test_a_closed_session_is_remembered_when_a_later_one_of_its_client_is_revoked() -> None:
@@ -383,9 +385,9 @@ def test_a_closed_session_is_remembered_when_a_later_one_of_its_client_is_revoke
     assert sessions.judge(request(first, 1)) is Disposition.UNKNOWN_SESSION
     newest = sessions.registered(register(4))
     assert newest is not None
-    newest.serial = 7
-    sessions.close(frozenset({7}))
-    assert sessions.open(register(1), name="x", serial=1, position=9 << 16, time_ns=0) is None
+    newest.certified = CERTIFIED._replace(serial=7)
+    sessions.close(lambda certified: certified.serial == 7)
+    assert sessions.open(register(1), CERTIFIED, position=9 << 16, time_ns=0) is None
 
 
 # --- the same through a whole replica

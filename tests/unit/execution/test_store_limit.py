@@ -1,19 +1,16 @@
 """A full store refuses every write that would make it larger, and nothing else."""
 
-from typing import Any
-
 import pytest
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.access_control import STORE_LIMIT_MAX, encode_access_command
-from bft.service.results import Error, Ok, decode_result
+from bft.governance.policy import STORE_LIMIT_MAX, Policy
+from bft.service.results import Error
 from bft.service.state_machine import STORE_BYTES_MAX
-from bft.state.system_records import SystemRecord
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.unit.kv.kv_client import SECOND, Client
 
-NO_SPACE = Error("no_space", "the store is full: delete something, or have an administrator raise its limit")
+NO_SPACE = Error("no_space", "the store is full: delete something, or raise its limit in the policy")
 
 
 @pytest.fixture
@@ -23,7 +20,7 @@ def full() -> Client:
     client.put(b"lease", b"alice", ttl=100)
     for number in range(9):
         client.put(b"%d" % number, bytes(1000))
-    client.state.initial_store_bytes_max = client.state.store_bytes + 100
+    client.limit_store(client.state.store_bytes + 100)
     return client
 
 
@@ -57,12 +54,12 @@ def test_small_keys_can_be_deleted_from_a_full_store_however_long_the_history():
     keys = [(b"%d" % number).ljust(kv.KEY_BYTES_MAX) for number in range(50)]
     for key in keys:
         client.put(key, b"")
-    client.state.initial_store_bytes_max = 0
+    client.limit_store(1)
     assert all(client.delete(key).deleted for key in keys)
 
 
 def test_keys_that_expire_free_space(full):
-    full.state.initial_store_bytes_max -= 50
+    full.limit_store(full.state.store_bytes_max - 50)
     full.put(b"0", b"", ttl=1)
     full.pass_time(2)
     full.call(kv.encode_status())
@@ -81,7 +78,7 @@ def test_a_store_counts_as_full_from_a_refusal_until_the_store_has_more_space(fu
 
 def test_a_store_with_a_raised_limit_no_longer_counts_as_full(full):
     assert full.call(kv.encode_put(b"new", b"")) == NO_SPACE
-    set_limit(full, full.state.store_bytes_max + 1)
+    full.limit_store(full.state.store_bytes_max + 1)
     assert not full.status().is_full
 
 
@@ -99,7 +96,7 @@ def test_a_replica_that_loads_a_state_knows_whether_the_store_was_full_then(full
 def test_puts_that_are_executed_together_stop_where_the_store_is_full():
     def results(*requests: list[bytes]) -> tuple[list[bytes], bytes]:
         state = ReplicatedState(kv.KeyValue())
-        state.initial_store_bytes_max = 5000
+        state.set_policy(Policy([("store-limit", 5000)]))
         told: list[bytes] = []
         for operations in requests:
             told += state.apply_all(
@@ -111,74 +108,31 @@ def test_puts_that_are_executed_together_stop_where_the_store_is_full():
     assert results(puts) == results(*[[put] for put in puts])
 
 
-def test_a_replica_that_is_configured_otherwise_follows_the_agreed_limit(full):
-    """An operator who raises the limit of a full cluster must not make its replicas execute differently."""
-    agreed = full.state.store_bytes_max
-    full.state.checkpoint(1)
-    other = ReplicatedState(kv.KeyValue())
-    other.initial_store_bytes_max = 7 * agreed
-    assert other.restore(1, blocks_at(full.state, 1)) == full.state.root_at(1)
-    assert other.store_bytes_max == agreed
-    assert other.store_bytes == full.state.store_bytes
-
-
-def test_a_replica_that_restarts_before_the_first_operation_has_the_configured_limit():
-    """It went on with the default, and so with another state than the others."""
-    state, restarted = ReplicatedState(kv.KeyValue()), ReplicatedState(kv.KeyValue())
-    state.initial_store_bytes_max = restarted.initial_store_bytes_max = 5000
-    state.records.put(SystemRecord.SESSION, b"of a client that has only registered", b"session")
-    state.checkpoint(1)
-    restarted.restore(1, blocks_at(state, 1))
-    assert restarted.store_bytes_max == 5000
-
-
-# --- an administrator sets the limit
-
-
-def set_limit(client: Client, *operands: Any, is_administrator: bool = True) -> str:
-    """Return the code of the error; "" if the command was applied."""
-    command = encode_access_command("set-store-limit", *operands)
-    result = decode_result(client.state.change_rights(command, client_name="ada", is_administrator=is_administrator))
-    return "" if isinstance(result, Ok) else result.code
+# --- the policy sets the limit
 
 
 def test_a_raised_limit_counts_from_the_next_operation_on(full):
-    assert set_limit(full, STORE_LIMIT_MAX) == ""
+    full.limit_store(STORE_LIMIT_MAX)
     full.put(b"new", bytes(1000))
 
 
 def test_a_limit_below_the_present_size_loses_nothing_and_refuses_only_growth(full):
     before = full.range().items
-    assert set_limit(full, 1) == ""
+    full.limit_store(1)
     assert full.range().items == before
     assert full.call(kv.encode_put(b"0", bytes(1001))) == NO_SPACE
     full.put(b"0", bytes(1000))
     assert full.delete(b"1").deleted
 
 
-def test_a_client_cannot_set_the_limit(full):
-    before = full.state.root()
-    assert set_limit(full, 1 << 30, is_administrator=False) == "permission_denied"
-    assert full.state.root() == before
-
-
-@pytest.mark.parametrize(
-    "operands", [(), (0,), (-1,), (STORE_LIMIT_MAX + 1,), (2**64 - 1,), (True,), (None,), (1.5,), ("9",), (9, 9)]
-)
-def test_an_absurd_limit_is_refused_and_changes_nothing(full, operands):
-    before = full.state.root()
-    assert set_limit(full, *operands) == "bad_operation"
-    assert full.state.root() == before
-
-
 @pytest.mark.parametrize("limit", [5000, STORE_BYTES_MAX])
 @pytest.mark.parametrize("way", ["restart or state transfer", "restore"])
 def test_the_limit_that_was_set_goes_with_the_state(full, limit, way):
-    set_limit(full, limit)
+    full.limit_store(limit)
     full.state.checkpoint(1)
     blocks = blocks_at(full.state, 1)
     other = ReplicatedState(kv.KeyValue())
-    other.initial_store_bytes_max = 7
+    other.set_policy(Policy([("store-limit", 7)]))
     other.restore(1, restored_blocks(blocks, now_ns=0) if way == "restore" else blocks)
     assert other.store_bytes_max == limit
 
@@ -187,6 +141,6 @@ def test_a_replica_that_goes_back_to_a_checkpoint_before_the_command_has_the_lim
     before = full.state.store_bytes_max
     full.state.checkpoint(1)
     blocks = blocks_at(full.state, 1)
-    set_limit(full, 1 << 20)
+    full.limit_store(1 << 20)
     full.state.restore(1, blocks)
     assert full.state.store_bytes_max == before

@@ -5,16 +5,13 @@ Each request is executed by a replica that was there from the beginning, and by 
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
 import pytest
 
-from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.access_control import AccessControl, encode_access_command
+from bft.governance.policy import Rule
 from bft.kv import (
     Compare,
     DeleteRange,
@@ -42,44 +39,28 @@ from bft.kv import (
     encode_txn,
     stored_key,
 )
-from bft.node.identity import CertificateAdmission
-from bft.protocol.messages import Batch, Outcome, ReplyStatus, Request, RequestKind
-from bft.protocol.parameters import Parameters
-from bft.service import Context, OperationRefused, ReadStore, StateMachine
+from bft.protocol.messages import RequestKind
+from bft.service import Context, ReadStore, StateMachine
 from bft.service.results import Error, Ok, decode_result
-from bft.sim.symbolic import ClientSigner, Registry
-from bft_crypto.ca import CertificateAuthority
-from bft_crypto.certificates import Certificate, InvalidCertificate, der_of_pem, verify_certificate
-from bft_crypto.keys import PrivateKey
-from bft_crypto.signatures import Domain
-from tests.checkpoints import blocks_at, restored_blocks
+from bft_crypto.certificates import InvalidCertificate, verify_certificate
+from tests.unit.governance.consortium import Cluster, certificate, code, revocations, serial_of
 
-CLUSTER = "test-0badcafe"
-DAY_NS = 86_400 * 10**9
-CHECKPOINT = 50
 NAMES = ("nobody", "reader", "writer", "owner", "neighbour", "revoked", "barred", "expired", "admin")
-KEYS = {name: PrivateKey(name.encode().ljust(32)) for name in NAMES}
-COMMANDS = (
-    ("add-role", "read"),
-    ("grant-permission", "read", "read", b"order/", b"order0"),
-    ("grant-role", "reader", "read"),
-    ("add-role", "write"),
-    ("grant-permission", "write", "write", b"order/", b"order0"),
-    ("grant-role", "writer", "write"),
-    ("add-role", "clerk"),  # one range in two permissions that touch
-    ("grant-permission", "clerk", "readwrite", b"order/m", b"order0"),
-    ("grant-permission", "clerk", "readwrite", b"order/", b"order/m"),
-    ("grant-role", "owner", "clerk"),
-    ("grant-role", "expired", "clerk"),
-    ("grant-role", "revoked", "clerk"),
-    ("grant-role", "barred", "clerk"),
-    ("add-role", "other"),
-    ("grant-permission", "other", "readwrite", b"orders", b"ordert"),  # both sides of the keys that are asked for
-    ("grant-permission", "other", "readwrite", b"a", b"b"),
-    ("grant-role", "neighbour", "other"),
-    ("grant-role", "admin", "root"),
-    ("enable",),
-    ("revoke-role", "revoked", "clerk"),
+ENABLED = ("access-control",)
+RULES: tuple[Rule, ...] = (
+    *[("role", role) for role in ("read", "write", "clerk", "other")],
+    ("permit", "read", "read", b"order/", b"order0"),
+    ("grant", "reader", "read"),
+    ("permit", "write", "write", b"order/", b"order0"),
+    ("grant", "writer", "write"),
+    ("permit", "clerk", "readwrite", b"order/m", b"order0"),  # one range in two permissions that touch
+    ("permit", "clerk", "readwrite", b"order/", b"order/m"),
+    *[("grant", name, "clerk") for name in ("owner", "expired", "revoked", "barred")],
+    ("permit", "other", "readwrite", b"orders", b"ordert"),  # both sides of the keys that are asked for
+    ("permit", "other", "readwrite", b"a", b"b"),
+    ("grant", "neighbour", "other"),
+    ("grant", "admin", "root"),
+    ENABLED,
 )
 
 
@@ -92,123 +73,45 @@ class Till(StateMachine):
         return b"open"
 
 
-class Cluster:
-    """One replica's state and execution, and the clients' certificates.
-
-    That of `expired` is over, and `bar` revokes that of `barred`.
-    """
-
-    def __init__(
-        self, authority: CertificateAuthority, service: StateMachine, state: ReplicatedState | None = None
-    ) -> None:
-        self._ca = authority.der
-        self.certificates = {
-            name: der_of_pem(
-                (authority.issue_admin if name == "admin" else authority.issue_client)(
-                    name, KEYS[name].public, days=1 if name == "expired" else 100
-                )
-            )
-            for name in NAMES
-        }
-        self.now_ns = int(authority.certificate.not_valid_before_utc.timestamp()) * 10**9 + 2 * DAY_NS
-        self.state = state or ReplicatedState(service)
-        self._admission = CertificateAdmission(Domain(CLUSTER, 0), self._ca)
-        self._execution = BatchExecutor(Parameters(n=4), self._admission, self.state)
-        self._later: tuple[ReplicatedState, BatchExecutor] | None = None
-        if state is not None:
-            self._execution.adopt(CHECKPOINT)
-            self.now_ns += 10**9  # the clients register anew
-        self.sessions: dict[str, int] = {}
-        self._numbers: Counter[str] = Counter()  # of the requests in each session
-        for name in NAMES:
-            outcome = self.order(name, self.certificates[name], kind=RequestKind.REGISTER)
-            if outcome.status is ReplyStatus.EXECUTED:
-                self.sessions[name] = int.from_bytes(outcome.results[0], "big")
-
-    def order(self, name: str, *operations: bytes, kind: RequestKind = RequestKind.APPLICATION) -> Outcome:
-        """The outcome of a request in a batch of its own."""
-        is_first = kind is RequestKind.REGISTER
-        client = KEYS[name].public.raw
-        self._numbers[name] += not is_first
-        number = self.now_ns if is_first else self._numbers[name]
-        request = Request(client, 0 if is_first else self.sessions.get(name, 7), number, 0, kind, operations)
-        batch = Batch(self.now_ns, (ClientSigner(Registry(4), client).sign(request),))
-        (outcome,) = self._execution.execute(batch).outcomes
-        if self._later is not None:
-            _, execution = self._later
-            assert execution.execute(batch).outcomes == (outcome,)
-        return outcome
-
-    def take_in(self, service: StateMachine) -> None:
-        """Another replica gets the state of the first one, and executes what comes."""
-        root, seq = self._execution.checkpoint(), self._execution.last_executed
-        state = ReplicatedState(service)
-        assert state.restore(seq, blocks_at(self.state, seq)) == root
-        self._later = state, BatchExecutor(Parameters(n=4), self._admission, state)
-        self._later[1].adopt(seq)
-
-    def bar(self, authority: CertificateAuthority) -> None:
-        serial = Certificate.from_der(self.certificates["barred"]).serial
-        assert isinstance(self.call("admin", authority.revoke([serial]).der, kind=RequestKind.REVOKE), Ok)
-
-    def call(self, name: str, *operations: bytes, kind: RequestKind = RequestKind.APPLICATION) -> Ok | Error:
-        outcome = self.order(name, *operations, kind=kind)
-        return Error(outcome.status.name, "") if not outcome.results else decode_result(outcome.results[-1])
-
-    def change(self, name: str, *words: str | bytes | None) -> Ok | Error:
-        return self.call(name, encode_access_command(*words), kind=RequestKind.RIGHTS)
-
-    def ask(self, name: str, question: Callable[[ReplicatedState, dict[str, Any]], bytes | bool]) -> bool:
-        """Whether a question that is not ordered is answered.
-
-        The clients' port verifies the certificate first, and whether it is revoked.
-        """
-        try:
-            found = verify_certificate(self.certificates[name], self._ca, cluster=CLUSTER, at_time_ns=self.now_ns)
-        except InvalidCertificate:
-            return False
-        if found.serial in self._execution.admin_commands.revocations.serials:
-            return False
-        answer = question(self.state, {"client_name": name})
-        if self._later is not None:
-            assert question(self._later[0], {"client_name": name}) == answer
-        return answer if isinstance(answer, bool) else isinstance(decode_result(answer), Ok)
-
-    def checkpoint(self) -> list[bytes]:
-        """The blocks of the state at `CHECKPOINT`."""
-        while self._execution.last_executed < CHECKPOINT:
-            self.order("nobody", b"")
-        self._execution.checkpoint()
-        return blocks_at(self.state, CHECKPOINT)
+def is_answered(
+    cluster: Cluster, name: str, question: Callable[[ReplicatedState, dict[str, Any]], bytes | bool]
+) -> bool:
+    """For a question that is not ordered.  The clients' port first verifies the certificate, as here."""
+    try:
+        found = verify_certificate(certificate(name), cluster.config.authorities, at_time_ns=cluster.now_ns)
+    except InvalidCertificate:
+        return False
+    if cluster.executor.admin_commands.revocations.is_revoked(found.authority, found.serial):
+        return False
+    answer = question(cluster.state, {"client_name": name})
+    assert cluster.twin is None or question(cluster.twin.state, {"client_name": name}) == answer
+    return answer if isinstance(answer, bool) else isinstance(decode_result(answer), Ok)
 
 
-@pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
-    return CertificateAuthority.create(tmp_path_factory.mktemp("ca"), CLUSTER)
-
-
-def with_rights(authority: CertificateAuthority, service: StateMachine) -> Cluster:
-    cluster = Cluster(authority, service)
-    if isinstance(service, KeyValue):
+def with_rights(service: Callable[[], StateMachine]) -> Cluster:
+    """`revoked` has lost its role, and `barred` its certificate."""
+    cluster = Cluster.of_one(service)
+    if service is KeyValue:
         for key in (b"order/1", b"orders", b"salary"):
             assert isinstance(cluster.call("nobody", encode_put(key, b"v")), Ok)
-    for command in COMMANDS:
-        assert cluster.change("admin", *command) == Ok(b"")
-    cluster.bar(authority)
+    cluster.register("barred")
+    cluster.change_policy(*RULES)
+    cluster.change_policy(removed=[("grant", "revoked", "clerk")])
+    assert not code(cluster.call("admin", revocations("owner", 1, [serial_of("barred")]), kind=RequestKind.REVOKE))
     return cluster
 
 
 @pytest.fixture(scope="module")
-def cluster(authority: CertificateAuthority) -> Cluster:
-    cluster = with_rights(authority, KeyValue())
-    cluster.take_in(KeyValue())
+def cluster() -> Cluster:
+    cluster = with_rights(KeyValue)
+    cluster.take_in()
     return cluster
 
 
 @pytest.fixture(scope="module")
-def till(authority: CertificateAuthority) -> Cluster:
-    till = with_rights(authority, Till())
-    till.take_in(Till())
+def till() -> Cluster:
+    till = with_rights(Till)
+    till.take_in()
     return till
 
 
@@ -282,7 +185,7 @@ def test_each_way_to_the_data_is_open_to_those_with_the_right_alone(
 ) -> None:
     asked = till if way == "own service" else cluster
     if way in UNORDERED:
-        assert asked.ask(name, UNORDERED[way]) == (way in ALLOWED[name])
+        assert is_answered(asked, name, UNORDERED[way]) == (way in ALLOWED[name])
         return
     if asked is cluster:
         for lease in (LEASE, FREE):
@@ -298,11 +201,11 @@ def test_each_way_to_the_data_is_open_to_those_with_the_right_alone(
         assert dict(asked.state._store.application.range()) == before
 
 
-def test_a_watch_that_waits_ends_when_its_right_is_taken(authority: CertificateAuthority) -> None:
-    cluster = with_rights(authority, KeyValue())
+def test_a_watch_that_waits_ends_when_its_right_is_taken() -> None:
+    cluster = with_rights(KeyValue)
     waiting = cluster.state.poll(encode_events(10**6, b"order/", b"order0"), client=b"", client_name="reader").later
     assert waiting is not None
-    cluster.change("admin", "revoke-role", "reader", "read")
+    cluster.change_policy(removed=[("grant", "reader", "read")])
     cluster.call("admin", PUT)
     answer, later = cluster.state.poll(waiting, client=b"", client_name="reader")
     assert (code(decode_result(answer)), later) == ("permission_denied", None)
@@ -384,120 +287,28 @@ def test_what_touches_everybody_takes_the_right_on_everything(cluster: Cluster) 
 
 
 @pytest.mark.parametrize("way", ["restart or state transfer", "restore"])
-def test_rights_outlive_the_replicas(authority: CertificateAuthority, way: str) -> None:
-    old = with_rights(authority, KeyValue())
-    blocks = old.checkpoint()
-    if way == "restore":
-        blocks = restored_blocks(blocks, now_ns=old.now_ns)
-    state = ReplicatedState(KeyValue())
-    state.restore(CHECKPOINT, blocks)
-    new = Cluster(authority, KeyValue(), state)
-    assert isinstance(new.call("owner", encode_put(MINE, b"v")), Ok)
-    assert isinstance(new.call("reader", encode_put(MINE, b"v")), Error)
-    assert isinstance(new.change("admin", "disable"), Ok)
+def test_rights_outlive_the_replicas(way: str) -> None:
+    cluster = with_rights(KeyValue)
+    cluster.restart(from_backup=way == "restore")
+    assert [code(cluster.call(name, PUT)) for name in ("owner", "reader")] == ["", "permission_denied"]
+    cluster.change_policy(removed=[ENABLED])
+    assert code(cluster.call("reader", PUT)) == ""
 
 
-# --- who may change rights
+def test_until_access_control_is_enabled_nobody_is_refused() -> None:
+    cluster = Cluster.of_one()
+    cluster.change_policy(*RULES[:-1])
+    assert code(cluster.call("nobody", OVER_THE_EDGE)) == ""
+    assert is_answered(cluster, "nobody", UNORDERED["prove"])
 
 
-@pytest.fixture
-def fresh(authority: CertificateAuthority) -> Cluster:
-    """Access control is disabled, as in every new cluster."""
-    return Cluster(authority, KeyValue())
-
-
-def code(result: Ok | Error) -> str:
-    return "" if isinstance(result, Ok) else result.code
-
-
-def test_until_access_control_is_enabled_an_administrator_prepares_it_and_nobody_is_refused(fresh: Cluster) -> None:
-    assert code(fresh.change("nobody", "grant-role", "nobody", "root")) == "permission_denied"
-    assert code(fresh.change("admin", "add-role", "clerk")) == ""
-    assert code(fresh.call("nobody", OVER_THE_EDGE)) == ""
-    assert fresh.ask("nobody", UNORDERED["prove"])
-
-
-def test_nobody_can_lock_the_last_administrator_out(fresh: Cluster) -> None:
-    """A misspelt name with the role is none: only the one who asks has shown to be certified."""
-    assert code(fresh.change("admin", "enable")) == "locked_out"
-    fresh.change("admin", "grant-role", "amdin", "root")
-    assert code(fresh.change("admin", "enable")) == "locked_out"
-    fresh.change("admin", "grant-role", "admin", "root")
-    assert code(fresh.change("admin", "enable")) == ""
-    assert code(fresh.change("admin", "revoke-role", "admin", "root")) == "locked_out"
-    assert code(fresh.change("admin", "delete-role", "root")) == "bad_operation"
-    assert code(fresh.change("admin", "revoke-role", "amdin", "root")) == ""
-
-
-def test_once_access_control_is_enabled_the_role_root_counts_and_no_certificate(cluster: Cluster) -> None:
-    for command in (("disable",), ("grant-role", "owner", "root"), ("delete-role", "clerk")):
-        assert code(cluster.change("owner", *command)) == "permission_denied"
-    seen = cluster.change("owner", "show")
-    assert isinstance(seen, Ok)
-    assert AccessControl(seen.value).users == {"owner": {"clerk"}}
-    assert list(AccessControl(seen.value).roles) == ["clerk"]
-
-
-def test_a_role_is_nobodys_while_access_control_is_disabled(authority: CertificateAuthority) -> None:
-    """Otherwise a forgotten `bft rights enable` would open everything that a service protects by a role."""
-    till = Cluster(authority, Till())
-    till.change("admin", "add-role", "clerk")
-    till.change("admin", "grant-role", "owner", "clerk")
+def test_a_role_is_nobodys_while_access_control_is_disabled() -> None:
+    """Otherwise a forgotten `access_control = true` would open everything that a service protects by a role."""
+    till = Cluster.of_one(Till)
+    till.change_policy(*RULES[:-1])
     assert till.call("owner", b"open") == Error(
         "permission_denied", "this takes the role clerk, and access control is disabled"
     )
-
-
-def test_the_record_depends_on_the_content_and_not_on_the_order_of_changes(fresh: Cluster) -> None:
-    records = []
-    for commands in (COMMANDS, (*reversed(COMMANDS[:2]), *COMMANDS, *COMMANDS[:2])):
-        rights = AccessControl()
-        for command in commands:
-            with suppress(OperationRefused):
-                _, rights = rights.execute(encode_access_command(*command), name="admin", is_administrator=True)
-        records.append(rights.record)
-    assert records[0] == records[1]
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        b"",
-        b"garbage",
-        b"\x91" * 5000,
-        b"\xc1",
-        encode_access_command(),
-        encode_access_command("enable", "x"),
-        encode_access_command("add-role", b"bytes"),
-        encode_access_command("add-role", ""),
-        encode_access_command("add-role", "x" * 65),
-        encode_access_command("add-role", "root"),
-        encode_access_command("add-role", "tab\t"),
-        encode_access_command("grant-role", "ada", "unknown"),
-        encode_access_command("grant-permission", "unknown", "read", b"", None),
-        encode_access_command("grant-permission", "clerk", "rwx", b"", None),
-        encode_access_command("grant-permission", "clerk", "read", b"b", b"a"),
-        encode_access_command("grant-permission", "clerk", "read", b"b" * 5000, None),
-        encode_access_command("revoke-permission", "clerk", b"b", None),
-        encode_access_command("revoke-permission", "clerk", b"", b"a"),
-        encode_access_command("revoke-role", "ada", "clerk"),
-        encode_access_command("set-quota", b"", True, None),
-        encode_access_command("set-quota", b"", None, -1),
-        encode_access_command("set-quota", "", 1, 1),
-    ],
-)
-def test_an_admin_command_that_makes_no_sense_changes_nothing(fresh: Cluster, command: bytes) -> None:
-    fresh.change("admin", "add-role", "clerk")
-    before = fresh.change("admin", "show")
-    assert isinstance(fresh.call("admin", command, kind=RequestKind.RIGHTS), Error)
-    assert fresh.change("admin", "show") == before
-
-
-def test_all_rights_together_are_bounded(fresh: Cluster) -> None:
-    fresh.change("admin", "add-role", "clerk")
-    keys = (b"%04d" % number + bytes(4000) for number in range(300))
-    codes = [code(fresh.change("admin", "grant-permission", "clerk", "read", key, None)) for key in keys]
-    assert codes.count("") == codes.index("too_many_rights") > 200, set(codes)
 
 
 class Inspector(StateMachine):
@@ -518,10 +329,11 @@ class Inspector(StateMachine):
         ]
 
 
-def test_work_that_is_due_sees_the_present_rights_of_any_name(authority: CertificateAuthority) -> None:
-    cluster = with_rights(authority, service := Inspector())
+def test_work_that_is_due_sees_the_present_rights_of_any_name() -> None:
+    service = Inspector()
+    cluster = with_rights(lambda: service)
     cluster.call("admin", b"")
     assert service.seen == [True, False]
-    cluster.change("admin", "disable")
+    cluster.change_policy(removed=[ENABLED])
     cluster.call("admin", b"")
     assert service.seen == [None, None]

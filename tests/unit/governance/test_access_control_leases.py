@@ -4,8 +4,8 @@ import pytest
 
 from bft import kv
 from bft.service.results import Error, Ok
-from bft_crypto.ca import CertificateAuthority
-from tests.unit.governance.test_access_control import CLUSTER, Cluster, code, with_rights
+from tests.unit.governance.consortium import Cluster, code
+from tests.unit.governance.test_access_control import with_rights
 from tests.unit.kv.kv_client import Client
 
 LOCK, FOREIGN = b"order/lock", b"orders/x"  # `owner` may write the first key, `neighbour` both
@@ -14,10 +14,10 @@ ATTACH = kv.encode_put(FOREIGN, b"", lease=7)
 
 
 @pytest.fixture
-def cluster(tmp_path) -> Cluster:
+def cluster() -> Cluster:
     """`owner` holds a lock with lease 7, among keys that `neighbour` may write too."""
-    cluster = with_rights(CertificateAuthority.create(tmp_path, CLUSTER), kv.KeyValue())
-    assert cluster.change("admin", "grant-role", "neighbour", "clerk") == Ok(b"")
+    cluster = with_rights(kv.KeyValue)
+    cluster.change_policy(("grant", "neighbour", "clerk"))
     assert code(cluster.call("owner", kv.encode_lease_grant(7, 60), kv.encode_put(LOCK, b"", lease=7))) == ""
     return cluster
 
@@ -54,16 +54,15 @@ def test_a_holder_does_not_renew_the_lease_of_a_name_that_took_the_number_afterw
 
 
 def test_a_key_that_another_name_attached_while_access_control_was_disabled_does_not_block_the_holder(cluster):
-    assert cluster.change("admin", "disable") == Ok(b"")
+    cluster.change_policy(removed=[("access-control",)])
     assert code(cluster.call("neighbour", ATTACH)) == ""
-    assert cluster.change("admin", "enable") == Ok(b"")
+    cluster.change_policy(("access-control",))
     for operation in (RENEW, kv.encode_put(b"order/2", b"", lease=7), REVOKE):
         assert code(cluster.call("owner", operation)) == ""
 
 
 def test_a_holder_that_lost_the_right_to_a_key_neither_keeps_nor_removes_the_key_through_the_lease(cluster):
-    assert cluster.change("admin", "grant-role", "owner", "other") == Ok(b"")
-    assert cluster.change("admin", "revoke-role", "owner", "clerk") == Ok(b"")
+    cluster.change_policy(("grant", "owner", "other"), removed=[("grant", "owner", "clerk")])
     for operation in (RENEW, REVOKE):
         assert code(cluster.call("owner", operation)) == "permission_denied"
 

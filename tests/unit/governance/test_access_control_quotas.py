@@ -6,7 +6,6 @@ import pytest
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.access_control import encode_access_command
 from bft.service.results import Error, Ok, decode_result
 from tests.checkpoints import blocks_at
 from tests.unit.kv.kv_client import SECOND, Client
@@ -15,8 +14,7 @@ KEY_COSTS = 512 + 2  # beside key and value: memory, and the prefixes of space a
 
 
 def set_quota(client: Client, prefix: bytes, size: int | None, keys: int | None) -> None:
-    command = encode_access_command("set-quota", prefix, size, keys)
-    assert decode_result(client.state.change_rights(command, client_name="admin", is_administrator=True)) == Ok(b"")
+    client.change_policy(("quota", prefix, size, keys), without=("quota", prefix))
 
 
 @pytest.fixture
@@ -65,7 +63,7 @@ def test_a_quota_below_the_usage_refuses_only_what_stores_more(client):
     client.put(b"north/1", b"")
     assert client.code(kv.encode_put(b"north/1", b"x")) == client.code(kv.encode_put(b"a", b"")) == "quota_exceeded"
     assert client.delete(b"north/1").deleted
-    set_quota(client, b"", None, None)
+    client.change_policy(without=("quota", b""))
     client.put(b"a", b"")
 
 

@@ -12,6 +12,7 @@ from bft.errors import VerificationFailed
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance import audit_trail
 from bft.governance.audit_trail import AuditTrail
+from bft.governance.pending_commands import CommandKind
 from bft.kv import KeyValue
 from bft.proofs.audit import AuditLine, Gap, verified
 from bft.proofs.receipt import Receipt
@@ -37,7 +38,7 @@ class Trail:
     def change(self, *changes: bytes) -> None:
         for change in changes:
             self.time_ns += 10**9
-            self.trail.add(RequestKind.RIGHTS, change, by="admin", time_ns=self.time_ns, records=self.state.records)
+            self.trail.add(CommandKind.POLICY, change, by="admin", time_ns=self.time_ns, records=self.state.records)
 
     def save(self, after: int, cluster=CLUSTER, **how) -> Receipt:
         request = Request(KEY.public.raw, SESSION, 1, 0, RequestKind.AUDIT, (after.to_bytes(8),))

@@ -1,599 +1,371 @@
-"""With several administrators, every admin command needs enough approvals, and every client needs admission."""
+"""An admin command is applied once, when the threshold of the members has signed it, and in no other way."""
 
-from __future__ import annotations
+from dataclasses import replace
 
-from collections import Counter
-from typing import Any
-
-import msgpack
 import pytest
 
 from bft.core.ports import Upgrade
-from bft.execution.executor import BatchExecutor
-from bft.execution.replicated_state import ReplicatedState
-from bft.governance import ports
-from bft.governance.access_control import AccessControl, encode_access_command
-from bft.governance.administrators import Administrators, decode, encode_admission
 from bft.governance.pending_commands import (
     COMMAND_BYTES_MAX,
-    PER_ADMINISTRATOR_MAX,
+    PER_MEMBER_MAX,
+    VALID_NS_MAX,
+    CommandKind,
     PendingCommand,
-    decode_proposals,
     encode_decision,
 )
+from bft.governance.policy import PolicyChange
 from bft.governance.versions import FIRST, Versions
-from bft.kv import KeyValue, encode_get, encode_put, stored_key
-from bft.proofs.audit import AuditAnswer
-from bft.protocol.messages import Batch, ClientKey, Outcome, ReplyStatus, Request, RequestKind
-from bft.protocol.parameters import Parameters
-from bft.service.results import Error, Ok, decode_result
-from bft.sim.symbolic import (
-    ClientSigner,
-    Registry,
-    SymbolicAdmission,
-    symbolic_appointment,
-    symbolic_change,
-)
+from bft.kv import encode_get, encode_put
+from bft.messagepack import unpack
+from bft.proofs.changes import Change
+from bft.protocol.messages import Request, RequestKind
+from bft.scheduling.cost import SMALL
+from bft.service.results import Ok
 from bft.state.system_records import SystemRecord
-from bft_crypto.digests import sha256
-from tests.checkpoints import blocks_at, restored_blocks
+from bft_crypto.certificates import Role, der_of_pem
+from bft_crypto.signatures import Domain
+from tests.unit.governance.consortium import (
+    DAY_NS,
+    FOUR,
+    Cluster,
+    approval,
+    authority,
+    card,
+    certificate,
+    code,
+    key_of,
+    revocations,
+)
 
-BEGIN_NS = 10**18
-DAY_NS = 86_400 * 10**9
-DECIDING = ("north", "south", "west")
-ADD_ROLE = encode_access_command("add-role", "clerk")
-
-
-def key_of(name: str) -> ClientKey:
-    return sha256(name.encode())
-
-
-def code(result: Ok | Error) -> str:
-    return "" if isinstance(result, Ok) else result.code
-
-
-class StolenKey(SymbolicAdmission):
-    """A thief has the CA's key: every certificate is valid, whatever name and key it has."""
-
-    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> ports.CertifiedClient | None:
-        name, is_administrator = msgpack.unpackb(certificate)
-        return ports.CertifiedClient(name, 7, is_administrator)
-
-
-class Cluster:
-    """One replica, in whose cluster two of three administrators decide; a client is a name and the name of its key.
-
-    With threshold 0 the CA decides alone.
-    """
-
-    def __init__(self, blocks: list[bytes] | None = None, threshold: int = 2) -> None:
-        self.state = ReplicatedState(KeyValue())
-        if blocks is not None:
-            self.state.restore(0, blocks)
-        elif threshold:
-            deciding = Administrators.of(threshold, {name: key_of(name) for name in DECIDING})
-            self.state.records.put(SystemRecord.ADMINISTRATORS, deciding.record)
-        self._execution = BatchExecutor(Parameters(n=4), StolenKey(), self.state)
-        if blocks is not None:
-            self._execution.adopt(0)
-        self.now_ns = BEGIN_NS
-        self.sessions: dict[str, int] = {}
-        self._numbers: Counter[str] = Counter()
-
-    def order(self, by: str, kind: RequestKind, *operations: bytes, session: int, number: int) -> Outcome:
-        self.now_ns += 1
-        request = Request(key_of(by), session, number, 0, kind, operations)
-        batch = Batch(self.now_ns, (ClientSigner(Registry(4), request.client).sign(request),))
-        (outcome,) = self._execution.execute(batch).outcomes
-        return outcome
-
-    def register(self, name: str, *, key: str = "", is_administrator: bool = True) -> bool:
-        """Whether a client gets a session with a certificate for this name and key."""
-        holder = key or name
-        certificate = msgpack.packb([name, is_administrator])
-        outcome = self.order(holder, RequestKind.REGISTER, certificate, session=0, number=self.now_ns)
-        if outcome.status is not ReplyStatus.EXECUTED:
-            return False
-        self.sessions[holder] = int.from_bytes(outcome.results[0])
-        self._numbers[holder] = 0
-        return True
-
-    def call(self, by: str, kind: RequestKind, *operations: bytes) -> Ok | Error:
-        if by not in self.sessions:
-            assert self.register(by)
-        self._numbers[by] += 1
-        outcome = self.order(by, kind, *operations, session=self.sessions[by], number=self._numbers[by])
-        return decode_result(outcome.results[0]) if outcome.results else Error(outcome.status.name, "")
-
-    def decide(self, by: str, *words: Any) -> PendingCommand | str:
-        """The proposal after this request, or the code of the error."""
-        answer = self.call(by, RequestKind.PROPOSAL, msgpack.packb(words))
-        return answer.code if isinstance(answer, Error) else decode_proposals(answer.value)[2][0]
-
-    def propose(self, by: str, kind: RequestKind, command: bytes, *, valid_ns: int = DAY_NS) -> PendingCommand:
-        made = self.decide(by, "propose", int(kind), command, valid_ns)
-        assert isinstance(made, PendingCommand), made
-        return made
-
-    def agree(self, kind: RequestKind, command: bytes) -> Ok | Error:
-        """North proposes, south approves; the outcome."""
-        done = self.decide("south", "approve", self.propose("north", kind, command).digest)
-        assert isinstance(done, PendingCommand), done
-        return decode_result(done.outcome)
-
-    @property
-    def proposals(self) -> list[PendingCommand]:
-        answer = self.call("north", RequestKind.PROPOSAL, msgpack.packb(["show"]))
-        assert isinstance(answer, Ok)
-        return decode_proposals(answer.value)[2]
-
-    @property
-    def rights(self) -> AccessControl:
-        return AccessControl(self.state.records.get(SystemRecord.ACCESS_CONTROL) or b"")
-
-    def restarted(self) -> Cluster:
-        """A replica that has this one's state, and goes on."""
-        root = self._execution.checkpoint()
-        seq = self._execution.last_executed
-        other = Cluster()
-        assert other.state.restore(seq, blocks_at(self.state, seq)) == root
-        other._execution.adopt(seq)
-        other.now_ns, other.sessions, other._numbers = self.now_ns, dict(self.sessions), self._numbers.copy()
-        return other
-
-    @property
-    def root(self) -> bytes:
-        return self._execution.root()
+POLICY, UPGRADE, MEMBERS = CommandKind.POLICY, CommandKind.UPGRADE, CommandKind.MEMBERS
+ADD_ROLE = PolicyChange(0, (), (("role", "clerk"),)).encode()
+LARGE = PolicyChange(0, (), tuple([("quota", b"%02d" % i + bytes(4000), 1, 1) for i in range(30)])).encode()
+NOTHING_NEW = Change(3)  # ends the epoch all the same
 
 
 @pytest.fixture
 def cluster() -> Cluster:
-    return Cluster()
-
-
-def test_an_admin_command_is_applied_when_enough_administrators_have_approved_it(cluster: Cluster) -> None:
-    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
-    assert not made.outcome
-    assert not cluster.rights.roles
-    done = cluster.decide("south", "approve", made.digest)
-    assert isinstance(done, PendingCommand)
-    assert (decode_result(done.outcome), list(done.approvals)) == (Ok(b""), ["north", "south"])
-    assert "clerk" in cluster.rights.roles
-    assert cluster.decide("west", "approve", made.digest) == "proposal_over"
-
-
-def test_the_proposers_own_second_approval_is_not_anothers(cluster: Cluster) -> None:
-    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
-    again = cluster.decide("north", "approve", made.digest)
-    assert isinstance(again, PendingCommand)
-    assert not again.outcome
-
-
-@pytest.mark.parametrize(
-    ("kind", "command"),
-    [
-        (RequestKind.RIGHTS, ADD_ROLE),
-        (RequestKind.REVOKE, b"a list that the CA signed"),
-        (RequestKind.CHANGE_REPLICA, symbolic_change(1)),
-        (RequestKind.UPGRADE, b"3.1"),
-        (RequestKind.ADMISSION, encode_admission("expel", "north")),
-    ],
-)
-def test_no_administrator_gives_an_admin_command_alone(cluster: Cluster, kind: RequestKind, command: bytes) -> None:
-    before = cluster.state.records.get(SystemRecord.ADMINISTRATORS), cluster.state.records.get(SystemRecord.REVOCATIONS)
-    refused = cluster.call("north", kind, command)
-    assert isinstance(refused, Error)
-    assert refused.code == "needs_approval"
-    assert (
-        cluster.state.records.get(SystemRecord.ADMINISTRATORS),
-        cluster.state.records.get(SystemRecord.REVOCATIONS),
-    ) == before
-    assert not cluster.rights.roles
-    assert isinstance(cluster.call("north", RequestKind.APPLICATION, encode_put(b"key", b"value")), Ok)
-
-
-def test_a_stolen_ca_key_admits_nobody(cluster: Cluster) -> None:
-    assert cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "alice", key_of("alice"), False)) == Ok(b"")
-    assert cluster.register("alice", is_administrator=False)
-    for name, key, is_administrator in (
-        ("mallory", "mallory", False),
-        ("mallory", "mallory", True),
-        ("alice", "mallory", False),  # a known name with the thief's key
-        ("alice", "alice", True),  # a known client as an administrator
-        ("mallory", "alice", False),
-        ("north", "mallory", True),
-        ("north", "alice", True),
-        ("alice", "north", False),
-    ):
-        assert not cluster.register(name, key=key, is_administrator=is_administrator), (name, key)
-
-
-def test_the_programs_of_an_administrator_may_have_a_clients_certificate_for_its_key(cluster: Cluster) -> None:
-    assert cluster.register("north", is_administrator=False)
-    assert not cluster.register("north", key="mallory", is_administrator=False)
-
-
-def test_a_client_does_not_decide(cluster: Cluster) -> None:
-    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "ops", key_of("ops"), True))
-    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
-    assert cluster.decide("ops", "approve", made.digest) == "permission_denied"
-    assert cluster.decide("ops", "propose", int(RequestKind.RIGHTS), ADD_ROLE, DAY_NS) == "permission_denied"
-    seen = cluster.call("ops", RequestKind.PROPOSAL, msgpack.packb(["show"]))
-    assert isinstance(seen, Ok)
-    _, deciding, proposals = decode_proposals(seen.value)
-    assert (list(deciding.deciding), deciding.admitted, proposals) == (sorted(DECIDING), {}, [])
-
-
-def test_an_expelled_client_loses_its_session(cluster: Cluster) -> None:
-    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "alice", key_of("alice"), False))
-    assert cluster.register("alice", is_administrator=False)
-    assert isinstance(cluster.call("alice", RequestKind.APPLICATION, encode_put(b"key", b"value")), Ok)
-    assert cluster.agree(RequestKind.ADMISSION, encode_admission("expel", "alice")) == Ok(b"")
-    after = cluster.call("alice", RequestKind.APPLICATION, encode_put(b"key", b"value"))
-    assert after == Error(ReplyStatus.UNKNOWN_SESSION.name, "")
-    assert not cluster.register("alice", is_administrator=False)
-
-
-def test_a_late_approval_does_not_count(cluster: Cluster) -> None:
-    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE, valid_ns=DAY_NS)
-    cluster.now_ns += 2 * DAY_NS
-    assert cluster.decide("south", "approve", made.digest) == "proposal_over"
-    assert not cluster.rights.roles
-
-
-def test_other_administrators_begin_without_the_approvals_that_were_given_before(cluster: Cluster) -> None:
-    of_west = cluster.propose("west", RequestKind.RIGHTS, ADD_ROLE)
-    of_south = cluster.propose("south", RequestKind.RIGHTS, ADD_ROLE)
-    new = [[name, key_of(name)] for name in ("north", "south", "east")]
-    command = encode_admission("administrators", 2, new)
-    assert cluster.agree(RequestKind.ADMISSION, command) == Ok(b"")
-    assert cluster.decide("north", "approve", of_west.digest) == "no_proposal"
-    assert cluster.decide("north", "approve", of_south.digest) == "proposal_over"
-    assert cluster.decide("east", "propose", int(RequestKind.RIGHTS), ADD_ROLE, DAY_NS)
-    after = cluster.call("west", RequestKind.PROPOSAL, msgpack.packb(["show"]))
-    assert after == Error(ReplyStatus.UNKNOWN_SESSION.name, "")
-    assert not cluster.register("west")
-
-
-def test_the_others_replace_a_lost_key(cluster: Cluster) -> None:
-    new = [["north", key_of("north")], ["south", key_of("south")], ["west", key_of("west's new key")]]
-    assert cluster.agree(RequestKind.ADMISSION, encode_admission("administrators", 2, new)) == Ok(b"")
-    assert not cluster.register("west")
-    assert cluster.register("west", key="west's new key")
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        encode_admission("administrators", 3, [["north", key_of("north")], ["south", key_of("south")]]),
-        encode_admission("administrators", 0, [["north", key_of("north")]]),
-        encode_admission("administrators", True, [["north", key_of("north")]]),
-        encode_admission("administrators", 2, [["north", key_of("north")], ["south", key_of("north")]]),
-        encode_admission("administrators", 2, [["north", key_of("north")], ["north", key_of("south")]]),
-        encode_admission("administrators", 1, [["north", b"short"]]),
-        encode_admission("admit", "north", key_of("mallory"), True),
-        encode_admission("admit", "alice", key_of("south"), False),
-        encode_admission("admit", "", key_of("alice"), False),
-        encode_admission("expel", "nobody"),
-        b"\xff",
-    ],
-)
-def test_nobody_proposes_administrators_or_clients_that_cannot_be(cluster: Cluster, command: bytes) -> None:
-    assert isinstance(cluster.decide("north", "propose", int(RequestKind.ADMISSION), command, DAY_NS), str)
-    assert not cluster.proposals
-
-
-@pytest.mark.parametrize(
-    "words",
-    [
-        [],
-        ["approve"],
-        ["propose"],
-        ["propose", int(RequestKind.ADMISSION)],
-        ["propose", int(RequestKind.ADMISSION), "text", DAY_NS],
-        ["propose", True, b"", True],
-        ["show", "all"],
-        ["approve", "text"],
-        ["approve", bytes(32)],
-        ["propose", int(RequestKind.REGISTER), b"", DAY_NS],
-        ["propose", int(RequestKind.PROPOSAL), b"", DAY_NS],
-        ["propose", int(RequestKind.REVOKE), b"", DAY_NS],
-        ["propose", 99, b"", DAY_NS],
-        ["propose", int(RequestKind.RIGHTS), bytes(COMMAND_BYTES_MAX + 1), DAY_NS],
-        ["propose", int(RequestKind.RIGHTS), ADD_ROLE, 0],
-        ["propose", int(RequestKind.RIGHTS), ADD_ROLE, 31 * DAY_NS],
-        ["propose", [], {}, None],
-    ],
-)
-def test_a_hostile_administrators_nonsense_is_refused(cluster: Cluster, words: list[Any]) -> None:
-    assert isinstance(cluster.decide("north", *words), str)
-    assert not cluster.proposals
-
-
-def test_an_admin_command_of_very_many_arrays_is_not_read_to_its_end() -> None:
-    """Any client could nest half a million in a request, and each copy kept a replica busy for half a second."""
-    assert decode(msgpack.packb(["propose", [[[]] * 12] * 12])) == []
-
-
-def test_an_admin_command_that_no_longer_applies_leaves_its_error(cluster: Cluster) -> None:
-    first, second = (cluster.propose(by, RequestKind.RIGHTS, ADD_ROLE) for by in ("north", "south"))
-    for proposal in (first, second):
-        cluster.decide("west", "approve", proposal.digest)
-    outcomes = [decode_result(proposal.outcome) for proposal in cluster.proposals]
-    assert outcomes[0] == Ok(b"")
-    assert isinstance(outcomes[1], Error)
-    assert outcomes[1].code == "role_exists"
-
-
-def test_only_the_proposer_withdraws(cluster: Cluster) -> None:
-    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
-    assert cluster.decide("south", "withdraw", made.digest) == "permission_denied"
-    assert isinstance(cluster.decide("north", "withdraw", made.digest), PendingCommand)
-    assert cluster.decide("south", "approve", made.digest) == "proposal_over"
-
-
-def test_one_administrator_fills_only_its_own_capacity(cluster: Cluster) -> None:
-    commands = [encode_access_command("add-role", f"r{number}") for number in range(PER_ADMINISTRATOR_MAX + 1)]
-    for command in commands[:-1]:
-        cluster.propose("north", RequestKind.RIGHTS, command)
-    assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), commands[-1], DAY_NS) == "too_many_proposals"
-    made = cluster.propose("south", RequestKind.RIGHTS, ADD_ROLE)
-    assert isinstance(cluster.decide("west", "approve", made.digest), PendingCommand)
-    oldest = cluster.proposals[0]
-    cluster.decide("north", "withdraw", oldest.digest)
-    cluster.propose("north", RequestKind.RIGHTS, commands[-1])
-    assert oldest.digest not in {proposal.digest for proposal in cluster.proposals}
-
-
-def test_large_proposals_need_capacity_too(cluster: Cluster) -> None:
-    for number in range(2):
-        cluster.propose("north", RequestKind.RIGHTS, bytes((number,)) * COMMAND_BYTES_MAX)
-    assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), b"", DAY_NS)  # nothing more of size 0
-    assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), b"x", DAY_NS) == "too_many_proposals"
-
-
-def test_a_replica_that_loaded_the_state_goes_on_as_the_others(cluster: Cluster) -> None:
-    """Also when some proposals have to go, of which several are equally old."""
-    open_one = cluster.propose("south", RequestKind.RIGHTS, ADD_ROLE)
-    for number in range(PER_ADMINISTRATOR_MAX):
-        made = cluster.propose("north", RequestKind.RIGHTS, encode_access_command("add-role", f"r{number}"))
-        cluster.decide("north", "withdraw", made.digest)
-    other = cluster.restarted()
-    for replica in (cluster, other):
-        replica.propose("north", RequestKind.RIGHTS, encode_access_command("add-role", "last"))
-        replica.decide("west", "approve", open_one.digest)
-    assert "clerk" in other.rights.roles
-    assert other.root == cluster.root
-
-
-def test_a_restored_cluster_keeps_administrators_and_proposals(cluster: Cluster) -> None:
-    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "alice", key_of("alice"), False))
-    made = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
-    cluster.restarted()  # takes a checkpoint
-    after = Cluster(restored_blocks(blocks_at(cluster.state, cluster._execution.last_executed), now_ns=BEGIN_NS))
-    after.now_ns = cluster.now_ns
-    assert after.register("alice", is_administrator=False)
-    assert not after.register("mallory", is_administrator=False)
-    assert isinstance(after.decide("south", "approve", made.digest), PendingCommand)
-    assert "clerk" in after.rights.roles
-
-
-def test_the_stores_limit_changes_only_when_enough_administrators_approve(cluster: Cluster) -> None:
-    before, command = cluster.state.store_bytes_max, encode_access_command("set-store-limit", 5000)
-    assert isinstance(cluster.call("north", RequestKind.RIGHTS, command), Error)
-    made = cluster.propose("north", RequestKind.RIGHTS, command)
-    assert cluster.state.store_bytes_max == before
-    cluster.decide("south", "approve", made.digest)
-    assert cluster.state.store_bytes_max == 5000
-
-
-def test_the_administrators_need_no_role_to_change_rights(cluster: Cluster) -> None:
-    assert cluster.agree(RequestKind.RIGHTS, encode_access_command("enable")) == Ok(b"")
-    assert cluster.agree(RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
-    shown = cluster.call("west", RequestKind.RIGHTS, encode_access_command("show"))
-    assert isinstance(shown, Ok)
-    assert "clerk" in AccessControl(shown.value).roles
-
-
-def test_those_who_decide_see_and_change_no_key_without_a_role(cluster: Cluster) -> None:
-    cluster.agree(RequestKind.RIGHTS, encode_access_command("enable"))
-    for operation in (encode_put(b"key", b"value"), encode_get(b"key")):
-        assert code(cluster.call("north", RequestKind.APPLICATION, operation)) == "permission_denied"
-    assert not cluster.state.may_read_all_state("north")
-    assert not cluster.state.provable(stored_key(b"key"), client_name="north")
-
-
-def test_a_cluster_with_one_administrator_has_no_proposals() -> None:
-    cluster = Cluster(threshold=0)
-    assert cluster.decide("north", "propose", int(RequestKind.RIGHTS), ADD_ROLE, DAY_NS) == "one_administrator"
-    assert not cluster.proposals
-    assert cluster.call("north", RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
-    assert cluster.register("anybody with a certificate")
-
-
-# --- the administrators change
-
-
-@pytest.fixture
-def ruled() -> Cluster:
-    """One administrator decides, the holder of the CA's key; the next ones and a client have connected."""
-    cluster = Cluster(threshold=0)
-    for name in (*DECIDING, "admin"):
-        assert cluster.register(name)
-    assert cluster.register("alice", is_administrator=False)
+    cluster = Cluster()
+    cluster.take_in()
     return cluster
 
 
-def pairs(*names: str) -> list[list[Any]]:
-    return [[name, key_of(name)] for name in names]
+def listed(cluster: Cluster) -> list[bytes]:
+    answer = cluster.call("west/admin", encode_decision("list"), kind=RequestKind.PROPOSAL)
+    assert isinstance(answer, Ok)
+    return list(unpack(answer.value)[1:])
 
 
-STAYING = [["alice", key_of("alice"), False], ["admin", key_of("admin"), True]]
-APPOINTMENT = encode_admission("administrators", 2, pairs(*DECIDING), STAYING)
+# --- the threshold
 
 
-def test_the_ca_lets_several_administrators_decide_in_its_place(ruled: Cluster) -> None:
-    ruled.register("forgotten")
-    assert ruled.call("admin", RequestKind.ADMISSION, symbolic_appointment(APPOINTMENT)) == Ok(b"")
-    assert isinstance(ruled.call("alice", RequestKind.APPLICATION, encode_put(b"key", b"value")), Ok)
-    assert ruled.call("forgotten", RequestKind.APPLICATION, b"") == Error(ReplyStatus.UNKNOWN_SESSION.name, "")
-    assert not ruled.register("mallory")
-    assert code(ruled.call("admin", RequestKind.RIGHTS, ADD_ROLE)) == "needs_approval"
-    assert ruled.agree(RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
-    after = ruled.restarted()
-    assert after.root == ruled.root
-    assert after.agree(RequestKind.RIGHTS, encode_access_command("delete-role", "clerk")) == Ok(b"")
-    asked = ruled.call("west", RequestKind.AUDIT, bytes(8))
-    assert isinstance(asked, Ok)
-    first, *_ = AuditAnswer.decode(asked.value).lines
-    assert (first.by, first.change) == ("admin", APPOINTMENT)
+def test_a_command_is_applied_with_the_approval_that_reaches_the_threshold(cluster):
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    assert code(cluster.approve("south", proposal)) == "open"
+    assert not cluster.state.policy.roles
+    assert code(cluster.approve("east", proposal)) == ""
+    assert "clerk" in cluster.state.policy.roles
+    assert code(cluster.approve("west", proposal)) == "proposal_over"
+
+
+def test_with_a_threshold_of_one_a_proposal_is_applied_at_once():
+    cluster = Cluster.of_one()
+    assert code(cluster.propose("owner", POLICY, ADD_ROLE)) == ""
+    assert "clerk" in cluster.state.policy.roles
 
 
 @pytest.mark.parametrize(
-    "command",
-    [
-        APPOINTMENT,  # which the CA did not sign
-        encode_admission("administrators", 1, pairs("mallory")),
-        *[
-            symbolic_appointment(encode_admission(*words))
-            for words in (
-                ("administrators", 2, pairs(*DECIDING)),  # it says nothing of the clients
-                ("administrators", 4, pairs(*DECIDING), STAYING),
-                ("administrators", 0, pairs(*DECIDING), STAYING),
-                ("administrators", True, pairs(*DECIDING), STAYING),
-                ("administrators", 1, [], STAYING),
-                ("administrators", 1, pairs("north", "north"), STAYING),
-                ("administrators", 1, pairs("north", "admin"), STAYING),
-                ("administrators", 1, pairs("north"), [*STAYING, *STAYING]),
-                ("administrators", 1, pairs("north"), [["alice", key_of("north"), False]]),
-                ("administrators", 1, pairs("north"), [["alice", key_of("alice"), 1]]),
-                ("administrators", 2, pairs("north", "typo"), STAYING),  # nobody has shown this key
-                ("administrators", 2, [["north", key_of("north")], ["south", key_of("west")]], STAYING),
-                ("administrators", 1, pairs("alice"), []),  # who has a client's certificate
-                ("admit", "mallory", key_of("mallory"), False),
-                ("expel", "alice"),
-            )
-        ],
-        symbolic_appointment(b""),
-        symbolic_appointment(b"\x94" * 2000),
-    ],
+    ("kind", "command"), [(POLICY, ADD_ROLE), (UPGRADE, b"1.2"), (MEMBERS, Change(1).encode())], ids=["p", "u", "m"]
 )
-def test_the_ca_alone_decides_until_it_appoints_administrators_that_can_work(ruled: Cluster, command: bytes) -> None:
-    assert code(ruled.call("admin", RequestKind.ADMISSION, command))
-    assert ruled.state.records.get(SystemRecord.ADMINISTRATORS) is None
-    assert ruled.call("admin", RequestKind.RIGHTS, ADD_ROLE) == Ok(b"")
+def test_a_member_has_one_vote_however_often_it_approves(cluster, kind, command):
+    proposal = cluster.propose("north", kind, command)
+    for member in ("north", "south", "south", "north"):
+        assert code(cluster.approve(member, proposal)) == "open"
 
 
-def test_a_thief_of_the_cas_key_appoints_nobody_where_several_decide(cluster: Cluster) -> None:
-    seize = encode_admission("administrators", 1, pairs("north"), [])
-    before = cluster.state.records.get(SystemRecord.ADMINISTRATORS)
-    assert code(cluster.call("north", RequestKind.ADMISSION, symbolic_appointment(seize))) == "needs_approval"
-    assert cluster.decide("north", "propose", int(RequestKind.ADMISSION), seize, DAY_NS) == "bad_operation"
-    assert cluster.state.records.get(SystemRecord.ADMINISTRATORS) == before
+def test_a_member_cannot_vote_for_another_member_with_its_own_key_or_with_the_others_signature(cluster):
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    assert code(cluster.approve("south", proposal, key="north")) == "not_signed"
+    assert code(cluster.approve("north", proposal, key="south")) == "not_signed"
 
 
-def test_the_threshold_rises_once_enough_administrators_have_shown_their_keys(cluster: Cluster) -> None:
-    """From 2 of 3 to 4 of 5: north and south have signed, west has never connected, and the new ones cannot yet."""
-    command = encode_admission("administrators", 4, pairs(*DECIDING, "east", "centre"))
-    refused = cluster.agree(RequestKind.ADMISSION, command)
-    assert code(refused) == "locked_out"
-    assert cluster.register("west")
-    assert code(cluster.agree(RequestKind.ADMISSION, command)) == "locked_out"
-    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "east", key_of("east"), True))
-    assert cluster.register("east")
-    assert cluster.agree(RequestKind.ADMISSION, command) == Ok(b"")
-    made = cluster.propose("east", RequestKind.RIGHTS, ADD_ROLE)
-    for name in ("north", "south"):
-        cluster.decide(name, "approve", made.digest)
-    assert not cluster.rights.roles
-    cluster.decide("west", "approve", made.digest)
-    assert "clerk" in cluster.rights.roles
+def test_a_members_ca_opens_no_session_in_the_name_of_another_member(cluster):
+    impostor = replace(authority("north"), public=replace(authority("north").public, member="south"))
+    pem = impostor.issue_client("admin", key_of("south/admin").public, Role.ADMIN)
+    assert not cluster.register("south/admin", der_of_pem(pem))
 
 
-def test_an_administrator_vouches_for_its_own_next_key() -> None:
-    """Where all are needed, nobody could take a new key otherwise: it has no session before it is admitted."""
-    cluster = Cluster(threshold=3)
-    new = [*pairs("north", "south"), ["west", key_of("west's new key")]]
-    made = cluster.propose("west", RequestKind.ADMISSION, encode_admission("administrators", 3, new))
-    cluster.decide("north", "approve", made.digest)
-    done = cluster.decide("south", "approve", made.digest)
-    assert isinstance(done, PendingCommand)
-    assert decode_result(done.outcome) == Ok(b"")
-    assert cluster.register("west", key="west's new key")
+def test_no_session_opens_with_a_strangers_certificate_a_replicas_or_one_of_another_key(cluster):
+    assert not cluster.register("centre/admin")
+    assert not cluster.register("north/r", der_of_pem(authority("north").issue_replica(key_of("north/r").public)))
+    assert not cluster.register("north/alice", certificate("north/admin"))
 
 
-def test_a_lower_threshold_finds_no_proposal_that_waits_for_one_approval_less(cluster: Cluster) -> None:
-    waiting = cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE)
-    assert cluster.agree(RequestKind.ADMISSION, encode_admission("administrators", 1, pairs(*DECIDING))) == Ok(b"")
-    assert cluster.decide("north", "approve", waiting.digest) == "proposal_over"
-    assert not cluster.rights.roles
+def test_a_thief_of_a_ca_neither_proposes_nor_approves(cluster):
+    """The thief has an admin certificate, and signs with that certificate's key."""
+    proposal = cluster.propose("south", POLICY, ADD_ROLE)
+    assert code(cluster.approve("north", proposal, key="north/admin")) == "not_signed"
+    assert code(cluster.submit(cluster.draft("north", POLICY, ADD_ROLE), key="north/admin")) == "not_signed"
+    assert listed(cluster) == [proposal.digest]
 
 
-def test_with_a_threshold_of_one_a_proposal_is_applied_at_once() -> None:
-    cluster = Cluster(threshold=1)
-    assert cluster.propose("north", RequestKind.RIGHTS, ADD_ROLE).outcome
-    assert "clerk" in cluster.rights.roles
+def test_a_plain_client_is_refused_even_with_the_administrators_signature(cluster):
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    for words in (
+        ("list",),
+        ("show", proposal.digest),
+        ("withdraw", proposal.digest),
+        ("approve", proposal.digest, proposal.approvals["north"]),
+        cluster.proposing(cluster.draft("north", POLICY, ADD_ROLE)),
+    ):
+        refusal = cluster.call("north/alice", encode_decision(*words), kind=RequestKind.PROPOSAL)
+        assert code(refusal) == "permission_denied"
+
+
+def test_administrators_need_no_role_to_decide_and_reach_no_key_without_a_role(cluster):
+    cluster.change_policy(("access-control",))
+    for operation in (encode_get(b"k"), encode_put(b"k", b"")):
+        assert code(cluster.call("north/admin", operation)) == "permission_denied"
+    cluster.change_policy(removed=[("access-control",)])
+
+
+# --- time and replay
 
 
 @pytest.mark.parametrize(
-    ("name", "versions", "verdict"),
+    ("since_ns", "until_ns"), [(DAY_NS, 2 * DAY_NS), (-2, -1), (0, VALID_NS_MAX + 1)], ids=["early", "late", "long"]
+)
+def test_a_proposal_has_begun_is_not_over_and_is_open_for_30_days_at_most(cluster, since_ns, until_ns):
+    draft = PendingCommand("north", cluster.now_ns + since_ns, cluster.now_ns + until_ns, POLICY, ADD_ROLE)
+    assert code(cluster.submit(draft)) == "bad_operation"
+
+
+def test_true_is_no_time(cluster):
+    """A replica could not load the proposal's record again."""
+    cluster.register("north/admin")
+    for executor in (cluster.executor, cluster.twin):
+        executor.time_ns = 0
+    cluster.now_ns = 5
+    assert code(cluster.submit(PendingCommand("north", True, DAY_NS, POLICY, ADD_ROLE))) == "bad_operation"
+
+
+def test_a_late_approval_does_not_count(cluster):
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    cluster.approve("south", proposal)
+    cluster.now_ns += DAY_NS
+    assert code(cluster.approve("east", proposal)) == "proposal_over"
+
+
+def test_only_the_proposer_withdraws(cluster):
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    assert code(cluster.decide("south", "withdraw", proposal.digest)) == "permission_denied"
+    assert code(cluster.decide("north", "withdraw", proposal.digest)) == "withdrawn"
+    assert code(cluster.approve("south", proposal)) == "proposal_over"
+
+
+def test_a_withdrawn_proposal_does_not_come_back_by_a_replay_even_after_its_eviction(cluster):
+    """Otherwise the approvals that the proposal had could be replayed too."""
+    withdrawn = cluster.propose("north", POLICY, ADD_ROLE)
+    cluster.decide("north", "withdraw", withdrawn.digest)
+    assert code(cluster.submit(withdrawn)) == "overtaken"
+    for _ in range(PER_MEMBER_MAX):
+        cluster.decide("north", "withdraw", cluster.propose("north", POLICY, ADD_ROLE).digest)
+    cluster.take_in()
+    assert withdrawn.digest not in listed(cluster)
+    assert code(cluster.submit(withdrawn)) == "overtaken"
+    assert code(cluster.approve("south", withdrawn)) == "no_proposal"
+
+
+def test_an_approval_does_not_count_for_the_same_command_in_another_proposal(cluster):
+    first, second = (cluster.propose("north", POLICY, ADD_ROLE) for _ in range(2))
+    signature = approval("south", first, cluster.config.domain)
+    assert code(cluster.decide("south", "approve", second.digest, signature)) == "not_signed"
+
+
+@pytest.mark.parametrize("domain", [Domain("other", 0), Domain("trade", 1)], ids=["cluster", "epoch"])
+def test_an_approval_counts_in_one_epoch_of_one_cluster(cluster, domain):
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    assert (
+        code(cluster.decide("south", "approve", proposal.digest, approval("south", proposal, domain))) == "not_signed"
+    )
+
+
+def test_a_proposal_that_the_end_of_its_epoch_removed_does_not_come_back_by_a_replay(cluster):
+    withdrawn = cluster.propose("west", POLICY, ADD_ROLE)
+    replay = cluster.proposing(withdrawn)
+    cluster.decide("west", "withdraw", withdrawn.digest)
+    for member in FOUR:
+        cluster.register(f"{member}/admin")
+    while cluster.executor.last_executed % 8:
+        cluster.execute()
+    cluster.agree(MEMBERS, NOTHING_NEW.encode())
+    assert withdrawn.digest not in listed(cluster)
+    assert code(cluster.decide("west", *replay)) == "changing"
+    cluster.next_epoch()
+    assert code(cluster.decide("west", *replay)) == "not_signed"
+
+
+# --- changes of members
+
+
+def test_a_lower_threshold_finds_no_proposal_that_waits_for_one_approval_less(cluster):
+    waiting = cluster.propose("west", POLICY, ADD_ROLE)
+    cluster.change_members(Change(2))
+    assert code(cluster.decide("west", "show", waiting.digest)) == "void"
+    assert code(cluster.approve("south", waiting)) == "proposal_over"
+    assert code(cluster.approve("south", cluster.propose("west", POLICY, ADD_ROLE))) == ""
+
+
+def test_of_two_changes_that_wait_only_one_ends_the_epoch(cluster):
+    first, second = (cluster.propose("north", MEMBERS, Change(threshold).encode()) for threshold in (2, 4))
+    for proposal in (first, second):
+        cluster.approve("south", proposal)
+    assert [code(cluster.approve("east", proposal)) for proposal in (first, second)] == ["", "proposal_over"]
+
+
+def test_the_others_replace_a_member_that_lost_everything(cluster):
+    cluster.register("west/admin")
+    cluster.change_members(Change(3, card=card("west", "new", generations=[1], administrator="west 2")))
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    assert code(cluster.approve("west", proposal)) == "UNKNOWN_SESSION"
+    assert not cluster.register("west/admin")
+    assert cluster.register("west/admin", certificate("west/admin", 1))
+    assert code(cluster.approve("west", proposal)) == "not_signed"
+    assert list(cluster.approve("west", proposal, key="west 2").approvals) == ["north", "west"]
+
+
+def test_a_member_that_left_has_no_session_and_a_member_that_joined_has_a_vote(cluster):
+    for name in ("west/admin", "south/alice"):
+        cluster.register(name)
+    cluster.change_members(Change(3, leaves="west", card=card("centre", "new")))
+    proposal = cluster.propose("north", POLICY, ADD_ROLE)
+    assert code(cluster.approve("west", proposal)) == "UNKNOWN_SESSION"
+    assert not cluster.register("west/admin")
+    assert code(cluster.call("south/alice", encode_get(b"k"))) == ""
+    assert list(cluster.approve("centre", proposal).approvals) == ["north", "centre"]
+    cluster.take_in()
+
+
+def test_while_a_member_has_two_cas_both_count_and_then_only_the_sessions_of_the_old_ca_end(cluster):
+    cluster.register("west/old")
+    cluster.change_members(Change(3, card=card("west", "r3", generations=[0, 1])))
+    assert cluster.register("west/new", certificate("west/new", 1))
+    assert code(cluster.call("west/old", encode_get(b"k"))) == ""
+    cluster.change_members(Change(3, card=card("west", "r3", generations=[1])))
+    assert [code(cluster.call(name, encode_get(b"k"))) for name in ("west/old", "west/new")] == ["UNKNOWN_SESSION", ""]
+
+
+def test_an_impossible_change_is_refused_at_once_with_the_reason(cluster):
+    refusal = cluster.submit(cluster.draft("north", MEMBERS, Change(3, leaves="centre").encode()))
+    assert (refusal.code, refusal.message) == ("bad_change", "centre is no member")
+    assert listed(cluster) == []
+
+
+# --- floods
+
+
+@pytest.mark.parametrize(("command", "most"), [(ADD_ROLE, PER_MEMBER_MAX), (LARGE, 2)], ids=["many", "large"])
+def test_a_member_fills_only_its_own_capacity(cluster, command, most):
+    first, *_ = [cluster.propose("north", POLICY, command) for _ in range(most)]
+    assert code(cluster.submit(cluster.draft("north", POLICY, command))) == "too_many_proposals"
+    cluster.propose("south", POLICY, command)
+    cluster.decide("north", "withdraw", first.digest)
+    cluster.propose("north", POLICY, command)
+    assert len(list(cluster.state.records.items(SystemRecord.PENDING_COMMAND))) == most + 1
+
+
+def test_proposals_that_were_not_approved_in_time_take_no_capacity(cluster):
+    for _ in range(2):
+        cluster.propose("north", POLICY, LARGE)
+    cluster.now_ns += DAY_NS
+    assert code(cluster.propose("north", POLICY, LARGE)) == "open"
+
+
+@pytest.mark.parametrize(("kind", "size"), [(POLICY, COMMAND_BYTES_MAX + 1), (CommandKind.REVOKE, 1)])
+def test_nobody_proposes_a_command_that_is_too_long_or_a_revocation(cluster, kind, size):
+    assert code(cluster.submit(cluster.draft("north", kind, bytes(size)))) == "bad_operation"
+
+
+@pytest.mark.parametrize("kind", [POLICY, MEMBERS])
+def test_a_long_command_is_charged_to_its_member_even_if_it_is_refused(cluster, kind):
+    words = cluster.proposing(cluster.draft("north", kind, bytes(20_000)))
+    request = cluster.request("north/admin", encode_decision(*words), kind=RequestKind.PROPOSAL)
+    ((tenant, surplus),) = cluster.execute(request).surpluses
+    assert tenant == "north/"
+    assert surplus > SMALL
+
+
+def test_a_small_change_of_a_long_policy_is_charged_for_the_policy(cluster):
+    cluster.agree(POLICY, LARGE)
+    proposal = cluster.propose("north", POLICY, cluster.policy_change(("role", "clerk")))
+    cluster.approve("south", proposal)
+    last = encode_decision("approve", proposal.digest, approval("east", proposal, cluster.config.domain))
+    ((_, surplus),) = cluster.execute(cluster.request("east/admin", last, kind=RequestKind.PROPOSAL)).surpluses
+    assert surplus > SMALL
+
+
+def test_a_flood_of_long_lists_keeps_no_small_request_of_another_member_out_of_a_batch(cluster):
+    other = cluster.request("south/admin", encode_decision("list"), kind=RequestKind.PROPOSAL)
+    flood = [cluster.request("north/alice", bytes(1 << 20), kind=RequestKind.REVOKE) for _ in range(4)]
+    assert [outcome.name for outcome in cluster.execute(*flood, other).outcomes] == ["north/alice", "south/admin"]
+
+
+# --- other replicas
+
+
+def test_a_replica_that_loaded_the_state_has_the_approvals_so_far(cluster):
+    proposal = cluster.propose("west", POLICY, ADD_ROLE)
+    cluster.approve("south", proposal)
+    cluster.restart()
+    done = cluster.approve("east", proposal)
+    assert (code(done), list(done.approvals)) == ("", ["west", "south", "east"])
+
+
+def test_a_restored_cluster_has_no_proposal_and_keeps_the_revocations(cluster):
+    cluster.propose("west", POLICY, ADD_ROLE)
+    held = revocations("north", 1, [5])
+    cluster.call("north/alice", held, kind=RequestKind.REVOKE)
+    cluster.restart(from_backup=True)
+    assert listed(cluster) == []
+    assert list(cluster.executor.admin_commands.revocations.encoded.values()) == [held]
+
+
+# --- upgrades
+
+
+def verdict(cluster: Cluster, name: str, *words: str | bytes | int) -> Upgrade | None:
+    return cluster.executor.upgrade_in(
+        cluster.request(name, encode_decision(*words), kind=RequestKind.PROPOSAL).message
+    )
+
+
+@pytest.mark.parametrize(
+    ("name", "versions", "expected"),
     [
-        ("north", b"1.2", Upgrade.PERMITTED),
-        ("north", b"99.1", Upgrade.UNKNOWN_VERSION),
-        ("shop", b"1.2", Upgrade.NOT_PERMITTED),
-        ("shop", b"99.1", Upgrade.UNKNOWN_VERSION),
+        ("north/admin", b"1.2", Upgrade.PERMITTED),
+        ("north/admin", b"99.1", Upgrade.UNKNOWN_VERSION),
+        ("north/alice", b"1.2", Upgrade.NOT_PERMITTED),
+        ("north/alice", b"99.1", Upgrade.UNKNOWN_VERSION),
+        ("centre/admin", b"1.2", Upgrade.NOT_PERMITTED),
     ],
 )
 def test_a_replica_helps_only_administrators_to_propose_an_upgrade_and_only_one_that_it_knows(
-    cluster: Cluster, name: str, versions: bytes, verdict: Upgrade
-) -> None:
-    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "shop", key_of("shop"), True))
-    assert cluster.register(name)
+    cluster, name, versions, expected
+):
     cluster.state.known_versions = Versions(1, 2)
-    proposal = msgpack.packb(["propose", int(RequestKind.UPGRADE), versions, DAY_NS])
-    for kind, command in ((RequestKind.PROPOSAL, proposal), (RequestKind.UPGRADE, versions)):
-        request = Request(key_of(name), cluster.sessions[name], 1, 0, kind, (command,))
-        assert cluster._execution.upgrade_in(request) is verdict
+    assert verdict(cluster, name, *cluster.proposing(cluster.draft("north", UPGRADE, versions))) is expected
 
 
-def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(cluster: Cluster) -> None:
+def test_no_replica_helps_to_approve_an_upgrade_that_it_does_not_know_any_more(cluster):
     """Replicas had gone back to the old code, and the approval stopped all of them at once."""
     cluster.state.known_versions = Versions(1, 2)
-    proposal = cluster.propose("north", RequestKind.UPGRADE, b"1.2")
-    assert cluster.register("south")
-    approval = encode_decision("approve", proposal.digest)
-    request = Request(key_of("south"), cluster.sessions["south"], 1, 0, RequestKind.PROPOSAL, (approval,))
-    assert cluster._execution.upgrade_in(request) is Upgrade.PERMITTED
+    words = "approve", cluster.propose("north", UPGRADE, b"1.2").digest, b""
+    assert verdict(cluster, "south/admin", *words) is Upgrade.PERMITTED
     cluster.state.known_versions = FIRST
-    assert cluster._execution.upgrade_in(request) is Upgrade.UNKNOWN_VERSION
+    assert verdict(cluster, "south/admin", *words) is Upgrade.UNKNOWN_VERSION
 
 
-def test_an_upgrade_without_a_session_is_not_permitted_and_other_requests_get_no_verdict(cluster: Cluster) -> None:
-    cluster.state.known_versions = Versions(1, 2)
-    upgrade, other = (
-        Request(key_of("north"), 7, 1, 0, kind, (b"1.2",)) for kind in (RequestKind.UPGRADE, RequestKind.APPLICATION)
-    )
-    assert cluster._execution.upgrade_in(upgrade) is Upgrade.NOT_PERMITTED
-    assert cluster._execution.upgrade_in(other) is None
-
-
-def test_an_admin_command_that_only_some_replicas_can_decode_is_refused_alike_by_all(cluster: Cluster) -> None:
-    """How deep an array may be nested depends on whether msgpack has its C part, and the answer is in the state."""
-    deep = msgpack.packb(["administrators", 1, []])[:-1] + b"\x91" * 1005 + b"\x90"
-    refused = [
-        cluster.call("north", RequestKind.PROPOSAL, msgpack.packb(["propose", 7, command, 1]))
-        for command in (deep, b"")
-    ]
-    assert refused[0] == refused[1]
-
-
-def test_the_audit_trail_names_those_who_approved(cluster: Cluster) -> None:
-    cluster.agree(RequestKind.RIGHTS, ADD_ROLE)
-    cluster.agree(RequestKind.ADMISSION, encode_admission("admit", "alice", key_of("alice"), False))
-    asked = cluster.call("west", RequestKind.AUDIT, bytes(8))
-    assert isinstance(asked, Ok)
-    lines = AuditAnswer.decode(asked.value).lines
-    assert [(line.by, line.approved_by, line.change) for line in lines] == [
-        ("north", ("south",), ADD_ROLE),
-        ("north", ("south",), encode_admission("admit", "alice", key_of("alice"), False)),
-    ]
+def test_other_requests_get_no_verdict(cluster):
+    assert verdict(cluster, "south/admin", "approve", cluster.propose("north", POLICY, ADD_ROLE).digest, b"") is None
+    operation = encode_decision(*cluster.proposing(cluster.draft("north", UPGRADE, b"1.2")))
+    assert cluster.executor.upgrade_in(Request(bytes(32), 7, 1, 0, RequestKind.APPLICATION, (operation,))) is None

@@ -4,16 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from bft.governance.pending_commands import COMMAND_BYTES_MAX, PendingCommand
-from bft.protocol.messages import RequestKind
+from bft.governance.pending_commands import COMMAND_BYTES_MAX, CommandKind, PendingCommand
 
-SHOWN = PendingCommand(RequestKind.RIGHTS, bytes(COMMAND_BYTES_MAX), "north", since_ns=1, until_ns=9)
+SHOWN = PendingCommand("north", 1, 9, CommandKind.POLICY, bytes(COMMAND_BYTES_MAX))
 
 
 @pytest.mark.parametrize(
     "change",
     [
-        {"kind": RequestKind.ADMISSION},
+        {"kind": CommandKind.MEMBERS},
         {"command": b"x" + SHOWN.command[1:]},
         {"command": SHOWN.command[:-1] + b"x"},
         {"proposer": "south"},

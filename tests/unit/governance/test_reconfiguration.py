@@ -12,6 +12,7 @@ from bft.core.execution import Execution
 from bft.core.replica import Replica
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.reconfiguration import SEQ
 from bft.kv import KeyValue, encode_put
 from bft.protocol.messages import (
@@ -26,17 +27,26 @@ from bft.protocol.messages import (
     StateChunk,
 )
 from bft.protocol.parameters import Beginning
-from bft.service.results import Error, Ok, decode_result
-from bft.sim.symbolic import SymbolicAdmission, symbolic_change
+from bft.service.results import Error, decode_result
+from bft.sim.symbolic import SymbolicAdmission, symbolic_change, symbolic_proposal
 from bft.state.system_records import SystemRecord
 from tests.paper.stage import TENANT, Stage, executed, sent
 from tests.unit.core.requests import operation, outcomes, register
 
-CHANGE = symbolic_change(3)
+EARLIER_NS = Stage(n=4, me=1).now.wall_ns - 1000
+CHANGE = symbolic_change()
 
 
 def change(number: int = 1, command: bytes = CHANGE) -> Authenticated[Request]:
-    return operation(number, command, kind=RequestKind.CHANGE_REPLICA)
+    return operation(
+        number, symbolic_proposal(CommandKind.MEMBERS, command, since_ns=EARLIER_NS + number), kind=RequestKind.PROPOSAL
+    )
+
+
+def recorded(stage: Stage) -> tuple[int, bytes]:
+    """The epoch's end, and the change."""
+    record = stage.executor.state.records.get(SystemRecord.NEXT_EPOCH) or b""
+    return SEQ.unpack_from(record)[0], PendingCommand.decode(record[SEQ.size :]).command
 
 
 def put(number: int) -> Authenticated[Request]:
@@ -78,14 +88,12 @@ def following(stage: Stage, *, me: int = 1, state: Any = None, **begins: Any) ->
 
 
 def test_an_epoch_ends_with_the_checkpoint_after_the_command_and_nothing_waits_for_that(stage: Stage) -> None:
-    _, told = outcomes(stage.order(2, put(1), change(2)))
-    assert decode_result(told.results[0]) == Ok((4).to_bytes(8, "big"))
+    stage.order(2, put(1), change(2))
     assert [outcome.status for outcome in outcomes(stage.order(3, put(3)))] == [ReplyStatus.EXECUTED]
     assert not stage.replica.is_over
     assert [e.seq for e in stage.order(4, put(4)) if isinstance(e, SaveSnapshot)] == [4]
     assert stage.replica.is_over
-    record = stage.executor.state.records.get(SystemRecord.NEXT_EPOCH)
-    assert record == SEQ.pack(4) + CHANGE
+    assert recorded(stage) == (4, CHANGE)
 
 
 def test_nothing_is_executed_after_the_last_batch_even_if_it_committed(stage: Stage) -> None:
@@ -112,11 +120,11 @@ def test_a_replica_at_the_end_answers_no_fast_read(stage: Stage) -> None:
 
 def test_an_epoch_has_one_successor(stage: Stage) -> None:
     stage.order(2, change())
-    (again,) = outcomes(stage.order(3, change(2, symbolic_change(2))))
+    (again,) = outcomes(stage.order(3, change(2, CHANGE + b"another")))
     refused = decode_result(again.results[0])
     assert isinstance(refused, Error)
     assert refused.code == "changing"
-    assert stage.executor.state.records.get(SystemRecord.NEXT_EPOCH) == SEQ.pack(4) + CHANGE
+    assert recorded(stage) == (4, CHANGE)
 
 
 def test_a_replica_that_adopts_the_last_checkpoint_knows_that_the_epoch_is_over(stage: Stage) -> None:
@@ -126,11 +134,11 @@ def test_a_replica_that_adopts_the_last_checkpoint_knows_that_the_epoch_is_over(
     assert adopting.is_over
 
 
-def test_only_the_ca_changes_replicas(stage: Stage) -> None:
-    (outcome,) = outcomes(stage.order(2, change(command=b"anybody's")))
+def test_an_impossible_change_does_not_end_the_epoch(stage: Stage) -> None:
+    (outcome,) = outcomes(stage.order(2, change(command=b"impossible")))
     refused = decode_result(outcome.results[0])
     assert isinstance(refused, Error)
-    assert refused.code == "no_change"
+    assert refused.code == "bad_change"
     stage.order(3, put(2))
     stage.order(4, put(3))
     assert not stage.replica.is_over
@@ -155,14 +163,16 @@ def test_the_next_epoch_has_the_state_the_sessions_and_its_own_first_view(stage:
     assert (after.seq, after.status) == (5, ReplyStatus.EXECUTED)
 
 
-def test_another_replica_under_a_guilty_ones_number_is_not_guilty(stage: Stage) -> None:
+@pytest.mark.parametrize(
+    ("previous", "expected"), [((0, 1, None, 3), {3: 2}), ((0, 1, 2, None), {}), ((0, 1, 3, None), {2: 2})]
+)
+def test_the_next_epoch_convicts_the_same_replica_under_any_number(stage: Stage, previous: Any, expected: Any) -> None:
     first, second = (stage.commit(3, seq=9, digest=digest * 32) for digest in (b"x", b"y"))
     stage.order(2, change(), evidence=(Evidence(first, second),))
     stage.order(3, put(2))
     stage.order(4, put(3))
     assert stage.replica.convictions == {3: 2}
-    assert following(stage, changed=2).replica.convictions == {3: 2}
-    assert not following(stage, changed=3).replica.convictions
+    assert following(stage, previous=previous).replica.convictions == expected
 
 
 def test_a_new_replica_fetches_the_state_with_which_its_first_epoch_begins(stage: Stage) -> None:

@@ -9,38 +9,61 @@ import pytest
 from bft.cli.main import run
 from bft.codec import encode_body
 from bft.codec.auth import KeySigner
+from bft.config import ClusterConfig
 from bft.errors import ExitCode
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.audit_trail import AuditTrail
+from bft.governance.pending_commands import CommandKind
 from bft.kv import KeyValue
-from bft.proofs.epochs import Epochs, ReplicaChange, make_epoch_proof
+from bft.proofs.changes import Change
+from bft.proofs.epochs import Epochs, load_epochs, make_epoch_proof
 from bft.proofs.evidence import EvidenceFile
 from bft.proofs.receipt import make_receipt
 from bft.proofs.state_proof import StateProof
-from bft.protocol.messages import BatchResult, Commit, Evidence, Request, RequestKind, StableCheckpoint
+from bft.protocol.messages import (
+    BatchResult,
+    Checkpoint,
+    CheckpointCertificate,
+    Commit,
+    Evidence,
+    Request,
+    RequestKind,
+    StableCheckpoint,
+)
 from bft.service.results import encode_ok
 from bft.state.system_records import SystemRecord
 from bft.storage import backup
 from bft_crypto import merkle
 from tests.restored import snapshot_of
 from tests.unit.client.world import KEY, SESSION, outcome_of
-from tests.unit.proofs.test_epochs import World
+from tests.unit.governance.consortium import FOUR, approved, card, founded, key_of
 
 STATE = snapshot_of({SystemRecord.WALL_CLOCK.tree_key(): bytes(8)})
+KEYS = {key_of(f"r{number}").public.raw: key_of(f"r{number}") for number in range(6)}
+REPLACEMENTS = {1: ("south", "r4"), 0: ("north", "r5"), 3: ("west", "r5")}
+
+
+def certified(config: ClusterConfig, root: bytes, signers: int, seq: int) -> CheckpointCertificate:
+    signing = [KeySigner(KEYS[key], config.domain) for key in config.replica_keys[:signers]]
+    return CheckpointCertificate(tuple([signer.sign(Checkpoint(seq, root, i)) for i, signer in enumerate(signing)]))
+
+
+def replaced(epochs: Epochs, replica: int, *, end: int = 128, signers: int = 3) -> Epochs:
+    """The epochs, and one more in which the replica has another key."""
+    config = epochs.current
+    change = approved(Change(3, 2, card=card(*REPLACEMENTS[replica])).encode(), config.domain, *FOUR)
+    state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): end.to_bytes(8) + change.encode()})
+    return epochs.extended((make_epoch_proof(certified(config, state.root, signers, end), state),))
 
 
 class Forger:
     """Has all keys of a cluster: epoch 0 ended at 128 and retired replica 1, epoch 1 at 256 and retired replica 0."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory, self.file, self.world = directory, directory / "forged", World(directory)
-        self.epochs = Epochs((self.world.config,))
-        for replica, end in ((1, 128), (0, 256)):
-            config = self.epochs.current
-            command = self.world.order(config, ReplicaChange(replica, self.world.newcomer(replica), 2))
-            state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): end.to_bytes(8) + command})
-            proof = make_epoch_proof(self.world.certificate(config, state.root, 3, end), state)
-            self.epochs = self.epochs.extended((proof,))
+        self.directory, self.file = directory, directory / "forged"
+        (directory / "cluster.toml").write_text(founded(*FOUR, threshold=3).dump())
+        self.first = load_epochs(directory)
+        self.epochs = replaced(replaced(self.first, 1), 0, end=256)
         self.epochs.save(directory / "cluster.epochs")
 
     def receipt(self, epoch: int, seq: int, kind=RequestKind.APPLICATION, result: bytes = b"") -> list[str]:
@@ -48,7 +71,7 @@ class Forger:
         request = KeySigner(KEY, config.domain).sign(Request(KEY.public.raw, SESSION, 1, 0, kind, (bytes(8),)))
         outcome = outcome_of(request, results=(encode_ok(result),), seq=seq)
         root = merkle.root([outcome.leaf])
-        signers = [KeySigner(self.world.keys[key], config.domain) for key in config.replica_keys[:2]]
+        signers = [KeySigner(KEYS[key], config.domain) for key in config.replica_keys[:2]]
         vouched = [(signer.sign(BatchResult(0, seq, root, i)), 0, 1, b"") for i, signer in enumerate(signers)]
         receipt = make_receipt(
             Epochs(self.epochs.configs[: epoch + 1], self.epochs.proofs[:epoch]),
@@ -63,25 +86,25 @@ class Forger:
 
     def audit(self, epoch: int, seq: int) -> list[str]:
         trail = AuditTrail()
-        trail.add(RequestKind.UPGRADE, b"1.2", by="admin", time_ns=1, records=ReplicatedState(KeyValue()).records)
+        trail.add(CommandKind.UPGRADE, b"1.2", by="admin", time_ns=1, records=ReplicatedState(KeyValue()).records)
         self.receipt(epoch, seq, RequestKind.AUDIT, trail.after(0, time_ns=1))
         return ["audit", "--check"]
 
     def proof(self, epoch: int, seq: int) -> list[str]:
         config = self.epochs.configs[epoch]
-        proof = StateProof.of(config, self.world.certificate(config, STATE.root, 3, seq), STATE, b"k")
+        proof = StateProof.of(config, certified(config, STATE.root, 3, seq), STATE, b"k")
         replace(proof, provenance=self.epochs.provenance(epoch)).save(self.file)
         return ["receipt", "verify"]
 
     def evidence(self, epoch: int, seq: int) -> list[str]:
         config = self.epochs.configs[epoch]
-        signer = KeySigner(self.world.keys[config.replica_keys[0]], config.domain)
+        signer = KeySigner(KEYS[config.replica_keys[0]], config.domain)
         first, second = (signer.sign(Commit(0, seq, digest * 32, 0)) for digest in (b"a", b"b"))
         EvidenceFile.of(self.epochs.provenance(epoch), Evidence(first, second)).save(self.file)
         return ["evidence", "verify"]
 
     def backup(self, epoch: int, seq: int) -> list[str]:
-        certificate = self.world.certificate(self.epochs.configs[epoch], STATE.root, 3, seq)
+        certificate = certified(self.epochs.configs[epoch], STATE.root, 3, seq)
         backup.write(
             self.file, self.epochs.provenance(epoch), encode_body(StableCheckpoint(certificate))[1], STATE.export()
         )
@@ -145,21 +168,14 @@ def test_a_file_carries_the_proofs_that_lead_from_the_first_replicas_to_its_sign
     assert forger.verdict(kind, 2, 1024) == ExitCode.OK
 
 
-def rival_of(forger: Forger, change: ReplicaChange, *, signers: int) -> Epochs:
-    """Epoch 0 and the epoch after `change`."""
-    config, world = forger.world.config, forger.world
-    state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): (128).to_bytes(8) + world.order(config, change)})
-    return Epochs((config,)).extended((make_epoch_proof(world.certificate(config, state.root, signers), state),))
-
-
 def test_a_file_whose_epochs_conflict_with_the_known_epochs_is_refused(forger, capsys):
-    forger.epochs = rival_of(forger, ReplicaChange(3, forger.world.newcomer(3), 2), signers=3)
+    forger.epochs = replaced(forger.first, 3)
     assert forger.verdict("receipt", 1, 200) == ExitCode(8)
     assert "conflicts with the known epoch 1" in capsys.readouterr().err
 
 
 def test_another_quorums_proof_of_a_known_change_is_no_conflict(forger):
     known = forger.epochs
-    forger.epochs = rival_of(forger, ReplicaChange(1, known.configs[1].replicas[1], 2), signers=4)
+    forger.epochs = replaced(forger.first, 1, signers=4)
     assert forger.epochs.proofs[0] != known.proofs[0]
     assert forger.verdict("receipt", 1, 200) == ExitCode.OK

@@ -1,4 +1,4 @@
-"""A revoked certificate opens no session and keeps none, the same at every replica; any client may bring the list."""
+"""A revoked certificate opens no session and keeps none, the same at every replica; a client brings the list."""
 
 from __future__ import annotations
 
@@ -10,11 +10,14 @@ from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.revocations import Revocations
 from bft.kv import KeyValue, encode_get
+from bft.proofs.changes import Change
 from bft.protocol.messages import GENESIS, Authenticated, Outcome, ReplyStatus, Request, RequestKind
 from bft.service.results import Error, Ok, decode_result
 from bft.sim.symbolic import SymbolicAdmission, symbolic_revocations
+from bft_crypto.certificates import Certificate
 from tests.paper.stage import TENANT, Stage, executor_of
 from tests.unit.core.requests import operation, outcomes, register
+from tests.unit.governance.consortium import Cluster, card, certificate, code, revocations, serial_of
 
 ALICE, BOB = b"a" * 32, b"b" * 32
 SESSIONS = {ALICE: 1 << 16, BOB: 1 << 16 | 1}  # as the first batch opens them
@@ -34,7 +37,7 @@ def order(stage: Stage, seq: int, *requests: Authenticated[Request]) -> list[Out
 
 
 def revoked_at(replica):
-    return executor_of(replica).admin_commands.revocations.serials
+    return executor_of(replica).admin_commands.revocations.lists
 
 
 def transferred(stage: Stage) -> Replica:
@@ -117,7 +120,7 @@ def test_a_list_with_a_higher_number_lets_no_revoked_client_in_again(stage: Stag
 def test_a_list_that_the_ca_did_not_sign_revokes_nobody(stage: Stage, garbage: bytes) -> None:
     (found,) = order(stage, 2, revoke(1, garbage))
     assert isinstance(decode_result(found.results[0]), Error)
-    assert revoked_at(stage.replica) == frozenset()
+    assert revoked_at(stage.replica) == {}
 
 
 def test_only_the_first_list_of_a_request_is_read(stage: Stage) -> None:
@@ -132,7 +135,7 @@ def test_a_batch_executes_few_long_lists() -> None:
     stage = Stage(n=4, me=1, batch_cost_max=1 << 20)
     order(stage, 1, register(client=ALICE), register(client=BOB))
     found = order(stage, 2, *[revoke(number, bytes(60_000)) for number in range(1, 9)])
-    assert len(found) == 2
+    assert len(found) == 1
 
 
 def test_the_same_request_again_is_answered_from_the_cache(stage: Stage) -> None:
@@ -142,24 +145,83 @@ def test_the_same_request_again_is_answered_from_the_cache(stage: Stage) -> None
 
 def test_a_replica_that_transferred_the_state_knows_who_is_revoked(stage: Stage) -> None:
     order(stage, 2, revoke(1, symbolic_revocations(1, [ALICE])))
-    assert revoked_at(transferred(stage)) == revoked_at(stage.replica) != frozenset()
+    assert revoked_at(transferred(stage)) == revoked_at(stage.replica) != {}
 
 
 def test_a_replica_that_restarts_from_its_wal_knows_who_is_revoked(stage: Stage) -> None:
     order(stage, 2, revoke(1, symbolic_revocations(1, [ALICE])))
     revoked = revoked_at(stage.replica)
     stage.restart()
-    assert revoked_at(stage.replica) == revoked != frozenset()
+    assert revoked_at(stage.replica) == revoked != {}
     assert statuses(order(stage, 3, register(2, client=ALICE))) == [ReplyStatus.REFUSED]
 
 
 def test_the_list_is_under_the_states_root() -> None:
     roots = set()
-    for strangers in ([], [b"c" * 32], [b"d" * 32]):
-        application, revocations = ReplicatedState(KeyValue()), Revocations()
-        encoded = symbolic_revocations(1, strangers)
-        listed = SymbolicAdmission().revoked(encoded)
+    for stranger in (b"c" * 32, b"d" * 32):
+        state, encoded = ReplicatedState(KeyValue()), symbolic_revocations(1, [stranger])
+        listed = SymbolicAdmission().revoked(encoded, "owner")
         assert listed is not None
-        assert revocations.replace(encoded, listed, application.records)
-        roots.add(application.root())
-    assert len(roots) == 3
+        assert Revocations(SymbolicAdmission(), state.records).replace("owner", encoded, listed)
+        roots.add(state.root())
+    assert len(roots) == 2
+
+
+# --- several members, with real keys
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    cluster = Cluster()
+    assert all(map(cluster.register, ("north/alice", "south/alice")))
+    cluster.take_in()
+    return cluster
+
+
+def bring(cluster: Cluster, name: str, encoded: bytes) -> str:
+    return code(cluster.call(name, encoded, kind=RequestKind.REVOKE))
+
+
+def test_a_ca_revokes_its_own_certificates_without_approval_and_none_of_another_ca(cluster: Cluster) -> None:
+    names = ("north/alice", "south/alice")
+    assert bring(cluster, "north/bob", revocations("north", 1, map(serial_of, names))) == ""
+    assert [code(cluster.call(name, encode_get(b"k"))) for name in names] == ["UNKNOWN_SESSION", ""]
+    assert [cluster.register(name) for name in names] == [False, True]
+
+
+def test_the_highest_number_of_one_ca_does_not_block_the_lists_of_another(cluster: Cluster) -> None:
+    assert bring(cluster, "north/bob", revocations("north", 2**150, [1])) == ""
+    assert bring(cluster, "south/bob", revocations("south", 1, [serial_of("south/alice")])) == ""
+    assert not cluster.register("south/alice")
+
+
+@pytest.mark.parametrize(("signer", "generation"), [("south", 0), ("north", 1)], ids=["another member", "no member's"])
+def test_a_client_brings_only_lists_of_its_own_members_ca(cluster: Cluster, signer: str, generation: int) -> None:
+    encoded = revocations(signer, 1, [serial_of(f"{signer}/alice")], generation)
+    assert bring(cluster, "north/admin", encoded) == "no_revocations"
+    assert cluster.register(f"{signer}/alice")
+
+
+def test_a_thief_of_the_old_ca_revokes_no_certificate_of_the_members_new_ca(cluster: Cluster) -> None:
+    cluster.change_members(Change(3, card=card("north", "r0", generations=[0, 1])))
+    new = certificate("north/bob", 1)
+    assert bring(cluster, "north/alice", revocations("north", 1, [Certificate.from_der(new).serial])) == ""
+    assert cluster.register("north/bob", new)
+
+
+def test_a_ca_that_the_members_take_back_has_its_revocations_still(cluster: Cluster) -> None:
+    bring(cluster, "north/bob", revocations("north", 1, [serial_of("north/alice")]))
+    for generation in (1, 0):
+        cluster.change_members(Change(3, card=card("north", "r0", generations=[generation])))
+        cluster.register("north/admin", certificate("north/admin", generation))
+    assert [cluster.register(name) for name in ("north/alice", "north/bob")] == [False, True]
+
+
+def test_a_new_list_is_charged_for_each_session_that_it_may_end(cluster: Cluster) -> None:
+    """A CA can sign any number of new lists."""
+    surpluses = []
+    for number in (1, 2):
+        request = cluster.request("north/alice", revocations("north", number, [1]), kind=RequestKind.REVOKE)
+        surpluses += [surplus for _, surplus in cluster.execute(request).surpluses]
+        cluster.register("north/bob")
+    assert 0 < surpluses[0] < surpluses[1]

@@ -1,35 +1,32 @@
-"""Input with a valid signature of the CA or of an administrator is accepted, or refused with the documented error.
+"""Input with a valid signature of a CA or of an administrator is accepted, or refused with the documented error.
 
 HYPOTHESIS_PROFILE=explore searches longer.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgpack
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bft.config import ClusterConfig
-from bft.errors import InvalidMessage
-from bft.governance.pending_commands import PendingCommand
-from bft.node.identity import CertificateAdmission
-from bft.proofs.epochs import ReplicaChange
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.ops.descriptions import summary
 from bft.protocol.messages import RequestKind
-from bft.sim.symbolic import symbolic_appointment
+from bft.service.results import Error
 from bft_crypto import asn1
 from bft_crypto.ca import CertificateAuthority
-from bft_crypto.certificates import InvalidCertificate, der_of_pem, read_authority, verify_issued
+from bft_crypto.certificates import InvalidCertificate, Role, der_of_pem, read_authority, verify_issued
 from bft_crypto.keys import PrivateKey
 from bft_crypto.revocation import verify_revocations
-from tests.integration.harness import make_cluster
-from tests.unit.governance.test_pending_commands import DAY_NS, DECIDING, Cluster, key_of
+from bft_crypto.signatures import Domain, MemberStatement, sign
+from tests.unit.governance.consortium import FOUR, Cluster, approval, authority, card, code, key_of, offer, revocations
 
 KEY = PrivateKey(b"\x0b" * 32).public
 FUZZ = settings(max_examples=2 * settings().max_examples)
@@ -39,7 +36,6 @@ class Signer(NamedTuple):
     """A CA, and one of each thing that the CA signs."""
 
     authority: CertificateAuthority
-    config: ClusterConfig
     samples: dict[str, bytes]
 
     def sign(self, body: bytes) -> bytes:
@@ -51,25 +47,24 @@ class Signer(NamedTuple):
     def read(self, kind: str, der: bytes) -> Any:
         if kind == "ca":
             return read_authority(der)
-        return (verify_revocations if kind == "list" else verify_issued)(der, self.authority.der)
+        public = self.authority.public
+        return verify_revocations(der, public) if kind == "list" else verify_issued(der, [public])
 
 
 KINDS = ("ca", "client", "admin", "replica", "list")
 
 
 @pytest.fixture(scope="module")
-def signer(tmp_path_factory: pytest.TempPathFactory) -> Signer:
-    directory: Path = tmp_path_factory.mktemp("cluster")
-    config = make_cluster(directory)
-    authority = CertificateAuthority.load(directory / "ca")
+def signer() -> Signer:
+    north = authority("north")
     samples = {
-        "ca": authority.der,
-        "client": der_of_pem(authority.issue_client("alice", KEY)),
-        "admin": der_of_pem(authority.issue_admin("root", KEY)),
-        "replica": der_of_pem(authority.issue_replica(1, KEY, ["r1.example", "10.0.0.1", "::1"])),
-        "list": authority.revoke([1, 200, 2**158]).der,
+        "ca": north.public.der,
+        "client": der_of_pem(north.issue_client("alice", KEY)),
+        "admin": der_of_pem(north.issue_client("root", KEY, Role.ADMIN)),
+        "replica": der_of_pem(north.issue_replica(KEY, ["r1.example", "10.0.0.1", "::1"])),
+        "list": revocations("north", 1, [1, 200, 2**158]),
     }
-    return Signer(authority, config, samples)
+    return Signer(north, samples)
 
 
 # --- certificates and lists
@@ -120,8 +115,8 @@ def test_a_changed_byte_outside_the_signed_part_is_refused(signer: Signer, kind:
 
 
 def test_a_certificate_that_names_another_issuer_is_refused(signer: Signer) -> None:
-    name = signer.authority.cluster.encode()
-    with pytest.raises(InvalidCertificate, match="not issued by this CA"):
+    name = signer.authority.member.encode()
+    with pytest.raises(InvalidCertificate, match="no CA of"):
         signer.read("client", signer.sign(signer.body("client").replace(name, name[::-1], 1)))
 
 
@@ -158,96 +153,132 @@ def test_a_mutated_certificate_or_list_is_refused_or_read_as_the_library_reads_i
         return
     if kind == "list":
         assert found.serials == {entry.serial_number for entry in x509.load_der_x509_crl(der)}
+    elif kind == "ca":
+        assert Ed25519PublicKey.from_public_bytes(found.public_raw) == x509.load_der_x509_certificate(der).public_key()
     else:
         parsed = x509.load_der_x509_certificate(der)
         assert found.serial == parsed.serial_number
         assert found.not_before == int(parsed.not_valid_before_utc.timestamp()) * 10**9
 
 
-# --- admin commands
+# --- requests about governance
 
-NAMES = st.sampled_from([*DECIDING, "root", "clerk", "", "é", "x" * 65])
-KEYS = st.sampled_from([*map(key_of, DECIDING), KEY.raw, bytes(32), b""])
+NAMES = st.sampled_from([*FOUR, "north/*", "root", "clerk", "", "é", "x" * 65])
 NUMBERS = st.sampled_from([0, 1, 2, 3, 4, -1, 2**63, 2**64 - 1, -(2**63), True])
 BLOBS = st.binary(max_size=3)
-ANYTHING = st.recursive(
-    st.none() | st.floats() | st.text(max_size=3) | NAMES | KEYS | NUMBERS | BLOBS | st.just(msgpack.Timestamp(1)),
-    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(NAMES, inner, max_size=1),
-    max_leaves=5,
+ANYTHING = st.one_of(
+    NAMES,
+    NUMBERS,
+    BLOBS,
+    st.sampled_from([None, 2.0, [], [[]], {}, {"a": 1}, msgpack.Timestamp(1), msgpack.ExtType(1, b""), bytes(32)]),
 )
 
 
-def words(*parts: Any) -> st.SearchStrategy[bytes]:
-    """A command of the right form, or with one word or a few bytes replaced."""
-
-    def replaced(listed: tuple[Any, ...], at: int, word: Any) -> list[Any]:
-        return [*listed[:at], word, *listed[at + 1 :]]
-
-    right = st.tuples(*[st.just(part) if isinstance(part, str) else part for part in parts])
-    wrong = st.builds(replaced, right, st.integers(0, len(parts)), ANYTHING)
-    return (right | wrong).map(msgpack.packb) | right.map(msgpack.packb).flatmap(mutated)
+@st.composite
+def spoilt(draw: st.DrawFn, value: Any) -> Any:
+    """The value with one part replaced, at any depth."""
+    if not isinstance(value, list | tuple) or not value or not draw(st.integers(0, 7)):
+        return draw(ANYTHING | mutated(value) if isinstance(value, bytes) else ANYTHING)
+    at = draw(st.integers(0, len(value) - 1))
+    return [*value[:at], draw(spoilt(value[at])), *value[at + 1 :]]
 
 
-PAIRS = st.lists(st.tuples(NAMES, KEYS), max_size=3) | st.just([(name, key_of(name)) for name in DECIDING])
-ADDRESSES = st.sampled_from(["h:1", "[::1]:2", "a..b:3", "h:99999", "h:٣", ""]) | st.text(max_size=6)
-APPOINTMENTS = words("administrators", NUMBERS, PAIRS, st.lists(st.tuples(NAMES, KEYS, st.booleans()), max_size=2))
-COMMANDS = {
-    RequestKind.RIGHTS: st.one_of(
-        words(st.sampled_from(["enable", "disable", "show"])),
-        words(st.sampled_from(["add-role", "delete-role"]), NAMES),
-        words(st.sampled_from(["grant-role", "revoke-role"]), NAMES, NAMES),
-        words("grant-permission", NAMES, st.sampled_from(["read", "readwrite"]), BLOBS, BLOBS | st.none()),
-        words("revoke-permission", NAMES, BLOBS, BLOBS | st.none()),
-        words("set-quota", BLOBS, NUMBERS | st.none(), NUMBERS | st.none()),
-        words("set-store-limit", NUMBERS),
-    ),
-    RequestKind.ADMISSION: st.one_of(
-        words("admit", NAMES, KEYS, st.booleans()),
-        words("expel", NAMES),
-        words("administrators", NUMBERS, PAIRS),
-        APPOINTMENTS,
-    ),
-    RequestKind.PROPOSAL: st.one_of(
-        words("propose", st.integers(0, 10) | NUMBERS, BLOBS, NUMBERS),
-        words(st.sampled_from(["approve", "withdraw"]), KEYS),
-        words("show"),
-    ),
-    RequestKind.UPGRADE: mutated(b"1.1"),
-    RequestKind.AUDIT: st.binary(max_size=10),
-}
-SCRIPTS = st.lists(st.one_of([st.tuples(st.just(kind), each) for kind, each in COMMANDS.items()]), max_size=8)
+def encodings(value: Any) -> st.SearchStrategy[bytes]:
+    """The value as it is, with one part replaced, or with a few bytes replaced."""
+    return st.just(msgpack.packb(value)) | spoilt(value).map(msgpack.packb) | mutated(msgpack.packb(value))
 
 
-@pytest.mark.parametrize("threshold", [0, 2])
-@given(script=SCRIPTS)
-@FUZZ
-def test_every_command_of_administrators_gets_a_result(threshold: int, script: list[tuple[RequestKind, bytes]]) -> None:
-    cluster = Cluster(threshold=threshold)
-    assert all(map(cluster.register, DECIDING))
-    for kind, command in [(RequestKind.RIGHTS, msgpack.packb(["add-role", "clerk"])), *script]:
-        # A correct primary proposes no upgrade that the primary's code does not know.
-        if kind is RequestKind.UPGRADE and not cluster.state.knows(command):
-            continue
-        if not threshold and kind is RequestKind.ADMISSION:
-            cluster.call("north", kind, symbolic_appointment(command))
-        cluster.call("north", kind, command)
-        proposal = cluster.decide("north", "propose", kind, command, DAY_NS)
-        if isinstance(proposal, PendingCommand):
-            cluster.decide("south", "approve", proposal.digest)
+def with_twin() -> Cluster:
+    cluster = Cluster()
+    cluster.take_in()
+    return cluster
 
 
-@given(change=words(NUMBERS, KEYS, ADDRESSES, ADDRESSES, ADDRESSES, NUMBERS))
-@FUZZ
-def test_every_reconfiguration_that_the_ca_signed_gets_a_verdict(signer: Signer, change: bytes) -> None:
-    digest = bytes(32)
-    with suppress(InvalidMessage):
-        digest = ReplicaChange.decode(change).digest
-    command = signer.authority.change_replica(0, digest, until_ns=1) + change
-    admission = CertificateAdmission(signer.config.domain, signer.authority.der, signer.config)
-    assert admission.changes_replica(command, time_ns=0) in (True, False)
+def decided(kind: CommandKind, command: bytes) -> PendingCommand | Error:
+    """The end of a command that all members sign.  A replica that loads the state in between goes on alike."""
+    cluster = with_twin()
+    proposal = cluster.submit(cluster.draft("north", kind, command))
+    if isinstance(proposal, PendingCommand):
+        assert summary(proposal, cluster.now_ns, cluster.config).replace("\n", "").isprintable()
+        cluster.take_in()
+        cluster.approve("south", proposal)
+        proposal = cluster.approve("east", proposal)
+        if cluster.executor.epoch_end is not None:
+            cluster.next_epoch()
+        cluster.take_in()
+    return proposal
 
 
-@given(administrators=APPOINTMENTS)
-def test_an_appointment_that_the_ca_signed_is_passed_on_unchanged(signer: Signer, administrators: bytes) -> None:
-    admission = CertificateAdmission(signer.config.domain, signer.authority.der)
-    assert admission.appointed(signer.authority.appoint(0, administrators, until_ns=1), time_ns=0) == administrators
+RULES = [
+    ("access-control",),
+    ("role", "clerk"),
+    ("store-limit", 1),
+    ("grant", "north/*", "clerk"),
+    ("quota", b"a", 1, None),
+    ("permit", "clerk", "read", b"a", b"b"),
+]
+
+
+@given(command=encodings((0, (), RULES)))
+def test_any_change_of_the_policy_gets_the_same_result_at_every_replica(command: bytes) -> None:
+    assert code(decided(CommandKind.POLICY, command)) in ("", "bad_policy", "policy_changed")
+
+
+def test_arrays_that_only_some_replicas_can_decode_are_refused_alike_by_all() -> None:
+    """How deep msgpack reads depends on its C extension, and the refusal is in the state."""
+    wrong = msgpack.packb((0, [("role", " " * 8000)], []))
+    assert code(decided(CommandKind.POLICY, wrong[:-1] + b"\x91" * 1005 + b"\x90")) == "bad_policy"
+
+
+@pytest.mark.parametrize("command", [b"", b"\xff", b"1.1", b"1.3", "1.٢".encode(), b"1." + b"9" * 5000], ids=range(6))
+def test_an_upgrade_that_is_no_step_gets_the_same_result_at_every_replica(command: bytes) -> None:
+    assert code(decided(CommandKind.UPGRADE, command)) in ("bad_version", "wrong_version")
+
+
+OWN_TEXTS = re.compile(
+    r"this is no (card|change of the members)|the administrator's key on the card did not sign the card"
+    r"|[a-z]+ is no member|the threshold is from 1 .*|replica -?\d+ cannot lead the next epoch|nothing proves that .*"
+    r"|\d replicas stay, .*|\d of 4 replicas leave, .*|a key is there twice: .*"
+)
+
+
+@given(data=st.data())
+def test_any_change_and_any_signed_card_get_the_same_verdict_in_our_own_words(data: st.DataObject) -> None:
+    """The text of a library, or of Python, may differ between replicas."""
+    body = card("south", "r1", offer("south", "new", "::1"))._body()
+    is_about_card = data.draw(st.booleans())
+    if is_about_card:
+        body = data.draw(encodings(msgpack.unpackb(body)))
+    change = 3, 0, "", body + sign(key_of("south"), Domain("", 0), MemberStatement.CARD, body)
+    result = decided(CommandKind.MEMBERS, msgpack.packb(change) if is_about_card else data.draw(encodings(change)))
+    assert code(result) in ("", "bad_change")
+    assert isinstance(result, PendingCommand) or OWN_TEXTS.fullmatch(result.message)
+
+
+@given(data=st.data())
+@settings(max_examples=settings().max_examples // 2)
+def test_any_request_of_one_member_gets_the_same_result_at_every_replica_and_changes_no_rule(
+    data: st.DataObject,
+) -> None:
+    cluster = with_twin()
+    command = cluster.policy_change(("role", "clerk"))
+    waiting = cluster.propose("south", CommandKind.POLICY, command)
+    decisions = [
+        cluster.proposing(cluster.draft("north", CommandKind.POLICY, command)),
+        ("approve", waiting.digest, approval("north", waiting, cluster.config.domain)),
+        ("withdraw", waiting.digest),
+        ("show", waiting.digest),
+        ("list",),
+    ]
+    requests = st.tuples(st.just(RequestKind.PROPOSAL), st.sampled_from(decisions).flatmap(encodings)) | st.tuples(
+        st.sampled_from([RequestKind.REVOKE, RequestKind.POLICY, RequestKind.AUDIT, RequestKind.PROPOSAL]),
+        st.binary(max_size=10) | mutated(revocations("north", 1, [1])),
+    )
+    for kind, operation in data.draw(st.lists(requests, min_size=2, max_size=4)):
+        for name in ("north/alice", "north/admin"):
+            request = cluster.request(name, operation, kind=kind)
+            cluster.executor.upgrade_in(request.message)
+            assert len(cluster.execute(request).outcomes) == 1
+    cluster.take_in()
+    assert cluster.state.policy.revision == 0
+    assert code(cluster.decide("south", "show", waiting.digest)) == "open"

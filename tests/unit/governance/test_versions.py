@@ -5,6 +5,7 @@ import pytest
 from bft.core.effects import Executed, Rejection, Send
 from bft.core.events import ClientRequest
 from bft.execution.replicated_state import ReplicatedState
+from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
 from bft.protocol.messages import (
     Authenticated,
@@ -21,10 +22,13 @@ from bft.protocol.messages import (
 from bft.protocol.parameters import SECOND
 from bft.service import Context, StateMachine
 from bft.service.results import Error, Ok, decode_result
+from bft.sim.symbolic import symbolic_proposal
 from tests.checkpoints import blocks_at, restored_blocks
 from tests.paper.stage import TENANT, Stage, rejections, sent
 from tests.unit.core.requests import SESSION, operation, outcomes, register
+from tests.unit.governance.consortium import code
 
+EARLIER_NS = Stage(n=4, me=1).now.wall_ns - 1000
 NEXT = Versions(NEWEST, 2)  # `Teller` has a version 2
 BEYOND = Versions(NEWEST + 1, 2)
 
@@ -57,9 +61,19 @@ def state_of(stage: Stage) -> ReplicatedState:
     return state
 
 
-def upgrade(number: int, to: Versions | bytes) -> Authenticated[Request]:
+def upgrade(number: int, to: Versions | bytes, session: int = SESSION) -> Authenticated[Request]:
     command = to if isinstance(to, bytes) else str(to).encode()
-    return operation(number, command, kind=RequestKind.UPGRADE)
+    return operation(
+        number,
+        symbolic_proposal(CommandKind.UPGRADE, command, since_ns=EARLIER_NS + number),
+        kind=RequestKind.PROPOSAL,
+        session=session,
+    )
+
+
+def codes(found: list[Outcome]) -> list[str]:
+    """Of proposals."""
+    return [code(PendingCommand.decode(each.value) if isinstance(each, Ok) else each) for each in results(found)]
 
 
 def results(found: list[Outcome]) -> list[Ok | Error]:
@@ -67,18 +81,17 @@ def results(found: list[Outcome]) -> list[Ok | Error]:
 
 
 def test_an_admin_command_counts_from_the_next_batch_on(old: Stage) -> None:
-    assert results(outcomes(old.order(2, operation(1), upgrade(2, NEXT), operation(3)))) == [
-        Ok(b"1"),
-        Ok(b"1.2"),
-        Ok(b"1"),
-    ]
+    before, upgraded, after = outcomes(old.order(2, operation(1), upgrade(2, NEXT), operation(3)))
+    assert (results([before, after]), codes([upgraded])) == ([Ok(b"1")] * 2, [""])
     assert results(outcomes(old.order(3, operation(4)))) == [Ok(b"2")]
     assert old.executor.state.versions == NEXT
 
 
-def test_a_repeated_upgrade_changes_nothing(old: Stage) -> None:
-    assert results(outcomes(old.order(2, upgrade(1, NEXT), upgrade(2, NEXT)))) == [Ok(b"1.2")] * 2
-    assert results(outcomes(old.order(3, upgrade(3, NEXT)))) == [Ok(b"1.2")]
+@pytest.mark.parametrize("second", [NEXT, Versions(2, 1)], ids=str)
+def test_a_second_upgrade_in_the_batch_or_later_does_not_undo_the_first(old: Stage, second: Versions) -> None:
+    state_of(old).known_versions = Versions(9, 9)
+    assert codes(outcomes(old.order(2, upgrade(1, NEXT), upgrade(2, second)))) == ["", "wrong_version"]
+    assert codes(outcomes(old.order(3, upgrade(3, second)))) == ["wrong_version"]
     assert old.executor.state.versions == NEXT
 
 
@@ -88,17 +101,8 @@ def test_a_repeated_upgrade_changes_nothing(old: Stage) -> None:
 def test_no_upgrade_lowers_the_version_or_skips_one(wanted: Versions | bytes) -> None:
     stage = stage_at(NEXT)
     state_of(stage).known_versions = Versions(9, 9)
-    (refused,) = results(outcomes(stage.order(2, upgrade(1, wanted))))
-    assert isinstance(refused, Error)
+    assert codes(outcomes(stage.order(2, upgrade(1, wanted)))) in (["wrong_version"], ["bad_version"])
     assert stage.executor.state.versions == NEXT
-
-
-def test_only_an_administrator_may_upgrade() -> None:
-    state = ReplicatedState(Teller())
-    state.versions = FIRST
-    assert isinstance(decode_result(state.upgrade(b"1.2", client_name="ada", is_administrator=False)), Error)
-    state.finish_batch()
-    assert state.versions == FIRST
 
 
 @pytest.mark.parametrize("beyond", [BEYOND, Versions(NEWEST, 3)], ids=["of bft", "of the service"])
@@ -169,14 +173,11 @@ def test_a_backup_that_is_behind_votes_for_a_known_upgrade_before_it_knows_the_a
 
 @pytest.mark.parametrize(("versions", "following"), [(FIRST, NEXT), (NEXT, Versions(NEWEST, 3))], ids=str)
 def test_only_an_administrators_upgrade_reaches_replicas_that_do_not_know_the_next_version(
-    versions: Versions, following: Versions, monkeypatch: pytest.MonkeyPatch
+    versions: Versions, following: Versions
 ) -> None:
     """In the middle of an upgrade any client could have the view changed, again and again."""
     stage = stage_at(versions)
     state_of(stage).known_versions = Versions(NEWEST, 3)
-    stranger = operation(1, str(following).encode(), kind=RequestKind.UPGRADE, session=SESSION + 1)
+    stranger = upgrade(1, following, session=SESSION + 1)
     assert rejections(stage.step(ClientRequest(stranger, TENANT))) == [Rejection.UPGRADE_REFUSED]
-    with monkeypatch.context() as patched:
-        patched.setattr(state_of(stage), "may_change_rights", lambda _, *, is_administrator: False)
-        assert rejections(stage.step(ClientRequest(upgrade(1, following), TENANT))) == [Rejection.UPGRADE_REFUSED]
     assert rejections(stage.step(ClientRequest(upgrade(1, following), TENANT))) == []

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from bft import kv
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.access_control import encode_access_command
+from bft.governance.policy import Policy, Rule
 from bft.service import CLOCK_ERROR_NS
 from bft.service.results import Error, Ok, decode_result
 from bft.state.store import application_key
@@ -70,18 +70,21 @@ class Client:
         assert [result for result in results if isinstance(result, Error)] == []
         return work
 
-    def change_rights(self, *words: str | bytes | int | None) -> None:
-        result = self.state.change_rights(encode_access_command(*words), client_name="admin", is_administrator=True)
-        assert decode_result(result) == Ok(b"")
+    def change_policy(self, *added: Rule, without: Rule | None = None) -> None:
+        """Add rules to the policy, after removing the rules that begin with `without`."""
+        kept = [rule for rule in self.state.policy.rules if without is None or rule[: len(without)] != without]
+        self.state.set_policy(Policy([*kept, *added]))
+
+    def limit_store(self, size: int) -> None:
+        self.change_policy(("store-limit", size), without=("store-limit",))
 
     def admit(self, **prefixes: bytes) -> None:
         """Enable access control: `admin` is root, and each given name reads and writes the keys with its prefix."""
+        self.change_policy(("access-control",), ("grant", "admin", "root"))
         for name, prefix in prefixes.items():
-            self.change_rights("add-role", name)
-            self.change_rights("grant-permission", name, "readwrite", prefix, kv.prefix_end(prefix))
-            self.change_rights("grant-role", name, name)
-        self.change_rights("grant-role", "admin", "root")
-        self.change_rights("enable")
+            self.change_policy(
+                ("role", name), ("permit", name, "readwrite", prefix, kv.prefix_end(prefix)), ("grant", name, name)
+            )
 
     def records(self) -> dict[bytes, bytes]:
         """All that the service has in the store (`bft.kv.records`)."""

@@ -418,7 +418,7 @@ def test_only_root_sets_or_clears_an_alarm(client, is_set):
 
 def test_the_store_is_full_from_a_refused_write_until_there_is_more_space(client):
     client.put(b"k")
-    client.state.initial_store_bytes_max = client.state.store_bytes
+    client.limit_store(client.state.store_bytes)
     assert not client.status().is_full
     assert client.code(kv.encode_put(b"j", b"v")) == "no_space"
     assert client.status().is_full

@@ -153,7 +153,7 @@ def test_a_revoked_lease_with_more_keys_than_one_operation_removes_is_over_at_on
 
 def test_leases_can_be_kept_alive_and_revoked_while_the_store_is_full(client):
     client.put(b"a", lease=7)
-    client.state.initial_store_bytes_max = client.state.store_bytes
+    client.limit_store(client.state.store_bytes)
     assert client.code(kv.encode_lease_grant(8, 5)) == "no_space"
     client.value(kv.encode_lease_keep_alive(7))
     assert client.revoke(7).deleted == 1

@@ -53,7 +53,7 @@ ORDINARY = {
 def test_a_request_counts_as_the_same_work_whatever_another_tenant_did(hostile):
     def works(before: list[bytes]) -> dict[str, int]:
         client = Client(history_bytes=HISTORY_BYTES)
-        client.change_rights("set-quota", b"", 1 << 30, None)
+        client.change_policy(("quota", b"", 1 << 30, None))
         client.grant(7, 60)
         client.put(b"a0", lease=7)
         client.work(before, "mallory")
@@ -183,9 +183,9 @@ def test_a_tenant_shortens_only_its_own_history(tenants, harm):
 
 
 def test_a_tenant_does_not_shorten_the_history_of_keys_that_it_may_not_write_any_more(tenants):
-    tenants.change_rights("grant-role", "mallory", "ada")
+    tenants.change_policy(("grant", "mallory", "ada"))
     tenants.work([kv.encode_put(b"a", bytes(1000))] * 2, "mallory")
-    tenants.change_rights("revoke-role", "mallory", "ada")
+    tenants.change_policy(without=("grant", "mallory", "ada"))
     overflow(tenants, "mallory", b"m")
     assert len(tenants.events(1, *ADAS, previous=True)) == 2
 
@@ -290,8 +290,8 @@ def test_the_history_of_a_tenant_stays_bounded_under_any_load(tenants, load):
 def test_deletes_work_in_a_full_store_at_the_limit_of_the_history(tenants):
     tenants.work(puts(20, 50_000, b"a"))
     overflow(tenants, "ada", b"a")
-    tenants.state.initial_store_bytes_max = 1
-    tenants.change_rights("set-quota", b"a", 1, 1)
+    tenants.limit_store(1)
+    tenants.change_policy(("quota", b"a", 1, 1))
     assert tenants.code(kv.encode_put(b"a-new", b"")) == "no_space"
     tenants.work([kv.encode_delete(b"a%d" % number) for number in range(10)])
     assert tenants.delete_range(*ADAS).deleted == 11

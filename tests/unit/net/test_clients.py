@@ -27,7 +27,7 @@ class Connected:
     def __init__(self, port: ClientPort, name: str) -> None:
         serial = next(_SERIALS)
         subject, key = SimpleNamespace(name=name, role=Role.CLIENT), SimpleNamespace(raw=serial.to_bytes(32))
-        self.certificate = SimpleNamespace(subject_identity=subject, public_key=key, serial=serial)
+        self.certificate = SimpleNamespace(subject_identity=subject, public_key=key, serial=serial, authority=b"")
         self.is_open = True
         self._port = port
         port.admit(cast("Any", self))

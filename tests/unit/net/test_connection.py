@@ -14,11 +14,11 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from bft.codec import PROTOCOL_VERSION, Hello, Limits, encode_frame
+from bft.codec import PROTOCOL_VERSION, EpochProofs, Hello, Limits, encode_frame
 from bft.config import Address, load_replica
 from bft.core.effects import Rejection
 from bft.errors import EnvironmentFailure
-from bft.governance.administrators import CA_DECIDES, Administrators, AdmittedClient
+from bft.governance.ports import RevokedCertificates
 from bft.net.clients import ClientPort
 from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Connection, ConnectionRefused, ConnectionSettings
 from bft.net.inbox import Inbox
@@ -27,12 +27,12 @@ from bft.net.peers import PeerNetwork
 from bft.net.tcp import dial
 from bft.net.warning_log import WarningLog
 from bft.ops.ports import free_base_port
-from bft.protocol.messages import Batch, Bodies, FetchBatches, Status
+from bft.protocol.messages import Batch, Bodies, FetchBatches, Refusal, Status
 from bft_crypto import asn1, tls
 from bft_crypto.ca import CertificateAuthority
-from bft_crypto.certificates import Certificate, Role, Subject
-from bft_crypto.keys import PrivateKey
-from tests.integration.harness import add_client, make_cluster
+from bft_crypto.certificates import Certificate, Role, Subject, pem_of
+from tests.integration.harness import add_client, give_new_key, home_of, identity_of, make_cluster, replica_identity
+from tests.unit.crypto.test_crypto_certificates import CLAIMS, impersonation
 
 HELLO = encode_frame(Hello("test-0badcafe", 0, Role.CLIENT, "test"))
 QUERY = b"\0\0\0\x08%c\x31\x93\x01\x91\xc4\x00\xc3" % PROTOCOL_VERSION
@@ -45,14 +45,18 @@ def directory(tmp_path):
 
 
 def replica_contexts(directory: Path, replica: int) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    home = directory / f"replica-{replica}"
-    files = {"certificate": home / "replica.crt", "key": home / "replica.key", "ca": directory / "ca" / "ca.crt"}
-    return tls.server_context(**files), tls.client_context(**files)
+    identity = replica_identity(directory, replica)
+    return identity.server_context, identity.client_context
+
+
+def hello_of(directory: Path, replica: int) -> bytes:
+    return encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, replica_identity(directory, replica).subject.name))
 
 
 def client_context(directory: Path, name: str = "test") -> ssl.SSLContext:
+    """For any certificate, also one that a client would refuse to use."""
     home = directory / "clients" / name
-    return tls.client_context(certificate=home / "client.crt", key=home / "client.key", ca=directory / "ca" / "ca.crt")
+    return tls.client_context(certificate=home / "client.crt", key=home / "client.key")
 
 
 def peer_network(
@@ -61,15 +65,14 @@ def peer_network(
     config = load_replica(directory / f"replica-{replica}", {})
     cluster = config.cluster
     limits = Limits.of(cluster.parameters)
-    server, client = replica_contexts(directory, replica)
-    subject = Subject(cluster.cluster, Role.REPLICA, str(replica))
-    settings = ConnectionSettings(cluster.domain, subject, limits, limits.peer, waiting_bytes_max=1 << 20)
+    identity = replica_identity(directory, replica)
+    settings = ConnectionSettings(cluster, identity.subject, limits, limits.peer, waiting_bytes_max=1 << 20)
     return PeerNetwork(
         cluster,
         replica,
         listen=config.listen_peer,
-        server_context=server,
-        client_context=client,
+        server_context=identity.server_context,
+        client_context=identity.client_context,
         settings=settings,
         inbox=inbox,
         warning_log=WarningLog(),
@@ -102,8 +105,8 @@ async def client_port(directory: Path) -> AsyncIterator[tuple[ClientPort, Inbox,
         listen=config.listen_client,
         server_context=replica_contexts(directory, 0)[0],
         settings=ConnectionSettings(
-            config.cluster.domain,
-            Subject(config.cluster.cluster, Role.REPLICA, "0"),
+            config.cluster,
+            replica_identity(directory, 0).subject,
             limits,
             limits.client,
             waiting_bytes_max=1 << 20,
@@ -193,19 +196,87 @@ async def test_what_a_connection_dropped_still_counts_when_it_is_gone(directory)
         assert one.dropped(1) >= dropped
 
 
-async def test_a_replica_with_a_key_that_is_not_pinned_is_refused(directory):
-    """The CA may issue a second certificate for the same replica: the pinned key decides."""
-    key = PrivateKey.generate()
-    home = directory / "replica-1"
-    authority = CertificateAuthority.load(directory / "ca")
-    (home / "replica.crt").write_bytes(authority.issue_replica(1, key.public, ["127.0.0.1"]))
-    (home / "replica.key").unlink()
-    key.save(home / "replica.key")
-    one, two = peer_network(directory, 0, Inbox(lambda: None)), peer_network(directory, 1, Inbox(lambda: None))
+@pytest.mark.parametrize("is_pinned", [False, True], ids=["a new key", "the pinned key under another member's name"])
+async def test_a_replica_counts_only_with_the_pinned_key_and_a_certificate_of_its_own_member(tmp_path, is_pinned):
+    """A CA may certify any key as a replica of its member."""
+    make_cluster(tmp_path, members=("north", "south"))
+    if is_pinned:
+        key = replica_identity(tmp_path, 1).key
+        certificate = CertificateAuthority.load(tmp_path / "north" / "ca").issue_replica(key.public)
+        (tmp_path / "replica-1" / "replica.crt").write_bytes(certificate)
+    else:
+        give_new_key(tmp_path, 1, "south")
+    one, two = peer_network(tmp_path, 0, Inbox(lambda: None)), peer_network(tmp_path, 1, Inbox(lambda: None))
     async with serving(one, two):
-        await until(lambda: "pins" in one.dialers[1].last_error)
+        await until(lambda: "pinned" in one.dialers[1].last_error and one.listener.refused["identity"])
         assert not one.is_connected(1)
         assert not two.is_connected(0)
+
+
+@pytest.mark.parametrize(("forger", "victim"), [("north", "south"), ("owner", "north"), ("north", "owner")])
+async def test_no_member_connects_under_a_name_of_another_member(tmp_path, forger, victim):
+    """TLS alone accepts a certificate of any member's CA."""
+    make_cluster(tmp_path, n=1, members=(forger, victim))
+    own, other = (CertificateAuthority.load(home_of(tmp_path, name) / "ca") for name in (forger, victim))
+    home = home_of(tmp_path, forger)
+    key, name = identity_of(home, "test").key, Subject.of(victim, Role.CLIENT, "alice").name
+    async with client_port(tmp_path) as (port, inbox, address):
+
+        async def ask(der: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+            (home / "clients" / "test" / "client.crt").write_bytes(pem_of(der))
+            reader, writer = await connect(address, client_context(home))
+            writer.write(encode_frame(Hello("test-0badcafe", 0, Role.CLIENT, name)) + QUERY)
+            return reader, writer
+
+        for claims in CLAIMS:
+            reader, writer = await ask(impersonation(own, other, key.public, claims))
+            assert await read_to_end(reader) == b""
+            writer.transport.abort()
+        assert not inbox
+        assert port.listener.refused["identity"]
+        _, writer = await ask(impersonation(other, other, key.public))
+        await until(inbox.has_frames)
+        writer.transport.abort()
+
+
+REVOKED = encode_frame(Refusal(0, 0, Rejection.REVOKED))
+PROOFS = encode_frame(EpochProofs(b"proofs"))
+
+
+@pytest.mark.parametrize(
+    ("cluster", "epoch", "frames", "followed"),
+    [
+        ("test-0badcafe", 0, REVOKED, []),
+        ("test-0badcafe", 0, PROOFS, []),
+        ("another", 1, PROOFS, []),
+        ("test-0badcafe", 1, REVOKED + PROOFS, []),
+        ("test-0badcafe", 1, PROOFS + REVOKED + PROOFS, [b"proofs"]),
+    ],
+    ids=["an answer", "proofs in the same epoch", "proofs of another cluster", "an answer first", "proofs first"],
+)
+async def test_a_listener_of_an_unknown_ca_gets_only_a_hello_and_is_heard_only_with_epoch_change_proofs(
+    directory, cluster, epoch, frames, followed
+):
+    config, own = load_replica(directory / "replica-0", {}).cluster, identity_of(directory, "test")
+    make_cluster(directory / "other", n=1)
+    stranger = replica_identity(directory / "other", 0, config)
+    heard: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+
+    async def listen(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(encode_frame(Hello(cluster, epoch, Role.REPLICA, stranger.subject.name)) + frames)
+        heard.set_result(await read_to_end(reader))
+        writer.close()
+
+    limits, handler, proofs = Limits.of(config.parameters), Mock(), list[bytes]()
+    settings = ConnectionSettings(config, own.subject, limits, limits.sdk, waiting_bytes_max=1 << 20)
+    connection = Connection(handler, settings, follow=proofs.append)
+    async with await asyncio.start_server(listen, "127.0.0.1", 0, ssl=stranger.server_context) as server:
+        await dial(connection, Address(*server.sockets[0].getsockname()), own.context)
+        connection.send(QUERY)
+        connection.flush()
+        await connection.lost
+        assert await heard == HELLO
+    assert (handler.mock_calls, proofs) == ([], followed)
 
 
 async def test_a_client_is_refused_on_the_replicas_port(directory):
@@ -213,7 +284,7 @@ async def test_a_client_is_refused_on_the_replicas_port(directory):
     address = network.listener.bind()
     async with serving(network):
         reader, writer = await connect(address, client_context(directory))
-        writer.write(encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1")) + encode_frame(FetchBatches(0)))
+        writer.write(hello_of(directory, 1) + encode_frame(FetchBatches(0)))
         assert await read_to_end(reader) == b""
         assert not inbox
         writer.close()
@@ -246,10 +317,7 @@ async def test_a_client_of_another_ca_is_refused(directory, tmp_path):
     other = tmp_path / "other"
     other.mkdir()
     make_cluster(other)
-    home = other / "clients" / "test"
-    context = tls.client_context(
-        certificate=home / "client.crt", key=home / "client.key", ca=directory / "ca" / "ca.crt"
-    )
+    context = client_context(other)
     async with client_port(directory) as (_, inbox, address):
         reader, writer = await connect(address, context)
         assert await read_to_end(reader) == b""
@@ -353,26 +421,23 @@ async def test_a_name_with_many_connections_of_different_keys_does_not_keep_anot
             writer.close()
 
 
-@pytest.mark.parametrize("reason", [Rejection.REVOKED, Rejection.NOT_ADMITTED])
-async def test_a_revoked_client_is_told_and_heard_no_more(directory, reason):
+async def test_a_revoked_client_is_told_and_heard_no_more(directory):
     add_client(directory, "other")
-    certificates = [
-        Certificate.from_pem((directory / "clients" / name / "client.crt").read_bytes()) for name in ("test", "other")
-    ]
-    serial, key = certificates[0].serial, certificates[1].public_key.raw
+    revoked, spared = (Certificate.from_der(identity_of(directory, name).certificate) for name in ("test", "other"))
+    issuer, another = CertificateAuthority.load(directory / "ca").public.public_raw, bytes(32)
+    lists = {  # only its issuer can revoke a certificate
+        issuer: RevokedCertificates(issuer, 1, frozenset({revoked.serial})),
+        another: RevokedCertificates(another, 1, frozenset({spared.serial})),
+    }
     async with client_port(directory) as (port, inbox, address):
         reader, writer = await connect(address, client_context(directory))
         other, others = await connect(address, client_context(directory, "other"))
         await until(lambda: len(port) == 2)
-        if reason is Rejection.REVOKED:
-            port.close_revoked(frozenset({serial}), CA_DECIDES, is_known=True)
-        else:
-            admitted = {"other": AdmittedClient(key, is_administrator=False)}
-            port.close_revoked(frozenset(), Administrators.of(1, {"north": bytes(32)}, admitted), is_known=True)
+        port.close_revoked(lists, is_known=True)
         again, agains = await connect(address, client_context(directory))
         agains.write(HELLO + QUERY)
         for refused in (reader, again):
-            assert reason.encode() in await read_to_end(refused)
+            assert Rejection.REVOKED.encode() in await read_to_end(refused)
         assert len(port) == 1
         assert not inbox
         assert port.closed_for_cause == 0
@@ -397,7 +462,7 @@ async def test_a_client_that_connects_again_and_again_fills_one_queue_only(direc
 async def test_a_replica_that_connects_again_and_again_fills_one_queue_only(directory):
     network = peer_network(directory, 0, inbox := Inbox(lambda: None))
     address = network.listener.bind()
-    frames = encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1")) + 100 * encode_frame(FetchBatches(0))
+    frames = hello_of(directory, 1) + 100 * encode_frame(FetchBatches(0))
     async with serving(network):
         connections = [await connect(address, replica_contexts(directory, 1)[1]) for _ in range(3)]
         connections[0][1].write(frames)
@@ -446,7 +511,7 @@ async def test_a_connection_without_hello_is_half_open_still(directory, monkeypa
         connections = [await connect(address, replica_contexts(directory, 1)[1]) for _ in range(3)]
         with pytest.raises(OSError):  # noqa: PT011 (a reset, or an end in the middle of the handshake)
             await connect(address, replica_contexts(directory, 1)[1])
-        connections[0][1].write(encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1")))
+        connections[0][1].write(hello_of(directory, 1))
         await until(lambda: 1 in network._inbound)
         connections.append(await connect(address, replica_contexts(directory, 1)[1]))
         for _, writer in connections:
@@ -492,9 +557,9 @@ async def test_a_port_in_use_is_said_with_what_to_do(directory):
 
 async def test_the_oldest_frames_are_evicted_when_the_other_end_does_not_read(directory):
     limits = Limits.of(load_replica(directory / "replica-0", {}).cluster.parameters)
-    domain = load_replica(directory / "replica-0", {}).cluster.domain
+    cluster = load_replica(directory / "replica-0", {}).cluster
     settings = ConnectionSettings(
-        domain, Subject(domain.cluster, Role.REPLICA, "0"), limits, limits.peer, waiting_bytes_max=10
+        cluster, replica_identity(directory, 0).subject, limits, limits.peer, waiting_bytes_max=10
     )
     connection = Connection(peer_network(directory, 0, Inbox(lambda: None)), settings)
     for number in range(5):
@@ -506,10 +571,8 @@ async def test_the_oldest_frames_are_evicted_when_the_other_end_does_not_read(di
 def new_connection(directory: Path, handler: Mock) -> Connection:
     config = load_replica(directory / "replica-1", {})
     limits = Limits.of(config.cluster.parameters)
-    subject = Subject(config.cluster.cluster, Role.CLIENT, "test")
-    return Connection(
-        handler, ConnectionSettings(config.cluster.domain, subject, limits, limits.sdk, waiting_bytes_max=10)
-    )
+    subject = Subject(Role.CLIENT, "test")
+    return Connection(handler, ConnectionSettings(config.cluster, subject, limits, limits.sdk, waiting_bytes_max=10))
 
 
 async def dialled(directory: Path, address: Address) -> tuple[Connection, asyncio.Transport]:
@@ -619,8 +682,8 @@ async def test_what_waits_for_a_slow_reader_is_copied_and_encrypted_piece_by_pie
 
     config = load_replica(directory / "replica-0", {})
     limits = Limits.of(config.cluster.parameters)
-    subject = Subject(config.cluster.cluster, Role.REPLICA, "0")
-    settings = ConnectionSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=8 << 20)
+    subject = replica_identity(directory, 0).subject
+    settings = ConnectionSettings(config.cluster, subject, limits, limits.peer, waiting_bytes_max=8 << 20)
     connection = Connection(peer_network(directory, 0, Inbox(lambda: None)), settings)
     connection.pause_writing()
     for number in range(8):
@@ -651,8 +714,8 @@ async def test_many_clients_that_do_not_read_share_the_memory_that_few_may_have(
 async def test_a_frame_larger_than_the_bound_is_sent_alone(directory):
     config = load_replica(directory / "replica-0", {})
     limits = Limits.of(config.cluster.parameters)
-    subject = Subject(config.cluster.cluster, Role.REPLICA, "0")
-    settings = ConnectionSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=10)
+    subject = replica_identity(directory, 0).subject
+    settings = ConnectionSettings(config.cluster, subject, limits, limits.peer, waiting_bytes_max=10)
     connection = Connection(peer_network(directory, 0, Inbox(lambda: None)), settings)
     connection.send(bytes(100))
     assert connection.dropped == 0
@@ -685,9 +748,9 @@ def replace_nonce(number: int) -> bytes:
 def test_settings_name_the_sender_in_hello(directory):
     config = load_replica(directory / "replica-0", {})
     limits = Limits.of(config.cluster.parameters)
-    subject = Subject(config.cluster.cluster, Role.REPLICA, "0")
-    settings = ConnectionSettings(config.cluster.domain, subject, limits, limits.peer, waiting_bytes_max=1)
-    expected = Hello(config.cluster.cluster, 0, Role.REPLICA, "0")
+    subject = replica_identity(directory, 0).subject
+    settings = ConnectionSettings(config.cluster, subject, limits, limits.peer, waiting_bytes_max=1)
+    expected = Hello(config.cluster.cluster, 0, Role.REPLICA, subject.name)
     assert settings.hello == encode_frame(expected)
     assert settings.hello != encode_frame(replace(expected, name="1"))
 
@@ -725,7 +788,7 @@ async def test_a_frame_says_how_long_it_took_from_its_first_byte_to_its_last(dir
     frame = encode_frame(Status(0, True, 1, 0, 0))
     async with serving(network):
         _, writer = await connect(address, replica_contexts(directory, 1)[1])
-        hello = encode_frame(Hello("test-0badcafe", 0, Role.REPLICA, "1"))
+        hello = hello_of(directory, 1)
         parts = {100: hello, 1: frame[:3], 2: frame[3:-1], 4: frame[-1:] + frame + frame[:1], 200: frame[1:], 0: frame}
         for pause_ns, part in parts.items():
             received = network.traffic.received + len(part)

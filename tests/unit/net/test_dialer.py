@@ -2,21 +2,17 @@
 
 import asyncio
 
-from bft.codec import Hello, encode_frame
-from bft.config import Address, load_replica
+from bft.config import Address
 from bft.net.dialer import BACKOFF_MIN_S
 from bft.net.inbox import Inbox
-from bft_crypto import tls
-from bft_crypto.certificates import Role
-from tests.integration.harness import make_cluster
+from tests.integration.harness import make_cluster, replica_identity
 from tests.integration.rude_server import rude_server
-from tests.unit.net.test_connection import peer_network
+from tests.unit.net.test_connection import hello_of, peer_network
 
 
 async def test_a_peer_that_resets_after_its_handshake_does_not_end_the_dialling(tmp_path):
     cluster = make_cluster(tmp_path)
-    config = load_replica(tmp_path / "replica-1", {})
-    context = tls.server_context(certificate=config.certificate, key=config.key, ca=cluster.ca)
+    context = replica_identity(tmp_path, 1).server_context
     dialer = peer_network(tmp_path, 0, Inbox(lambda: None)).dialers[1]
     with rude_server(cluster.replicas[1].peer, context) as server:
         dialling = asyncio.create_task(dialer.run())
@@ -47,14 +43,13 @@ async def test_it_ends_when_it_is_cancelled_in_the_very_moment_in_which_the_peer
 async def test_a_peer_that_hangs_up_after_its_hello_is_dialled_ever_more_slowly(tmp_path):
     """Each connection costs a handshake and a line in the log."""
     cluster = make_cluster(tmp_path)
-    config = load_replica(tmp_path / "replica-1", {})
-    context = tls.server_context(certificate=config.certificate, key=config.key, ca=cluster.ca)
+    context = replica_identity(tmp_path, 1).server_context
     dialer = peer_network(tmp_path, 0, Inbox(lambda: None)).dialers[1]
     connections = 0
 
     async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         nonlocal connections
-        writer.write(encode_frame(Hello(cluster.cluster, 0, Role.REPLICA, "1")))
+        writer.write(hello_of(tmp_path, 1))
         await reader.read(1)
         connections += 1
         writer.close()

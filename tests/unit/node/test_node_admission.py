@@ -4,28 +4,47 @@ import time
 
 import pytest
 
-from bft.node.identity import CertificateAdmission
+from bft.config import ClusterConfig
+from bft.governance.ports import CertifiedClient, RevokedCertificates
+from bft.node.admission import CertificateAdmission
 from bft_crypto.ca import CertificateAuthority
-from bft_crypto.certificates import der_of_pem
-from bft_crypto.digests import sha256
+from bft_crypto.certificates import Certificate, Role, der_of_pem, pem_of
 from bft_crypto.keys import PrivateKey
-from bft_crypto.signatures import Domain
+from tests.integration.harness import home_of, make_cluster
+from tests.unit.crypto.test_crypto_certificates import CLAIMS, impersonation
 
-CLUSTER = "test-0badcafe"
 DAY_NS = 86_400 * 10**9
 KEY = PrivateKey(b"k" * 32)
 NAME_OF_KEY = KEY.public.raw
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory) -> CertificateAuthority:
-    return CertificateAuthority.create(tmp_path_factory.mktemp("ca"), CLUSTER)
+def directory(tmp_path_factory):
+    return tmp_path_factory.mktemp("cluster")
+
+
+@pytest.fixture(scope="module")
+def cluster(directory) -> ClusterConfig:
+    return make_cluster(directory, members=("owner", "north", "south"))
+
+
+@pytest.fixture(scope="module")
+def authorities(directory, cluster) -> dict[str, CertificateAuthority]:
+    return {each.name: CertificateAuthority.load(home_of(directory, each.name) / "ca") for each in cluster.members}
 
 
 @pytest.fixture
-def judge(authority):
-    admission = CertificateAdmission(Domain(CLUSTER, 3), der_of_pem(authority.pem))
+def authority(authorities):
+    return authorities["owner"]
 
+
+@pytest.fixture
+def admission(cluster) -> CertificateAdmission:
+    return CertificateAdmission(cluster)
+
+
+@pytest.fixture
+def judge(admission):
     def name(pem: bytes, *, at_ns: int | None = None, client: bytes = NAME_OF_KEY) -> str | None:
         admitted = admission.admit(der_of_pem(pem), client=client, time_ns=time.time_ns() if at_ns is None else at_ns)
         return None if admitted is None else admitted.name
@@ -33,9 +52,19 @@ def judge(authority):
     return name
 
 
-def test_clients_and_administrators_are_admitted_under_their_certified_names(authority, judge):
-    assert judge(authority.issue_client("ada", KEY.public)) == "ada"
-    assert judge(authority.issue_admin("root", KEY.public)) == "root"
+@pytest.mark.parametrize("role", [Role.CLIENT, Role.ADMIN])
+@pytest.mark.parametrize(("member", "name"), [("owner", "ada"), ("north", "north/ada")])
+def test_a_client_is_admitted_with_its_certified_name_issuer_and_role(admission, authorities, member, name, role):
+    certificate = Certificate.from_pem(authorities[member].issue_client("ada", KEY.public, role))
+    expected = CertifiedClient(name, authorities[member].public.public_raw, certificate.serial, role is Role.ADMIN)
+    assert admission.admit(certificate.der, client=NAME_OF_KEY, time_ns=time.time_ns()) == expected
+
+
+@pytest.mark.parametrize(("forger", "victim"), [("north", "south"), ("owner", "north"), ("north", "owner")])
+def test_no_member_registers_a_client_under_a_name_of_another_member(authorities, judge, forger, victim):
+    for claims in CLAIMS:
+        assert judge(pem_of(impersonation(authorities[forger], authorities[victim], KEY.public, claims))) is None
+    assert judge(pem_of(impersonation(authorities[victim], authorities[victim], KEY.public))) is not None
 
 
 def test_validity_is_judged_at_the_agreed_time_and_by_no_clock(authority, judge, monkeypatch):
@@ -48,35 +77,23 @@ def test_validity_is_judged_at_the_agreed_time_and_by_no_clock(authority, judge,
     assert judge(pem, at_ns=now_ns - 2 * DAY_NS) is None
 
 
-def test_another_key_role_cluster_or_authority_is_not_admitted(authority, judge, tmp_path):
+def test_another_key_role_or_authority_is_not_admitted(authority, judge, tmp_path):
     assert judge(authority.issue_client("ada", KEY.public), client=bytes(32)) is None
-    assert judge(authority.issue_replica(0, KEY.public, ["127.0.0.1"])) is None
-    for number, cluster in enumerate((CLUSTER, "other-0badcafe")):
-        stranger = CertificateAuthority.create(tmp_path / str(number), cluster)
+    assert judge(authority.issue_replica(KEY.public)) is None
+    for member in ("owner", "west"):
+        stranger = CertificateAuthority.create(tmp_path / member, member)
         assert judge(stranger.issue_client("ada", KEY.public)) is None
 
 
 @pytest.mark.parametrize("garbage", [b"", b"garbage", bytes(1000)])
-def test_what_is_no_certificate_is_not_admitted(authority, garbage):
-    admission = CertificateAdmission(Domain(CLUSTER, 3), der_of_pem(authority.pem))
+def test_what_is_no_certificate_is_not_admitted(admission, garbage):
     assert admission.admit(garbage, client=NAME_OF_KEY, time_ns=time.time_ns()) is None
 
 
-def test_only_the_ca_appoints_administrators_and_only_those_that_it_signed(authority, tmp_path):
-    admission = CertificateAdmission(Domain(CLUSTER, 3), der_of_pem(authority.pem))
-    good = authority.appoint(3, b"north and south", until_ns=100)
-    stranger = CertificateAuthority.create(tmp_path, CLUSTER)
-    assert admission.appointed(good, time_ns=100) == b"north and south"
-    others = (
-        authority.appoint(2, b"north and south", until_ns=100),
-        stranger.appoint(3, b"north and south", until_ns=100),
-        authority.change_replica(3, sha256(b"north and south"), until_ns=100) + b"north and south",
-        good.replace(b"south", b"north"),
-        good[:-1],
-        good + b"\0",
-        bytes(len(good)),
-        good[:32] + b"\xff" * 8 + good[40:],  # valid for ever
-        b"",
+def test_a_list_of_revoked_certificates_counts_only_for_the_member_whose_ca_signed(admission, authorities):
+    signed = authorities["north"].revoke([5]).der
+    assert admission.revoked(signed, "north") == RevokedCertificates(
+        authorities["north"].public.public_raw, 1, frozenset({5})
     )
-    assert [admission.appointed(order, time_ns=100) for order in others] == [None] * len(others)
-    assert admission.appointed(good, time_ns=101) is None
+    assert admission.revoked(signed, "south") is None
+    assert admission.revoked(signed[:-1], "north") is None

@@ -1,7 +1,6 @@
 """The objects that `bft cluster kubernetes` prints; docs/deploy.md says how far the objects were tested."""
 
 import re
-import shutil
 import subprocess
 from base64 import b64decode
 from dataclasses import replace
@@ -10,30 +9,37 @@ from typing import Any
 
 import pytest
 
-from bft import kv
-from bft.config import load_cluster, load_replica
+from bft.config import Address, load_replica
 from bft.errors import ConfigurationError
 from bft.ops import kubernetes
-from bft.ops.provisioning import Plan, create_cluster
-from bft.ops.reconfiguration import replica_directories
-from bft.proofs.epochs import ReplicaChange
-from bft_crypto.keys import PrivateKey
+from bft.ops.certificates import CertificateRegistry
+from bft.ops.founding import Terms, create_cluster, found, join, settle
+from bft.ops.provisioning import MemberPlan, create_member, write_replica
+from bft.ops.reconfiguration import _Joining, replica_directories
+from bft.proofs.epochs import load_epochs
 
 NAMES = ("bft-0", "bft-1", "bft-2", "bft-3")
 
 
 def made(directory: Path, *hosts: str) -> Path:
-    plan = Plan(
-        replicas=4,
-        name="prod",
-        service=f"{kv.__name__}:KeyValue",
-        base_port=7100,
-        hosts=hosts,
-        listen=None,
-        listen_admin="127.0.0.1",
-    )
-    create_cluster(directory / "prod", plan)
+    create_cluster(directory / "prod", MemberPlan(hosts=hosts), Terms())
     return directory / "prod"
+
+
+@pytest.fixture(scope="module")
+def members(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The directories of the founders north and west, and of `fifth`, which joins."""
+    root = tmp_path_factory.mktemp("members")
+    hosts = {name: f"bft.{name}.example" for name in ("north", "south", "east", "fifth")} | {"west": "192.0.2.4"}
+    cards = {
+        name: create_member(root / name, MemberPlan(name=name, replicas=1, hosts=[host], base_port=7100 + place))[0]
+        for place, (name, host) in enumerate(hosts.items())
+    }
+    del cards["fifth"]
+    for name in ("north", "west"):
+        found(root / name, [*cards.values()], Terms())
+    join(root / "fifth", root / "north")
+    return root
 
 
 @pytest.fixture
@@ -41,12 +47,13 @@ def cluster(tmp_path: Path) -> Path:
     return made(tmp_path, *NAMES)
 
 
-def manifests(cluster: Path) -> Any:
-    return kubernetes.manifests(load_cluster(cluster), replica_directories(cluster), image="bft:1", storage="1Gi")
+def manifests(cluster: Path, *, public: bool = False) -> Any:
+    directories = replica_directories(cluster)
+    return kubernetes.manifests(load_epochs(cluster), directories, image="bft:1", storage="1Gi", public=public)
 
 
-def objects(cluster: Path, kind: str) -> dict[str, Any]:
-    items = manifests(cluster)["items"]
+def objects(cluster: Path, kind: str, *, public: bool = False) -> dict[str, Any]:
+    items = manifests(cluster, public=public)["items"]
     return {item["metadata"]["name"]: item for item in items if item["kind"] == kind}
 
 
@@ -71,7 +78,54 @@ def test_every_name_that_a_replica_dials_is_a_service(cluster):
 
 def test_one_replica_is_drained_at_a_time(cluster):
     (budget,) = objects(cluster, "PodDisruptionBudget").values()
-    assert budget["spec"]["maxUnavailable"] == 1
+    assert budget["spec"]["minAvailable"] == 3  # `maxUnavailable` would forget a replica whose pod is missing
+
+
+def test_every_container_names_its_resources(cluster):
+    """Otherwise a namespace with a ResourceQuota makes no pod."""
+    pod = objects(cluster, "StatefulSet")["bft-0"]["spec"]["template"]["spec"]
+    assert all(each["resources"].keys() == {"requests", "limits"} for each in pod["initContainers"] + pod["containers"])
+
+
+def test_a_replica_that_gets_another_number_keeps_its_objects(cluster):
+    """The last replica gets the number of a removed one, and Kubernetes refuses to change a selector."""
+    before = replica_directories(cluster)
+    after = {replace(entry, id=3 - entry.id): path for entry, path in before.items()}
+    assert kubernetes.manifests(load_epochs(cluster), after, image="bft:1", storage="1Gi") == manifests(cluster)
+
+
+def sources(cluster: Path, *, public: bool = False) -> dict[int, str]:
+    """Who may connect to each port."""
+    (policy,) = objects(cluster, "NetworkPolicy", public=public).values()
+    rules = policy["spec"]["ingress"]
+    return {each["port"]: "pods" if "from" in rule else "all" for rule in rules for each in rule["ports"]}
+
+
+def test_only_pods_reach_the_peer_port_of_a_cluster_that_is_all_here(cluster):
+    assert sources(cluster) == {7100: "pods", 7200: "all", 7300: "pods"}
+    assert sources(cluster, public=True)[7100] == "all"
+
+
+@pytest.mark.parametrize(("member", "port"), [("north", 7100), ("fifth", 7103)])
+def test_the_replicas_of_other_members_reach_a_members_own_ports(members, member, port):
+    assert sources(members / member) == {port: "all", port + 100: "all", port + 200: "pods"}
+
+
+@pytest.mark.parametrize(("member", "name"), [("north", "bft"), ("fifth", "bft"), ("west", "bft-192-0-2-4")])
+def test_a_member_gets_its_one_replica_and_a_load_balancer_without_the_admin_port(members, member, name):
+    assert list(objects(members / member, "StatefulSet", public=True)) == [name]
+    outside = objects(members / member, "Service", public=True)[f"{name}-public"]["spec"]
+    assert (outside["type"], [each["name"] for each in outside["ports"]]) == ("LoadBalancer", ["peer", "client"])
+
+
+def test_the_node_of_a_members_only_replica_can_be_drained(members):
+    (budget,) = objects(members / "north", "PodDisruptionBudget").values()
+    assert budget["spec"]["minAvailable"] == 0
+
+
+def test_the_pod_of_a_member_that_joins_later_waits_to_be_added(members, tmp_path):
+    prepare(tmp_path, members / "fifth", "bft")
+    assert load_replica(tmp_path / "replica", {}).joins
 
 
 def test_objects_that_are_applied_again_restart_no_pod(cluster):
@@ -81,11 +135,10 @@ def test_objects_that_are_applied_again_restart_no_pod(cluster):
 
 
 def test_a_replica_that_is_about_to_join_is_among_them_and_knows_the_way_to_the_others(cluster, tmp_path):
-    entry = load_cluster(cluster).replicas[3]
-    address = replace(entry.peer, host="bft-4")
-    joining = replace(entry, id=4, public_key=PrivateKey.generate().public.raw, peer=address)
-    shutil.copytree(cluster / "replica-3", cluster / "replica-4")
-    (cluster / "replica-4" / "joins").write_bytes(ReplicaChange(4, joining, 0).encode())
+    (cluster / "replica-4").mkdir()
+    offer = write_replica(cluster / "replica-4", CertificateRegistry(cluster).authority, Address("bft-4", 7100), None)
+    settle(cluster / "replica-4", 4, (cluster / "cluster.toml").read_bytes(), joining=offer)
+    _Joining(offer, b"", 0, "bft-4").save(cluster)
     (cluster / "replica-4" / "data" / "cluster.epochs").write_bytes(b"the way")
     assert tuple(objects(cluster, "Service")) == (*NAMES, "bft-4")
     prepare(tmp_path, cluster, "bft-4")

@@ -30,7 +30,7 @@ def test_a_restore_keeps_a_record_if_and_only_if_the_table_says_so(kind):
     assert (key in restored_content([(key, b"value")], now_ns=0)) is kind.survives_restore
 
 
-@pytest.mark.parametrize("key", [b"of-newer-code", b"rights-of-newer-code"])
+@pytest.mark.parametrize("key", [b"of-newer-code", b"policy-of-newer-code"])
 def test_a_restore_refuses_a_record_that_is_not_in_the_table_instead_of_losing_it(key):
     with pytest.raises(ValueError, match="no system record"):
         restored_content([(system_key(key), b"value")], now_ns=0)

@@ -50,9 +50,9 @@ for at, block in enumerate(BLOCKS):
 
 
 @pytest.fixture
-def config(tmp_path):
+def config():
     entries = tuple(ReplicaEntry(i, key.public.raw, NOWHERE, NOWHERE, NOWHERE) for i, key in enumerate(KEYS))
-    return ClusterConfig("c", 0, "x:Y", tmp_path / "ca.crt", entries, Parameters(n=4))
+    return ClusterConfig("c", 0, "x:Y", (), entries, Parameters(n=4))
 
 
 def certificate(root: bytes = STATE.root, *, signers=(0, 1, 2), seq: int = 128) -> bytes:

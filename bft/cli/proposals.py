@@ -1,0 +1,100 @@
+"""`bft proposals`, `bft approve`, `bft withdraw`: the admin commands that wait for the members' approval."""
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from bft.cli.calls import admin_options, as_member
+from bft.cli.output import examples, print_json
+from bft.errors import BftError
+
+if TYPE_CHECKING:
+    from bft.governance.pending_commands import PendingCommand
+    from bft.ops.approvals import Administrator
+
+_ID = "3f9a2c1b0d44e87a5c6b19f2d03e7a41b8c5d6e9"
+
+
+@click.command(epilog=examples("bft proposals --cluster north", "bft proposals --all --json"))
+@admin_options
+@click.option("--all", "with_closed", is_flag=True, help="Also the latest proposals that are over.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def proposals(*, with_closed: bool, as_json: bool, **where: Any) -> None:
+    """Show the members' open proposals, each with everything that an approval signs."""
+    from bft.ops.descriptions import describe_command, identifier, state, summary
+
+    async def show(own: "Administrator") -> None:
+        time_ns, found = await own.admin.proposals()
+        shown = [each for each in found if with_closed or each.is_open(time_ns)]
+        if not as_json:
+            click.echo("\n\n".join([summary(each, time_ns, own.cluster) for each in shown]) or "no proposal is open")
+            return
+        print_json(
+            [
+                {
+                    "id": identifier(each),
+                    "proposer": each.proposer,
+                    "what": describe_command(each.kind, each.command),
+                    "approved": list(each.approvals),
+                    "open": each.is_open(time_ns),
+                    "state": state(each, time_ns, own.cluster),
+                }
+                for each in shown
+            ]
+        )
+
+    as_member(where, show)
+
+
+@click.command(epilog=examples("bft approve --cluster south", f"bft approve {_ID} --yes"))
+@click.argument("identifiers", metavar="[PROPOSAL]...", nargs=-1)
+@click.option("--yes", is_flag=True, help="Do not ask; for scripts that have checked the named PROPOSAL.")
+@admin_options
+def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
+    """Review another member's proposal, and sign it with the administrator's key.
+
+    Without PROPOSAL, go through all proposals that wait for your approval. You sign exactly what is shown.
+    """
+    from bft.ops.descriptions import summary
+
+    if yes and not identifiers:
+        raise click.UsageError("--yes approves only the proposals that you name: `bft proposals` shows them")
+
+    async def review(own: "Administrator") -> None:
+        time_ns, found = await own.admin.proposals()
+        waiting = [each for each in found if each.is_open(time_ns) and own.admin.member not in each.approvals]
+        wanted = [_find(each, found, time_ns) for each in identifiers] or waiting
+        if not wanted:
+            click.echo("nothing waits for you")
+        for each in wanted:
+            click.echo(summary(each, time_ns, own.cluster))
+            if yes or click.confirm("approve it?"):
+                await own.approve(each)
+
+    as_member(where, review)
+
+
+@click.command(epilog=examples(f"bft withdraw {_ID} --cluster north"))
+@click.argument("identifier", metavar="PROPOSAL")
+@admin_options
+def withdraw(identifier: str, **where: Any) -> None:
+    """Withdraw a proposal of your member that still waits for approvals."""
+
+    async def close(own: "Administrator") -> None:
+        time_ns, found = await own.admin.proposals()
+        await own.admin.withdraw(_find(identifier, found, time_ns))
+
+    as_member(where, close)
+    click.echo(f"proposal {identifier} is withdrawn")
+
+
+def _find(text: str, found: "list[PendingCommand]", time_ns: int) -> "PendingCommand":
+    """Only the whole id names a proposal: a hostile member could make a second proposal with the same beginning."""
+    from bft.ops.descriptions import identifier
+
+    proposal = next((each for each in found if identifier(each) == text), None)
+    if proposal is None:
+        raise click.UsageError(f"no proposal has the id {text!r}: give all 40 digits, as `bft proposals` shows them")
+    if not proposal.is_open(time_ns):
+        raise BftError(f"proposal {text} is over: `bft proposals --all` tells its outcome")
+    return proposal

@@ -1,0 +1,75 @@
+"""Finds the present epoch for a command that has no session: asks the replicas of each known epoch for later ones."""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from bft.client.identity import ClientIdentity
+from bft.codec import Limits
+from bft.config import ReplicaEntry
+from bft.core.quorum import Quorums
+from bft.net.connection import Connection, ConnectionRefused, ConnectionSettings
+from bft.net.tcp import dial
+from bft.proofs.epochs import Epochs
+
+_WAIT_S: Final = 2.0  # for each step
+
+
+async def discover(epochs: Epochs, identity: ClientIdentity) -> Epochs:
+    """The latest epochs that a replica proves; `epochs` if a quorum is still there, or if no replica answers."""
+    while later := await _Inquiry(epochs, identity).run():
+        epochs = later
+    return epochs
+
+
+class _Inquiry:
+    """A connection to each replica of an epoch, and the handler of these connections."""
+
+    def __init__(self, epochs: Epochs, identity: ClientIdentity) -> None:
+        self._epochs = epochs
+        self._cluster = cluster = epochs.current
+        self._context = identity.context
+        limits = Limits.of(cluster.parameters)
+        self._settings = ConnectionSettings(cluster, identity.subject, limits, limits.sdk, waiting_bytes_max=0)
+        self._in_same_epoch: set[int | None] = set()
+        self._later: Epochs | None = None
+
+    async def run(self) -> Epochs | None:
+        quorum = Quorums.of(len(self._cluster.replicas)).quorum
+        asking = [asyncio.ensure_future(self._ask(entry)) for entry in self._cluster.replicas]
+        try:
+            with suppress(TimeoutError):
+                for asked in asyncio.as_completed(asking, timeout=_WAIT_S):
+                    await asked
+                    if self._later is not None or len(self._in_same_epoch) >= quorum:
+                        break
+        finally:
+            for task in asking:
+                task.cancel()
+            await asyncio.wait(asking)
+        return self._later
+
+    async def _ask(self, entry: ReplicaEntry) -> None:
+        connection = Connection(self, self._settings, follow=self._follow)
+        with suppress(OSError, ValueError):  # the resolver raises UnicodeError for some hosts
+            transport = await dial(connection, entry.client, self._context)
+            try:
+                await asyncio.shield(connection.begun)
+            finally:
+                transport.abort()
+
+    def _follow(self, proofs: bytes) -> None:
+        self._later = self._epochs.follow(proofs)
+
+    def admit(self, connection: Connection) -> None:
+        if self._cluster.replica_of(connection.certificate) is None:
+            raise ConnectionRefused("no replica of this epoch")
+
+    def opened(self, connection: Connection) -> None:
+        self._in_same_epoch.add(self._cluster.replica_of(connection.certificate))
+
+    def received(self, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
+        pass
+
+    def closed(self, connection: Connection, reason: str) -> None:
+        pass

@@ -1,0 +1,165 @@
+"""A member's card: the name, keys and addresses with which the member founds or joins a cluster.  No secret is on it.
+
+Every key on a card comes with a proof that somebody holds the key for this member.  The administrator's key signs the
+card, a CA's certificate is self-signed, and a replica's key signs the member's name.
+
+    body    [member, administrator's key, made_ns, [CA's certificate, ...], [[key, peer, client, admin, proof], ...]]
+    card    body, then the 64 bytes of the signature; as a file the same in TOML
+"""
+
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final, NamedTuple, Self
+
+import tomli_w
+
+from bft.config.addresses import Address
+from bft.config.members import Member, ReplicaEntry
+from bft.config.table import Table, read_toml
+from bft.errors import ConfigurationError
+from bft.messagepack import pack, typed_reader
+from bft_crypto.certificates import read_authority
+from bft_crypto.digests import fingerprint, sha256
+from bft_crypto.key_files import SigningKey
+from bft_crypto.keys import SIGNATURE_SIZE, PublicKey
+from bft_crypto.signatures import Domain, MemberStatement, verify
+
+SUFFIX: Final = ".card"
+BYTES_MAX: Final = 24 << 10  # so that a card fits into an epoch-change proof
+MEMBER_KEYS: Final = ("name", "administrator", "authorities")
+_DOMAIN: Final = Domain("", 0)  # a card is older than the cluster
+_MALFORMED: Final = "this is no card"
+_read_body: Final = typed_reader(
+    tuple[str, bytes, int, tuple[bytes, ...], tuple[tuple[bytes, str, str, str, bytes], ...]]
+)
+
+
+class CardReplica(NamedTuple):
+    """A replica that a member offers; the cluster gives the number."""
+
+    public_key: bytes
+    peer: Address
+    client: Address
+    admin: Address
+    proof: bytes = b""  # of possession; not needed for a key that the member has in the cluster already
+
+    @classmethod
+    def new(cls, key: SigningKey, member: str, peer: Address, client: Address, admin: Address) -> Self:
+        proof = key.sign(_DOMAIN.signing_input(MemberStatement.POSSESSION, member.encode()))
+        return cls(key.public.raw, peer, client, admin, proof)
+
+    @classmethod
+    def of(cls, entry: ReplicaEntry) -> Self:
+        """A replica that stays."""
+        return cls(entry.public_key, entry.peer, entry.client, entry.admin)
+
+    def is_held_by(self, member: str) -> bool:
+        """Whether the proof shows that somebody holds the key for `member`."""
+        return verify(self.public_key, _DOMAIN, MemberStatement.POSSESSION, member.encode(), self.proof)
+
+    def entry(self, number: int, member: str) -> ReplicaEntry:
+        return ReplicaEntry(number, self.public_key, self.peer, self.client, self.admin, member)
+
+    def document(self) -> dict[str, str]:
+        """The table that `read` reads."""
+        return {name: value.hex() if isinstance(value, bytes) else str(value) for name, value in self._asdict().items()}
+
+    @classmethod
+    def read(cls, table: Table) -> Self:
+        """Raises ConfigurationError."""
+        addresses = table.address("peer"), table.address("client"), table.address("admin")
+        return cls(table.hex("public_key"), *addresses, table.hex("proof"))
+
+
+@dataclass(frozen=True, slots=True)
+class Card:
+    """Everything about one member.  `signed`, `decode` and `load` return only cards with a valid signature."""
+
+    member: Member
+    replicas: tuple[CardReplica, ...]
+    made_ns: int  # since 1970
+    signature: bytes = b""
+
+    @classmethod
+    def signed(cls, member: Member, replicas: Sequence[CardReplica], key: SigningKey, *, made_ns: int) -> Self:
+        """`key` is the administrator's key that `member` names.  Raises ValueError."""
+        card = cls(member, tuple(replicas), made_ns)
+        signature = key.sign(_DOMAIN.signing_input(MemberStatement.CARD, card._body()))
+        return cls.decode(replace(card, signature=signature).encode())
+
+    @property
+    def fingerprint(self) -> str:
+        """For people to compare."""
+        return fingerprint(sha256(self.encode()))
+
+    def _body(self) -> bytes:
+        member = self.member
+        replicas = [(each.public_key, *map(str, each[1:4]), each.proof) for each in self.replicas]
+        return pack((member.name, member.administrator, self.made_ns, [ca.der for ca in member.authorities], replicas))
+
+    def encode(self) -> bytes:
+        return self._body() + self.signature
+
+    @classmethod
+    def decode(cls, encoded: bytes) -> Self:
+        """Read and verify any bytes.  Raises ValueError, with a text that depends on no library."""
+        body, signature = encoded[:-SIGNATURE_SIZE], encoded[-SIGNATURE_SIZE:]
+        if len(encoded) > BYTES_MAX:
+            raise ValueError(f"a card has at most {BYTES_MAX} bytes")
+        try:
+            name, administrator, made_ns, authorities, offered = _read_body(body)
+            replicas = [
+                CardReplica(PublicKey(key).raw, _address(peer), _address(client), _address(admin), proof)
+                for key, peer, client, admin, proof in offered
+            ]
+            card = cls(Member(name, administrator, tuple(map(read_authority, authorities))), tuple(replicas), made_ns)
+        except ValueError:
+            raise ValueError(_MALFORMED) from None
+        if card._body() != body or not verify(administrator, _DOMAIN, MemberStatement.CARD, body, signature):
+            raise ValueError("the administrator's key on the card did not sign the card")
+        return replace(card, signature=signature)
+
+    # --- as a file
+
+    def dump(self) -> str:
+        """The file's text."""
+        replicas = [replica.document() for replica in self.replicas]
+        document = member_document(self.member) | {"made": self.made_ns, "signature": self.signature.hex()}
+        heading = f"# The card of {self.member.name}: public, and signed.  Fingerprint: {self.fingerprint}\n"
+        return heading + tomli_w.dumps(document | ({"replica": replicas} if replicas else {}))
+
+    @classmethod
+    def load(cls, path: Path) -> Self:
+        """Read and verify a file.  Raises ConfigurationError or EnvironmentFailure."""
+        table = Table(read_toml(path), str(path), (*MEMBER_KEYS, "made", "signature", "replica"))
+        tables = table.tables("replica") if "replica" in table else []
+        replicas = [CardReplica.read(Table(values, str(path), CardReplica._fields)) for values in tables]
+        card = cls(read_member(table), tuple(replicas), table.integer("made"), table.hex("signature"))
+        try:
+            return cls.decode(card.encode())
+        except ValueError as error:
+            raise ConfigurationError(f"{path}: {error}: ask {card.member.name} for the card again") from error
+
+
+def read_member(table: Table) -> Member:
+    """The member in a table of a card or of cluster.toml.  Raises ConfigurationError."""
+    try:
+        authorities = tuple([read_authority(b64decode(text)) for text in table.texts("authorities")])
+        return Member(table.text("name"), table.hex("administrator"), authorities)
+    except ValueError as error:
+        raise table.fail("name", f"names no usable member: {error}") from error
+
+
+def member_document(member: Member) -> dict[str, Any]:
+    """The table that `read_member` reads."""
+    authorities = [b64encode(authority.der).decode() for authority in member.authorities]
+    return {"name": member.name, "administrator": member.administrator.hex(), "authorities": authorities}
+
+
+def _address(text: str) -> Address:
+    """Only ASCII: which other characters are blanks depends on Python's version, and some look like others."""
+    if not (text.isascii() and text.isprintable()):
+        raise ValueError(_MALFORMED)
+    return Address.parse(text)

@@ -1,0 +1,209 @@
+"""The policy: roles, permissions on keys, grants, quotas and the store's limit.  For operators: docs/rights.md.
+
+The terms come from etcd's role-based access control.  A policy is a set of rules, and a change names the rules that go
+and the rules that come.  So an approver reads exactly what the approval signs, however long the policy is.
+
+The policy is one record of the replicated state, so every correct replica refuses the same operations.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, Self, TypeAlias
+
+from bft.messagepack import pack_strict, unpack, unpack_bounded
+from bft.service import Grants, OperationRefused
+from bft.service.grants import ACCESSES, ROOT, Range
+from bft.service.state_machine import STORE_BYTES_MAX
+from bft.state.quotas import QUOTAS_MAX, Limits
+from bft_crypto.names import NAME_LENGTH_MAX, OWNER, is_member_name, is_name, member_of, prefix_of
+
+RECORD_BYTES_MAX: Final = 1 << 20
+KEY_BYTES_MAX: Final = 4096
+STORE_LIMIT_MAX: Final = 1 << 40  # bytes
+_GRANTS_MAX: Final = 4096  # names with cached grants
+_NO_CHANGE: Final = "this is no change of the policy"
+_ROLE_NAME: Final = f"a role's name is 1 to {NAME_LENGTH_MAX} ASCII characters without a space"
+_GRANTEE: Final = (
+    f'a grant is to a client, as "north/alice", or to all of north, as "north/*"; the clients of {OWNER} have no prefix'
+)
+
+# ("access-control",)                   without this rule every client may do everything
+# ("store-limit", bytes)                of the service's data
+# ("role", role)                        the role exists
+# ("permit", role, access, start, end)  start <= key < end; None: to the last key
+# ("grant", name, role)                 the name `north/*` stands for all clients of north
+# ("quota", prefix, bytes, keys)        None: any number
+Rule: TypeAlias = tuple[Any, ...]
+
+
+class PolicyChange(NamedTuple):
+    """The admin command that changes the policy as a whole."""
+
+    revision: int  # of the policy that the change is for: the change fits no other, and so is applied once at most
+    removed: tuple[Rule, ...]
+    added: tuple[Rule, ...]
+
+    def encode(self) -> bytes:
+        return pack_strict(self)
+
+    @classmethod
+    def decode(cls, command: bytes) -> Self:
+        """Read any bytes.  A change has one encoding, so two commands never read alike.  Raises OperationRefused.
+
+        Every refusal has the same text: how deep msgpack reads nested arrays differs between replicas, so one replica
+        may find a wrong rule where another reads nothing.
+        """
+        with suppress(ValueError, OperationRefused):  # the shortest rule has 7 bytes
+            match unpack_bounded(command, array_max=len(command), arrays_max=3 + len(command) // 7, tuples=True):
+                case (int(revision), tuple(removed), tuple(added)) if _is_count(revision):
+                    change = cls(revision, _in_order(removed), _in_order(added))
+                    if change.encode() == command:
+                        return change
+        raise OperationRefused("bad_policy", _NO_CHANGE)
+
+
+class Policy:
+    """Immutable: `changed` returns a new object.  Raises OperationRefused for rules that make no policy."""
+
+    def __init__(self, rules: Iterable[Rule] = (), revision: int = 0) -> None:
+        self.rules: Final = _in_order(rules)
+        self.revision: Final = revision  # the number of changes so far
+        self.record: Final = pack_strict((revision, self.rules))
+        of_kind: defaultdict[str, list[Rule]] = defaultdict(list)
+        for rule in self.rules:
+            of_kind[rule[0]].append(rule[1:])
+        self.enabled: Final = bool(of_kind["access-control"])
+        self.store_bytes_max: Final[int] = min(of_kind["store-limit"], default=(STORE_BYTES_MAX,))[0]
+        self.quotas: Final[dict[bytes, Limits]] = {prefix: (size, keys) for prefix, size, keys in of_kind["quota"]}
+        self.roles: Final[dict[str, list[tuple[Range, str]]]] = {role: [] for (role,) in of_kind["role"]}
+        self.holders: Final[dict[str, list[str]]] = {}  # the roles of each name
+        self._grants: dict[str, Grants] = {}
+        for role, access, start, end in of_kind["permit"]:
+            self._permissions(role).append(((start, end), access))
+        for name, role in of_kind["grant"]:
+            if role != ROOT:
+                self._permissions(role)
+            self.holders.setdefault(name, []).append(role)
+        if len(of_kind["store-limit"]) > 1 or len(of_kind["quota"]) > len(self.quotas):
+            raise OperationRefused("bad_policy", "the store has one limit, and a prefix one quota")
+        if len(self.quotas) > QUOTAS_MAX or len(self.record) > RECORD_BYTES_MAX:
+            raise OperationRefused("bad_policy", f"a policy has at most {QUOTAS_MAX} quotas, and 1 MiB in all")
+
+    @classmethod
+    def decode(cls, record: bytes) -> Self:
+        """Read a `record`."""
+        revision, rules = unpack(record)
+        return cls(map(tuple, rules), revision)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Policy) and other.record == self.record
+
+    def __hash__(self) -> int:
+        return hash(self.record)
+
+    def of(self, name: str) -> Grants | None:
+        """The grants of a certified name; None while access control is disabled, when every name may do everything."""
+        if not self.enabled:
+            return None
+        grants = self._grants.get(name)
+        if grants is None:
+            roles = self._roles_of(name)
+            permissions = [permission for role in sorted(roles) for permission in self.roles.get(role, ())]
+            if len(self._grants) >= _GRANTS_MAX:
+                self._grants.clear()
+            grants = self._grants[name] = Grants(name, roles, permissions)
+        return grants
+
+    def visible_to(self, name: str) -> "Policy":
+        """The roles and permissions of `name` alone."""
+        rules: list[Rule] = [("access-control",)] if self.enabled else []
+        for role in self._roles_of(name):
+            rules += [("grant", name, role), *([("role", role)] if role != ROOT else [])]
+            rules += [("permit", role, access, *keys) for keys, access in self.roles.get(role, ())]
+        return Policy(rules, self.revision)
+
+    def change_to(self, wanted: "Policy") -> PolicyChange:
+        """The change that leads to the rules of `wanted`."""
+        return PolicyChange(self.revision, _without(self.rules, wanted.rules), _without(wanted.rules, self.rules))
+
+    def require_base_of(self, change: PolicyChange) -> None:
+        """Raise OperationRefused unless the change was made for this revision."""
+        if change.revision != self.revision:
+            raise OperationRefused("policy_changed", "the policy has changed since: look at it, and propose again")
+
+    def changed(self, change: PolicyChange) -> "Policy":
+        """The next revision.  Raises OperationRefused."""
+        self.require_base_of(change)
+        after = Policy((*_without(self.rules, change.removed), *change.added), self.revision + 1)
+        if self.change_to(after) != change:  # otherwise a change could show approvers a removal that removes nothing
+            raise OperationRefused("bad_policy", "the change is not the difference between two policies")
+        return after
+
+    def _roles_of(self, name: str) -> frozenset[str]:
+        return frozenset((*self.holders.get(name, ()), *self.holders.get(prefix_of(member_of(name)) + "*", ())))
+
+    def _permissions(self, role: str) -> list[tuple[Range, str]]:
+        if role not in self.roles:
+            raise OperationRefused("bad_policy", f"there is no role {role}")
+        return self.roles[role]
+
+
+def _in_order(rules: Iterable[Any]) -> tuple[Rule, ...]:
+    """Raises OperationRefused."""
+    return tuple(sorted({require_rule(rule) for rule in rules}, key=pack_strict))
+
+
+def _without(rules: tuple[Rule, ...], others: tuple[Rule, ...]) -> tuple[Rule, ...]:
+    unwanted = set(others)
+    return tuple([rule for rule in rules if rule not in unwanted])
+
+
+def require_rule(rule: Any) -> Rule:
+    """Return the rule, if a policy can have it.  Raises OperationRefused.
+
+    The text quotes nothing from the rule, which may be anything.
+    """
+    match rule:
+        case ("access-control",):
+            is_valid, need = True, ""
+        case ("store-limit", int(size)):
+            is_valid = _is_count(size) and 0 < size <= STORE_LIMIT_MAX
+            need = "the store's limit is from 1 B to 1 TiB"
+        case ("role", str(role)):
+            is_valid = _is_role_name(role) and role != ROOT
+            need = f"{_ROLE_NAME}, and {ROOT} is built in"
+        case ("permit", str(role), str(access), bytes(start), bytes() | None as end):
+            is_valid = _is_role_name(role) and access in ACCESSES and _is_range(start, end)
+            need = f"a range begins before it ends, and a key has at most {KEY_BYTES_MAX} bytes"
+        case ("grant", str(name), str(role)):
+            is_valid = _is_grantee(name) and _is_role_name(role)
+            need = _GRANTEE if _is_role_name(role) else _ROLE_NAME
+        case ("quota", bytes(prefix), int() | None as size, int() | None as keys):
+            counts = [count for count in (size, keys) if count is not None]
+            is_valid = len(prefix) <= KEY_BYTES_MAX and bool(counts) and all(map(_is_count, counts))
+            need = "a quota has a size, a number of keys, or both, each less than 2^63"
+        case _:
+            is_valid, need = False, _NO_CHANGE
+    if not is_valid:
+        raise OperationRefused("bad_policy", need)
+    return tuple(rule)
+
+
+def _is_role_name(text: str) -> bool:
+    return 0 < len(text) <= NAME_LENGTH_MAX and text.isascii() and text.isprintable() and " " not in text
+
+
+def _is_grantee(name: str) -> bool:
+    """Whether a CA can certify the name, or the name stands for all clients of a member."""
+    member, short = member_of(name), name.rpartition("/")[2]
+    is_spelt_right = name == prefix_of(member) + short and len(name) <= NAME_LENGTH_MAX
+    return is_spelt_right and is_member_name(member) and (short == "*" or is_name(short))
+
+
+def _is_count(number: int) -> bool:
+    return type(number) is int and 0 <= number < 1 << 63
+
+
+def _is_range(start: bytes, end: bytes | None) -> bool:
+    return len(start) <= KEY_BYTES_MAX and (end is None or (start < end and len(end) <= KEY_BYTES_MAX + 1))

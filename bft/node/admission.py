@@ -1,0 +1,51 @@
+"""The executor's `Admission` with real keys: the verdict on certificates, lists, approvals and cards."""
+
+from contextlib import suppress
+
+from bft.config import ClusterConfig
+from bft.errors import InvalidMessage
+from bft.governance.ports import CertifiedClient, RevokedCertificates
+from bft.proofs.changes import Change, is_approval
+from bft.protocol.messages import ClientKey, Digest
+from bft_crypto.certificates import InvalidCertificate, Role, verify_certificate
+from bft_crypto.revocation import verify_revocations
+
+
+class CertificateAdmission:
+    """A pure function of the members of one epoch; see `bft.governance.ports.Admission`."""
+
+    def __init__(self, cluster: ClusterConfig) -> None:
+        self._cluster = cluster
+        self._authorities = {authority.public_raw: authority for authority in cluster.authorities}
+        self.threshold = cluster.threshold
+
+    def admit(self, certificate: bytes, *, client: ClientKey, time_ns: int) -> CertifiedClient | None:
+        try:
+            found = verify_certificate(certificate, self._authorities.values(), at_time_ns=time_ns)
+        except InvalidCertificate:
+            return None
+        subject = found.subject_identity
+        if subject.role not in (Role.CLIENT, Role.ADMIN) or found.public_key.raw != client:
+            return None
+        return CertifiedClient(subject.name, found.authority, found.serial, subject.role is Role.ADMIN)
+
+    def has_authority(self, authority: bytes) -> bool:
+        return authority in self._authorities
+
+    def revoked(self, encoded: bytes, member: str) -> RevokedCertificates | None:
+        for authority in self._authorities.values():
+            if authority.member == member:
+                with suppress(InvalidCertificate):
+                    found = verify_revocations(encoded, authority)
+                    return RevokedCertificates(authority.public_raw, found.number, found.serials)
+        return None
+
+    def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
+        return is_approval(self._cluster, member, digest, signature)
+
+    def change_error(self, command: bytes) -> str | None:
+        try:
+            Change.decode(command).apply(self._cluster)
+        except InvalidMessage as error:
+            return str(error)
+        return None

@@ -1,0 +1,147 @@
+"""A change of the members: the admin command that ends an epoch, and the next epoch that follows from the command.
+
+    change    [threshold, view, the member that leaves or "", card or b""]
+
+A card replaces everything about its member, or adds the member.  So one kind of command lets a member join, leave,
+replace or move a replica, or change any key; and lets the other members replace a member that lost everything.
+"""
+
+from dataclasses import dataclass, replace
+from typing import Final, Self
+
+from bft.config import ClusterConfig, ReplicaEntry
+from bft.config.cards import Card
+from bft.config.members import Member, validate_members
+from bft.core.quorum import Quorums
+from bft.errors import InvalidMessage
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.messagepack import pack, typed_reader
+from bft.protocol.messages import Digest, View
+from bft.protocol.parameters import Beginning
+from bft_crypto.names import is_member_name
+from bft_crypto.signatures import MemberStatement, verify
+
+_MALFORMED: Final = "this is no change of the members"
+_read: Final = typed_reader(tuple[int, int, str, bytes])
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """At most one member leaves, and at most one brings a card."""
+
+    threshold: int  # from then on
+    view: View = 0  # the first view of the next epoch, whose primary should be up
+    leaves: str = ""
+    card: Card | None = None
+
+    def encode(self) -> bytes:
+        return pack((self.threshold, self.view, self.leaves, b"" if self.card is None else self.card.encode()))
+
+    @classmethod
+    def decode(cls, command: bytes) -> Self:
+        """Read any bytes, and verify the card.  Raises InvalidMessage, with a text that depends on no library."""
+        try:
+            threshold, view, leaves, card = fields = _read(command)
+        except ValueError:
+            raise InvalidMessage(_MALFORMED) from None
+        if pack(fields) != command or (leaves and not is_member_name(leaves)):
+            raise InvalidMessage(_MALFORMED)
+        try:
+            return cls(threshold, view, leaves, Card.decode(card) if card else None)
+        except ValueError as error:
+            raise InvalidMessage(str(error)) from error
+
+    def apply(self, config: ClusterConfig, *, seq: int = 0, root: bytes = b"") -> ClusterConfig:
+        """The next epoch, which begins with the checkpoint `seq`.  Raises InvalidMessage.
+
+        The verdict depends on no address in `config`, because a replica may know its peers by the addresses of proxies.
+        """
+        if self.leaves and config.member(self.leaves) is None:
+            raise InvalidMessage(f"{self.leaves} is no member")
+        members = {member.name: member for member in config.members if member.name != self.leaves}
+        if self.card is not None:
+            members[self.card.member.name] = self.card.member
+            _require_own_authorities(self.card.member, config)
+        replicas = self.replicas_after(config)
+        try:
+            validate_members(list(members.values()), replicas, self.threshold)
+        except ValueError as error:
+            raise InvalidMessage(str(error)) from error
+        previous = tuple([config.number_of(entry.public_key) for entry in replicas])
+        _require_enough_staying(len(config.replicas), previous)
+        if not 0 <= self.view < len(replicas) or previous[self.view] is None:
+            raise InvalidMessage(f"replica {self.view} cannot lead the next epoch")
+        return replace(
+            config,
+            epoch=config.epoch + 1,
+            members=tuple([members[name] for name in sorted(members)]),
+            replicas=replicas,
+            threshold=self.threshold,
+            parameters=replace(config.parameters, n=len(replicas), begins=Beginning(seq, root, self.view, previous)),
+            genesis_root=None,
+        )
+
+    def replicas_after(self, config: ClusterConfig) -> tuple[ReplicaEntry, ...]:
+        """A new replica takes the lowest free number, and the last replica a number that stays free.
+
+        Raises InvalidMessage for a new key without a proof of possession.
+        """
+        name, offered = ("", ()) if self.card is None else (self.card.member.name, self.card.replicas)
+        places = [None if entry.member in (self.leaves, name) else entry for entry in config.replicas]
+        new = []
+        for replica in offered:
+            number = config.number_of(replica.public_key)
+            if number is None and replica.is_held_by(name):
+                new.append(replica.entry(0, name))
+            elif number is not None and config.replicas[number].member == name and places[number] is None:
+                places[number] = replica.entry(number, name)
+            else:
+                raise InvalidMessage(f"nothing proves that {name} holds the key {replica.public_key.hex()}, and once")
+        for entry in new:
+            free = places.index(None) if None in places else len(places)
+            places[free : free + 1] = [entry]
+        while None in places:
+            if (last := places.pop()) is not None:
+                places[places.index(None)] = last
+        return tuple([replace(entry, id=number) for number, entry in enumerate(places) if entry is not None])
+
+
+def _require_own_authorities(member: Member, config: ClusterConfig) -> None:
+    """Sessions last as long as their CA's key, so the sessions of a member that leaves must not outlive the member."""
+    keys = [authority.public_raw for authority in member.authorities]
+    for authority in config.authorities:
+        if authority.public_raw in keys and authority.member != member.name:
+            raise InvalidMessage(f"a CA on the card of {member.name} is the CA of {authority.member}")
+
+
+def _require_enough_staying(n: int, previous: tuple[int | None, ...]) -> None:
+    """The next epoch has to work while the new replicas are down, and a correct replica has to bring the state."""
+    staying, before = len(previous) - previous.count(None), Quorums.of(n)
+    if staying < Quorums.of(len(previous)).quorum:
+        raise InvalidMessage(f"{staying} replicas stay, which are no quorum of {len(previous)}: change fewer at once")
+    if n - staying >= before.quorum - before.f:  # so many correct replicas are sure to have the last checkpoint
+        raise InvalidMessage(
+            f"{n - staying} of {n} replicas leave, and could take the state along: remove fewer at once"
+        )
+
+
+def is_approval(config: ClusterConfig, name: str, digest: Digest, signature: bytes) -> bool:
+    """Whether the member's administrator signed a proposal's digest in the epoch of `config`."""
+    member = config.member(name)
+    return member is not None and verify(
+        member.administrator, config.domain, MemberStatement.APPROVAL, digest, signature
+    )
+
+
+def approved_change(record: bytes, config: ClusterConfig) -> Change:
+    """The change in a proposal's record, if the threshold of the epoch's members signed.  Raises InvalidMessage."""
+    try:
+        proposal = PendingCommand.decode(record)
+    except ValueError:
+        raise InvalidMessage(_MALFORMED) from None
+    if proposal.kind is not CommandKind.MEMBERS:
+        raise InvalidMessage(_MALFORMED)
+    signers = sum([is_approval(config, name, proposal.digest, signed) for name, signed in proposal.approvals.items()])
+    if signers < config.threshold:
+        raise InvalidMessage(f"{signers} members approved the change, and it takes {config.threshold}")
+    return Change.decode(proposal.command)

@@ -1,0 +1,204 @@
+"""A replica is added, one is replaced and one is removed; then the commands run from files that are older.
+
+The tests share the cluster, and each leaves all four replicas at work.
+"""
+
+import json
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from bft.errors import ExitCode
+from bft.ops.ports import free_base_port
+from tests.e2e.etcd import gateway
+from tests.e2e.harness import ENVIRONMENT, Cluster, make, stop, wait_until
+from tests.unit.cli.test_cli import COMMANDS
+from tests.unit.cli.test_cli_dashboard import fetch, served
+
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
+
+EPOCH: Final = 3
+# A command line, a part of its output, and its exit code.  BFT_CLUSTER names a new copy of the oldest directory.
+LINES: Final = (
+    ("cluster status --json", '"reachable": 4', 0),
+    ("cluster upgrade", "nothing to do", 0),
+    ("cluster reconfigure --replace 4", "replicas 0 to 3", 2),
+    ("cluster reconfigure --remove 1", "would tolerate no fault", 2),
+    ("cluster reconfigure --cancel", "no replica is being added", 0),
+    ("doctor", "makes progress", 0),
+    ("member list --json", f'"epoch": {EPOCH}', 0),
+    ("member threshold 2", "from 1 to the number of members", 3),
+    ("member remove nobody", "nobody is no member", 3),
+    ("member admit upland/upland.card", "--anyway", 3),
+    ("ca show", "not in the cluster", 0),
+    ("ca revoke --serial 7", "revoked: ", 0),
+    ("policy show", "access_control = false", 0),
+    ("policy apply policy.toml --dry-run", "+ access control", 0),
+    ("proposals --all", "applied", 0),
+    ("approve", "nothing waits for you", 0),
+    ("withdraw 00", "no proposal has the id", 2),
+    ("audit", "take the card of owner", 0),
+    ("evidence list", "", 0),
+    ("kv put greeting hello --receipt receipt", "", 0),
+    ("receipt verify receipt", "valid", 0),
+    ("kv get greeting", "hello", 0),
+    ("call nonsense", "", 1),
+    ("backup take --out backup", "at checkpoint", 0),
+    ("backup verify backup", "valid", 0),
+    ("restore backup --out restored", "replicas that begin", 0),
+)
+# The other commands of `kv` connect as `put` does; the tests below run these commands, or the fixture.
+ELSEWHERE: Final = ("kv", "etcd", "bench run", "member rotate", "cluster dashboard", "cluster up", "cluster restart")
+WITH_A_REPLICA: Final = ("cluster down", "cluster logs", "replica repair")
+ASK_NO_REPLICA: Final = (
+    *("cluster init", "cluster found", "cluster kubernetes", "member init", "member join", "member passphrase"),
+    *("ca issue", "ca renew", "ca etcd", "evidence audit", "evidence verify", "receipt page", "replica run"),
+    *("bench", "sim"),
+)
+
+
+@dataclass(frozen=True)
+class Scene:
+    """The directories of one cluster, beside which are the backups."""
+
+    present: Cluster  # made the changes
+    oldest: Path  # a copy from before the first start
+    machine: Cluster  # has only replica 1, which was down during the changes
+    dashboard: str  # runs since before the changes
+
+    def old_copy(self, place: Path) -> Path:
+        shutil.rmtree(place, ignore_errors=True)
+        return Path(shutil.copytree(self.oldest, place))
+
+
+@pytest.fixture(scope="module")
+def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+    root = tmp_path_factory.mktemp("changes")
+    present, machine = make(root / "present"), Cluster(root / "machine")
+    shutil.copytree(present.directory, root / "oldest")
+    for name in ("machine", "monitor"):
+        shutil.copytree(present.directory, root / name, ignore=shutil.ignore_patterns("replica-*", "ca"))
+    present.replica(1).rename(machine.replica(1))
+    with ExitStack() as stack:
+        stack.callback(stop, present)
+        stack.callback(stop, machine)
+        dashboard = stack.enter_context(served(root / "monitor"))
+        present.up()
+        for number, change in enumerate((("--replicas", "5"), ("--replace", "2"), ("--remove", "0"))):
+            present.bft("kv", "put", "changes", str(number), "--cluster", present.directory)
+            present.bft("cluster", "reconfigure", present.directory, *change)
+            present.bft("backup", present.directory, "--out", root / f"backup-{number}")
+        machine.up()
+        wait_until(lambda: present.status()["tolerates"] == 1)
+        yield Scene(present, root / "oldest", machine, dashboard)
+
+
+def test_every_command_finds_the_present_replicas(
+    scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    known = (*[line for line, _, _ in LINES], *ELSEWHERE, *WITH_A_REPLICA, *ASK_NO_REPLICA)
+    for command in map(" ".join, COMMANDS):
+        assert any(line.startswith(command) or command.startswith(line) for line in known), f"run `bft {command}` here"
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("BFT_CLUSTER", "old")
+    Path("policy.toml").write_text("access_control = true\n")
+    scene.present.bft("member", "init", "upland")
+    for line, expected, code in LINES:
+        scene.old_copy(Path("old"))
+        assert expected in scene.present.bft(*shlex.split(line), code=code), line
+    with gateway(Cluster(scene.old_copy(tmp_path / "old"))):
+        pass
+
+
+def test_a_dashboard_that_ran_all_the_time_shows_the_present_replicas(scene: Scene) -> None:
+    shown = json.loads(fetch(scene.dashboard, "/cluster.json")[1])
+    assert (shown["epoch"], shown["reachable"]) == (EPOCH, 4)
+
+
+def test_the_machine_that_missed_the_changes_restarts_stops_and_examines_its_replica(scene: Scene) -> None:
+    machine = scene.machine
+    assert "replica 1 votes again" in machine.bft("cluster", "restart", machine.directory)
+    assert f'"epoch": {EPOCH}' in machine.bft("cluster", "logs", machine.directory, "--lines", "1000")
+    assert "replica 1 stopped" in machine.bft("cluster", "down", machine.directory)
+    assert "nothing is damaged" in machine.bft("replica", "repair", machine.replica(1))
+    machine.up()
+    wait_until(lambda: scene.present.status()["tolerates"] == 1)
+
+
+@pytest.mark.parametrize("change", range(3), ids=["add", "replace", "remove"])
+def test_a_backup_right_after_a_change_is_verified_with_the_oldest_files(scene: Scene, change: int) -> None:
+    backup = scene.oldest.with_name(f"backup-{change}")
+    assert "valid" in scene.present.bft("backup", "verify", backup, "--cluster", scene.oldest / "cluster.toml")
+
+
+@pytest.mark.slow
+def test_such_a_backup_is_restored_with_the_oldest_files(scene: Scene, tmp_path: Path) -> None:
+    new, backup = Cluster(tmp_path / "new"), scene.oldest.with_name("backup-2")
+    port = str(free_base_port(4))
+    new.bft("restore", backup, "--cluster", scene.oldest, "--out", new.directory, "-n", "4", "-p", port)
+    try:
+        new.up()
+        assert new.bft("kv", "get", "changes", "--cluster", new.directory) == "2"
+    finally:
+        stop(new)
+
+
+def test_a_mistyped_host_is_corrected_a_port_in_use_is_named_and_the_replica_is_given_up(scene: Scene) -> None:
+    cluster = scene.present
+    add = ("cluster", "reconfigure", str(cluster.directory), "--replicas", "5")
+    command = [sys.executable, "-m", "bft.cli.main", *add, "--host", "127.0.0.99"]
+    with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as mistyped:
+        assert any("waits until it runs" in line for line in mistyped.stdout or ())
+        mistyped.send_signal(signal.SIGINT)
+    port = free_base_port(1)
+    with socket.create_server(("127.0.0.1", port)):
+        said = cluster.bft(*add, "--host", "127.0.0.1", "--base-port", str(port), code=ExitCode.ENVIRONMENT)
+    assert "the new replica at 127.0.0.99" in said
+    assert f"127.0.0.1:{port}" in said
+    assert "in use" in said
+    assert "runs already" in cluster.up()  # the newcomer does not keep the other replicas from starting
+    assert "given up" in cluster.bft("cluster", "reconfigure", cluster.directory, "--cancel")
+    assert len(list(cluster.directory.glob("replica-*"))) == 3
+    assert cluster.status()["epoch"] == EPOCH
+
+
+def test_a_repeated_removal_takes_no_second_replica_away(scene: Scene, tmp_path: Path) -> None:
+    """The oldest directory is as after a command that was interrupted: the removed replica's files are still there."""
+    old = scene.old_copy(tmp_path / "old")
+    assert "was removed already" in scene.present.bft("cluster", "reconfigure", old, "--remove", "0", "--anyway")
+    assert scene.present.status()["epoch"] == EPOCH
+
+
+def test_a_fresh_backup_without_the_right_names_the_right(scene: Scene, tmp_path: Path) -> None:
+    cluster, policy = scene.present, tmp_path / "policy.toml"
+    apply = ("policy", "apply", policy, "--cluster", cluster.directory)
+    cluster.bft("ca", "issue", cluster.directory, "ops", "--admin")
+    policy.write_text('access_control = true\n[grants]\nadmin = ["root"]\ndefault = ["root"]\n')
+    assert "+ grant of the role root to admin" in cluster.bft(*apply)
+    backup = ("backup", cluster.directory, "--fresh", "--out", tmp_path / "backup")
+    assert "the role root" in cluster.bft(*backup, "--as", "ops", code=ExitCode.CONFIGURATION)
+    cluster.bft(*backup)
+    cluster.bft("backup", "verify", tmp_path / "backup", "--cluster", scene.oldest)
+    policy.write_text(cluster.bft("policy", "show", "--cluster", cluster.directory))
+    assert "nothing to do" in cluster.bft(*apply)
+    policy.write_text("access_control = false\n")
+    cluster.bft(*apply)
+
+
+@pytest.mark.slow
+def test_a_benchmark_and_a_rotation_work_from_the_oldest_directory(scene: Scene, tmp_path: Path) -> None:
+    """Comes last, because the rotation begins another epoch."""
+    bft = scene.present.bft
+    bft("bench", "run", "--cluster", scene.old_copy(tmp_path / "old"), "--duration", "1", "--out", tmp_path / "run")
+    bft("member", "rotate", "administrator", "--cluster", scene.old_copy(tmp_path / "old"))
+    assert scene.present.status()["epoch"] == EPOCH + 1

@@ -1,0 +1,100 @@
+"""Follows a page on which several parties type commands, each party in a directory of its own.
+
+In a block, `north$ COMMAND` is typed by north.  The following lines must be among the output, and `...` in a line
+stands for any text.  A command that is shown to wait for approvals runs until the end of its block.  A block of TOML
+that begins with `# PATH` is that file.  Only the ports differ from the page.
+"""
+
+import contextlib
+import glob
+import io
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+from typing import NamedTuple
+from unittest import mock
+
+from bft.cli import main
+from bft.ops import launcher
+from bft.ops.ports import free_base_port
+from tests.e2e.harness import ENVIRONMENT, redirected
+
+_WAITS = "waiting for the approvals of "
+_CONFIRMED = "[y/N]: y"
+
+
+class Typed(NamedTuple):
+    party: str
+    command: str
+    output: str
+
+
+class Transcript:
+    def __init__(self, page: Path, root: Path) -> None:
+        base = free_base_port(10)
+        text = re.sub(r"\b710(\d)\b", lambda port: str(base + int(port[1])), page.read_text())
+        self.sections = dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", text, re.MULTILINE | re.DOTALL))
+        self.root = root
+        self.public = root / "public"
+        self.public.mkdir()
+        self.typed: list[Typed] = []
+        self.travelled: set[bytes] = set()  # every version of every file that was ever in `public`
+        self._waiting: list[subprocess.Popen[str]] = []
+
+    def follow(self, heading: str) -> None:
+        for language, block in re.findall(r"^```(\w*)\n(.*?)^```$", self.sections[heading], re.MULTILINE | re.DOTALL):
+            if language == "toml":
+                (self.public / block.split()[1]).write_text(block)
+            elif not language:
+                self.run(block)
+
+    def run(self, block: str) -> None:
+        before, *parts = re.split(r"^(\w+)\$ (.*)\n", block, flags=re.MULTILINE)
+        assert not before
+        for party, command, shown in zip(parts[::3], parts[1::3], parts[2::3], strict=True):
+            (self.root / party).mkdir(exist_ok=True)
+            with contextlib.chdir(self.root / party):
+                code, output = self._type(command, shown)
+            context = f"{party}$ {command}\n{output}"
+            assert bool(code) == shown.startswith("error: "), context
+            for line in shown.replace(_CONFIRMED, "[y/N]: ...").splitlines():
+                pattern = ".*".join(map(re.escape, line.split("...")))
+                assert re.search(f"^{pattern}$", output, re.MULTILINE), f"no line {line!r} after {context}"
+            self.typed.append(Typed(party, command, output))
+            self.travelled |= {path.read_bytes() for path in self.public.rglob("*") if path.is_file()}
+        while self._waiting:
+            output, _ = self._waiting[-1].communicate()
+            assert self._waiting.pop().returncode == 0, output
+
+    def close(self) -> None:
+        for process in self._waiting:
+            process.kill()
+            process.communicate()
+        launcher.stop([*self.root.glob("*/*/replica-*")], grace_s=2.0)
+
+    def _type(self, command: str, shown: str) -> tuple[int, str]:
+        if command.startswith("bft ") and ">" not in command and _WAITS not in shown:
+            return _in_this_process(command, "y\n" * shown.count(_CONFIRMED))
+        script = re.sub(r"\bbft ", f"{shlex.quote(sys.executable)} -m bft.cli.main ", command, count=1)
+        process = subprocess.Popen(
+            ["bash", "-c", script], env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        )
+        self._waiting.append(process)
+        assert process.stdout is not None
+        output = ""
+        for line in process.stdout:
+            output += line
+            if line.startswith(_WAITS):
+                return 0, output
+        self._waiting.pop().communicate()
+        return process.returncode, output
+
+
+def _in_this_process(command: str, answers: str) -> tuple[int, str]:
+    """Starting Python for each command would be most of the time."""
+    words = [each for word in shlex.split(command) for each in (glob.glob(word) if "*" in word else [word])]  # noqa: PTH207
+    with redirected() as printed, mock.patch("sys.stdin", io.StringIO(answers)):
+        code = main.run(words[1:])
+    return code, printed().replace("[y/N]: ", "[y/N]: \n")  # a terminal echoes the end of the answer

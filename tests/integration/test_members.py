@@ -1,0 +1,156 @@
+"""Members change their keys or leave: clients find the present replicas, and the replicas that stay go on."""
+
+import asyncio
+import shutil
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+import bft
+from bft.client.admin import discover
+from bft.config import ClusterConfig
+from bft.config.cards import CardReplica
+from bft.governance.pending_commands import CommandKind
+from bft.kv import encode_put
+from bft.messagepack import pack
+from bft.node import Node
+from bft.node.run import serve
+from bft.proofs.changes import Change
+from bft.proofs.epochs import Epochs, in_present_epoch, known_epochs, load_epochs, store_beside
+from bft_crypto.ca import CertificateAuthority
+from tests.integration.fake_replicas import FakeReplicas, until
+from tests.integration.harness import add_client, decide, give_new_key, identity_of, make_cluster, replica_config
+from tests.unit.proofs.test_epochs import FOUR, World
+
+
+class Rotated:
+    """One member after the other has changed its CA and its replica's key.  The addresses are the same."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.world = world = World(directory, members=FOUR, threshold=3)
+        self.first = self.epochs = Epochs((world.config,))
+        self.changes = []
+        for member, entry in zip(world.config.members, world.config.replicas, strict=True):
+            shutil.rmtree(directory / member.name / "ca")
+            authority = CertificateAuthority.create(directory / member.name / "ca", member.name)
+            key = give_new_key(directory, entry.id, member.name)
+            world.keys[key.public.raw] = key
+            offer = CardReplica.new(key, member.name, entry.peer, entry.client, entry.admin)
+            card = world.card(replace(member, authorities=(authority.public,)), offer)
+            self.changes.append(Change(3, (entry.id + 1) % 4, card=card))
+            self.epochs = world.after(self.epochs, self.changes[-1])
+        add_client(directory / "north", "alice")
+        self.alice = identity_of(directory / "north", "alice")
+
+    def replicas(self, proofs: bytes, cluster: ClusterConfig | None = None) -> FakeReplicas:
+        """The replicas of the last epoch, which show `proofs`."""
+        replicas = FakeReplicas(self.directory, cluster or self.epochs.current)
+        replicas.proofs = [proofs] * 4
+        return replicas
+
+    def client(self, directory: Path) -> bft.Client:
+        """Alice, with nothing but the first cluster.toml."""
+        shutil.copy(self.directory / "cluster.toml", directory)
+        return bft.connect(directory, identity=self.directory / "north" / "clients" / "alice", timeout=60)
+
+    def false_proofs(self, *, approvers: int = 4, signers: int = 4) -> bytes:
+        """The first step lacks signatures; the other steps are true."""
+        config = self.world.config
+        proposal = self.world.proposal(config, self.changes[0], config.members[:approvers])
+        return pack((self.world.proof(config, proposal.encode(), signers=signers), *self.epochs.proofs[1:]))
+
+
+@pytest.fixture(scope="module")
+def rotated(tmp_path_factory) -> Rotated:
+    return Rotated(tmp_path_factory.mktemp("rotated"))
+
+
+async def test_a_client_with_the_first_cluster_toml_follows_although_it_knows_no_present_key(rotated, tmp_path):
+    async with rotated.replicas(rotated.epochs.since(0)), rotated.client(tmp_path) as client:
+        assert (await client.call(b"a")).value == b"a"
+        assert client.cluster == rotated.epochs.current
+    assert load_epochs(tmp_path) == rotated.epochs
+
+
+@pytest.mark.parametrize(
+    ("lacking", "reason"),
+    [({"approvers": 2}, "2 members approved"), ({"signers": 2}, "it takes 3"), (None, "no CA of a member")],
+    ids=["no threshold", "no quorum", "no proof"],
+)
+async def test_strangers_at_all_addresses_get_no_request_from_a_client(rotated, tmp_path, lacking, reason):
+    if lacking is None:
+        strangers = rotated.replicas(b"", replace(rotated.epochs.current, epoch=0))
+    else:
+        strangers = rotated.replicas(rotated.false_proofs(**lacking))
+    async with strangers:
+        client = rotated.client(tmp_path)
+        opening = asyncio.create_task(client.__aenter__())
+        await asyncio.sleep(0)
+        await until(lambda: all(reason in replica.last_error for replica in client.status().replicas))
+        assert (client.cluster.epoch, strangers.received, opening.done()) == (0, [0] * 4, False)
+        opening.cancel()
+        await asyncio.wait([opening])
+    assert not store_beside(tmp_path).exists()
+
+
+async def test_discovery_takes_the_true_proofs_of_a_single_replica(rotated):
+    async with rotated.replicas(rotated.false_proofs(approvers=2)) as replicas:
+        assert await discover(rotated.first, rotated.alice) == rotated.first
+        replicas.proofs[2] = rotated.epochs.since(0)
+        assert await discover(rotated.first, rotated.alice) == rotated.epochs
+
+
+async def test_discovery_keeps_the_known_epochs_if_nobody_answers_and_leaves_no_task(rotated):
+    assert await discover(rotated.first, rotated.alice) == rotated.first
+    assert asyncio.all_tasks() == {asyncio.current_task()}
+
+
+async def test_discovery_does_not_wait_for_a_silent_replica_once_a_quorum_is_in_the_known_epoch(rotated, monkeypatch):
+    monkeypatch.setattr("bft.client._discovery._WAIT_S", 3600)
+    monkeypatch.setattr("bft.net.tcp.HANDSHAKE_TIMEOUT_S", 3600)
+    address = rotated.epochs.current.replicas[0].client
+    async with rotated.replicas(b"") as replicas, asyncio.timeout(60):
+        replicas.close_port(0)
+        with socket.create_server((address.host, address.port)):
+            assert await discover(rotated.epochs, rotated.alice) == rotated.epochs
+
+
+@asynccontextmanager
+async def serving(directory: Path, *replicas: int) -> AsyncIterator[None]:
+    """Replicas that go from epoch to epoch, as their processes would."""
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(serve(replica_config(directory, replica))) for replica in replicas]
+        yield
+        for task in tasks:
+            task.cancel()
+
+
+@pytest.mark.campaign
+async def test_a_renumbered_replica_goes_on_restarts_and_keeps_its_data(tmp_path):
+    """North leaves, so replica 3 becomes replica 1.  Once replica 2 stops, every quorum needs the new replica 1."""
+    first = make_cluster(tmp_path, members=FOUR, threshold=2, checkpoint_interval=4, window=8)
+    west = tmp_path / "west"
+    async with serving(tmp_path, 0, 3):
+        async with serving(tmp_path, 1, 2), bft.connect(west, identity="test", timeout=60) as client:
+            await client.put(b"before", b"1")
+            await decide(tmp_path, CommandKind.MEMBERS, Change(2, leaves="north").encode(), ("east", "south"))
+            await until(lambda: client.cluster.epoch == 1)
+            await client.put(b"between", b"2")
+        assert client.cluster.replica_keys == tuple(first.replica_keys[number] for number in (0, 3, 2))
+        async with bft.connect(west, identity="test", timeout=60) as client:
+            last = (await client.call(encode_put(b"after", b"3"))).seq
+            await client.put(b"after", b"4")  # one result is enough for f = 0, and may be the other replica's
+
+    config = replica_config(tmp_path, 3)
+    alone = Node(in_present_epoch(config), epochs=known_epochs(config))
+    assert alone.core.id == 1
+    assert alone.core.last_executed >= last
+    await alone.close()
+    async with serving(tmp_path, 0, 3), bft.connect(west, identity="test", timeout=60) as client:
+        await client.put(b"later", b"4")
+        assert [key async for key, _ in client.scan()] == [b"after", b"before", b"between", b"later"]

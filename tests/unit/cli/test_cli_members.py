@@ -1,0 +1,217 @@
+"""Members make their keys, found a cluster from cards, and join one; no replica runs."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from bft.config import Address, load_cluster, load_replica
+from bft.config.cards import Card
+from bft.errors import ExitCode
+from bft_crypto.ca import read_public
+from bft_crypto.certificates import Certificate, verify_issued
+from bft_crypto.key_files import open_key
+
+SOFTHSM = "/usr/lib/softhsm/libsofthsm2.so"
+
+
+def refused(result, code: ExitCode) -> str:
+    """The line of a command that failed."""
+    assert result.code == code, result.err
+    assert result.err.startswith("error: ")
+    assert result.err.count("\n") == 1
+    return str(result.err)
+
+
+def found(bft, directory: str, *arguments: str) -> str:
+    result = bft("cluster", "found", directory, *arguments)
+    assert result.code == ExitCode.OK, result.err
+    return str(result.out)
+
+
+# --- member init
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "reason"),
+    [
+        (["Upland"], ExitCode.USAGE, "a-z 0-9 -"),
+        (["owner"], ExitCode.USAGE, "another --name"),
+        (["north"], ExitCode.ENVIRONMENT, "never overwritten"),
+        (["upland", "--host", "a", "--host", "b"], ExitCode.USAGE, "--host is given once"),
+        (["upland", "--host", "a:1"], ExitCode.CONFIGURATION, "--host"),
+        (["upland", "--keep", "north"], ExitCode.USAGE, "the keys of north"),
+        (["upland", "--keep", "nowhere"], ExitCode.ENVIRONMENT, "nowhere"),
+        (["upland", "--token", "nonsense"], ExitCode.CONFIGURATION, "pkcs11"),
+        (["upland", "--token", "pkcs11:token=t?module-path=/m", "--passphrase"], ExitCode.CONFIGURATION, "not both"),
+        (["again", "--name", "north", "--keep", "north", "--passphrase"], ExitCode.USAGE, "bft member passphrase"),
+    ],
+)
+def test_a_member_that_cannot_be_made_is_refused_and_leaves_no_file(bft, cards, arguments, code, reason):
+    before = sorted(Path().rglob("*"))
+    assert reason in refused(bft("member", "init", *arguments), code)
+    assert sorted(Path().rglob("*")) == before
+
+
+# --- cluster found
+
+
+def test_all_members_and_an_outsider_get_the_same_bytes_from_the_cards_in_any_order(bft, cards):
+    for place, directory in enumerate(("north", "south", "east", "west", "auditor")):
+        said = found(bft, directory, *cards[place:], *cards[:place])
+        assert load_cluster(Path("north")).fingerprint in said
+    copies = list(Path().rglob("cluster.toml"))
+    assert len(copies) == 5 + 4
+    assert len({path.read_bytes() for path in copies}) == 1
+    assert not list(Path("auditor").rglob("*.key"))
+
+
+def test_other_terms_give_another_cluster_and_another_fingerprint(bft, cards):
+    found(bft, "north", *cards)
+    found(bft, "south", *cards, "--threshold", "4")
+    north, south = load_cluster(Path("north")), load_cluster(Path("south"))
+    assert (north.threshold, south.threshold) == (3, 4)
+    assert north.cluster != south.cluster
+    assert north.fingerprint != south.fingerprint
+
+
+@pytest.mark.parametrize(
+    ("founders", "options", "risk"),
+    [
+        (3, [], "east alone can give clients false answers"),
+        (4, ["--threshold", "1"], "each member alone can change the policy"),
+        (4, ["--policy", "open.toml"], "can change and delete everything"),
+    ],
+)
+def test_founding_says_what_a_single_member_could_do_and_goes_on_only_when_told_to(bft, cards, founders, options, risk):
+    Path("open.toml").write_text("access_control = false\n")
+    said = refused(bft("cluster", "found", "north", *cards[:founders], *options), ExitCode.CONFIGURATION)
+    assert risk in said
+    assert "--anyway" in said
+    assert not Path("north/cluster.toml").exists()
+    found(bft, "north", *cards[:founders], *options, "--anyway")
+
+
+def test_a_card_that_was_altered_on_its_way_is_refused(bft, cards):
+    Path(cards[1]).write_text(Path(cards[1]).read_text().replace("127.0.0.1", "127.0.0.6"))
+    assert "ask south for the card again" in refused(bft("cluster", "found", "north", *cards), ExitCode.CONFIGURATION)
+
+
+def test_a_member_notices_a_well_signed_card_of_somebody_else_under_its_name(bft, cards):
+    bft("member", "init", "impostor", "--name", "north", "--base-port", "1")
+    result = bft("cluster", "found", "north", "impostor/north.card", *cards[1:])
+    assert "no altered copy" in refused(result, ExitCode.CONFIGURATION)
+    result = bft("cluster", "found", "south", "impostor/north.card", *cards)
+    assert "the same name" in refused(result, ExitCode.CONFIGURATION)
+
+
+def test_a_card_that_offers_the_replica_of_another_member_is_refused(bft, cards):
+    fifth, stolen = Card.load(Path("fifth/fifth.card")), Card.load(Path(cards[3])).replicas
+    key = open_key(Path("fifth/administrator.key"))
+    Path("stolen.card").write_text(Card.signed(fifth.member, stolen, key, made_ns=1).dump())
+    result = bft("cluster", "found", "north", *cards[:3], "stolen.card")
+    assert "the card of fifth does not prove" in refused(result, ExitCode.CONFIGURATION)
+
+
+def test_two_replicas_at_one_address_are_refused(bft, cards):
+    bft("member", "init", "upland", "--base-port", "1")
+    result = bft("cluster", "found", "north", *cards, "upland/upland.card")
+    assert "two replicas have the address 127.0.0.1:1" in refused(result, ExitCode.CONFIGURATION)
+
+
+def test_founding_can_be_repeated_until_the_replica_has_run(bft, cards):
+    """Afterwards the replica could contradict its earlier votes."""
+    found(bft, "north", *cards)
+    found(bft, "north", *cards, "fifth/fifth.card")
+    (replica,) = Path("north").glob("replica-*")
+    assert (replica.name, load_replica(replica, {}).id) == ("replica-2", 2)
+    (replica / "first-start").unlink()
+    before = Path("north/cluster.toml").read_bytes()
+    assert "has run" in refused(bft("cluster", "found", "north", *cards), ExitCode.ENVIRONMENT)
+    assert Path("north/cluster.toml").read_bytes() == before
+
+
+# --- member join
+
+
+def test_a_joining_member_gets_the_clusters_file_and_a_replica_that_waits(bft, cards):
+    found(bft, "north", *cards)
+    assert load_cluster(Path("north")).fingerprint in bft("member", "join", "fifth", "north/cluster.toml").out
+    assert Path("fifth/cluster.toml").read_bytes() == Path("north/cluster.toml").read_bytes()
+    replica = load_replica(Path("fifth/replica-4"), {})
+    assert (replica.joins, replica.listen_peer) == (True, Address("127.0.0.1", 5))
+
+
+def test_joining_takes_a_members_directory_and_a_clusters_file(bft, cards):
+    assert "no such file" in refused(bft("member", "join", "fifth", "north/cluster.toml"), ExitCode.ENVIRONMENT)
+    found(bft, "north", *cards)
+    assert "bft member init" in refused(bft("member", "join", "nobody", "north"), ExitCode.ENVIRONMENT)
+
+
+def test_a_founder_does_not_join_its_own_cluster(bft, cards):
+    found(bft, "north", *cards)
+    assert "bft cluster found" in refused(bft("member", "join", "south", "north"), ExitCode.CONFIGURATION)
+
+
+# --- a member's CA
+
+
+def test_a_members_ca_certifies_its_own_names_with_or_without_the_prefix(bft, cards):
+    for given, name in (("alice", "alice"), ("north/bob", "bob")):
+        assert f"client north/{name}:" in bft("ca", "issue", "north", given).out
+        issued = Certificate.from_pem(Path(f"north/clients/{name}/client.crt").read_bytes())
+        assert verify_issued(issued.der, [read_public(Path("north/ca"))]).subject_identity.name == f"north/{name}"
+
+
+@pytest.mark.parametrize("command", ["issue", "renew", "revoke"])
+def test_a_members_ca_does_nothing_about_the_name_of_another_member(bft, cards, command):
+    found(bft, "north", *cards)
+    assert "only the names of north" in refused(bft("ca", command, "north", "south/default"), ExitCode.USAGE)
+
+
+def test_a_member_sees_all_cas_and_only_its_own_certificates(bft, cards):
+    found(bft, "north", *cards)
+    assert {each["identity"] for each in json.loads(bft("ca", "show", "north", "--json").out)} == {
+        *(f"CA of {name}" for name in ("north", "south", "east", "west")),
+        *("admin north/admin", "client north/default", "replica 1"),
+    }
+
+
+# --- keys at rest
+
+
+def test_keys_with_a_passphrase_sign_nothing_without_it_until_it_is_removed(bft, tmp_path, monkeypatch):
+    north = tmp_path / "north"
+    monkeypatch.setenv("BFT_PASSPHRASE", "right")
+    assert bft("member", "init", north, "--passphrase").code == ExitCode.OK
+    assert all(b"ENCRYPTED" in (north / name).read_bytes() for name in ("administrator.key", "ca/ca.key"))
+    monkeypatch.setenv("BFT_PASSPHRASE", "wrong")
+    assert "does not open" in refused(bft("ca", "issue", north, "alice"), ExitCode.CONFIGURATION)
+    assert not (north / "clients" / "alice").exists()
+    monkeypatch.setenv("BFT_PASSPHRASE", "right")
+    assert bft("member", "passphrase", north, "--remove").code == ExitCode.OK
+    monkeypatch.delenv("BFT_PASSPHRASE")
+    assert bft("ca", "issue", north, "alice").code == ExitCode.OK
+
+
+def test_keys_in_a_token_are_in_no_file_and_sign_only_with_the_pin(tmp_path):
+    """In separate processes, because a process reads the token's configuration once."""
+    if not (shutil.which("softhsm2-util") and Path(SOFTHSM).exists()):
+        pytest.skip("needs SoftHSM: apt-get install softhsm2")
+    (tmp_path / "conf").write_text(f"directories.tokendir = {tmp_path}\nlog.level = ERROR\n")
+
+    def run(*command: str, pin: str = "1234") -> subprocess.CompletedProcess[str]:
+        environment = os.environ | {"SOFTHSM2_CONF": str(tmp_path / "conf"), "BFT_PIN": pin}
+        return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+
+    bft = (sys.executable, "-m", "bft.cli.main")
+    run("softhsm2-util", "--init-token", "--free", "--label", "t", "--pin", "1234", "--so-pin", "0000")
+    assert run(*bft, "member", "init", "north", "--token", f"pkcs11:token=t?module-path={SOFTHSM}").stderr == ""
+    assert not any("PRIVATE" in (tmp_path / "north" / name).read_text() for name in ("administrator.key", "ca/ca.key"))
+    wrong = run(*bft, "ca", "issue", "north", "alice", pin="4321")
+    assert (wrong.returncode, wrong.stderr.count("\n")) == (ExitCode.CONFIGURATION, 1)
+    assert run(*bft, "ca", "issue", "north", "alice").returncode == ExitCode.OK

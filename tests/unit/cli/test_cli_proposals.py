@@ -1,0 +1,98 @@
+"""What an administrator sees before signing, and how a proposal is named."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import click
+import pytest
+
+from bft.cli.proposals import _find
+from bft.config import ClusterConfig
+from bft.config.cards import Card
+from bft.errors import BftError, ExitCode
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.governance.policy import Policy
+from bft.ops.descriptions import identifier, state, summary
+from bft.ops.founding import Terms, configuration
+from bft.proofs.changes import Change
+
+HOUR_NS = 3600 * 10**9
+
+
+@pytest.fixture
+def trade(cards: list[str]) -> ClusterConfig:
+    return configuration([Card.load(Path(card)) for card in cards], Terms())
+
+
+def proposal(kind: CommandKind = CommandKind.UPGRADE, command: bytes = b"1.2") -> PendingCommand:
+    return PendingCommand("north", 0, 50 * HOUR_NS, kind, command, {"north": b""})
+
+
+def permitting(start: bytes, end: bytes) -> PendingCommand:
+    wanted = Policy([("role", "east"), ("permit", "east", "write", start, end)])
+    return proposal(CommandKind.POLICY, Policy().change_to(wanted).encode())
+
+
+def test_what_a_long_key_hides_is_shown_too(trade):
+    start, end = b"offer/" + b"x" * 100 + b"a", b"offer/" + b"x" * 100 + b"c"
+    shown = summary(permitting(start, end), 0, trade)
+    assert start.decode() in shown
+    assert end.decode() in shown
+
+
+def test_a_key_in_a_proposal_steers_no_terminal_and_fakes_no_line(trade):
+    lines = summary(permitting(b"\x1b[2J\n  state: applied", b"\xff"), 0, trade).split("\n")
+    assert all(line.isprintable() for line in lines)
+    assert len(lines) == len(summary(permitting(b"a", b"c"), 0, trade).split("\n"))
+
+
+def test_a_new_member_is_shown_with_every_key_and_address(trade):
+    card = Card.load(Path("fifth/fifth.card"))
+    shown = summary(proposal(CommandKind.MEMBERS, Change(3, card=card).encode()), 0, trade)
+    keys = (card.member.administrator, card.member.authorities[0].public_raw, card.replicas[0].public_key)
+    assert all(key.hex() in shown for key in keys)
+    assert all(
+        word in shown for word in (card.fingerprint, "fifth joins", "replica 4 of fifth at 127.0.0.1:5 is added")
+    )
+
+
+def test_another_key_or_threshold_does_not_hide_in_a_card(bft, trade):
+    bft("member", "init", "impostor", "--name", "south", "--base-port", "2")
+    change = Change(1, card=Card.load(Path("impostor/south.card")))
+    shown = summary(proposal(CommandKind.MEMBERS, change.encode()), 0, trade)
+    assert "ANOTHER KEY VOTES for south" in shown
+    assert "it takes 1 members to decide, and not 3" in shown
+    assert "RISK: with a threshold of 1" in shown
+
+
+def test_a_threshold_that_needs_everybody_is_pointed_out(trade):
+    assert "one lost key ends all changes" in summary(proposal(CommandKind.MEMBERS, Change(4).encode()), 0, trade)
+
+
+def test_a_proposal_tells_what_it_waits_for(trade):
+    assert state(proposal(), 0, trade) == "needs 2 more, until 1970-01-03 02:00:00 UTC"
+    assert state(proposal(), 51 * HOUR_NS, trade) == "not approved in time"
+
+
+def test_yes_without_a_proposal_approves_nothing(bft, cluster):
+    result = bft("approve", "--yes", "--cluster", cluster)
+    assert result.code == ExitCode.USAGE
+    assert "only the proposals that you name" in result.err
+
+
+def test_only_the_whole_id_names_a_proposal_and_only_an_open_one():
+    wanted = proposal()
+    found = [replace(wanted, command=b"2.1"), wanted]
+    assert _find(identifier(wanted), found, 0) is wanted
+    for length in (0, 8, 39):
+        with pytest.raises(click.UsageError, match="all 40 digits"):
+            _find(identifier(wanted)[:length], found, 0)
+    with pytest.raises(BftError, match="is over"):
+        _find(identifier(wanted), found, 51 * HOUR_NS)
+
+
+def test_a_policy_with_a_mistake_is_refused_before_the_cluster_is_asked(bft, cluster):
+    (cluster / "policy.toml").write_text('access_control = true\n[grants]\nalice = ["no-such-role"]\n')
+    result = bft("policy", "apply", cluster / "policy.toml", "--cluster", cluster)
+    assert result.code == ExitCode.CONFIGURATION
+    assert "no-such-role" in result.err

@@ -1,0 +1,137 @@
+"""A card is believed only as its administrator signed it, as bytes and as a file."""
+
+from dataclasses import replace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from bft.config import Address, Member
+from bft.config.cards import BYTES_MAX, Card, CardReplica
+from bft.errors import ConfigurationError
+from bft.messagepack import pack, unpack
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.keys import PrivateKey
+from bft_crypto.signatures import Domain, MemberStatement
+
+ADMINISTRATOR, REPLICA, STRANGER = (PrivateKey(bytes([number]) * 32) for number in (1, 2, 3))
+ADDRESSES = Address("north.example", 7100), Address("::1", 7200), Address("127.0.0.1", 7300)
+OFFER = CardReplica.new(REPLICA, "north", *ADDRESSES)
+values = st.recursive(
+    st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.binary(max_size=33) | st.text(max_size=8),
+    lambda inner: st.lists(inner, max_size=5),
+    max_leaves=8,
+)
+
+
+@pytest.fixture(scope="module")
+def card(tmp_path_factory) -> Card:
+    authority = CertificateAuthority.create(tmp_path_factory.mktemp("ca"), "north")
+    return Card.signed(
+        Member("north", ADMINISTRATOR.public.raw, (authority.public,)), [OFFER], ADMINISTRATOR, made_ns=7
+    )
+
+
+def signed(body: bytes) -> bytes:
+    """Any bytes, under the administrator's signature."""
+    return body + ADMINISTRATOR.sign(Domain("", 0).signing_input(MemberStatement.CARD, body))
+
+
+def with_field(card: Card, place: int, value: object) -> bytes:
+    fields = list(unpack(card.encode()[:-64]))
+    fields[place] = value
+    return signed(pack(tuple(fields)))
+
+
+@pytest.mark.parametrize("replicas", [[], [OFFER], [OFFER, OFFER._replace(public_key=STRANGER.public.raw, proof=b"")]])
+def test_a_card_survives_its_bytes_and_its_file(card, tmp_path, replicas):
+    card = Card.signed(card.member, replicas, ADMINISTRATOR, made_ns=1 << 62)
+    (tmp_path / "north.card").write_text(card.dump())
+    assert Card.load(tmp_path / "north.card") == Card.decode(card.encode()) == card
+    assert card.fingerprint in card.dump().splitlines()[0]
+
+
+def test_a_card_with_any_byte_altered_cut_or_added_is_refused(card):
+    encoded = card.encode()
+    altered = [encoded[:at] + bytes([byte ^ 1]) + encoded[at + 1 :] for at, byte in enumerate(encoded)]
+    for hostile in (*altered, *[encoded[:at] for at in range(len(encoded))], encoded + b"\0"):
+        with pytest.raises(ValueError, match="card"):
+            Card.decode(hostile)
+
+
+@given(st.binary(max_size=200))
+def test_any_bytes_are_refused_with_the_same_words_even_if_signed(noise):
+    """The words become a result in the replicated state."""
+    for hostile in (noise, signed(noise)):
+        with pytest.raises(ValueError, match=r"^this is no card$"):
+            Card.decode(hostile)
+
+
+@given(place=st.integers(0, 4), value=values)
+def test_a_signed_card_with_any_value_in_a_field_is_refused_or_has_this_one_encoding(card, place, value):
+    hostile = with_field(card, place, value)
+    try:
+        found = Card.decode(hostile)
+    except ValueError:
+        return
+    assert found.encode() == hostile
+
+
+def test_a_second_encoding_of_a_card_is_refused(card):
+    body = card.encode()[:-64]
+    with pytest.raises(ValueError, match="card"):
+        Card.decode(signed(body.replace(b"\xa5north", b"\xd9\x05north", 1)))
+
+
+def test_only_the_key_on_the_card_signs_the_card(card):
+    with pytest.raises(ValueError, match="did not sign"):
+        Card.signed(card.member, card.replicas, STRANGER, made_ns=7)
+
+
+def test_a_card_with_the_ca_of_another_member_is_refused(card):
+    with pytest.raises(ValueError, match="no card"):
+        Card.decode(with_field(card, 0, "south"))
+
+
+@pytest.mark.parametrize("host", ["n\u043erth.example", "north\x1b.example", "north\u2028.example"])
+def test_an_address_that_could_deceive_an_approver_is_refused(card, host):
+    with pytest.raises(ValueError, match="no card"):
+        Card.signed(card.member, [OFFER._replace(peer=Address(host, 1))], ADMINISTRATOR, made_ns=7)
+
+
+def test_a_card_that_would_not_fit_into_an_epoch_change_proof_is_refused(card):
+    with pytest.raises(ValueError, match="at most"):
+        Card.signed(card.member, [OFFER._replace(proof=bytes(BYTES_MAX))], ADMINISTRATOR, made_ns=7)
+
+
+def test_a_proof_of_possession_counts_for_one_key_and_one_member():
+    assert OFFER.is_held_by("north")
+    assert not OFFER.is_held_by("south")
+    assert not OFFER._replace(public_key=STRANGER.public.raw).is_held_by("north")
+    assert not OFFER._replace(proof=b"").is_held_by("north")
+
+
+def test_the_fingerprint_tells_two_cards_of_a_member_apart(card):
+    assert replace(card, replicas=()).fingerprint != card.fingerprint
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "says"),
+    [
+        ("north.example", "south.example", "did not sign the card: ask north for the card again"),
+        ("made = 7", "made = 8", "did not sign"),
+        ("made = 7", f"made = {1 << 64}", "made"),
+        ("made = 7", "", '"made" is missing'),
+        ("made = 7", 'made = 7\nnote = "trust me"', 'unknown key "note"'),
+        ('signature = "', 'signature = "z', '"signature"'),
+        ('name = "north"', 'name = "south"', "south needs one or two CAs that bear its name"),
+    ],
+)
+def test_an_edited_file_is_refused_in_one_line(card, tmp_path, old, new, says):
+    path = tmp_path / "north.card"
+    path.write_text(card.dump().replace(old, new))
+    with pytest.raises(ConfigurationError) as caught:
+        Card.load(path)
+    assert says in str(caught.value).removeprefix(str(path))
+    assert str(caught.value).startswith(str(path))
+    assert "\n" not in str(caught.value)

@@ -1,0 +1,268 @@
+"""The policy changes as a whole, has a file that says the same, and reads in only one way."""
+
+import tomllib
+from dataclasses import replace
+
+import pytest
+import tomli_w
+from hypothesis import given
+from hypothesis import strategies as st
+
+from bft.config.policy import policy_document, read_policy
+from bft.errors import ConfigurationError
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import Policy, PolicyChange, Rule
+from bft.kv import encode_put, prefix_end
+from bft.messagepack import pack_strict
+from bft.ops.descriptions import describe_command, effects
+from bft.ops.founding import default_policy
+from bft.proofs.changes import Change
+from bft.protocol.messages import RequestKind
+from bft.service import OperationRefused
+from bft.service.grants import ACCESSES
+from bft.service.results import Ok
+from tests.unit.governance.consortium import FOUR, Cluster, card, code, founded, offer
+
+POLICY = CommandKind.POLICY
+ORDERS: list[Rule] = [("access-control",), ("role", "orders"), ("permit", "orders", "write", b"order/", b"order0")]
+
+# --- changes
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    cluster = Cluster()
+    cluster.change_policy(*ORDERS, ("grant", "north/*", "orders"), ("grant", "south/alice", "orders"))
+    cluster.take_in()
+    return cluster
+
+
+def test_a_grant_to_all_of_a_member_reaches_that_members_clients_and_no_others(cluster):
+    names = ("north/alice", "north/bob", "south/alice", "south/bob", "east/alice")
+    assert [name for name in names if not code(cluster.call(name, encode_put(b"order/1", b"")))] == list(names[:3])
+
+
+@pytest.mark.parametrize(
+    ("grantee", "reached"), [("north/*", "north/a"), ("*", "north"), ("north-2/*", "north-2/a"), ("north", "north")]
+)
+def test_a_star_stands_for_the_names_of_exactly_one_member(grantee, reached):
+    policy = Policy([("access-control",), ("grant", grantee, "root")])
+    names = ("north", "north/a", "north-2/a", "south/north")
+    assert [name for name in names if (grants := policy.of(name)) and grants.may("read", b"", None)] == [reached]
+
+
+@pytest.mark.parametrize(("name", "own"), [("alice", b"owner/"), ("north/alice", b"north/")])
+def test_the_first_policy_gives_each_member_only_the_keys_below_its_name(name, own):
+    grants = default_policy(["north", "owner"]).of(name)
+    assert grants is not None
+    assert [key for key in (b"a", b"north/", b"owner/") if grants.may("write", key, key + b"\0")] == [own]
+
+
+def test_a_plain_client_sees_only_its_own_rights_and_an_administrator_all(cluster):
+    def seen(name: str) -> set[Rule]:
+        answer = cluster.call(name, b"", kind=RequestKind.POLICY)
+        assert isinstance(answer, Ok)
+        return set(Policy.decode(answer.value).rules)
+
+    assert seen("north/bob") == {*ORDERS, ("grant", "north/bob", "orders")}
+    assert seen("south/bob") == {("access-control",)}
+    assert seen("west/admin") == set(cluster.state.policy.rules)
+
+
+@pytest.mark.parametrize(
+    ("removed", "added"),
+    [
+        ((), (("grant", "west/*", "unknown"),)),
+        ((), (("permit", "unknown", "read", b"", None),)),
+        ((("role", "orders"),), ()),
+        ((("grant", "west/*", "root"),), ()),
+        ((), (("role", "orders"),)),
+        ((("access-control",),), (("access-control",),)),
+        ((), (("store-limit", 1), ("store-limit", 2))),
+        ((), (("quota", b"a", 1, 1), ("quota", b"a", 2, 2))),
+    ],
+    ids=["grant", "permit", "role in use", "removes nothing", "adds nothing", "both", "two limits", "two quotas"],
+)
+def test_a_change_with_one_wrong_part_changes_nothing(cluster, removed, added):
+    before = cluster.state.policy
+    change = PolicyChange(1, removed, tuple(sorted([*added, ("role", "fine")], key=pack_strict)))
+    assert code(cluster.agree(POLICY, change.encode())) == "bad_policy"
+    assert (cluster.state.policy, len(cluster.trail().lines)) == (before, 1)
+
+
+def test_a_change_fits_only_the_revision_that_its_approvers_saw(cluster):
+    """Also if the rules are the same again."""
+    command = cluster.policy_change(("role", "late"))
+    waiting = cluster.propose("west", POLICY, command)
+    cluster.change_policy(("role", "between"))
+    cluster.change_policy(removed=[("role", "between")])
+    cluster.approve("north", waiting)
+    assert code(cluster.approve("south", waiting)) == "policy_changed"
+    assert code(cluster.submit(cluster.draft("west", POLICY, command))) == "policy_changed"
+    assert "late" not in cluster.state.policy.roles
+
+
+def test_all_rules_together_are_bounded():
+    rules = [("permit", "r", "read", b"%04d" % number + bytes(4000), None) for number in range(300)]
+    Policy([("role", "r"), *rules[:250]])
+    with pytest.raises(OperationRefused, match="1 MiB in all"):
+        Policy([("role", "r"), *rules])
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        (),
+        ("access-control", "x"),
+        *[("role", name) for name in (b"bytes", "", "x" * 65, "root", "tab\t", "a b", "é")],
+        *[("grant", name, "root") for name in ("", "a/b/c", "North/a", "north/a*", "owner/a", "owner/*", "*/a")],
+        ("permit", "clerk", "rwx", b"", None),
+        ("permit", "clerk", "read", b"b", b"a"),
+        ("permit", "clerk", "read", b"b" * 5000, None),
+        *[("quota", b"", *limits) for limits in ((True, None), (None, -1), (None, None), (2**63, 1))],
+        ("quota", "", 1, 1),
+        *[("store-limit", size) for size in (0, -1, 2**40 + 1, True, None, 1.5, "9")],
+    ],
+    ids=lambda rule: str(rule)[:50],
+)
+def test_no_change_has_a_rule_that_makes_no_sense(rule):
+    with pytest.raises(OperationRefused, match="bad_policy"):
+        PolicyChange.decode(PolicyChange(0, (), (rule,)).encode())
+
+
+# --- any policy
+
+KEYS = st.lists(st.sampled_from([bytes([byte]) for byte in b'a0/*%"\\ \n\0\xff'] + [b"%2A"]), max_size=3).map(b"".join)
+RANGES = KEYS.flatmap(
+    lambda start: st.tuples(st.just(start), st.sampled_from([None, start + b"\0", prefix_end(start)]) | KEYS)
+).filter(lambda keys: keys[1] is None or keys[0] < keys[1])
+COUNTS = st.sampled_from([0, 1, 1024, 1025, 1 << 40, 2**63 - 1])
+
+
+@st.composite
+def policies(draw: st.DrawFn) -> Policy:
+    roles = draw(st.lists(st.text("ab.\"'\\[]#=*", min_size=1, max_size=2), min_size=1, max_size=2))
+    names = st.sampled_from(["alice", "a.b", "*", "north/*", "north/alice"])
+    permits = draw(st.lists(st.tuples(st.sampled_from(roles), st.sampled_from(sorted(ACCESSES)), RANGES), max_size=3))
+    limits = st.tuples(COUNTS, COUNTS | st.none()) | st.tuples(st.none(), COUNTS)
+    return Policy(
+        [
+            *[("access-control",)] * draw(st.booleans()),
+            *[("store-limit", size) for size in draw(st.lists(st.integers(1, 1 << 40), max_size=1))],
+            *[("role", role) for role in roles],
+            *[("permit", role, access, *keys) for role, access, keys in permits],
+            *draw(st.lists(st.tuples(st.just("grant"), names, st.sampled_from([*roles, "root"])), max_size=2)),
+            *[("quota", prefix, *most) for prefix, most in draw(st.dictionaries(KEYS, limits, max_size=2)).items()],
+        ]
+    )
+
+
+@given(policies(), policies())
+def test_any_policy_is_reached_from_any_other_and_comes_back_from_its_record_and_its_file(before, wanted):
+    after = before.changed(PolicyChange.decode(before.change_to(wanted).encode()))
+    assert after == Policy(reversed(wanted.rules), revision=1) == Policy.decode(after.record)
+    assert read_policy(tomllib.loads(tomli_w.dumps(policy_document(wanted))), "policy.toml") == wanted
+
+
+# --- the file
+
+
+@pytest.mark.parametrize(
+    ("text", "line"),
+    [
+        ("", '"access_control" is missing'),
+        ('access_control = "yes"', '"access_control" must be true or false'),
+        ("+role = 1", 'unknown key "role"; did you mean "roles"?'),
+        ("+store_limit = 5", '"store_limit" must be a text in quotes'),
+        ('+store_limit = "1.5 GB"', '"store_limit" must be a whole number and one of TiB'),
+        ('+store_limit = "0 B"', "the store's limit is from 1 B to 1 TiB"),
+        ('+roles.a = ["x"]', '"a" must be a table, headed [roles."a"]'),
+        ('+roles.a.reed = ["x"]', '[roles.a]: unknown key "reed"; did you mean "read"?'),
+        ('+roles.a.read = "x"', '[roles.a]: "read" must be a list'),
+        ('+roles.a.read = ["x*y"]', "[roles.a]: 'x*y' names no keys"),
+        ('+roles.a.read = [{to = "x"}]', "names no keys"),
+        ('+roles.a.read = [{from = "b", to = "a"}]', "[roles.a]: a range begins before it ends"),
+        ('+roles.root.read = ["x"]', "[roles.root]: a role's name is 1 to 64 ASCII characters without a space"),
+        ('+grants.alice = "root"', '[grants]: "alice" must be a list of texts'),
+        ('+grants.alice = ["clerk"]', "there is no role clerk"),
+        ('+grants.alice = ["a clerk"]', '[grants], "alice": a role\'s name is'),
+        ('+grants."north/a*" = ["root"]', '[grants], "north/a*": a grant is to a client'),
+        ('+grants."owner/alice" = ["root"]', "the clients of owner have no prefix"),
+        ('+quotas."a*".keys = 1', "leave the star out"),
+        ("+quotas.a = {}", '[quotas."a"]: a quota has a size, a number of keys, or both'),
+        ("+quotas.a.keys = -1", '[quotas."a"]: "keys" must be a whole number from 0 up'),
+        ('+quotas.a.size = "9999999 TiB"', "each less than 2^63"),
+        ('+quotas.A.keys = 1\nquotas."%41".keys = 2', "a prefix one quota"),
+    ],
+)
+def test_a_mistake_in_the_file_gets_one_line_that_says_where_and_what(text, line):
+    with pytest.raises(ConfigurationError) as raised:
+        read_policy(tomllib.loads(text.replace("+", "access_control = true\n")), "policy.toml")
+    (told,) = str(raised.value).splitlines()
+    assert told.startswith("policy.toml")
+    assert line in told
+
+
+# --- what an approver reads
+
+
+def test_no_two_rules_read_alike_and_all_read_as_visible_ascii():
+    keys = [b"", b"a", b"a*", b"a%2A", b"a\0", b"a\\x00", b"a\n", b"b", b'a" to "b', b"\xff", b"%FF"]
+    ranges = {(start, end) for start in keys for end in (None, prefix_end(start), start + b"\0", *keys)}
+    rules: list[Rule] = [
+        ("access-control",),
+        *[("role", role) for role in ("r", "may", '"r"')],
+        *[("permit", "r", access, a, b) for access in ACCESSES for a, b in ranges if b is None or a < b],
+        *[("quota", key, *most) for key in keys for most in ((1, None), (None, 1), (1, 1), (1024, 1), (1025, 1))],
+        *[("grant", name, role) for name in ("a", "b", "*", "a/*") for role in "ab"],
+        *[("store-limit", size) for size in (1 << 30, (1 << 30) + 1)],
+    ]
+    changes = [change for rule in rules for change in (PolicyChange(0, (rule,), ()), PolicyChange(0, (), (rule,)))]
+    texts = {" | ".join(describe_command(POLICY, change.encode())) for change in changes}
+    assert len(texts) == len(changes)
+    assert all(text.isascii() and text.isprintable() for text in texts)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        PolicyChange(1, (), (("role", "b"), ("role", "a"))).encode(),
+        PolicyChange(1, (("role", "a"), ("role", "a")), ()).encode(),
+        PolicyChange(True, (), ()).encode(),
+        b"\x93\xcc\x01\x90\x90",
+    ],
+    ids=["another order", "twice", "true", "a longer form"],
+)
+def test_a_change_of_the_policy_has_one_encoding(command):
+    with pytest.raises(OperationRefused, match="no change of the policy"):
+        PolicyChange.decode(command)
+
+
+def test_no_two_changes_of_the_members_read_alike():
+    base = Change(3, card=card("south", "r1"))
+    cards = [
+        None,
+        card("east", "r1"),
+        card("south"),
+        card("south", "new"),
+        card("south", offer("south", "r1", "elsewhere")),
+        card("south", offer("south", "r1")._replace(proof=b"")),
+        card("south", "r1", generations=[0, 1]),
+        card("south", "r1", generations=[1, 0]),
+        card("south", "r1", administrator="thief"),
+    ]
+    changes = [base, replace(base, threshold=2), replace(base, view=1), replace(base, leaves="west")]
+    changes += [replace(base, card=each) for each in cards]
+    assert len({tuple(describe_command(CommandKind.MEMBERS, change.encode())) for change in changes}) == len(changes)
+
+
+def test_an_approver_is_told_of_each_key_and_number_that_a_card_changes():
+    change = Change(2, card=card("south", generations=[1], administrator="thief"))
+    assert effects(change, replace(founded(*FOUR, "centre", threshold=3), epoch=1)) == [
+        "ANOTHER KEY VOTES for south: ask south for the card's fingerprint",
+        "south gets a new CA",
+        "south gives up a CA",
+        "replica 1 of south at r1:1 is removed",
+        "replica 4 gets the number 1",
+        "it takes 2 members to decide, and not 3",
+    ]

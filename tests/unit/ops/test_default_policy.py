@@ -1,0 +1,29 @@
+"""The policy of founders that name none."""
+
+import pytest
+
+from bft.kv import KeyValue
+from bft.kv.encoding import decode_status, encode_lease_new, encode_put, encode_status
+from bft.kv.service import LEASES_PER_TENANT
+from bft.ops.founding import default_policy
+from bft.testing import ServiceHarness
+
+
+@pytest.mark.parametrize("count", [2, 4, 64])
+@pytest.mark.parametrize("length", [1, 32])
+def test_members_that_use_up_their_quotas_and_leases_do_not_fill_the_store(count: int, length: int) -> None:
+    """An empty value that expires takes the most of the store for each byte of the quota."""
+    member, harness = "m" * length, ServiceHarness(KeyValue())
+    policy = default_policy([member, *[f"other-{number}" for number in range(1, count)]])
+    harness._state.set_policy(policy)
+
+    def growth(operation: bytes) -> int:
+        before = decode_status(harness.call(encode_status())).size
+        harness.call(operation, client=f"{member}/".ljust(64, "c"))
+        return decode_status(harness.call(encode_status())).size - before
+
+    growth(encode_lease_new(60))  # the tenant's own records come only once
+    of_lease, of_key = growth(encode_lease_new(60)), growth(encode_put(f"{member}/".encode(), b"", 60))
+    ((used, quota),) = [(used.bytes, limits[0]) for _, used, limits in harness._state.quotas if used.keys]
+    assert quota is not None
+    assert count * (quota // used * of_key + LEASES_PER_TENANT * of_lease) < policy.store_bytes_max

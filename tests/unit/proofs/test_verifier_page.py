@@ -1,0 +1,247 @@
+"""verify.html gives the verdicts that `bft` gives, and explains them: under Node, and in a browser."""
+
+import io
+import json
+import re
+import shutil
+import socket
+import subprocess
+from base64 import b64encode
+from collections.abc import Iterable, Iterator
+from contextlib import redirect_stderr, redirect_stdout
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgpack
+import pytest
+
+import bft.proofs
+from bft.cli.main import run
+from bft.errors import ExitCode
+from bft.protocol.parameters import Parameters
+from bft_crypto.digests import sha256
+from tests.unit.proofs.chromium import Tab, chromium
+from tests.unit.proofs.vectors import Vector, make_vectors, mended
+
+PAGE = Path(bft.proofs.__file__).with_name("verify.html")
+needs_node = pytest.mark.skipif(shutil.which("node") is None, reason="node is not installed")
+
+
+class Verdict(NamedTuple):
+    text: str
+    facts: dict[str, Any] | None  # None: the file is refused
+
+
+def write(vector: Vector, directory: Path) -> list[Path]:
+    directory.mkdir()
+    files = {"proof": vector.proof, "cluster.toml": vector.cluster, "cluster.epochs": vector.epochs}
+    for name, content in files.items():
+        if content is not None:
+            (directory / name).write_bytes(content)
+    return sorted(directory.iterdir())
+
+
+def verify(vector: Vector, directory: Path, *options: str) -> tuple[int, str]:
+    """The exit code and the output of the command that verifies such a file."""
+    write(vector, directory)
+    command = "evidence" if b"bft-evidence" in vector.proof[:14] else "receipt"
+    with redirect_stdout(io.StringIO()) as out, redirect_stderr(io.StringIO()) as err:
+        code = run([command, "verify", str(directory / "proof"), "--cluster", str(directory), *options])
+    return code, out.getvalue() or err.getvalue()
+
+
+def by_bft(vector: Vector, directory: Path) -> Verdict:
+    code, text = verify(vector, directory, "--json")
+    if code != ExitCode.OK:
+        assert code == ExitCode.VERIFICATION, text
+        return Verdict(text, None)
+    found = json.loads(text)
+    if "accused" in found:
+        found |= {"signers": [found["accused"]], "members": [found["member"]]}
+    facts = {name: found.get(name) for name in ("fingerprint", "signers", "members", "retired", "name")}
+    return Verdict(text, facts | {name: str(found.get(name, "")) for name in ("epoch", "time_ns")})
+
+
+def in_node(vectors: Iterable[Vector]) -> dict[str, Any]:
+    files = [[None if file is None else b64encode(file).decode() for file in vector[:3]] for vector in vectors]
+    command = ["node", str(Path(__file__).with_name("page_in_node.js")), str(PAGE)]
+    done = subprocess.run(command, input=json.dumps(files), capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return dict(json.loads(done.stdout))
+
+
+def by_page(vectors: Iterable[Vector]) -> list[Verdict]:
+    return [Verdict(**verdict) for verdict in in_node(vectors)["verdicts"]]
+
+
+def is_expected(vector: Vector, verdict: Verdict) -> bool:
+    if vector.refusal is None:
+        return verdict.facts is not None
+    return verdict.facts is None and re.search(vector.refusal, verdict.text) is not None
+
+
+@pytest.fixture(scope="module")
+def vectors(tmp_path_factory) -> dict[str, Vector]:
+    return make_vectors(tmp_path_factory.mktemp("members"))
+
+
+@pytest.fixture(scope="module")
+def of_bft(vectors, tmp_path_factory) -> dict[str, Verdict]:
+    directory = tmp_path_factory.mktemp("vectors")
+    return {name: by_bft(vector, directory / str(at)) for at, (name, vector) in enumerate(vectors.items())}
+
+
+@pytest.fixture(scope="module")
+def of_page(vectors) -> dict[str, Verdict]:
+    return dict(zip(vectors, by_page(vectors.values()), strict=True))
+
+
+# --- the commands
+
+
+def test_bft_accepts_the_true_files_and_refuses_each_forgery_for_its_reason(vectors, of_bft):
+    assert {name: verdict.text for name, verdict in of_bft.items() if not is_expected(vectors[name], verdict)} == {}
+
+
+@pytest.mark.parametrize(
+    ("name", "members"),
+    [
+        ("after three changes", "vouched for by +north, centre"),
+        ("a value after three changes", "vouched for by +north, centre, east"),
+        ("two commits after three changes", "member +centre"),
+    ],
+)
+def test_bft_names_the_members_of_the_signers_epoch_and_the_first_fingerprint(vectors, tmp_path, name, members):
+    _, text = verify(vectors[name], tmp_path / "files")
+    assert re.search(f"{members}\n +fingerprint +{sha256(vectors[name].cluster)[:20].hex(' ', 2)}\n", text)
+
+
+def test_a_command_writes_the_page(tmp_path):
+    assert run(["receipt", "page", "--out", str(tmp_path / "page.html")]) == ExitCode.OK
+    assert (tmp_path / "page.html").read_bytes() == PAGE.read_bytes()
+
+
+# --- the page's scripts
+
+
+@needs_node
+def test_the_page_finds_the_same_facts_as_bft_and_refuses_for_the_same_reasons(vectors, of_bft, of_page):
+    assert {name: verdict.text for name, verdict in of_page.items() if not is_expected(vectors[name], verdict)} == {}
+    assert {name: each.facts for name, each in of_page.items()} == {name: each.facts for name, each in of_bft.items()}
+
+
+@needs_node
+def test_the_page_says_in_words_what_a_file_proves(vectors, of_page):
+    texts = {name: verdict.text for name, verdict in of_page.items()}
+    assert {name: text for name, text in texts.items() if not all(part in text for part in vectors[name].says)} == {}
+
+
+@needs_node
+def test_a_bad_file_of_the_cluster_gives_no_verdict(vectors):
+    true = vectors["after three known changes"]
+    hidden = true.cluster + b'[service_options]\nnote = """\n[[replica]]\n"""\n'  # a text that looks like a table
+    keys = re.findall(rb'public_key = "(\w+)"', true.cluster)
+    edits = [(keys[0], keys[1]), (keys[0], b"0" * 64), (b"id = 1", b"id = 0"), (b'member = "west"', b'member = "x"')]
+    clusters = [b"\xff", b"cluster = 1", b"threshold = 1\n" + true.cluster, hidden]
+    clusters += [true.cluster.replace(*edit) for edit in edits]
+    bad = [true._replace(cluster=cluster) for cluster in clusters] + [true._replace(epochs=true.epochs[:-1])]
+    headlines = [verdict.text.split()[:3] for verdict in by_page(bad)]
+    assert headlines == [["No", "verdict:", name] for name in ["cluster.toml"] * len(clusters) + ["cluster.epochs"]]
+
+
+@needs_node
+def test_the_page_has_the_protocols_defaults():
+    default = Parameters(n=4)
+    assert in_node([])["defaults"] == {"checkpoint_interval": default.checkpoint_interval, "window": default.window}
+
+
+@needs_node
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["after a member joined", "a long value", "a hidden commit"])
+def test_neither_verifier_accepts_a_file_in_which_a_forger_changed_a_byte(vectors, tmp_path, name):
+    true = vectors[name]
+    content = msgpack.unpackb(true.proof)[2]
+    contents = [content[:at] + bytes([byte ^ 0x80 >> at % 8]) + content[at + 1 :] for at, byte in enumerate(content)][
+        ::3
+    ]
+    changed = [true._replace(proof=mended(true.proof, each)) for each in contents]
+    assert not any(by_bft(vector, tmp_path / str(at)).facts for at, vector in enumerate(changed))
+    assert not any(verdict.facts for verdict in by_page(changed))
+
+
+# --- in a browser
+
+
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory) -> Iterator[Tab]:
+    if shutil.which("chromium") is None:
+        pytest.skip("chromium is not installed")
+    with chromium(tmp_path_factory.mktemp("profile")) as tab:
+        yield tab
+
+
+@pytest.fixture
+def tab(browser: Tab) -> Tab:
+    browser.open(PAGE)
+    return browser
+
+
+def shown(tab: Tab) -> tuple[str, str]:
+    """The tone and the text of the verdict, once there is one."""
+    tone, text = tab.evaluate("""(async () => {
+        const verdict = document.getElementById("verdict");
+        while (!verdict.className) await new Promise((resolve) => setTimeout(resolve, 5));
+        const parts = [...verdict.querySelectorAll("h2, p, dt, dd")];
+        const lines = parts.map((part) => part.innerText + (part.tagName === "DT" ? ": " : "\\n"));
+        return [verdict.className, lines.join("")];
+    })()""")
+    return tone, text
+
+
+@pytest.mark.slow
+def test_a_browser_gives_the_verdict_of_bft_on_every_file_that_is_dropped(vectors, of_bft, tab, tmp_path):
+    for at, (name, vector) in enumerate(vectors.items()):
+        tab.click("#clear")
+        tab.drop("header", *write(vector, tmp_path / str(at)))
+        tone, text = shown(tab)
+        facts = of_bft[name].facts
+        assert tone == ("invalid" if facts is None else "valid"), (name, text)
+        assert is_expected(vector, Verdict(text, facts)), (name, text)
+        proven = () if facts is None else (facts["fingerprint"], *[f"{member} (" for member in facts["members"]])
+        assert [part for part in (*vector.says, *proven) if part not in text] == [], (name, text)
+
+
+@pytest.mark.slow
+def test_files_can_be_chosen_one_by_one_and_a_later_file_changes_the_verdict(vectors, tab, tmp_path):
+    epochs, cluster, proof = write(vectors["retired keys beyond their epoch"], tmp_path / "files")
+    tab.choose("#choose", proof)
+    tab.choose("#choose", cluster)
+    assert shown(tab)[0] == "valid"
+    tab.choose("#choose", epochs)
+    tab.evaluate("reading")
+    assert shown(tab)[0] == "invalid"
+
+
+@pytest.mark.slow
+def test_two_proofs_at_once_get_no_verdict(vectors, tab, tmp_path):
+    _, forged = write(vectors["another name"], tmp_path / "forged")
+    tab.drop("header", forged, *write(vectors["a put"], tmp_path / "true"))
+    assert shown(tab)[1].startswith("No verdict: too many files")
+
+
+@pytest.mark.slow
+def test_hostile_text_never_becomes_html(vectors, tab, tmp_path):
+    cluster, proof = write(vectors["hostile text"], tmp_path / "files")
+    tab.drop("header", cluster, proof.rename(proof.with_name("<img src=x>")))
+    assert "<img src=x" in shown(tab)[1]
+    assert tab.evaluate("document.images.length") == 0
+
+
+@pytest.mark.slow
+def test_the_page_cannot_reach_the_network(tab):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = f"http://127.0.0.1:{server.getsockname()[1]}/"
+        tab.evaluate(f"fetch('{url}', {{mode: 'no-cors', signal: AbortSignal.timeout(2000)}}).catch(() => null)")
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            server.accept()

@@ -1,0 +1,490 @@
+"""True and forged files of one cluster, on which `bft` and verify.html have to agree.
+
+North, south, east and west found the cluster with one replica each.  Centre joins at 128.  South leaves at 256, and
+centre's replica takes number 1.  North replaces its replica's and its administrator's key at 384.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from hashlib import sha512
+from itertools import count
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgpack
+from msgspec import structs
+from nacl import bindings
+
+from bft import kv
+from bft.codec import MessageType, encode_payload
+from bft.codec.auth import KeySigner
+from bft.config import Address, ClusterConfig
+from bft.config.cards import Card, CardReplica
+from bft.config.members import Member
+from bft.config.policy import read_policy
+from bft.core.quorum import Quorums
+from bft.governance.pending_commands import CommandKind, PendingCommand
+from bft.kv.records import next_entry
+from bft.messagepack import pack
+from bft.proofs.changes import Change
+from bft.proofs.envelope import Provenance
+from bft.proofs.epochs import Epochs, make_epoch_proof
+from bft.proofs.evidence import EvidenceFile
+from bft.proofs.receipt import Receipt, Voucher
+from bft.proofs.state_proof import StateProof
+from bft.protocol import messages as m
+from bft.protocol.parameters import SECOND, Parameters
+from bft.service.loader import KEY_VALUE
+from bft.service.results import encode_error, encode_ok
+from bft.state.merkle_proof import prove
+from bft.state.store import application_key
+from bft.state.system_records import SystemRecord
+from bft_crypto import merkle
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.digests import sha256, tagged
+from bft_crypto.keys import PrivateKey
+from bft_crypto.signatures import MemberStatement, sign
+from tests.restored import snapshot_of
+
+FOUNDERS = ("north", "south", "east", "west")
+TIME_NS = 1_800_000_000 * SECOND + 1  # more digits than a JavaScript number has
+PUT = kv.encode_put(b"orders/1042", b"40 t of wheat at 231 EUR")
+STORED = encode_ok(pack(17))
+HOSTILE = '<img src=x onerror="document.title=1">\u202e\n'
+_CLIENT_SEED = b"c" * 32
+_CLIENT = PrivateKey(_CLIENT_SEED)
+_NOWHERE = (Address("127.0.0.1", 1),) * 3
+_A, _B = b"a" * 32, b"b" * 32
+_ORDER = 2**252 + 27742317777372353535851937790883648493
+_NEUTRAL = (1).to_bytes(32, "little")
+_OF_ORDER_TWO = (2**255 - 20).to_bytes(32, "little")
+
+
+class Vector(NamedTuple):
+    """The files that a verifier gets, and the verdict."""
+
+    proof: bytes
+    cluster: bytes
+    epochs: bytes | None
+    refusal: str | None  # a pattern that both verifiers' reasons match; None: the proof holds
+    says: tuple[str, ...]  # parts of the page's text
+
+
+class Consortium:
+    """Has every key that any member ever had."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._keys: dict[bytes, PrivateKey] = {}
+        cards = [self.card(name) for name in FOUNDERS]
+        members = tuple(sorted([card.member for card in cards], key=lambda member: member.name))
+        replicas = tuple(card.replicas[0].entry(number, card.member.name) for number, card in enumerate(cards))
+        first = ClusterConfig("trade-3f9a2c1b", 0, KEY_VALUE, members, replicas, Parameters(n=4), threshold=3)
+        self.toml = first.dump().encode()
+        # As founded, except that north runs replicas 0 and 1.
+        self.lopsided = replace(first, replicas=(replicas[0], replace(replicas[1], member="north"), *replicas[2:]))
+        self.joining = Change(4, card=self.card("centre"))
+        self.epochs = Epochs((first,))
+        for change in (self.joining, Change(3, leaves="south"), Change(3, 1, card=self.card("north"))):
+            self.epochs = self.epochs.extended((self.epoch_proof(self.epochs.current, change),))
+        self.configs = self.epochs.configs
+        self.epochs.save(directory / "known")
+        self.known = (directory / "known").read_bytes()
+
+    def key(self) -> PrivateKey:
+        key = PrivateKey(sha256(b"%d" % len(self._keys)))
+        return self._keys.setdefault(key.public.raw, key)
+
+    def card(self, name: str, *, replicas: Sequence[CardReplica] | None = None) -> Card:
+        """A card on which all keys are new."""
+        administrator = self.key()
+        authority = CertificateAuthority.create(self._directory / administrator.public.hex(), name).public
+        offered = [CardReplica.new(self.key(), name, *_NOWHERE)] if replicas is None else replicas
+        return Card.signed(Member(name, administrator.public.raw, (authority,)), offered, administrator, made_ns=1)
+
+    def sign(self, config: ClusterConfig, statement: Any, *, by: int | None = None) -> m.Authenticated[Any]:
+        key = self._keys[config.replica_keys[statement.replica if by is None else by]]
+        return KeySigner(key, config.domain).sign(statement)
+
+    def certificate(
+        self, config: ClusterConfig, seq: int, root: bytes, signers: Sequence[int] | None = None
+    ) -> m.CheckpointCertificate:
+        chosen = range(Quorums.of(len(config.replicas)).quorum) if signers is None else signers
+        return m.CheckpointCertificate(tuple(self.sign(config, m.Checkpoint(seq, root, each)) for each in chosen))
+
+    def proposal(
+        self, config: ClusterConfig, change: Change, *, approvals: int | None = None, kind=CommandKind.MEMBERS
+    ) -> PendingCommand:
+        proposal = PendingCommand("north", TIME_NS, TIME_NS + SECOND, kind, change.encode())
+        for member in config.members[: config.threshold if approvals is None else approvals]:
+            key = self._keys[member.administrator]
+            proposal.approvals[member.name] = sign(key, config.domain, MemberStatement.APPROVAL, proposal.digest)
+        return proposal
+
+    def epoch_proof(
+        self,
+        config: ClusterConfig,
+        change: Change | PendingCommand | bytes,
+        *,
+        signers: Sequence[int] | None = None,
+        early: int = 0,
+    ) -> bytes:
+        """`change` may be a proposal, or a proposal's record.  `early`: the checkpoint is so far before the end."""
+        proposal = self.proposal(config, change) if isinstance(change, Change) else change
+        end = 128 * (config.epoch + 1) + early
+        record = end.to_bytes(8) + (proposal if isinstance(proposal, bytes) else proposal.encode())
+        state = snapshot_of({SystemRecord.NEXT_EPOCH.tree_key(): record, b"other": b"record"})
+        return make_epoch_proof(self.certificate(config, end - early, state.root, signers), state)
+
+    def receipt(
+        self,
+        epoch: int | Epochs = 0,
+        request: m.Authenticated[m.Request] | None = None,
+        *,
+        results: tuple[bytes, ...] = (STORED,),
+        signers: Sequence[int] = (0, 1),
+        seq: int = 100,
+        name: str = "north/alice",
+    ) -> Receipt:
+        """`epoch` may be other epochs than the cluster's, of which the last one signs."""
+        epochs, config = (epoch, epoch.current) if isinstance(epoch, Epochs) else (self.epochs, self.configs[epoch])
+        request = request or self.request(PUT)
+        client, status = request.message.client, m.ReplyStatus.EXECUTED
+        outcome = m.Outcome(client, 7, 1, request.digest, seq, status, results, name, TIME_NS)
+        root, paths = merkle.all_proofs([_A, _B, outcome.leaf, _A, _B])
+        signed = [self.sign(config, m.BatchResult(0, seq, root, signer)) for signer in signers]
+        vouchers = tuple(Voucher.of((each, 2, 5, paths[2])) for each in signed)
+        provenance = epochs.provenance(config.epoch)
+        return Receipt(provenance, request.payload, request.signature, 0, name, seq, TIME_NS, results, vouchers)
+
+    def request(self, *operations: bytes, epoch: int = 0, kind=m.RequestKind.APPLICATION) -> m.Authenticated[m.Request]:
+        return KeySigner(_CLIENT, self.configs[epoch].domain).sign(
+            m.Request(_CLIENT.public.raw, 7, 1, 0, kind, operations)
+        )
+
+    def state_proof(
+        self, key: bytes, *, epoch: int = 0, seq: int = 128, signers: Sequence[int] | None = None
+    ) -> StateProof:
+        config = self.configs[epoch]
+        certificate = self.certificate(config, seq, STATE.root, signers)
+        proof = StateProof.of(config, certificate, STATE, key, kv.KeyValue().referred_key)
+        return replace(proof, provenance=self.epochs.provenance(epoch))
+
+    def evidence(self, first: Any, second: Any, *, epoch: int = 0) -> EvidenceFile:
+        """Statements that are not signed yet get the signature of the replica that they name."""
+        config = self.configs[epoch]
+        signed = [each if isinstance(each, m.Authenticated) else self.sign(config, each) for each in (first, second)]
+        return EvidenceFile.of(self.epochs.provenance(epoch), m.Evidence(*signed))
+
+    def prepared(self, view: int, seq: int, digest: bytes, backups: Sequence[int] = (2, 3)) -> m.PreparedCertificate:
+        header = self.sign(self.configs[0], m.PrePrepare(view, seq, digest, view % 4))
+        return m.PreparedCertificate(header, tuple(self.sign(self.configs[0], m.Prepare(header, b)) for b in backups))
+
+    def true(self, file: Any, *says: str, knows: bool = False, cluster: bytes | None = None) -> Vector:
+        """`knows`: the verifier has cluster.epochs."""
+        data = file if isinstance(file, bytes) else file.encode()
+        return Vector(data, cluster or self.toml, self.known if knows else None, None, says)
+
+    def forged(self, file: Any, refusal: str, *, knows: bool = False) -> Vector:
+        return self.true(file, "This file proves nothing", knows=knows)._replace(refusal=refusal)
+
+
+_LONG = b"long " * 100
+_CONTENT = {b"k%03d" % i: next_entry(None, 2 << 16, b"value %d" % i, 0, b"") for i in range(0, 400, 2)} | {
+    b"kexpiring": next_entry(None, 3 << 16, b"soon gone", TIME_NS, b"north/alice"),
+    b"kshort": bytes(40),
+    b"klong": next_entry(None, 4 << 16, _LONG, 0, b""),
+    b"v" + (4 << 16).to_bytes(8): _LONG,
+    b"v" + (5 << 16).to_bytes(8): _LONG.upper(),
+}
+_CLOCK = SystemRecord.WALL_CLOCK.tree_key()
+STATE = snapshot_of({application_key(key): value for key, value in _CONTENT.items()} | {_CLOCK: TIME_NS.to_bytes(8)})
+
+Named = Iterator[tuple[str, Vector]]
+
+
+def make_vectors(directory: Path) -> dict[str, Vector]:
+    """All vectors, by what they are."""
+    world = Consortium(directory)
+    parts = (_receipts, _forged_receipts, _signatures, _epochs, _forged_changes, _state_proofs, _evidence, _files)
+    return {name: vector for part in parts for name, vector in part(world)}
+
+
+def mended(file: bytes, content: bytes) -> bytes:
+    """The file with another content, and with the checksum that a forger would compute."""
+    magic, version, _, _ = msgpack.unpackb(file)
+    tag = b"bft-evidence-file-v1" if magic == "bft-evidence" else magic.encode() + b"-v1"
+    return pack((magic, version, content, tagged(tag, content)))
+
+
+def _receipts(w: Consortium) -> Named:
+    def answered(operation: bytes, answer: object) -> Receipt:
+        return w.receipt(0, w.request(operation), results=(encode_ok(msgpack.packb(answer)),))
+
+    asked = 'to set the key "orders/1042" to "40 t of wheat at 231 EUR"'
+    vouched = "north (replica 0) and south (replica 1)"
+    yield "a put", w.true(w.receipt(), "north/alice", asked, "revision 17", "2027-01-15 08:00:00 UTC", vouched)
+    entry = [b"held", 5, 2, 3, None, -9]
+    yield "a get", w.true(answered(kv.encode_get(b"k"), entry), '"held", written in revision 5')
+    yield "a get of nothing", w.true(answered(kv.encode_get(b"\xff"), None), "key 0xff", "no such key")
+    yield "a delete", w.true(answered(kv.encode_delete(b"k"), [True, 6]), "deleted, in revision 6")
+    swap = kv.encode_cas(b"k", None, b"new")
+    yield (
+        "a swap",
+        w.true(answered(swap, [False, 6, entry]), "if the key holds nothing", 'not done: the key held "held"'),
+    )
+    yield "the last opcode", w.true(answered(kv.encode_import_end(4), 4), "import_end with [4]")
+    refused = w.receipt(results=(encode_error("denied", "not your key"),))
+    yield "a refused put", w.true(refused, "refused, and nothing changed: denied: not your key")
+    bundle = w.receipt(0, w.request(kv.encode_get(b"k"), PUT), results=(encode_ok(b"\xc0"), STORED))
+    yield "the second operation", w.true(replace(bundle, position=1), asked)
+    yield "all replicas vouch", w.true(w.receipt(signers=range(4)), "east (replica 2) and west (replica 3)")
+    hostile = w.receipt(0, w.request(kv.encode_put(HOSTILE.encode(), b"")), name=HOSTILE)
+    yield "hostile text", w.true(hostile, '<img src=x onerror="document.title=1">\\u{202e}\\u{a}')
+    own_service = w.toml.replace(KEY_VALUE.encode(), b"bank:Bank")
+    paid = w.receipt(0, w.request(b"pay 5"), results=(encode_ok(b"7"),))
+    yield "another service", w.true(paid, '"pay 5"', '"7"', cluster=own_service)
+    alone = w.lopsided.dump().encode()
+    yield "one member alone", w.true(w.receipt(), "north (replicas 0 and 1)", "only that member's word", cluster=alone)
+
+
+def _forged_receipts(w: Consortium) -> Named:
+    true, other = w.receipt(), w.request(kv.encode_put(b"orders/1042", b"nothing"))
+    first, second = true.vouchers
+    unsigned = "signed no batch"
+    changes: dict[str, tuple[dict[str, Any], str]] = {
+        "too few signers": ({"vouchers": (first,)}, "1 replicas vouch"),
+        "a signer twice": ({"vouchers": (first, first)}, "counted twice"),
+        "signers out of order": ({"vouchers": (second, first)}, "ascending"),
+        "a signer's bad signature": ({"vouchers": (first, replace(second, signature=first.signature))}, "did not sign"),
+        "a signer that is no replica": (
+            {"vouchers": (first, replace(second, payload=pack((0, 1, _A, 4))))},
+            "no replica 4",
+        ),
+        "another path": ({"vouchers": (first, replace(second, sides=second.sides ^ 1))}, unsigned),
+        "sides beyond the path": ({"vouchers": (first, replace(second, sides=second.sides + 8))}, f"{unsigned}|path"),
+        "another name": ({"name": "south/alice"}, unsigned),
+        "another time": ({"time_ns": TIME_NS + 1}, unsigned),
+        "another sequence number": ({"seq": 101}, unsigned),
+        "another result": ({"results": (encode_ok(pack(18)),)}, unsigned),
+        "another operation": ({"request": other.payload}, "not signed by client"),
+        "another signed operation": ({"request": other.payload, "signature": other.signature}, unsigned),
+        "an operation that is not there": ({"position": 1}, "no operation 1"),
+        "another cluster": ({"provenance": Provenance("other", 0)}, "of cluster .other."),
+    }
+    for name, (fields, refusal) in changes.items():
+        yield name, w.forged(replace(true, **fields), refusal)
+    yield "an operation left over", w.forged(replace(w.receipt(0, w.request(PUT, PUT)), position=1), "not executed")
+    yield "more results than operations", w.forged(w.receipt(results=(STORED, STORED)), "more results")
+    yield "a result that is none", w.forged(w.receipt(results=(b"\x02",)), "no service gives")
+    yield "a registration", w.forged(w.receipt(0, w.request(PUT, kind=m.RequestKind.REGISTER)), "of kind")
+    yield "a request from a later epoch", w.forged(w.receipt(0, w.request(PUT, epoch=1)), "not signed by client")
+
+
+def _signatures(w: Consortium) -> Named:
+    """Requests whose signatures satisfy the equation of Ed25519, but not the rules of `bft_crypto.verifier`."""
+    pruned = int.from_bytes(sha512(_CLIENT_SEED).digest()[:32], "little") & (2**254 - 8) | 2**254
+
+    def signed(key: bytes, secret: int, nonce: int) -> m.Authenticated[m.Request] | None:
+        """None if the hash is odd, because a part of order two in the key then spoils the equation."""
+        request = m.Request(key, 7, 1, 0, m.RequestKind.APPLICATION, (PUT,))
+        payload = encode_payload(request)
+        r = bindings.crypto_scalarmult_ed25519_base_noclamp(nonce.to_bytes(32, "little")) if nonce else _NEUTRAL
+        data = w.configs[0].domain.signing_input(MessageType.REQUEST, payload)
+        k = int.from_bytes(sha512(r + key + data).digest(), "little") % _ORDER
+        s = (nonce + k * secret) % _ORDER
+        return None if k % 2 and nonce else m.Authenticated(request, payload, r + s.to_bytes(32, "little"))
+
+    def receipt(key: bytes, secret: int, first_nonce: int = 1) -> Receipt:
+        return w.receipt(0, next(filter(None, (signed(key, secret, nonce) for nonce in count(first_nonce)))))
+
+    public = _CLIENT.public.raw
+    yield "a signature made by hand", w.true(receipt(public, pruned))
+    yield "the neutral element as the key", w.forged(receipt(_NEUTRAL, 0), "the client's key")
+    yield "a key of small order", w.forged(receipt(_OF_ORDER_TWO, 0), "the client's key")
+    mixed = bindings.crypto_core_ed25519_add(public, _OF_ORDER_TWO)
+    yield "a key of mixed order", w.forged(receipt(mixed, pruned), "the client's key")
+    yield "the neutral element as R", w.forged(receipt(public, pruned, 0), "not signed by client")
+    true = w.request(PUT)
+    large = true.signature[:32] + (int.from_bytes(true.signature[32:], "little") + _ORDER).to_bytes(32, "little")
+    yield "S beyond the order", w.forged(w.receipt(0, structs.replace(true, signature=large)), "not signed by client")
+
+
+def _epochs(w: Consortium) -> Named:
+    first, proofs = w.configs[0], w.epochs.proofs
+    latest = w.receipt(3, w.request(PUT, epoch=2), seq=400)
+    story = "centre joined (epoch 1); south left (epoch 2); north changed its card (epoch 3)"
+    yield "after a member joined", w.true(w.receipt(1, signers=(3, 4)), "west (replica 3) and centre (replica 4)")
+    yield "after three changes", w.true(latest, "north (replica 0) and centre (replica 1)", story)
+    yield "after three known changes", w.true(latest, story, knows=True)
+    bare = replace(latest, provenance=Provenance(first.cluster, 3))
+    yield "known changes without proofs", w.true(bare, story, knows=True)
+    yield "unknown changes without proofs", w.forged(bare, "in epoch 3")
+    for name, carried, refusal in (
+        ("the first proof is missing", proofs[1:], "in epoch 3"),
+        ("proofs out of order", (proofs[0], proofs[2], proofs[1]), "replicas signed|did not sign"),
+        ("more proofs than epochs", (*proofs, proofs[2]), "epoch-change proofs"),
+    ):
+        yield name, w.forged(replace(latest, provenance=Provenance(first.cluster, 3, carried)), refusal)
+    yield "old keys in a later epoch", w.forged(replace(w.receipt(), provenance=latest.provenance), "did not sign")
+    yield "retired keys within their epoch", w.true(w.receipt(seq=128), "Retired keys signed this", knows=True)
+    yield "retired keys beyond their epoch", w.forged(w.receipt(seq=129), "that epoch ended at 128", knows=True)
+    yield (
+        "an end that the verifier does not know",
+        w.true(w.receipt(seq=129), "Only the cluster's present cluster.epochs"),
+    )
+    rival = Epochs((first,)).extended((w.epoch_proof(first, Change(1, card=w.card("rival"))),))
+    yield "a conflicting change", w.forged(w.receipt(rival), "conflicts with the known epoch 1", knows=True)
+    same = Epochs((first,)).extended((w.epoch_proof(first, w.joining, signers=(1, 2, 3)),))
+    yield "another quorum's proof of a known change", w.true(w.receipt(same), knows=True)
+
+
+def _forged_changes(w: Consortium) -> Named:
+    """Receipts by the replicas of epoch 1, with a bad proof of that epoch."""
+    first, joining, card = w.configs[0], w.joining, w.card("centre")
+    two, approved = w.proposal(first, joining, approvals=2), w.proposal(first, joining)
+    repeated = msgpack.unpackb(two.encode())
+    repeated[5] += repeated[5]
+    unheld = w.card("centre", replicas=[CardReplica.new(w.key(), "another", *_NOWHERE)])
+    taken = w.card("centre", replicas=[CardReplica.of(first.replicas[1])])
+    many = w.card("centre", replicas=[CardReplica.new(w.key(), "centre", *_NOWHERE) for _ in range(3)])
+    changes: dict[str, tuple[Change | PendingCommand | bytes, str]] = {
+        "too few approvals": (two, "2 members approved the change, and it takes 3"),
+        "an approval twice": (msgpack.packb(repeated), "2 members approved"),
+        "approvals of another change": (replace(approved, command=Change(1).encode()), "0 members approved"),
+        "approvals of another epoch": (w.proposal(replace(first, epoch=1), joining), "0 members approved"),
+        "the newcomer's own approval": (w.proposal(replace(w.configs[1], epoch=0), joining, approvals=3), "2 members"),
+        "an approved policy": (w.proposal(first, joining, kind=CommandKind.POLICY), "no change of the members"),
+        "a card that was changed": (Change(3, card=replace(card, made_ns=2)), "did not sign the card"),
+        "a key that nobody holds": (Change(3, card=unheld), "nothing proves that centre holds"),
+        "another member's key": (Change(3, card=taken), "nothing proves that centre holds"),
+        "a key twice": (Change(3, card=w.card("centre", replicas=card.replicas * 2)), "a key is there twice"),
+        "too many new replicas": (Change(3, card=many), "4 replicas stay"),
+        "a threshold of 0": (Change(0, card=card), "threshold"),
+        "a stranger leaves": (Change(3, leaves="centre"), "is no member"),
+        "a new replica leads": (Change(3, 4, card=card), "cannot lead"),
+    }
+    proofs = {name: (w.epoch_proof(first, change), refusal) for name, (change, refusal) in changes.items()} | {
+        "a change without a quorum": (w.epoch_proof(first, joining, signers=(0, 1)), "it takes 3"),
+        "a change that one replica signs twice": (w.epoch_proof(first, joining, signers=(0, 1, 1)), "distinct"),
+        "a checkpoint before the epoch's end": (w.epoch_proof(first, joining, early=128), "goes on after"),
+    }
+    for name, (proof, refusal) in proofs.items():
+        yield name, w.forged(replace(w.receipt(1), provenance=Provenance(first.cluster, 1, (proof,))), refusal)
+    halved = Provenance(first.cluster, 1, (w.epoch_proof(w.lopsided, Change(3, leaves="north")),))
+    forged = w.forged(replace(w.receipt(1), provenance=halved), "2 of 4 replicas leave")
+    yield "too many replicas leave", forged._replace(cluster=w.lopsided.dump().encode())
+
+
+def _state_proofs(w: Consortium) -> Named:
+    def path_to(key: bytes) -> tuple[bytes, ...]:
+        return prove(STATE, application_key(key))[:-1]
+
+    true, long = w.state_proof(b"k100"), w.state_proof(b"klong")
+    yield "a stored value", w.true(true, '"100"', '"value 100"', "2027-01-15 08:00:00 UTC", "and east (replica 2)")
+    yield "a value with a ttl", w.true(w.state_proof(b"kexpiring"), 'held: "soon gone"')
+    yield "a long value", w.true(long, _LONG.decode())
+    yield "a value after three changes", w.true(w.state_proof(b"k100", epoch=3, seq=384), "centre (replica 1)")
+    yield "nothing between two keys", w.true(w.state_proof(b"k101"), "held: nothing")
+    yield "nothing before all keys", w.true(w.state_proof(b"c"), "The record", "held: nothing")
+    nowhere, absent = "do not lead", prove(STATE, application_key(b"w"))
+    later = prove(snapshot_of({_CLOCK: (2 * TIME_NS).to_bytes(8)}), _CLOCK)
+    elsewhere = w.sign(w.configs[0], m.Checkpoint(128, _A, 2))
+    changes: dict[str, tuple[dict[str, Any], str]] = {
+        "another key": ({"key": b"k102"}, nowhere),
+        "another value": ({"nodes": (*true.nodes[:-1], _CONTENT[b"k102"])}, nowhere),
+        "a value left out": ({"nodes": true.nodes[:-1]}, nowhere),
+        "a key passed over": ({"nodes": path_to(b"k098") + path_to(b"k102")}, nowhere),
+        "keys of other leaves passed over": ({"nodes": path_to(b"k000") + path_to(b"k398")}, nowhere),
+        "neighbours of another key": ({"nodes": path_to(b"k102") + path_to(b"k104")}, nowhere),
+        "a later key as the first": ({"nodes": path_to(b"k102")}, nowhere),
+        "an earlier key as the last": ({"nodes": path_to(b"k098")}, nowhere),
+        "another state's time": ({"clock": later}, nowhere),
+        "checkpoints out of order": ({"checkpoints": true.checkpoints[::-1]}, "ascending"),
+        "a referred record that is absent": ({"referred_key": b"w", "referred_nodes": absent}, "lacks the referred"),
+        "checkpoints that differ": (
+            {"checkpoints": (*true.checkpoints[:2], (elsewhere.payload, elsewhere.signature))},
+            "different checkpoints",
+        ),
+    }
+    for name, (fields, refusal) in changes.items():
+        yield name, w.forged(replace(true, **fields), refusal)
+    other = w.state_proof(b"v" + (5 << 16).to_bytes(8))
+    yield "another long value", w.forged(replace(long, referred_key=other.key, referred_nodes=other.nodes), "no entry")
+    yield "a long value left out", w.forged(replace(long, referred_key=b"", referred_nodes=()), "no entry")
+    yield "a record that is no entry", w.forged(w.state_proof(b"kshort"), "no entry")
+    empty = snapshot_of({})
+    timeless = StateProof.of(w.configs[0], w.certificate(w.configs[0], 128, empty.root), empty, b"k")
+    yield "a state without a time", w.forged(timeless, "no agreed time")
+    yield "a state without a quorum", w.forged(w.state_proof(b"k100", signers=(0, 1)), "it takes 3")
+    yield "a state before its epoch", w.forged(w.state_proof(b"k100", epoch=2), "that epoch began at 256")
+    yield "a state beyond its epoch", w.forged(w.state_proof(b"k100", seq=256), "that epoch ended at 128", knows=True)
+
+
+def _evidence(w: Consortium) -> Named:
+    def left(*prepared: m.PreparedCertificate, view: int = 2, stable=m.GENESIS) -> m.ViewChange:
+        return m.ViewChange(view, stable, prepared, 1)
+
+    first, commit, other = w.configs[0], m.Commit(1, 5, _A, 1), m.Commit(1, 5, _B, 1)
+    one, two = w.prepared(1, 5, _A), w.prepared(1, 5, _B)
+    said = [f"COMMIT: in view 1, sequence number 5 has the batch {digest.hex()}" for digest in (_A, _B)]
+    yield "two commits", w.true(w.evidence(commit, other), "a replica of south is faulty", *said)
+    yield "two commits after three changes", w.true(w.evidence(commit, other, epoch=3), "a replica of centre is faulty")
+    yield "two commits by a retired key", w.true(w.evidence(commit, other), "Retired keys signed this", knows=True)
+    yield "two proposals", w.true(w.evidence(one.header, two.header), "PRE-PREPARE")
+    yield "two prepares", w.true(w.evidence(one.prepares[0], two.prepares[0]), "a replica of east", _B.hex())
+    yield "two checkpoints", w.true(w.evidence(m.Checkpoint(128, _A, 3), m.Checkpoint(128, _B, 3)), "CHECKPOINT")
+    yield "two view changes", w.true(w.evidence(left(), left(one)), "VIEW-CHANGE")
+    yield "a hidden commit", w.true(w.evidence(commit, left()), "hides the batch")
+    yield "a commit hidden behind an older view", w.true(w.evidence(commit, left(w.prepared(0, 5, _A))))
+    yield "a commit hidden behind another batch", w.true(w.evidence(commit, left(two)))
+    innocent = {
+        "the same commit twice": (commit, commit),
+        "commits of two views": (commit, m.Commit(2, 5, _B, 1)),
+        "commits of two sequence numbers": (commit, m.Commit(1, 6, _B, 1)),
+        "a proposal and a commit": (two.header, commit),
+        "view changes of two views": (left(), left(one, view=3)),
+        "a commit that is shown": (commit, left(one)),
+        "a commit that a later view replaced": (commit, left(w.prepared(4, 5, _B), view=5)),
+        "a commit below the checkpoint": (commit, left(stable=w.certificate(first, 128, _A))),
+        "a commit after the view change": (commit, left(view=1)),
+        "a certificate without a quorum": (left(), left(w.prepared(1, 5, _A, (2,)))),
+        "a certificate with the primary's vote": (left(), left(w.prepared(1, 5, _A, (1, 2)))),
+        "a certificate with votes for another batch": (left(), left(m.PreparedCertificate(one.header, two.prepares))),
+        "a checkpoint between two intervals": (left(), left(stable=w.certificate(first, 100, _A))),
+        "a certificate beyond the window": (left(), left(w.prepared(1, 257, _A))),
+    }
+    for name, statements in innocent.items():
+        yield name, w.forged(w.evidence(*statements), "no conflict")
+    yield "commits of two replicas", w.forged(w.evidence(commit, m.Commit(1, 5, _B, 2)), "different signers")
+    yield (
+        "a commit that another replica signed",
+        w.forged(w.evidence(commit, w.sign(first, other, by=2)), "did not sign"),
+    )
+    yield "commits of two epochs", w.forged(w.evidence(commit, w.sign(w.configs[1], other)), "did not sign")
+    yield "a backup's proposals", w.forged(w.evidence(*[m.PrePrepare(0, 5, d, 1) for d in (_A, _B)]), "not the primary")
+
+
+def _files(w: Consortium) -> Named:
+    true = w.receipt().encode()
+    magic, _, content, checksum = msgpack.unpackb(true)
+    malformed = "not a receipt|malformed"
+    yield "an empty file", w.forged(b"", "not a receipt")
+    yield "a file cut short", w.forged(true[:-1], malformed)
+    yield "a file with more", w.forged(true + b"\0", malformed)
+    yield "a flipped bit", w.forged(true[:99] + bytes([true[99] ^ 1]) + true[100:], "damaged or changed")
+    yield "a later format", w.forged(pack((magic, 3, content, checksum)), "format version 3")
+    yield "an array in a longer form", w.forged(mended(true, b"\xdc\x00\x0b" + content[1:]), malformed)
+    fields = msgpack.unpackb(content)
+    yield "a field too many", w.forged(mended(true, pack((*fields, 0))), malformed)
+    yield "a name that is bytes", w.forged(mended(true, pack((*fields[:6], b"north/alice", *fields[7:]))), malformed)
+    yield "a name that is no UTF-8", w.forged(mended(true, content.replace(b"alice", b"\xfflice")), malformed)
+    yield "arrays within arrays", w.forged(mended(true, b"\x91" * 100_000 + b"\0"), malformed)
+    yield "an array that claims to be huge", w.forged(mended(true, b"\xdd\xff\xff\xff\xff"), malformed)
+    role = {"read": ["price", {"from": "a", "to": "m"}], "write": [{"from": "n" * 200, "to": "z"}]}
+    rules = {"roles": {"orders": role}, "grants": {"north/*": ["orders"]}, "quotas": {"order/": {"keys": 5}}}
+    with_policy = replace(w.configs[0], policy=read_policy(rules | {"access_control": True}, "policy")).dump().encode()
+    yield "a cluster file with a policy", w.true(true, cluster=with_policy)
+    by_hand = b"# [[replica]]\r\n" + w.toml.replace(b'"north"', b"'north'").replace(b'"south"', b'"s\\u006futh"')
+    settings = b'\n[protocol] # ours\nwindow = 1_024\n[service_options]\n"a.b" = true\nc = -1\n'
+    yield "a cluster file edited by hand", w.true(true, "north (replica 0) and south", cluster=by_hand + settings)

@@ -54,6 +54,7 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
     the backup. A checkpoint is taken every 128 batches (checkpoint_interval). With --fresh the cluster
     executes requests without effect until the next checkpoint is due.
     """
+    from bft.config import short_id
     from bft.ops.backup import take_backup
 
     began = time.monotonic()
@@ -63,7 +64,8 @@ def take(directory: Path, out: Path, fresh: bool, identity: str, as_json: bool) 
         print_json(found | {"seconds": round(time.monotonic() - began, 3)})
         return
     click.echo(
-        f"{out}: state of {made.cluster} at checkpoint {made.seq}, root {made.root.hex()[:16]}, {made.size} bytes"
+        f"{out}: state of {short_id(made.cluster)} at checkpoint {made.seq}, root {made.root.hex()[:16]}, "
+        f"{made.size} bytes"
     )
 
 
@@ -74,6 +76,7 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 
     Exits with 8 when FILE does not hold a state that a quorum certified.
     """
+    from bft.config import short_id
     from bft.ops.backup import verify_backup
     from bft.proofs.epochs import load_epochs
 
@@ -90,7 +93,10 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
         )
         return
     listed = ", ".join(map(str, signers))
-    click.echo(f"valid: the state of {config.cluster} at checkpoint {certificate.seq}, certified by replicas {listed}")
+    click.echo(
+        f"valid: the state of {short_id(config.cluster)} at checkpoint {certificate.seq}, "
+        f"certified by replicas {listed}"
+    )
 
 
 @click.command(
@@ -132,6 +138,7 @@ def restore(
     All keys and values, the policy and the agreed time are kept. Writes after the backup are lost, so revisions jump
     ahead: a client that resumes from an older revision is told to read again.
     """
+    from bft.config import short_id
     from bft.config.cards import Card
     from bft.ops.backup import restore_alone, restore_together, verify_backup
     from bft.ops.founding import Terms, next_step
@@ -153,8 +160,8 @@ def restore(
         member = old.members[0].name if len(old.members) == 1 else OWNER
         made = restore_alone(found, directory, MemberPlan(name=member, **plan), terms)
     click.echo(
-        f"cluster {made.cluster} in {directory}: {len(made.replicas)} replicas that begin with the state of "
-        f"{old.cluster} at checkpoint {found.certificate.seq}"
+        f"cluster {short_id(made.cluster)} in {directory}: {len(made.replicas)} replicas that begin with the state of "
+        f"{short_id(old.cluster)} at checkpoint {found.certificate.seq}"
     )
     if len(made.members) < len(old.members):
         click.echo("the policy still names the clients of all old members: `bft policy show` prints it")

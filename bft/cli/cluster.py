@@ -82,6 +82,7 @@ def init(
     replica's machine. DIR/ca and DIR/administrator.key stay on this machine. Several organisations use `bft member
     init` and `bft cluster found` instead, so that none holds another's key.
     """
+    from bft.config import short_id
     from bft.governance.policy import Policy
     from bft.ops.founding import Terms, create_cluster, next_step
     from bft.ops.provisioning import MemberPlan
@@ -90,7 +91,7 @@ def init(
     owner = MemberPlan(protection=key_protection(passphrase, token), **plan)
     config = create_cluster(directory, owner, Terms(name=name, service=service, policy=policy))
     n = owner.replicas
-    click.echo(f"cluster {config.cluster} in {directory}: {n} replicas, {(n - 1) // 3} of them may be faulty")
+    click.echo(f"cluster {short_id(config.cluster)} in {directory}: {n} replicas, {(n - 1) // 3} of them may be faulty")
     click.echo(next_step(directory))
 
 
@@ -139,6 +140,7 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
     If some replicas are on other machines, wait only until the replicas in DIR answer. Replicas that already run are
     left alone. Each replica is a process that logs to DIR/replica-N/replica.log.
     """
+    from bft.config import short_id
     from bft.ops.directory import ClusterDirectory
     from bft.ops.lifecycle import NotReady, ReplicaStopped, bring_up, parse_behaviours
 
@@ -155,7 +157,7 @@ def up(directory: Path, replica: int | None, timeout: float, behaviours: tuple[s
         for number in replicas:
             click.echo(f"replica {number} answers")
     else:
-        click.echo(f"cluster {cluster.config.cluster} makes progress")
+        click.echo(f"cluster {short_id(cluster.config.cluster)} makes progress")
 
 
 @cluster.command(

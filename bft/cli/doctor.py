@@ -19,6 +19,7 @@ def doctor(directory: Path, as_json: bool) -> int:
 
     Asks every replica twice, a second apart. Exits with 7 when the cluster makes no progress.
     """
+    from bft.config import short_id
     from bft.ops.diagnosis import diagnose
     from bft.ops.observation import open_present
 
@@ -38,7 +39,7 @@ def doctor(directory: Path, as_json: bool) -> int:
             }
         )
     else:
-        click.echo(f"cluster {cluster.config.cluster} {verdict.summary}")
+        click.echo(f"cluster {short_id(cluster.config.cluster)} {verdict.summary}")
         for finding in findings:
             click.echo(f"  {finding}")
         for note in notes:

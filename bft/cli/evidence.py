@@ -68,6 +68,7 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
 
     Exits with 8 when FILE proves nothing.
     """
+    from bft.config import short_id
     from bft.ops.evidence import describe, verify_file
     from bft.proofs.epochs import load_epochs
 
@@ -81,7 +82,7 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
         return
     places = {"view": found["view"], "sequence number": found["seq"]}
     at = ", ".join(f"{name} {number}" for name, number in places.items() if number is not None)
-    click.echo(f"valid: replica {proof.accused} of {proven.cluster} signed {_what(proof)} for {at}")
+    click.echo(f"valid: replica {proof.accused} of {short_id(proven.cluster)} signed {_what(proof)} for {at}")
     click.echo(f"  one says       {found['first']}")
     click.echo(f"  the other says {found['second']}")
     click.echo(f"  member         {proven.member}")

@@ -82,6 +82,8 @@ def warn_of_retired(signers: Iterable[int]) -> None:
 
 def show_members(config: "ClusterConfig") -> None:
     """Print the members of an epoch, and the fingerprint that the members compare."""
+    from bft.config import short_id
+
     rows = [
         (
             member.name,
@@ -94,7 +96,7 @@ def show_members(config: "ClusterConfig") -> None:
     print_table(("member", "administrator's key", "CA's key", "replicas"), rows)
     n, members = len(config.replicas), len(config.members)
     click.echo(
-        f"cluster {config.cluster}, epoch {config.epoch}: {(n - 1) // 3} of {n} replicas may be faulty, and "
+        f"cluster {short_id(config.cluster)}, epoch {config.epoch}: {(n - 1) // 3} of {n} replicas may be faulty, and "
         f"{config.threshold} of {members} members decide"
     )
     if config.threshold == members > 1:

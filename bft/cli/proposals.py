@@ -78,11 +78,11 @@ def approve(identifiers: tuple[str, ...], *, yes: bool, **where: Any) -> None:
 @click.argument("identifier", metavar="PROPOSAL")
 @admin_options
 def withdraw(identifier: str, **where: Any) -> None:
-    """Withdraw a proposal of your member that still waits for approvals."""
+    """Withdraw a proposal of your member that still waits for approvals, with the administrator's key."""
 
     async def close(own: "Administrator") -> None:
         time_ns, found = await own.admin.proposals()
-        await own.admin.withdraw(_find(identifier, found, time_ns))
+        await own.admin.withdraw(_find(identifier, found, time_ns), own.key)
 
     as_member(where, close)
     click.echo(f"proposal {identifier} is withdrawn")

@@ -40,6 +40,7 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     with 8 when FILE proves nothing.
     """
     from bft.cli.output import print_json
+    from bft.config import short_id
     from bft.proofs.epochs import load_epochs
     from bft.proofs.receipt import Receipt
     from bft.proofs.state_proof import StateProof, is_state_proof
@@ -62,7 +63,9 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
     said = _shown(result.value) if isinstance(result, Ok) else f"error {result.code}: {_plain(result.message)}"
     signers = ", ".join(map(str, verified.signers))
     asked = _operation_text(verified.operation) if config.service == KEY_VALUE else _shown(verified.operation)
-    click.echo(f"valid: replicas {signers} of {verified.cluster} signed this, at least one of them a correct one")
+    click.echo(
+        f"valid: replicas {signers} of {short_id(verified.cluster)} signed this, at least one of them a correct one"
+    )
     click.echo(f"  client           {_plain(verified.name)}, with key {verified.client.hex()}")
     click.echo(f"  asked            {asked}")
     click.echo(f"  and was told     {said}")
@@ -89,6 +92,7 @@ def page(out: Path) -> None:
 
 def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
     from bft.cli.output import print_json
+    from bft.config import short_id
     from bft.kv import decode_entry, stored_key
 
     key, value = proven.key, proven.value
@@ -105,7 +109,9 @@ def _show_stored(proven: "ProvenState", service: str, *, as_json: bool) -> None:
         held = {"key_base64": base64.b64encode(key).decode(), "value_base64": encoded}
         print_json({"valid": True} | fields | held | _vouching(proven))
         return
-    click.echo(f"valid: replicas {', '.join(map(str, proven.signers))} of {proven.cluster} signed this, a quorum")
+    click.echo(
+        f"valid: replicas {', '.join(map(str, proven.signers))} of {short_id(proven.cluster)} signed this, a quorum"
+    )
     click.echo(f"  key             {_cut(_plain(key))}")
     click.echo(f"  held            {'nothing' if value is None else _cut(_plain(value))}")
     click.echo(f"  checkpoint      {proven.seq}, at {_moment(proven.time_ns)} by the cluster's clock")

@@ -14,7 +14,7 @@ from bft.client._discovery import discover
 from bft.client._result import Result
 from bft.client._state_reader import StateReader
 from bft.errors import ApplicationError
-from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, withdrawal_of
 from bft.governance.policy import Policy
 from bft.messagepack import unpack
 from bft.proofs.epochs import Epochs
@@ -100,7 +100,7 @@ class Admin:
         """
         time_ns = unpack(await self._decide("list"))[0]
         new = PendingCommand(self.member, time_ns, time_ns + valid_ns, kind, command)
-        words = "propose", int(kind), command, new.since_ns, new.until_ns, self._sign(new, key)
+        words = "propose", int(kind), command, new.since_ns, new.until_ns, self._sign(new.digest, key)
         return PendingCommand.decode(await self._decide(*words))
 
     async def approve(self, proposal: PendingCommand, key: SigningKey) -> PendingCommand:
@@ -113,19 +113,20 @@ class Admin:
         ...     print(error.code)
         no_proposal
         """
-        return PendingCommand.decode(await self._decide("approve", proposal.digest, self._sign(proposal, key)))
+        return PendingCommand.decode(await self._decide("approve", proposal.digest, self._sign(proposal.digest, key)))
 
-    async def withdraw(self, proposal: PendingCommand) -> PendingCommand:
-        """Close an open proposal of the client's member.
+    async def withdraw(self, proposal: PendingCommand, key: SigningKey) -> PendingCommand:
+        """Close an open proposal of the client's member, with a signature of the administrator's `key`.
 
         >>> unknown = PendingCommand("north", 0, 0, CommandKind.UPGRADE, b"1.2")
         >>> try:
-        ...     await admin.withdraw(unknown)
+        ...     await admin.withdraw(unknown, key)
         ... except bft.ApplicationError as error:
         ...     print(error.code)
         no_proposal
         """
-        return PendingCommand.decode(await self._decide("withdraw", proposal.digest))
+        signature = self._sign(withdrawal_of(proposal.digest), key)
+        return PendingCommand.decode(await self._decide("withdraw", proposal.digest, signature))
 
     async def end_epoch(self, epoch: int) -> None:
         """After a change of members was applied in `epoch`: return when the client is in a later epoch.
@@ -148,8 +149,8 @@ class Admin:
         """All epochs that the client knows, with the proofs that lead from cluster.toml to the present epoch."""
         return self._client._connection.epochs  # noqa: SLF001 (private to this package)
 
-    def _sign(self, proposal: PendingCommand, key: SigningKey) -> bytes:
-        return key.sign(self._client.cluster.domain.signing_input(MemberStatement.APPROVAL, proposal.digest))
+    def _sign(self, digest: bytes, key: SigningKey) -> bytes:
+        return key.sign(self._client.cluster.domain.signing_input(MemberStatement.APPROVAL, digest))
 
     async def _decide(self, *words: str | bytes | int) -> bytes:
         return (await self._request(RequestKind.PROPOSAL, encode_decision(*words))).value

@@ -1,7 +1,7 @@
 """The configuration files of a cluster and of each replica; every problem is a `ConfigurationError` of one line."""
 
 from bft.config.addresses import Address
-from bft.config.cluster import ClusterConfig, load_cluster
+from bft.config.cluster import ClusterConfig, load_cluster, short_id
 from bft.config.members import Member, ReplicaEntry
 from bft.config.replica import Durability, ReplicaConfig, dump_replica, load_replica
 from bft.config.table import read_file
@@ -17,4 +17,5 @@ __all__ = [
     "load_cluster",
     "load_replica",
     "read_file",
+    "short_id",
 ]

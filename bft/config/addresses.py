@@ -4,6 +4,7 @@ import re
 from dataclasses import dataclass
 from typing import Self
 
+_HOST_LENGTH_MAX = 253  # as in DNS; also, no address on a card pushes the rest of a proposal off the screen
 _ADDRESS = re.compile(r"(?:\[(?P<six>[0-9A-Fa-f:.%]+)\]|(?P<host>[^\s:\[\]/@]+)):(?P<port>[0-9]{1,5})")
 
 
@@ -20,7 +21,10 @@ class Address:
         match = _ADDRESS.fullmatch(text)
         if match is None or int(match["port"]) > 65535:
             raise ValueError(f'"{text}" is no address: write it as "host:port"')
-        return cls(match["six"] or match["host"], int(match["port"]))
+        host = match["six"] or match["host"]
+        if len(host) > _HOST_LENGTH_MAX:
+            raise ValueError(f"a host has at most {_HOST_LENGTH_MAX} characters")
+        return cls(host, int(match["port"]))
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"

@@ -1,6 +1,6 @@
 """`cluster.toml`: how a cluster was founded.  All replicas and clients have the same file, which holds no secret.
 
-cluster = "trade-3f9a2c1b"
+cluster = "trade-3f9a2c1b..."      # the id: a name, and 32 digits of a hash of the whole file
 service = "bft.kv:KeyValue"
 threshold = 3                      # so many members approve an admin command
 execution = "1.2"                  # the initial execution versions, if not the first: docs/consensus.md
@@ -29,6 +29,7 @@ history_seconds = 3600
 request_timeout_ms = 2000
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from pathlib import Path
@@ -79,6 +80,11 @@ def _protocol_keys() -> dict[str, str]:
 
 
 _PROTOCOL_KEYS: Final = _protocol_keys()
+
+
+def short_id(cluster: str) -> str:
+    """A cluster's id for people, with 8 digits of the 32.  Only the fingerprint tells two clusters apart safely."""
+    return re.sub(r"(?<=-[0-9a-f]{8})[0-9a-f]{24}$", "", cluster)
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from bft.governance.pending_commands import (
     PendingCommand,
     PendingCommands,
     decode_decision,
+    withdrawal_of,
 )
 from bft.governance.policy import PolicyChange
 from bft.governance.ports import Admission, CertifiedClient, GovernedState
@@ -26,7 +27,7 @@ from bft.governance.revocations import Revocations
 from bft.governance.versions import Versions
 from bft.invariants import invariant
 from bft.messagepack import bytes_of, pack_strict
-from bft.protocol.messages import Request, RequestKind, Seq
+from bft.protocol.messages import Digest, Request, RequestKind, Seq
 from bft.protocol.parameters import Parameters
 from bft.service import DENIED, OperationRefused
 from bft.service.results import encode_error, encode_ok
@@ -35,7 +36,9 @@ from bft_crypto.names import member_of
 _PROPOSED: Final = (CommandKind.POLICY, CommandKind.UPGRADE, CommandKind.MEMBERS)
 _WITHDRAWN: Final = encode_error("withdrawn", "the proposer withdrew the proposal")
 # Work is in bytes of results that would take as long.
-_BYTE_WORK: Final = 64  # to verify and read a byte of a list, a card or a policy
+_BYTE_WORK: Final = 64  # to read a byte of a policy
+_LIST_BYTE_WORK: Final = 192
+_CARD_BYTE_WORK: Final = 512  # a card may have a key to check every 50 bytes
 _SIGNATURE_WORK: Final = 32 << 10
 
 
@@ -101,7 +104,7 @@ class AdminCommands:
     def _revoke(self, encoded: bytes, by: CertifiedClient, at: BatchTime) -> bytes:
         """Take over a list of the client's own member; the answer is that CA's list that counts now."""
         member = member_of(by.name)
-        self._work += _SIGNATURE_WORK + _BYTE_WORK * len(encoded)
+        self._work += _SIGNATURE_WORK + _LIST_BYTE_WORK * len(encoded)
         listed = self._admission.revoked(encoded, member)
         if listed is None:
             raise OperationRefused("no_revocations", f"no CA of {member} signed this list of revoked certificates")
@@ -120,14 +123,15 @@ class AdminCommands:
                 return pack_strict([at.clock_ns, *[proposal.digest for proposal in proposals]])
             case ["show", bytes(digest)]:
                 proposal = proposals.find(digest)
-            case ["withdraw", bytes(digest)]:
+            case ["withdraw", bytes(digest), bytes(signature)]:
                 proposal = proposals.find_open(digest, time_ns=at.clock_ns)
                 if proposal.proposer != member:
                     raise OperationRefused(DENIED, f"only {proposal.proposer} withdraws this proposal")
+                self._verify_signature(withdrawal_of(digest), member, signature)
                 proposals.close(proposal, _WITHDRAWN)
             case ["approve", bytes(digest), bytes(signature)]:
                 proposal = proposals.find_open(digest, time_ns=at.clock_ns)
-                self._verify_approval(proposal, member, signature)
+                self._verify_signature(proposal.digest, member, signature)
                 self._count_approval(proposal, member, signature, at)
             case ["propose", int(kind), bytes(command), int(since_ns), int(until_ns), bytes(signature)]:
                 if kind not in _PROPOSED or len(command) > COMMAND_BYTES_MAX:
@@ -135,7 +139,7 @@ class AdminCommands:
                 if not 0 <= since_ns <= at.clock_ns <= until_ns <= since_ns + VALID_NS_MAX:
                     raise OperationRefused("bad_operation", "a proposal has begun, and is open for 30 days at most")
                 proposal = PendingCommand(member, since_ns, until_ns, CommandKind(kind), command)
-                self._verify_approval(proposal, member, signature)
+                self._verify_signature(proposal.digest, member, signature)
                 self._validate(proposal)
                 proposals.add(proposal, time_ns=at.clock_ns)
                 self._count_approval(proposal, member, signature, at)
@@ -143,23 +147,23 @@ class AdminCommands:
                 raise OperationRefused("bad_operation", "this is no request about proposals")
         return proposal.encode()
 
-    def _verify_approval(self, proposal: PendingCommand, member: str, signature: bytes) -> None:
+    def _verify_signature(self, digest: Digest, member: str, signature: bytes) -> None:
         self._work += _SIGNATURE_WORK
-        if not self._admission.is_approval(member, proposal.digest, signature):
+        if not self._admission.is_approval(member, digest, signature):
             raise OperationRefused(
-                "not_signed", f"the administrator's key that {member} has in this epoch did not sign the proposal"
+                "not_signed", f"the administrator's key that {member} has in this epoch did not sign this"
             )
 
     def _validate(self, proposal: PendingCommand) -> None:
         """Refuse at once a command that is malformed, or is not for the present state."""
         if self.reconfiguration.last_seq is not None:  # so no epoch has two successors
             raise OperationRefused("changing", "a change of members is under way: try again in a moment")
-        self._work += _BYTE_WORK * len(proposal.command)
+        self._work += (_CARD_BYTE_WORK if proposal.kind is CommandKind.MEMBERS else _BYTE_WORK) * len(proposal.command)
         if proposal.kind is CommandKind.POLICY:
             self._state.policy.require_base_of(PolicyChange.decode(proposal.command))
         elif proposal.kind is CommandKind.UPGRADE:
             self._next_versions(proposal.command)
-        elif error := self._admission.change_error(proposal.command):
+        elif error := self._admission.change_error(proposal.command, proposal.proposer):
             raise OperationRefused("bad_change", error)
 
     def _count_approval(self, proposal: PendingCommand, member: str, signature: bytes, at: BatchTime) -> None:
@@ -181,7 +185,7 @@ class AdminCommands:
             records=self._state.records,
         )
         if proposal.kind is CommandKind.MEMBERS:
-            self.proposals.on_epoch_ending(proposal)
+            self.proposals.on_epoch_ending(proposal, time_ns=at.clock_ns)
 
     def _apply(self, proposal: PendingCommand, at: BatchTime) -> None:
         """Raises OperationRefused, and changes nothing, if another command came in between."""

@@ -29,6 +29,7 @@ PER_MEMBER_MAX: Final = 16  # proposals, including closed proposals
 PER_MEMBER_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
 VALID_NS_MAX: Final = 30 * 86_400 * SECOND
 _TAG: Final = b"bft-proposal-v2"
+_WITHDRAWAL_TAG: Final = b"bft-withdrawal-v1"
 _VOID: Final = encode_error("void", "the members or their keys changed before it was approved: propose it again")
 _read_record: Final = typed_reader(tuple[str, int, int, int, bytes, tuple[tuple[str, bytes], ...], bytes])
 
@@ -146,12 +147,17 @@ class PendingCommands:
         proposal.outcome = outcome
         self._write(proposal)
 
-    def on_epoch_ending(self, cause: PendingCommand) -> None:
-        """Close the open proposals, whose approvals count only in this epoch, and forget the other closed ones."""
+    def on_epoch_ending(self, cause: PendingCommand, *, time_ns: int) -> None:
+        """Close the open proposals, whose approvals count only in this epoch, and forget the other closed ones.
+
+        Each member's latest proposal stays while that one or an earlier one could be proposed again, so that `add`
+        refuses them.  Otherwise an id that an approver has reviewed could return, with other effects on other members.
+        """
+        latest = {proposal.proposer: proposal for proposal in self if time_ns <= proposal.since_ns + VALID_NS_MAX}
         for proposal in self:
             if not proposal.outcome:
                 self.close(proposal, _VOID)
-            elif proposal is not cause:
+            elif proposal is not cause and proposal is not latest.get(proposal.proposer):
                 self._remove(proposal)
 
     def upgrade_in(self, request: Request) -> bytes | None:
@@ -176,11 +182,17 @@ class PendingCommands:
         self._records.put(SystemRecord.PENDING_COMMAND, proposal.encode(), proposal.digest)
 
 
+def withdrawal_of(digest: Digest) -> Digest:
+    """What the proposer's administrator signs to withdraw the proposal; otherwise the thief of a CA could withdraw."""
+    return tagged(_WITHDRAWAL_TAG, digest)
+
+
 def encode_decision(*words: str | bytes | int) -> bytes:
     """Return a request about proposals; the session names the member.
 
-    ("propose", kind, command, since_ns, until_ns, signature), ("approve", digest, signature), ("withdraw", digest) and
-    ("show", digest) are answered with the proposal's record.  ("list",) is answered with [agreed time, digest, ...].
+    ("propose", kind, command, since_ns, until_ns, signature), ("approve", digest, signature), ("withdraw", digest,
+    signature) and ("show", digest) are answered with the proposal's record.  ("list",) is answered with [agreed time,
+    digest, ...].
     """
     return pack_strict(words)
 

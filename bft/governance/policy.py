@@ -79,6 +79,7 @@ class Policy:
         self.roles: Final[dict[str, list[tuple[Range, str]]]] = {role: [] for (role,) in of_kind["role"]}
         self.holders: Final[dict[str, list[str]]] = {}  # the roles of each name
         self._grants: dict[str, Grants] = {}
+        self._of_roles: dict[frozenset[str], Grants] = {}  # shared, because a member issues any number of names
         for role, access, start, end in of_kind["permit"]:
             self._permissions(role).append(((start, end), access))
         for name, role in of_kind["grant"]:
@@ -108,11 +109,14 @@ class Policy:
             return None
         grants = self._grants.get(name)
         if grants is None:
-            roles = self._roles_of(name)
-            permissions = [permission for role in sorted(roles) for permission in self.roles.get(role, ())]
             if len(self._grants) >= _GRANTS_MAX:
                 self._grants.clear()
-            grants = self._grants[name] = Grants(name, roles, permissions)
+                self._of_roles.clear()
+            roles = self._roles_of(name)
+            if roles not in self._of_roles:
+                permissions = [permission for role in sorted(roles) for permission in self.roles.get(role, ())]
+                self._of_roles[roles] = Grants(name, roles, permissions)
+            grants = self._grants[name] = self._of_roles[roles]._given_to(name)  # noqa: SLF001 (not for a service)
         return grants
 
     def visible_to(self, name: str) -> "Policy":

@@ -46,11 +46,11 @@ class Admission(Protocol):
         ...
 
     def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
-        """Whether the member's administrator signed the proposal's digest, in this epoch."""
+        """Whether the member's administrator signed the digest of a proposal or of a withdrawal, in this epoch."""
         ...
 
-    def change_error(self, command: bytes) -> str | None:
-        """Why ``command`` is no possible change of the members; the same text on every replica."""
+    def change_error(self, command: bytes, proposer: str) -> str | None:
+        """Why ``command`` is no change of the members that the member can propose; the same text on every replica."""
         ...
 
 

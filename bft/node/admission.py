@@ -43,9 +43,11 @@ class CertificateAdmission:
     def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
         return is_approval(self._cluster, member, digest, signature)
 
-    def change_error(self, command: bytes) -> str | None:
+    def change_error(self, command: bytes, proposer: str) -> str | None:
         try:
-            Change.decode(command).apply(self._cluster)
+            change = Change.decode(command)
+            change.apply(self._cluster)
+            change.validate_proposer(proposer, self._cluster)
         except InvalidMessage as error:
             return str(error)
         return None

@@ -70,7 +70,7 @@ def _about_members(change: Change) -> list[str]:
 
 
 def describe_card(card: Card) -> list[str]:
-    """Everything on a card but the signatures."""
+    """Everything on a card but the date and the signatures, which the fingerprint covers."""
     lines = [f"card {card.fingerprint}", f"administrator's key {card.member.administrator.hex()}"]
     lines += [f"CA's key {authority.public_raw.hex()}" for authority in card.member.authorities]
     for replica in card.replicas:

@@ -37,7 +37,8 @@ from bft_crypto.ca import read_public
 from bft_crypto.digests import tagged
 from bft_crypto.names import OWNER, is_name, prefix_of
 
-_NAME_MAX: Final = 48  # leaves space for the digest
+_NAME_MAX: Final = 30  # with the digest, the cluster's id is a label of Kubernetes
+_DIGEST_BYTES: Final = 16  # a founder that could repeat an earlier cluster's id could replay that cluster's approvals
 # Of each member by default.  The store's limit also counts records that no quota counts: a second record for each key
 # that expires, and 25 MB of leases.  So a member can take a little over twice its quota, and the share leaves room.
 _QUOTA_BYTES: Final = 200 << 20
@@ -212,7 +213,8 @@ def configuration(cards: Sequence[Card], terms: Terms) -> ClusterConfig:
         genesis_root=genesis.root if genesis else None,
     )
     # Replicas that were founded with different files then refuse each other, and sign in different domains.
-    return replace(config, cluster=f"{name}-{tagged(b'bft-cluster-v1', config.dump().encode()).hex()[:8]}")
+    digest = tagged(b"bft-cluster-v1", config.dump().encode())
+    return replace(config, cluster=f"{name}-{digest[:_DIGEST_BYTES].hex()}")
 
 
 def default_policy(members: Sequence[str]) -> Policy:

@@ -188,7 +188,7 @@ class OwnReplicas:
             return False
         for proposal in await self._own.own_proposals(CommandKind.MEMBERS):
             if (card := Change.decode(proposal.command).card) is not None and joining.offer in card.replicas:
-                await self._own.admin.withdraw(proposal)
+                await self._own.admin.withdraw(proposal, self._own.key)
         await self._set_aside(joining.offer.public_key)
         (self._directory / _JOINING).unlink()
         return True

@@ -81,6 +81,19 @@ class Change:
             genesis_root=None,
         )
 
+    def validate_proposer(self, proposer: str, config: ClusterConfig) -> None:
+        """Only a member itself proposes a card with its present administrator's key.  Raises InvalidMessage.
+
+        Cards are public and never expire.  Otherwise west could propose south's first card, which south truly signed,
+        and so bring back a stolen CA.  Anybody can make a card with another key, so approvers ask about such a card.
+        """
+        if self.card is None or (member := config.member(self.card.member.name)) is None:
+            return
+        if member.administrator == self.card.member.administrator and member.name != proposer:
+            raise InvalidMessage(
+                f"this may be an old card of {member.name}: {member.name} proposes it, or makes a card with new keys"
+            )
+
     def replicas_after(self, config: ClusterConfig) -> tuple[ReplicaEntry, ...]:
         """A new replica takes the lowest free number, and the last replica a number that stays free.
 

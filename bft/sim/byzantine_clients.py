@@ -15,7 +15,7 @@ from random import Random
 from typing import Protocol
 
 from bft import kv
-from bft.governance.pending_commands import CommandKind, PendingCommand, decode_decision, encode_decision
+from bft.governance.pending_commands import CommandKind, PendingCommand, decode_decision
 from bft.governance.policy import PolicyChange
 from bft.protocol.messages import Authenticated, ClientKey, ReplicaId, Request, RequestKind, SessionId
 from bft.sim.behaviours.base import MS
@@ -241,7 +241,7 @@ def _copy_approvals(context: ClientContext) -> Strike:
                 digest = words[1]
         if context.number % 3 == 0:
             return _in_session(context, RequestKind.PROPOSAL, context.members.approve(HOSTILE, digest))
-        operations.append(encode_decision("withdraw", digest))
+        operations.append(context.members.withdraw(HOSTILE, digest))
     return _in_session(context, RequestKind.PROPOSAL, context.random.choice(operations)) if operations else []
 
 

@@ -11,7 +11,7 @@ import random
 from collections import defaultdict
 from typing import Final
 
-from bft.governance.pending_commands import VALID_NS_MAX, CommandKind, PendingCommand, encode_decision
+from bft.governance.pending_commands import VALID_NS_MAX, CommandKind, PendingCommand, encode_decision, withdrawal_of
 from bft.governance.policy import Policy, Rule
 from bft.protocol.messages import ClientKey, Digest, Seq
 from bft.service import OperationRefused
@@ -94,6 +94,10 @@ class Members:
     def approve(self, member: str, digest: Digest) -> bytes:
         """The operation."""
         return encode_decision("approve", digest, self._sign(member, digest))
+
+    def withdraw(self, member: str, digest: Digest) -> bytes:
+        """The operation."""
+        return encode_decision("withdraw", digest, self._sign(member, withdrawal_of(digest)))
 
     def _sign(self, member: str, digest: Digest) -> bytes:
         self._signers[digest][self.begun].add(member)

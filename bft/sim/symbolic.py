@@ -270,7 +270,7 @@ class SymbolicAdmission:
         is_member = symbolic_authority(member) in self._members
         return is_member and signature == symbolic_approval(digest, member, begun=self._begun)
 
-    def change_error(self, command: bytes) -> str | None:
+    def change_error(self, command: bytes, proposer: str) -> str | None:
         return None if command.startswith(symbolic_change(self._begun)) else "this is no change of the members"
 
 

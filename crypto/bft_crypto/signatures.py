@@ -23,7 +23,7 @@ class MemberStatement(IntEnum):
 
     POSSESSION = 252  # by a replica's key: the member holds the key
     CARD = 253  # by the administrator's key
-    APPROVAL = 254  # by the administrator's key: of a proposal's digest
+    APPROVAL = 254  # by the administrator's key: of the digest of a proposal, or of a withdrawal
 
 
 @dataclass(frozen=True, slots=True)

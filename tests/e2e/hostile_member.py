@@ -136,9 +136,9 @@ class HostileMember:
                             await own.admin.approve(proposal, open_key(held / ADMINISTRATOR_KEY))
                 theirs = await victim.propose(CommandKind.MEMBERS, Change(3, 0, self.own.name).encode())
                 with pytest.raises(bft.ApplicationError, match="withdraws"):
-                    await own.admin.withdraw(theirs)
-                await victim.admin.withdraw(theirs)
-                await asyncio.gather(*map(own.admin.withdraw, proposals))  # all are still open
+                    await own.admin.withdraw(theirs, own.key)
+                await victim.admin.withdraw(theirs, victim.key)
+                await asyncio.gather(*[own.admin.withdraw(each, own.key) for each in proposals])  # all are still open
                 assert (victim.cluster.epoch, await victim.admin.policy()) == (epoch, policy)
 
         asyncio.run(attempt())

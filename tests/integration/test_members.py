@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -14,6 +15,7 @@ import bft
 from bft.client.admin import discover
 from bft.config import ClusterConfig
 from bft.config.cards import CardReplica
+from bft.core.replica import Replica
 from bft.governance.pending_commands import CommandKind
 from bft.kv import encode_put
 from bft.messagepack import pack
@@ -121,10 +123,10 @@ async def test_discovery_does_not_wait_for_a_silent_replica_once_a_quorum_is_in_
 
 
 @asynccontextmanager
-async def serving(directory: Path, *replicas: int) -> AsyncIterator[None]:
+async def serving(directory: Path, *replicas: int, **options: Any) -> AsyncIterator[None]:
     """Replicas that go from epoch to epoch, as their processes would."""
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(serve(replica_config(directory, replica))) for replica in replicas]
+        tasks = [group.create_task(serve(replica_config(directory, replica), **options)) for replica in replicas]
         yield
         for task in tasks:
             task.cancel()
@@ -154,3 +156,35 @@ async def test_a_renumbered_replica_goes_on_restarts_and_keeps_its_data(tmp_path
     async with serving(tmp_path, 0, 3), bft.connect(west, identity="test", timeout=60) as client:
         await client.put(b"later", b"4")
         assert [key async for key, _ in client.scan()] == [b"after", b"before", b"between", b"later"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("disk", ["empty", "old copy"])
+async def test_a_renumbered_replica_that_lost_its_votes_signs_nothing_until_they_no_longer_matter(tmp_path, disk):
+    """Replica 3 becomes replica 1, and votes.  Then it starts with files that know only the number 3."""
+    make_cluster(tmp_path, members=FOUR, threshold=2, checkpoint_interval=4, window=8)
+    data, copy, cores = replica_config(tmp_path, 3).data, tmp_path / "copy", []
+
+    def make_replica(**parts: Any) -> Replica:
+        cores.append(Replica(**parts))
+        return cores[-1]
+
+    async with serving(tmp_path, 0, 1, 2), bft.connect(tmp_path / "west", identity="test", timeout=60) as client:
+        async with serving(tmp_path, 3, make_replica=make_replica):
+            await client.put(b"before", b"1")
+            await until(lambda: cores[-1].last_executed >= 2)
+        shutil.copytree(data, copy)
+        async with serving(tmp_path, 3, make_replica=make_replica):
+            await decide(tmp_path, CommandKind.MEMBERS, Change(2, leaves="north").encode(), ("east", "south"))
+            await until(lambda: client.cluster.epoch == 1 and cores[-1].id == 1 and not cores[-1].recovery_state)
+            last = max([(await client.call(encode_put(b"between", b"2"))).seq for _ in range(8)])
+            await until(lambda: cores[-1].last_executed >= last)
+        shutil.rmtree(data)
+        if disk == "old copy":
+            copy.rename(data)
+        cores.clear()
+        async with serving(tmp_path, 3, make_replica=make_replica):
+            await until(lambda: bool(cores) and cores[-1].id == 1 and cores[-1].is_amnesiac)
+            await until(lambda: not cores[-1].recovery_state)
+            assert cores[-1].stable.seq > last
+            assert cores[-1].view > 0

@@ -475,7 +475,7 @@ MUTANTS = (
     Mutant(
         "members: an impossible change ends the epoch",
         _ADMIN_COMMANDS,
-        "elif error := self._admission.change_error(proposal.command):",
+        "elif error := self._admission.change_error(proposal.command, proposal.proposer):",
         "elif error := None:",
     ),
     Mutant(
@@ -508,13 +508,13 @@ MUTANTS = (
     Mutant(
         "members: an approval is not verified",
         _ADMIN_COMMANDS,
-        "self._verify_approval(proposal, member, signature)\n                self._count_approval(",
+        "self._verify_signature(proposal.digest, member, signature)\n                self._count_approval(",
         "self._count_approval(",
     ),
     Mutant(
         "members: a proposer's signature is not verified",
         _ADMIN_COMMANDS,
-        "self._verify_approval(proposal, member, signature)\n                self._validate(",
+        "self._verify_signature(proposal.digest, member, signature)\n                self._validate(",
         "self._validate(",
     ),
     Mutant(
@@ -528,6 +528,18 @@ MUTANTS = (
         _ADMIN_COMMANDS,
         "if proposal.proposer != member:",
         "if False:",
+    ),
+    Mutant(
+        "members: the thief of a CA withdraws a proposal",
+        _ADMIN_COMMANDS,
+        "self._verify_signature(withdrawal_of(digest), member, signature)",
+        "pass",
+    ),
+    Mutant(
+        "members: an id returns in a later epoch",
+        _PENDING_COMMANDS,
+        " and proposal is not latest.get(proposal.proposer):",
+        ":",
     ),
     Mutant(
         "members: all members share one capacity for proposals",

@@ -139,8 +139,9 @@ function tellNews(now) {
 }
 
 function show(now) {
-  document.title = `${colourOf(now) === "good" ? "" : "⚠ "}${now.cluster}`;
-  byId("cluster").textContent = now.cluster;
+  const shortId = now.cluster.replace(/(-[0-9a-f]{8})[0-9a-f]{24}$/, "$1");
+  document.title = `${colourOf(now) === "good" ? "" : "⚠ "}${shortId}`;
+  byId("cluster").textContent = shortId;
   byId("size").textContent = `epoch ${now.epoch} · ${now.n} replicas, of which ${weak(now) - 1} may be faulty`;
   byId("verdict").textContent = verdict(now);
   byId("verdict").className = colourOf(now);

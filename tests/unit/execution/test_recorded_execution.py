@@ -68,7 +68,7 @@ class Authority:
     def is_approval(self, member: str, digest: Digest, signature: bytes) -> bool:
         return signature == member.encode()
 
-    def change_error(self, command: bytes) -> str | None:
+    def change_error(self, command: bytes, proposer: str) -> str | None:
         return None if command else "no change"
 
 
@@ -320,7 +320,8 @@ def _proposals(script: Script) -> Iterator[str]:
     for part in (flood[:8], flood[8:]):
         yield batch("too many proposals", *[request for request, _ in part])
     _, digest = flood[0]
-    yield batch("withdrawals", *[decide(name, "withdraw", digest) for name in ("north/admin", "admin", "admin")])
+    signers = ("north/admin", b"north"), ("admin", b"north"), ("admin", b"owner"), ("admin", b"owner")
+    yield batch("withdrawals", *[decide(name, "withdraw", digest, signature) for name, signature in signers])
     yield batch("a forged approval", decide("north/admin", "approve", flood[1][1], b"owner"), decide("admin", "list"))
     yield batch("a late approval", decide("north/admin", "approve", flood[1][1], b"north"), wait_s=61)
     changes = [

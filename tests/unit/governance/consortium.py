@@ -21,7 +21,7 @@ from bft.config.members import Member
 from bft.core.ports import ExecutedBatch
 from bft.execution.executor import BatchExecutor
 from bft.execution.replicated_state import ReplicatedState
-from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision
+from bft.governance.pending_commands import CommandKind, PendingCommand, encode_decision, withdrawal_of
 from bft.governance.policy import Policy, Rule
 from bft.governance.reconfiguration import SEQ
 from bft.kv import KeyValue
@@ -118,6 +118,10 @@ def founded(*operators: str, threshold: int = 1) -> ClusterConfig:
 
 def approval(key: str, proposal: PendingCommand, domain: Domain) -> bytes:
     return sign(key_of(key), domain, MemberStatement.APPROVAL, proposal.digest)
+
+
+def withdrawal(key: str, proposal: PendingCommand, domain: Domain) -> bytes:
+    return sign(key_of(key), domain, MemberStatement.APPROVAL, withdrawal_of(proposal.digest))
 
 
 def approved(command: bytes, domain: Domain, *members: str, kind: CommandKind = CommandKind.MEMBERS) -> PendingCommand:
@@ -224,9 +228,13 @@ class Cluster:
     def approve(self, member: str, proposal: PendingCommand, key: str | None = None) -> PendingCommand | Error:
         return self.decide(member, "approve", proposal.digest, approval(key or member, proposal, self.config.domain))
 
-    def agree(self, kind: CommandKind, command: bytes) -> PendingCommand | Error:
-        """The first members by name propose and approve, as many as the threshold demands."""
-        first, *others = [member.name for member in self.config.members[: self.config.threshold]]
+    def withdraw(self, member: str, proposal: PendingCommand, key: str | None = None) -> PendingCommand | Error:
+        return self.decide(member, "withdraw", proposal.digest, withdrawal(key or member, proposal, self.config.domain))
+
+    def agree(self, kind: CommandKind, command: bytes, *, by: str = "") -> PendingCommand | Error:
+        """The member `by` and the first members by name propose and approve, as many as the threshold demands."""
+        names = sorted([member.name for member in self.config.members], key=lambda name: name != by)
+        first, *others = names[: self.config.threshold]
         proposal = self.submit(self.draft(first, kind, command))
         for member in others:
             if isinstance(proposal, PendingCommand):
@@ -240,9 +248,9 @@ class Cluster:
     def change_policy(self, *added: Rule, removed: Sequence[Rule] = ()) -> None:
         assert code(self.agree(CommandKind.POLICY, self.policy_change(*added, removed=removed))) == ""
 
-    def change_members(self, change: Change) -> None:
+    def change_members(self, change: Change, *, by: str = "") -> None:
         """Agree on the change, and go on in the next epoch."""
-        assert code(self.agree(CommandKind.MEMBERS, change.encode())) == ""
+        assert code(self.agree(CommandKind.MEMBERS, change.encode(), by=by)) == ""
         self.next_epoch()
 
     # --- other replicas and epochs

@@ -35,6 +35,7 @@ from tests.unit.governance.consortium import (
     code,
     key_of,
     revocations,
+    withdrawal,
 )
 
 POLICY, UPGRADE, MEMBERS = CommandKind.POLICY, CommandKind.UPGRADE, CommandKind.MEMBERS
@@ -114,7 +115,7 @@ def test_a_plain_client_is_refused_even_with_the_administrators_signature(cluste
     for words in (
         ("list",),
         ("show", proposal.digest),
-        ("withdraw", proposal.digest),
+        ("withdraw", proposal.digest, withdrawal("north", proposal, cluster.config.domain)),
         ("approve", proposal.digest, proposal.approvals["north"]),
         cluster.proposing(cluster.draft("north", POLICY, ADD_ROLE)),
     ):
@@ -158,18 +159,32 @@ def test_a_late_approval_does_not_count(cluster):
 
 def test_only_the_proposer_withdraws(cluster):
     proposal = cluster.propose("north", POLICY, ADD_ROLE)
-    assert code(cluster.decide("south", "withdraw", proposal.digest)) == "permission_denied"
-    assert code(cluster.decide("north", "withdraw", proposal.digest)) == "withdrawn"
+    assert code(cluster.withdraw("south", proposal)) == "permission_denied"
+    assert code(cluster.withdraw("north", proposal)) == "withdrawn"
     assert code(cluster.approve("south", proposal)) == "proposal_over"
+
+
+def test_a_thief_of_a_ca_does_not_withdraw_the_proposal_that_replaces_the_ca(cluster):
+    """The thief has an admin certificate, and has seen north's approval and the withdrawal of another proposal."""
+    other = cluster.propose("north", POLICY, ADD_ROLE)
+    proposal = cluster.propose("north", MEMBERS, Change(3, card=card("north", "r0", generations=[1])).encode())
+    for signature in (
+        withdrawal("north/admin", proposal, cluster.config.domain),
+        withdrawal("north", other, cluster.config.domain),
+        withdrawal("north", proposal, Domain("other", 0)),
+        proposal.approvals["north"],
+    ):
+        assert code(cluster.decide("north", "withdraw", proposal.digest, signature)) == "not_signed"
+    assert code(cluster.approve("south", proposal)) == "open"
 
 
 def test_a_withdrawn_proposal_does_not_come_back_by_a_replay_even_after_its_eviction(cluster):
     """Otherwise the approvals that the proposal had could be replayed too."""
     withdrawn = cluster.propose("north", POLICY, ADD_ROLE)
-    cluster.decide("north", "withdraw", withdrawn.digest)
+    cluster.withdraw("north", withdrawn)
     assert code(cluster.submit(withdrawn)) == "overtaken"
     for _ in range(PER_MEMBER_MAX):
-        cluster.decide("north", "withdraw", cluster.propose("north", POLICY, ADD_ROLE).digest)
+        cluster.withdraw("north", cluster.propose("north", POLICY, ADD_ROLE))
     cluster.take_in()
     assert withdrawn.digest not in listed(cluster)
     assert code(cluster.submit(withdrawn)) == "overtaken"
@@ -193,7 +208,8 @@ def test_an_approval_counts_in_one_epoch_of_one_cluster(cluster, domain):
 def test_a_proposal_that_the_end_of_its_epoch_removed_does_not_come_back_by_a_replay(cluster):
     withdrawn = cluster.propose("west", POLICY, ADD_ROLE)
     replay = cluster.proposing(withdrawn)
-    cluster.decide("west", "withdraw", withdrawn.digest)
+    cluster.withdraw("west", withdrawn)
+    cluster.propose("west", POLICY, ADD_ROLE)
     for member in FOUR:
         cluster.register(f"{member}/admin")
     while cluster.executor.last_executed % 8:
@@ -205,7 +221,30 @@ def test_a_proposal_that_the_end_of_its_epoch_removed_does_not_come_back_by_a_re
     assert code(cluster.decide("west", *replay)) == "not_signed"
 
 
+def test_an_id_that_somebody_reviewed_does_not_return_in_a_later_epoch_with_other_effects(cluster):
+    """When west's proposal was reviewed, the proposal left the threshold as it was."""
+    reviewed = cluster.propose("west", MEMBERS, NOTHING_NEW.encode())
+    cluster.withdraw("west", reviewed)
+    for threshold in (2, 4):
+        cluster.change_members(Change(threshold))
+        assert code(cluster.submit(reviewed)) == "overtaken"
+
+
+def test_the_end_of_an_epoch_forgets_the_proposals_that_are_too_old_to_return(cluster):
+    old = cluster.withdraw("west", cluster.propose("west", POLICY, ADD_ROLE))
+    cluster.now_ns += VALID_NS_MAX
+    cluster.execute()
+    cluster.change_members(NOTHING_NEW)
+    assert old.digest not in listed(cluster)
+
+
 # --- changes of members
+
+
+def test_no_member_brings_back_the_stolen_ca_of_another_member_with_an_old_card(cluster):
+    cluster.change_members(Change(3, card=card("south", "r1", generations=[1])), by="south")
+    refusal = cluster.submit(cluster.draft("west", MEMBERS, Change(3, card=card("south", "r1")).encode()))
+    assert (code(refusal), "old card of south" in refusal.message) == ("bad_change", True)
 
 
 def test_a_lower_threshold_finds_no_proposal_that_waits_for_one_approval_less(cluster):
@@ -248,10 +287,10 @@ def test_a_member_that_left_has_no_session_and_a_member_that_joined_has_a_vote(c
 
 def test_while_a_member_has_two_cas_both_count_and_then_only_the_sessions_of_the_old_ca_end(cluster):
     cluster.register("west/old")
-    cluster.change_members(Change(3, card=card("west", "r3", generations=[0, 1])))
+    cluster.change_members(Change(3, card=card("west", "r3", generations=[0, 1])), by="west")
     assert cluster.register("west/new", certificate("west/new", 1))
     assert code(cluster.call("west/old", encode_get(b"k"))) == ""
-    cluster.change_members(Change(3, card=card("west", "r3", generations=[1])))
+    cluster.change_members(Change(3, card=card("west", "r3", generations=[1])), by="west")
     assert [code(cluster.call(name, encode_get(b"k"))) for name in ("west/old", "west/new")] == ["UNKNOWN_SESSION", ""]
 
 
@@ -269,7 +308,7 @@ def test_a_member_fills_only_its_own_capacity(cluster, command, most):
     first, *_ = [cluster.propose("north", POLICY, command) for _ in range(most)]
     assert code(cluster.submit(cluster.draft("north", POLICY, command))) == "too_many_proposals"
     cluster.propose("south", POLICY, command)
-    cluster.decide("north", "withdraw", first.digest)
+    cluster.withdraw("north", first)
     cluster.propose("north", POLICY, command)
     assert len(list(cluster.state.records.items(SystemRecord.PENDING_COMMAND))) == most + 1
 
@@ -293,6 +332,18 @@ def test_a_long_command_is_charged_to_its_member_even_if_it_is_refused(cluster, 
     ((tenant, surplus),) = cluster.execute(request).surpluses
     assert tenant == "north/"
     assert surplus > SMALL
+
+
+def test_a_batch_executes_only_one_of_the_longest_lists(cluster):
+    lists = [cluster.request("north/alice", bytes(100 << 10), kind=RequestKind.REVOKE) for _ in range(2)]
+    assert len(cluster.execute(*lists).outcomes) == 1
+
+
+def test_a_batch_executes_only_two_of_the_longest_cards(cluster):
+    """Each has hundreds of keys to check."""
+    decision = encode_decision(*cluster.proposing(cluster.draft("north", MEMBERS, bytes(24 << 10))))
+    cards = [cluster.request("north/admin", decision, kind=RequestKind.PROPOSAL) for _ in range(3)]
+    assert len(cluster.execute(*cards).outcomes) <= 2
 
 
 def test_a_small_change_of_a_long_policy_is_charged_for_the_policy(cluster):

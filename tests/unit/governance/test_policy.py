@@ -2,6 +2,7 @@
 
 import tomllib
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 import tomli_w
@@ -265,4 +266,20 @@ def test_an_approver_is_told_of_each_key_and_number_that_a_card_changes():
         "replica 1 of south at r1:1 is removed",
         "replica 4 gets the number 1",
         "it takes 2 members to decide, and not 3",
+    ]
+
+
+def test_names_with_the_same_roles_share_the_work_of_merging_permissions():
+    """A member issues any number of names, and nobody is charged for that work."""
+    policy = default_policy(FOUR)
+    policy.of("west/first")
+    with patch("bft.service.grants._merged", return_value=([], [])) as merging:
+        second = policy.of("west/second")
+    assert not any(call.args[0] for call in merging.call_args_list)
+    other = policy.of("north/second")
+    assert second is not None
+    assert other is not None
+    assert [(each.name, each.may("write", b"west/a", b"west/b")) for each in (second, other)] == [
+        ("west/second", True),
+        ("north/second", False),
     ]

@@ -203,7 +203,7 @@ def test_a_client_brings_only_lists_of_its_own_members_ca(cluster: Cluster, sign
 
 
 def test_a_thief_of_the_old_ca_revokes_no_certificate_of_the_members_new_ca(cluster: Cluster) -> None:
-    cluster.change_members(Change(3, card=card("north", "r0", generations=[0, 1])))
+    cluster.change_members(Change(3, card=card("north", "r0", generations=[0, 1])), by="north")
     new = certificate("north/bob", 1)
     assert bring(cluster, "north/alice", revocations("north", 1, [Certificate.from_der(new).serial])) == ""
     assert cluster.register("north/bob", new)
@@ -212,7 +212,7 @@ def test_a_thief_of_the_old_ca_revokes_no_certificate_of_the_members_new_ca(clus
 def test_a_ca_that_the_members_take_back_has_its_revocations_still(cluster: Cluster) -> None:
     bring(cluster, "north/bob", revocations("north", 1, [serial_of("north/alice")]))
     for generation in (1, 0):
-        cluster.change_members(Change(3, card=card("north", "r0", generations=[generation])))
+        cluster.change_members(Change(3, card=card("north", "r0", generations=[generation])), by="north")
         cluster.register("north/admin", certificate("north/admin", generation))
     assert [cluster.register(name) for name in ("north/alice", "north/bob")] == [False, True]
 

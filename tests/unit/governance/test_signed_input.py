@@ -26,7 +26,18 @@ from bft_crypto.certificates import InvalidCertificate, Role, der_of_pem, read_a
 from bft_crypto.keys import PrivateKey
 from bft_crypto.revocation import verify_revocations
 from bft_crypto.signatures import Domain, MemberStatement, sign
-from tests.unit.governance.consortium import FOUR, Cluster, approval, authority, card, code, key_of, offer, revocations
+from tests.unit.governance.consortium import (
+    FOUR,
+    Cluster,
+    approval,
+    authority,
+    card,
+    code,
+    key_of,
+    offer,
+    revocations,
+    withdrawal,
+)
 
 KEY = PrivateKey(b"\x0b" * 32).public
 FUZZ = settings(max_examples=2 * settings().max_examples)
@@ -266,7 +277,7 @@ def test_any_request_of_one_member_gets_the_same_result_at_every_replica_and_cha
     decisions = [
         cluster.proposing(cluster.draft("north", CommandKind.POLICY, command)),
         ("approve", waiting.digest, approval("north", waiting, cluster.config.domain)),
-        ("withdraw", waiting.digest),
+        ("withdraw", waiting.digest, withdrawal("north", waiting, cluster.config.domain)),
         ("show", waiting.digest),
         ("list",),
     ]

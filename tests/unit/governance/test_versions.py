@@ -127,6 +127,17 @@ def test_no_replica_helps_to_a_version_that_it_does_not_know(beyond: Versions) -
     assert sent(stage.order(2, upgrade(1, beyond)), Prepare) == []
 
 
+@pytest.mark.parametrize("versions", [FIRST, NEXT, BEYOND], ids=["in force", "next", "unknown"])
+def test_no_upgrade_costs_a_view_while_all_replicas_have_the_same_code(versions: Versions) -> None:
+    """A backup waits only for a request that the primary takes, and that the backup votes for."""
+    backup = stage_at(FIRST)
+    state_of(backup).known_versions = NEXT
+    if not rejections(backup.step(ClientRequest(upgrade(1, versions), TENANT))):
+        assert sent(backup.order(2, upgrade(1, versions)), Prepare)
+    backup.wait(4 * backup.parameters.request_timeout_ns)
+    assert sent(backup.effects, ViewChange) == []
+
+
 def test_an_admin_command_that_no_quorum_votes_for_costs_one_change_of_the_view(old: Stage) -> None:
     old.step(ClientRequest(upgrade(1, NEXT), TENANT))
     old.wait(2 * old.parameters.request_timeout_ns)

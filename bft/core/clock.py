@@ -15,9 +15,10 @@ the f + 1 is correct.  A restarted replica has measured no time.  Until the repl
 counts more time, the replica neither reports nor proposes a reading: with a liar's help that reading would become the
 cluster's, and an idle hour would be lost.
 
-The clock may run slow: the clock counts at most ``_COMMIT_NS`` of the time that a batch needs, and does not count an
-outage of the whole cluster.  Leases then last longer, just when renewals take longer.  Backups do not follow a primary
-that holds the clock back for long.
+The clock may run slow: the clock counts at most ``_COMMIT_NS`` of the time that a batch needs, and stands still at a
+replica that is paused or hears no quorum.  Leases then last longer, just when renewals take longer.  Faulty replicas
+cannot stop the clock, because the correct replicas alone are a quorum.  Backups do not follow a primary that holds the
+clock back for long.
 
 The error: a backup that executed reading r counts at most r + ``_COMMIT_NS`` plus the time since, and votes for at most
 ``_AHEAD_NS`` more.  The sum is `CLOCK_ERROR_NS`, by which every lease ends late.  On slow connections a correct primary
@@ -50,6 +51,40 @@ class AgreedClock:
         self._claims: dict[ReplicaId, tuple[Seq, int]] = {}  # by peer: the last executed batch, and the offset
         self._view_began: tuple[int, int] | None = None  # when the view began, monotonic, and the offset then
         self._learns_until_ns = 0  # monotonic, after a restart: by then every peer has reported a reading
+        self._heard_ns = [0] * context.quorums.n  # monotonic, by replica: the last message; here, the last event
+        self._silence_ns = context.parameters.idle_status_interval_ns * 3 // 2  # a peer's next STATUS is overdue
+        self._runs_until_ns = 0  # monotonic: then the clock stands still, unless a quorum was heard again
+        self._reports_from_ns = 0  # monotonic, after an outage: by then the old messages in the connections are read
+
+    def on_event(self, sender: ReplicaId | None) -> None:
+        """Before each event: take back the time in which the replica did not run, or heard no quorum."""
+        now_ns = self._context.now_ns
+        if now_ns > self._runs_until_ns and (outage_ns := now_ns - self._extend_run()) > 0:
+            self._runs_until_ns = now_ns
+            self._discount(outage_ns)
+        self._heard_ns[self._context.id] = now_ns
+        if sender is not None:
+            self._heard_ns[sender] = now_ns
+
+    def _extend_run(self) -> int:
+        """Until when the clock runs, by the latest messages of a quorum."""
+        heard_ns = sorted(self._heard_ns)[-self._context.quorums.quorum]
+        self._runs_until_ns = max(self._runs_until_ns, heard_ns + self._silence_ns)
+        return self._runs_until_ns
+
+    def _discount(self, outage_ns: int) -> None:
+        """A replica that was paused or cut off alone learns the time from its peers again, as after a restart."""
+        if self._offset_ns is None or self._view_began is None:
+            return
+        now_ns = self._context.now_ns
+        self._offset_ns -= outage_ns
+        self._view_began = self._view_began[0] + outage_ns, self._view_began[1] - outage_ns
+        self._claims = {
+            peer: (seq, offset_ns - outage_ns)
+            for peer, (seq, offset_ns) in self._claims.items()
+            if now_ns < self._heard_ns[peer] + self._silence_ns
+        }
+        self._reports_from_ns = self._learns_until_ns = now_ns + self._context.parameters.idle_status_interval_ns
 
     def read_ns(self) -> int:
         """The reading now."""
@@ -66,7 +101,8 @@ class AgreedClock:
 
     def report_ns(self) -> int:
         """The reading for a STATUS; 0: not known yet."""
-        return 0 if self._context.recovering or self.is_learning else self.read_ns()
+        is_unsure = self._context.recovering or self.is_learning or self._context.now_ns < self._reports_from_ns
+        return 0 if is_unsure else self.read_ns()
 
     def wait_ns(self, batch: Batch, seq: Seq, log: MessageLog) -> int:
         """How long a fresh batch has to wait here at least, until `accepts`; 0: the batch is to be judged now.
@@ -86,7 +122,9 @@ class AgreedClock:
     def due_in_ns(self, log: MessageLog) -> int | None:
         """As primary with no batch in flight, how long until the service needs an empty batch; None: never."""
         due_ns = self._due_ns
-        return None if due_ns is None else max(0, due_ns - self.propose_ns(log))
+        if due_ns is None or self._extend_run() <= self._context.now_ns:  # no timer while the clock stands still
+            return None
+        return max(0, due_ns - self.propose_ns(log))
 
     def is_due(self, batch: Batch, log: MessageLog) -> bool:
         """Whether the service needs another primary's batch even if the batch is empty.
@@ -105,10 +143,7 @@ class AgreedClock:
         return None if executor.due_ns is None else max(executor.due_ns, executor.time_ns + _EMPTY_BATCH_GAP_NS)
 
     def propose_ns(self, log: MessageLog) -> int:
-        """As primary, a reading for the next batch in ``log`` that a quorum will accept.
-
-        After an outage of the whole cluster, the replica that started first has measured more time than its peers.
-        """
+        """As primary, a reading for the next batch in ``log`` that a quorum will accept."""
         reading_ns = self.read_ns()
         for _, batch in self._in_flight(log):
             reading_ns = min(reading_ns, batch.clock_ns + _COMMIT_NS)
@@ -202,6 +237,7 @@ class AgreedClock:
             # Earlier readings are lost, and the last reading may be ahead of them by as much as ``accepts`` allows.
             self._offset_ns = self._execution.executor.time_ns - _AHEAD_NS - self._context.now_ns
             self._learns_until_ns = self._context.now_ns + self._context.parameters.idle_status_interval_ns
+            self._runs_until_ns = self._context.now_ns + self._silence_ns
             self.enter_view()
         self._count_from(self._execution.executor.time_ns)
 

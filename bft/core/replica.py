@@ -209,6 +209,7 @@ class Replica:
 
     def _consume(self, event: Event) -> None:
         self._discount_pause()
+        self._clock.on_event(event.sender if isinstance(event, Received) else None)
         match event:
             case Received(sender, message):
                 if sender == self.primary:

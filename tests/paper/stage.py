@@ -65,6 +65,7 @@ class Stage:
         self._client = ClientSigner(registry, CLIENT)
         self.now = Instant(0, 10**18)
         self.effects: list[Any] = []
+        self.heard = set(range(n))  # the agreed clock hears these replicas during `wait`, as if by their STATUS
         self.replica = self._new_replica()
         self.step(Start())
 
@@ -98,6 +99,8 @@ class Stage:
         while (due := self.replica.next_deadline_ns) is not None and due <= end:
             self.now = Instant(max(due, self.now.monotonic_ns), self.now.wall_ns)
             new += self.step(Tick())
+            for peer in self.heard:
+                self.replica._clock.on_event(peer)
         self.now = Instant(end, self.now.wall_ns + nanoseconds)
         return new
 

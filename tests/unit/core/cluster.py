@@ -14,6 +14,8 @@ class Cluster:
 
     def __init__(self, n: int, *, dead: tuple[int, ...] = ()) -> None:
         self.stages = [Stage(n=n, me=replica) for replica in range(n)]
+        for stage in self.stages:
+            stage.heard.clear()
         self.dead = set(dead)
         self.signed = [0] * n  # how many own statements each replica sent since losing the disk
 
@@ -39,8 +41,8 @@ class Cluster:
 
     def pass_time(self, nanoseconds: int) -> None:
         for _ in range(nanoseconds // (100 * MS)):
-            for replica, stage in self.alive.items():
-                self._deliver([(replica, effect) for effect in stage.wait(100 * MS)])
+            # All first: a message must not arrive before it was sent.
+            self._deliver([(at, effect) for at, stage in self.alive.items() for effect in stage.wait(100 * MS)])
 
     def lose_disk(self, *replicas: int) -> None:
         """The given replicas restart at the same time with nothing on disk."""

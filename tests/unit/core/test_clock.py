@@ -193,7 +193,8 @@ def test_a_wall_clock_that_steps_does_not_move_the_agreed_clock() -> None:
     begun_ns = primary.replica._executor.time_ns
     primary.now = Instant(primary.now.monotonic_ns, primary.now.wall_ns + HOUR)
     primary.commit_batch(2)
-    primary.now = Instant(primary.now.monotonic_ns + 3 * SECOND, primary.now.wall_ns - HOUR + 3 * SECOND)
+    primary.now = Instant(primary.now.monotonic_ns, primary.now.wall_ns - HOUR)
+    primary.wait(3 * SECOND)
     primary.commit_batch(3)
     assert primary.replica._executor.time_ns - begun_ns == 3 * SECOND
 
@@ -363,6 +364,63 @@ def test_a_cluster_whose_hosts_boot_one_after_the_other_keeps_its_primary() -> N
     assert {stage.replica.view for stage in cluster.stages} == {0}
 
 
+def pause(stage: Stage, nanoseconds: int) -> None:
+    """Time passes, and no timer fires."""
+    stage.now = Instant(stage.now.monotonic_ns + nanoseconds, stage.now.wall_ns + nanoseconds)
+
+
+def counted_s(absent: set[int], *, is_paused: bool) -> float:
+    """How far the agreed clock advances in 20 s without some replicas, and in the 3 s after their return."""
+    cluster = Cluster(4)
+    cluster.order(1)
+    cluster.pass_time(SECOND)
+    cluster.order(2)
+    begun_ns = cluster.stages[0].executor.time_ns
+    cluster.dead = absent
+    cluster.pass_time(20 * SECOND)
+    for replica in absent:
+        (pause if is_paused else Stage.wait)(cluster.stages[replica], 20 * SECOND)
+    cluster.dead = set()
+    cluster.pass_time(3 * SECOND)
+    cluster.order(3)
+    assert cluster.executed == [3] * 4
+    return (cluster.stages[0].executor.time_ns - begun_ns) / SECOND
+
+
+@pytest.mark.parametrize("is_paused", [True, False], ids=["paused", "cut off"])
+@pytest.mark.parametrize("absent", [{0, 1, 2, 3}, {1, 2, 3}, {0, 1, 2}, {0, 1}, {2, 3}], ids=str)
+def test_the_time_without_a_quorum_does_not_count(absent: set[int], is_paused: bool) -> None:
+    assert 2 <= counted_s(absent, is_paused=is_paused) <= 3 + 1.5
+
+
+@pytest.mark.parametrize("is_paused", [True, False], ids=["paused", "cut off"])
+@pytest.mark.parametrize("absent", [0, 1])
+def test_one_replica_that_is_absent_takes_no_time_from_the_clock(absent: int, is_paused: bool) -> None:
+    assert counted_s({absent}, is_paused=is_paused) == pytest.approx(23, abs=0.2)
+
+
+def test_a_liar_cannot_make_a_pause_count(backup: Backup) -> None:
+    backup.status(2, ahead_ns=0)
+    pause(backup, 20 * SECOND)
+    backup.status(3, ahead_ns=20 * SECOND)
+    assert not backup.accepts(backup.reading_ns + 2 * SECOND)
+
+
+def test_a_primary_cannot_hold_the_clock_back_for_longer_after_a_pause(backup: Backup) -> None:
+    pause(backup, HOUR)
+    backup.wait(0)
+    assert backup.accepts(backup.reading_ns)
+    assert not backup.accepts(backup.reading_ns - 31 * SECOND)
+
+
+def test_a_replica_that_was_paused_reports_no_reading_while_it_reads_old_messages(backup: Backup) -> None:
+    """With that reading and a liar's, a correct primary would take back a pause of this replica alone."""
+    pause(backup, HOUR)
+    for replica in (0, 2, 3):
+        backup.status(replica, ahead_ns=0)
+    assert {status.clock_ns for status in sent(backup.wait(SECOND // 2), Status)} == {0}
+
+
 class Lease(StateMachine):
     """A single lease, which ends ``ttl_ns`` after the first batch."""
 
@@ -393,6 +451,14 @@ def test_the_primary_of_an_idle_cluster_proposes_an_empty_batch_just_when_a_leas
     assert sent(primary.wait(ttl_ns - 1), Proposal) == []
     (empty,) = sent(primary.wait(1), Proposal)
     assert empty.batch.requests == ()
+
+
+def test_a_primary_whose_clock_stands_still_just_before_a_lease_ends_does_not_keep_waking() -> None:
+    primary = Stage(n=4, me=0, service=Lease(1501 * MS))
+    primary.commit_batch(1)
+    primary.heard.clear()
+    assert sent(primary.wait(2 * SECOND), Proposal) == []
+    assert primary.replica.next_deadline_ns == primary.replica._status_due_ns
 
 
 def test_a_service_that_always_has_work_gets_40_empty_batches_a_second() -> None:

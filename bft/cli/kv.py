@@ -10,7 +10,6 @@ import shlex
 import signal
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -46,7 +45,6 @@ _AT_REVISION: Final = click.option(
     "--revision", type=_REVISION, metavar="REVISION", help="Read the store as it was at this revision."
 )
 _GRACE_S: Final = 10.0  # from SIGTERM to SIGKILL, if the lock lasts so long
-_SIGNAL_BASE: Final = 128  # shells exit with 128 + the signal's number
 _CONDITIONS: Final = "exists KEY, absent KEY, value|version|create|mod|lease KEY ==|!=|<|> WHAT"
 _OPERATIONS: Final = "put KEY VALUE [ttl=SECONDS|lease=LEASE], get KEY, del KEY, range START [END], txn OPTIONS"
 
@@ -518,53 +516,59 @@ def list_(*, as_json: bool, **where: Any) -> None:
 def lock(name: str, command: tuple[str, ...], *, value: str, wait: float | None, ttl: float, **where: Any) -> int:
     """Run COMMAND while holding the lock NAME; waiters get the lock in order of arrival.
 
-    Exits as COMMAND does. If the cluster is unreachable for so long that the lock may be lost, COMMAND and its child
-    processes are killed before another client can get the lock. COMMAND cannot read from the terminal. BFT_LOCK_TOKEN
-    is a fencing token, which grows from holder to holder, so that a guarded system can refuse late requests of a former
-    holder. Only `kill -9` of `bft kv lock` leaves COMMAND running without the lock.
+    Exits as COMMAND does. COMMAND and all its descendants are killed before another client can get the lock: when the
+    cluster is unreachable for too long, and when `bft kv lock` is killed or stopped. COMMAND cannot read from the
+    terminal. BFT_LOCK_TOKEN is a fencing token, which grows from holder to holder, so that a guarded system can refuse
+    late requests of a former holder.
     """
     import asyncio
 
+    from bft.cli.lock_guard import SIGNAL_BASE
     from bft.client import connect
+
+    received: list[int] = []
+
+    def end(task: "asyncio.Task[Any]", ending: int) -> None:
+        received.append(ending)
+        task.cancel()
 
     async def hold() -> int:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         if task is not None:
-            for ending in (signal.SIGTERM, signal.SIGHUP):  # otherwise COMMAND would go on without the lock
-                loop.add_signal_handler(ending, task.cancel)
+            for ending in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):  # COMMAND gets time, and the lock is freed
+                loop.add_signal_handler(ending, end, task, ending)
         async with (
             connect(where["cluster"], identity=where["identity"], timeout=where["timeout"]) as client,
             client.lock(as_bytes(name), value=as_bytes(value), ttl=ttl, wait=wait) as held,
         ):
-            process = await asyncio.create_subprocess_exec(
-                *command,
-                stdin=asyncio.subprocess.DEVNULL if sys.stdin.isatty() else None,
-                env=os.environ | {"BFT_LOCK_TOKEN": str(held.token)},
-                process_group=0,
-            )
-            try:
-                code = await process.wait()
-            finally:
-                await _stop(process, held)
-            return code if code >= 0 else _SIGNAL_BASE - code
+            return await _run_guarded(command, held)
 
     try:
         return asyncio.run(hold())
     except asyncio.CancelledError:
-        return _SIGNAL_BASE + signal.SIGTERM
+        return SIGNAL_BASE + received[0]
 
 
-async def _stop(process: "asyncio.subprocess.Process", held: "Lock") -> None:
-    """End the command's whole process group, at the latest when the lock may be lost."""
+async def _run_guarded(command: Sequence[str], held: "Lock") -> int:
+    """The command's exit code.  If the task is cancelled, the command gets SIGTERM first."""
     import asyncio
 
-    with suppress(ProcessLookupError):  # the process group is already gone
-        if process.returncode is None and held.lease.remaining:
-            os.killpg(process.pid, signal.SIGTERM)
-            with suppress(TimeoutError):
-                await asyncio.wait_for(process.wait(), min(_GRACE_S, held.lease.remaining))
-        os.killpg(process.pid, signal.SIGKILL)
-    await process.wait()
+    from bft.cli.lock_guard import INTERVAL_S, GuardedCommand, now_s
+
+    guarded = GuardedCommand(command, os.environ | {"BFT_LOCK_TOKEN": str(held.token)})
+    ended = asyncio.get_running_loop().run_in_executor(None, guarded.wait)
+    try:
+        while not ended.done():
+            guarded.allow(now_s() + held.lease.remaining)
+            await asyncio.wait([ended], timeout=INTERVAL_S)
+        return ended.result()
+    except asyncio.CancelledError:
+        until_s = now_s() + min(_GRACE_S, held.lease.remaining)
+        guarded.allow(until_s, terminate=True)
+        await asyncio.wait([ended], timeout=until_s - now_s())
+        raise
+    finally:
+        guarded.kill()
 
 
 @click.command(epilog=examples("bft kv holder scheduler --cluster mycluster"))

@@ -14,6 +14,7 @@ from bft.errors import ApplicationError, BftError
 RENEWALS: Final = 3  # in each TTL
 RETRY_S: Final = 0.1  # after a renewal that failed
 RATE_ERROR: Final = 0.01  # how much faster a clock of the cluster may run than this machine's
+_TOO_LATE: Final = "was not renewed in time"
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # goes on while the machine sleeps
 
 
@@ -30,6 +31,7 @@ class Lease:
         self.ttl: Final = ttl
         self._client = client
         self._until = 0.0
+        self._trouble = _TOO_LATE  # why the lease is lost, if it is
         self._keeping: asyncio.Task[None] | None = None
 
     @property
@@ -40,7 +42,7 @@ class Lease:
     def check(self) -> None:
         """Raise LeaseLost if the lease may have expired. Reads the clock, and so is right also after a pause."""
         if not self.remaining:
-            raise LeaseLost(f"lease {self.id} was not renewed in time, or was revoked")
+            raise LeaseLost(f"lease {self.id} {self._trouble}")
 
     async def begin(self) -> None:
         """Get the lease, and renew the lease until `end`. Raises the errors of `Client.call`."""
@@ -60,6 +62,7 @@ class Lease:
             self._keeping.cancel()
         left, self._until = self.remaining, 0.0
         if left:
+            self._trouble = "was given up"
             with suppress(BftError):
                 await self._client.call(kv.encode_lease_revoke(self.id), timeout=left)
 
@@ -74,12 +77,12 @@ class Lease:
                 return
             try:
                 await self._client.call(operation, timeout=left)
-            except ApplicationError:
-                self._until = 0.0
-            except BftError:
-                pause_s = RETRY_S
+            except ApplicationError as error:
+                self._until, self._trouble = 0.0, f"cannot be renewed: {error}"
+            except BftError as error:
+                pause_s, self._trouble = RETRY_S, f"{_TOO_LATE}: {error}"
             else:
-                pause_s = self.ttl / RENEWALS
+                pause_s, self._trouble = self.ttl / RENEWALS, _TOO_LATE
                 if self.remaining:
                     self._until = self._lasts_until(sent)
 

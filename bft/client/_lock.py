@@ -1,8 +1,9 @@
 """A fair lock, made of keys with leases.
 
-Each client that wants the lock writes a key below the lock's name.  The lowest `create_revision` holds the lock, and
-every other client waits until the preceding key is gone.  etcd's own clients do the same with the same keys, and so can
-wait for the same locks through `bft etcd`.
+Each client that wants the lock writes the key NAME/LEASE.  The lowest `create_revision` holds the lock, and every other
+client waits until the preceding key is gone.  etcd's own clients do the same with the same keys, and so can wait for
+the same locks through `bft etcd`.  Unlike etcd's clients, the SDK ignores all other keys below the name, such as those
+of the lock NAME/users.
 """
 
 import asyncio
@@ -49,16 +50,15 @@ async def held_lock(
 ) -> AsyncIterator[Lock]:
     """The lock for a block. When the lock is lost, the block is cancelled and ends with LeaseLost."""
     async with held_lease(client, ttl) as lease:
-        try:
-            async with asyncio.timeout(wait):
-                lock = await _acquire(client, watch, lease, name, value)
-        except TimeoutError:
-            raise LockHeld(f"another client held the lock for {wait} s") from None
-        yield lock
+        yield await _acquire(client, watch, lease, name, value=value, wait=wait)
 
 
-async def _acquire(client: KeyValueClient, watch: WatchKey, lease: Lease, name: bytes, value: bytes) -> Lock:
-    key = b"%s/%x" % (name, lease.id)
+async def _acquire(
+    client: KeyValueClient, watch: WatchKey, lease: Lease, name: bytes, *, value: bytes, wait: float | None
+) -> Lock:
+    """`wait` ends only the wait for another client: a slow cluster does not make a free lock look held."""
+    deadline = None if wait is None else asyncio.get_running_loop().time() + wait
+    key = _key_of(name, lease.id)
     token = await client.put(key, value, lease=lease.id)
     while True:
         waiting, revision = await _waiting(client, name)
@@ -67,7 +67,15 @@ async def _acquire(client: KeyValueClient, watch: WatchKey, lease: Lease, name: 
         before = [(entry.create_revision, other) for other, entry in waiting.items() if entry.create_revision < token]
         if not before:
             return Lock(key, token, lease)
-        await _until_gone(watch, max(before)[1], revision)
+        try:
+            async with asyncio.timeout_at(deadline):
+                await _until_gone(watch, max(before)[1], revision)
+        except TimeoutError:
+            raise LockHeld(f"another client held the lock for {wait} s") from None
+
+
+def _key_of(name: bytes, lease: int) -> bytes:
+    return b"%s/%x" % (name, lease)
 
 
 async def holder(client: KeyValueClient, name: bytes) -> Entry | None:
@@ -83,7 +91,7 @@ async def _waiting(client: KeyValueClient, name: bytes) -> tuple[dict[bytes, Ent
     while page.next is not None:
         page = await client.range(page.next, prefix=name + b"/")
         found |= dict(page.items)
-    return found, revision
+    return {key: entry for key, entry in found.items() if entry.lease and key == _key_of(name, entry.lease)}, revision
 
 
 async def _until_gone(watch: WatchKey, key: bytes, revision: int) -> None:

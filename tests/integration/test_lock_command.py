@@ -69,6 +69,20 @@ def test_a_command_that_is_to_end_takes_its_children_with_it_and_frees_the_lock(
         assert code_of(cluster, "lock", "l", "--wait", "5", "--", "true") == 0
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", [signal.SIGQUIT, signal.SIGKILL, signal.SIGSTOP], ids=lambda each: each.name)
+def test_no_signal_to_the_holder_lets_a_descendant_run_beside_the_next_holder(cluster, ending):
+    stubborn = "trap '' TERM; setsid sleep 100 & echo $!; wait"
+    with cluster_on_a_thread(cluster), start(cluster, "lock", "l", "--ttl", "5", "--", "sh", "-c", stubborn) as locked:
+        assert locked.stdout is not None
+        try:
+            sleeper = int(locked.stdout.readline())
+            locked.send_signal(ending)
+            assert code_of(cluster, "lock", "l", "--", "test", "!", "-e", f"/proc/{sleeper}") == 0
+        finally:
+            locked.kill()
+
+
 def test_a_command_without_a_cluster_is_killed_with_its_children(cluster):
     with ExitStack() as running:
         running.enter_context(cluster_on_a_thread(cluster))

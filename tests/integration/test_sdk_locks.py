@@ -67,6 +67,16 @@ async def test_a_holder_that_is_cut_off_stops_before_the_next_one_begins(tmp_pat
             await holding
 
 
+async def test_a_free_lock_can_be_had_whatever_other_keys_begin_with_its_name(tmp_path):
+    make_cluster(tmp_path, durability="memory")
+    async with running_cluster(tmp_path), client_of(tmp_path) as client, client.lock(b"db/users") as other:
+        await client.put(b"db/0", b"data")
+        await client.put(b"db/cafe", b"data with a lease", lease=other.lease.id)
+        assert await client.holder(b"db") is None
+        async with client.lock(b"db", wait=0):
+            pass
+
+
 def lose(client: SyncClient) -> None:
     with client.lock(b"l") as lock:
         lock.check()

@@ -1,0 +1,151 @@
+"""Runs the command of `bft kv lock` under a guard: a process that kills the command when the lock may be lost.
+
+`bft kv lock` may be killed or stopped at any moment, and so cannot do that itself.  `bft kv lock` keeps telling the
+guard, through a pipe, until when the lease is sure to last.  When that time comes, or the pipe closes, or the command
+exits, the guard kills the command and all its descendants, also those that left the command's process group.
+
+If the guard is killed, the kernel kills the command's process group: the guard holds the only write end of a second
+pipe, the fuse, whose read end signals its owner.  fcntl(2)
+"""
+
+import ctypes
+import fcntl
+import os
+import select
+import signal
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from bft.errors import ExitCode
+
+SIGNAL_BASE: Final = 128  # shells exit with 128 + the signal's number
+INTERVAL_S: Final = 0.1  # between two messages to the guard
+_MESSAGE: Final = struct.Struct("d?")  # until when the command may run, and whether the command is to get SIGTERM
+_KILLING_S: Final = 5.0
+_PR_SET_CHILD_SUBREAPER: Final = 36  # prctl(2): orphaned descendants become children of this process
+
+
+class GuardedCommand:
+    """The side of `bft kv lock`.  The command begins with the first `allow`."""
+
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
+        messages, self._messages = os.pipe()
+        self._fuse, fuse_end = os.pipe()
+        self._guard = subprocess.Popen(
+            [sys.executable, "-P", "-m", __name__, str(messages), str(self._fuse), *command],
+            stdin=subprocess.DEVNULL if sys.stdin.isatty() else None,
+            env=environment,
+            pass_fds=(messages, self._fuse, fuse_end),
+            process_group=0,  # a signal to the whole job does not reach the guard
+        )
+        os.close(messages)
+        os.close(fuse_end)
+
+    def allow(self, until_s: float, *, terminate: bool = False) -> None:
+        """Let the command run until a time of `now_s`; with `terminate`, ask the command to end."""
+        with suppress(BrokenPipeError):  # the command has ended
+            os.write(self._messages, _MESSAGE.pack(until_s, terminate))
+
+    def wait(self) -> int:
+        """The command's exit code, once no descendant runs."""
+        return _exit_code(self._guard.wait())
+
+    def kill(self) -> None:
+        """Have the guard kill whatever still runs, and wait for that."""
+        os.close(self._messages)
+        self._guard.send_signal(signal.SIGCONT)
+        try:
+            self._guard.wait(_KILLING_S)
+        except subprocess.TimeoutExpired:  # a descendant belongs to another user, or hangs in the kernel
+            self._guard.kill()
+        os.close(self._fuse)
+
+
+def now_s() -> float:
+    """A clock that all processes share, and that goes on while the machine sleeps."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def _exit_code(returncode: int) -> int:
+    return returncode if returncode >= 0 else SIGNAL_BASE - returncode
+
+
+# --- the guard's process
+
+
+def _guard(messages: int, fuse: int, command: Sequence[str]) -> int:
+    signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals() - {signal.SIGCHLD})
+    ended, wakeup = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.set_wakeup_fd(wakeup)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+    until_s, terminate = _receive(messages)
+    if terminate or until_s <= now_s():
+        return SIGNAL_BASE + signal.SIGKILL
+
+    def prepare() -> None:
+        fcntl.fcntl(fuse, fcntl.F_SETOWN, -os.getpid())
+        fcntl.fcntl(fuse, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(fuse, fcntl.F_SETFL, os.O_ASYNC)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+    try:
+        # The command holds the fuse too, in case `bft kv lock` and the guard are killed together.
+        process = subprocess.Popen(command, pass_fds=[fuse], process_group=0, preexec_fn=prepare)  # noqa: PLW1509 (no threads)
+    except OSError as error:
+        sys.stderr.write(f"error: {command[0]}: {error.strerror}\n")
+        return ExitCode.ENVIRONMENT
+    try:
+        return _watch(process.pid, messages, ended, until_s)
+    finally:
+        _kill_descendants(process.pid)
+
+
+def _receive(messages: int) -> tuple[float, bool]:
+    """The latest message; a closed pipe allows no more time."""
+    data = os.read(messages, _MESSAGE.size << 16)
+    return _MESSAGE.unpack(data[-_MESSAGE.size :]) if data else (0.0, False)
+
+
+def _watch(command: int, messages: int, ended: int, until_s: float) -> int:
+    """Return the exit code when the command has ended, or has to be killed."""
+    while True:
+        # The timeout of `select` stands still while the machine sleeps.
+        ready, _, _ = select.select([messages, ended], [], [], max(0.0, min(until_s - now_s(), INTERVAL_S)))
+        if ended in ready:
+            os.read(ended, 4096)
+            while (child := os.waitpid(-1, os.WNOHANG))[0]:
+                if child[0] == command:
+                    return _exit_code(os.waitstatus_to_exitcode(child[1]))
+        if messages in ready:
+            until_s, terminate = _receive(messages)
+            if terminate:
+                with suppress(OSError):
+                    os.killpg(command, signal.SIGTERM)
+        if until_s <= now_s():
+            return SIGNAL_BASE + signal.SIGKILL
+
+
+def _kill_descendants(command: int) -> None:
+    """Kill one generation after the other: the children of a killed child become children of the guard."""
+    with suppress(OSError):
+        os.killpg(command, signal.SIGKILL)
+    with suppress(ChildProcessError):  # none is left
+        while True:
+            if os.waitpid(-1, os.WNOHANG)[0]:
+                continue
+            for process in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208 (only names are wanted)
+                with suppress(OSError):  # the process has ended, or belongs to another user
+                    if int(Path("/proc", process, "stat").read_bytes().rpartition(b")")[2].split()[1]) == os.getpid():
+                        os.kill(int(process), signal.SIGKILL)
+            time.sleep(INTERVAL_S / 10)
+
+
+if __name__ == "__main__":
+    sys.exit(_guard(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3:]))

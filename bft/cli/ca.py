@@ -117,7 +117,7 @@ def renew(directory: Path, names: tuple[str, ...], days: int | None) -> None:
     with CertificateRegistry.open(directory) as registry:
         for name in names:
             path, until = registry.renew(registry.short_name(name), days=days)
-            click.echo(f"{name}: {path}, valid until {until}; a running process takes it at its next start")
+            click.echo(f"{name}: {path}, valid until {until}; a running process takes it within a second")
 
 
 @ca.command(

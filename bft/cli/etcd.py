@@ -143,11 +143,15 @@ def etcd(
     if certificate is None and admitted:
         raise click.UsageError("--admit needs TLS: give --certificate and --key")
     with _needing_extra():
-        from bft.etcd.credentials import load_credentials
+        from bft.etcd.credentials import Credentials
         from bft.etcd.run import run
     import uvloop
 
-    credentials = load_credentials(directory, certificate, key, admitted) if certificate and key else None
+    from bft.proofs.epochs import load_epochs
+
+    credentials = None
+    if certificate and key:
+        credentials = Credentials(certificate, key, admitted, load_epochs(directory).current.authorities)
     scheme = "" if listen.startswith(_UNIX) else "http://" if credentials is None else "https://"
     uvloop.run(
         run(

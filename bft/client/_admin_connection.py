@@ -2,20 +2,19 @@
 
 import asyncio
 import json
-import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from bft.client.identity import ClientIdentity
-from bft.codec import FrameMessage, FrameSplitter, Hello, Inspect, Limits, MessageType, decode_body, encode_frame
+from bft.codec import FrameMessage, Inspect, Limits, MessageType, decode_body, encode_frame
 from bft.config import ClusterConfig
 from bft.errors import InvalidMessage
-from bft_crypto.certificates import InvalidCertificate, verify_issued
-from bft_crypto.tls import peer_certificate
+from bft.net.connection import Connection, ConnectionRefused, ConnectionSettings
+from bft.net.tcp import dial
 
 ANSWER_S: Final = 10.0
-_READ_BYTES: Final = 1 << 16
+_LATER_EPOCH: Final = "is in a later epoch"
 
 
 class BadResponse(Exception):
@@ -23,60 +22,66 @@ class BadResponse(Exception):
 
 
 class AdminConnection:
-    """A connection that carries one request at a time."""
+    """A connection that carries one request at a time; also the handler of the connection."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, limits: Limits) -> None:
-        self._reader = reader
-        self._writer = writer
-        self._limits = limits
-        self._splitter = FrameSplitter(limits.sdk)
-        self._frames: list[tuple[int, bytes]] = []
+    def __init__(self, config: ClusterConfig, replica: int, identity: ClientIdentity) -> None:
+        self._config = config
+        self._replica = replica
+        self._limits = limits = Limits.of(config.parameters)
+        settings = ConnectionSettings(config, identity.subject, limits, limits.sdk, waiting_bytes_max=0)
+        self.connection: Final = Connection(self, settings, follow=_refuse_later_epoch)
+        self._answer: asyncio.Future[tuple[int, bytes]] = asyncio.get_running_loop().create_future()
 
     async def ask(self, question: FrameMessage) -> tuple[int, bytes]:
-        """Type and body of the answer.  Raises BadResponse, InvalidMessage or OSError."""
-        self._writer.write(encode_frame(question))
+        """Type and body of the answer.  Raises BadResponse, InvalidMessage or TimeoutError."""
+        connection = self.connection
         async with asyncio.timeout(ANSWER_S):
-            while True:
-                while self._frames:
-                    kind, body = self._frames.pop(0)
-                    if kind == MessageType.REFUSAL:
-                        raise BadResponse(decode_body(kind, body, self._limits).unverified.reason)
-                    if kind == MessageType.EPOCH_PROOFS:
-                        raise BadResponse("is in a later epoch")
-                    if kind != MessageType.HELLO:
-                        return kind, body
-                try:
-                    data = await self._reader.read(_READ_BYTES)
-                except ssl.SSLError as error:
-                    raise BadResponse(str(error)) from error
-                if not data:
-                    raise BadResponse("closed the connection: is the identity an administrator's?")
-                self._frames += self._splitter.feed(data)
+            await asyncio.shield(connection.begun)
+            connection.send(encode_frame(question))
+            connection.flush()
+            await asyncio.wait((self._answer, connection.lost), return_when=asyncio.FIRST_COMPLETED)
+        if not self._answer.done():
+            raise BadResponse(connection.reason or "closed the connection: is the identity an administrator's?")
+        kind, body = self._answer.result()
+        self._answer = asyncio.get_running_loop().create_future()
+        if kind == MessageType.REFUSAL:
+            raise BadResponse(decode_body(kind, body, self._limits).unverified.reason)
+        if kind == MessageType.EPOCH_PROOFS:
+            raise BadResponse(_LATER_EPOCH)
+        return kind, body
+
+    def admit(self, connection: Connection) -> None:
+        if self._config.replica_of(connection.certificate) != self._replica:
+            raise ConnectionRefused(f"{connection.certificate.subject_identity.uri} answers there")
+
+    def opened(self, connection: Connection) -> None:
+        pass
+
+    def received(self, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
+        if not self._answer.done():
+            self._answer.set_result(frames[0])
+
+    def closed(self, connection: Connection, reason: str) -> None:
+        pass
+
+
+def _refuse_later_epoch(_: bytes) -> None:
+    raise ConnectionRefused(_LATER_EPOCH)
 
 
 @asynccontextmanager
 async def connected(config: ClusterConfig, replica: int, identity: ClientIdentity) -> AsyncIterator[AdminConnection]:
-    """A connection to exactly this replica: the peer's certificate has the key pinned in the configuration.
+    """A connection on which only this replica answers: the peer must have the key pinned in the configuration.
 
-    Raises BadResponse or OSError.
+    Raises OSError, or UnicodeError for a malformed host.
     """
-    entry = config.replicas[replica]
-    async with asyncio.timeout(ANSWER_S):
-        reader, writer = await asyncio.open_connection(entry.client.host, entry.client.port, ssl=identity.context)
+    admin = AdminConnection(config, replica, identity)
+    transport = await dial(admin.connection, config.replicas[replica].client, identity.context)
     try:
-        try:
-            certificate = verify_issued(peer_certificate(writer.get_extra_info("ssl_object")), config.authorities)
-        except InvalidCertificate as error:
-            raise BadResponse(str(error)) from error
-        if config.replica_of(certificate) != replica:
-            raise BadResponse(f"{certificate.subject_identity.uri} answers there")
-        subject = identity.subject
-        writer.write(encode_frame(Hello(config.cluster, config.epoch, subject.role, subject.name)))
-        yield AdminConnection(reader, writer, Limits.of(config.parameters))
+        yield admin
     finally:
-        writer.transport.abort()  # a response may be in flight that no caller awaits
-        with suppress(OSError):
-            await writer.wait_closed()
+        transport.abort()  # a response may be in flight that no caller awaits
+        await asyncio.shield(admin.connection.lost)
 
 
 async def inspect(config: ClusterConfig, replica: int, identity: ClientIdentity) -> Any:

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -11,7 +12,8 @@ from bft.client._deadline_timer import DeadlineTimer
 from bft.client._dispatcher import Dispatcher
 from bft.client._errors import ClientClosed, by_reason
 from bft.client._fast_reads import FastReader
-from bft.client._replica_connection import NOT_CONNECTED_YET, WAITING_BYTES_MAX, ReplicaConnection
+from bft.client._renewal import POLL_S, Renewal
+from bft.client._replica_connection import WAITING_BYTES_MAX, ReplicaConnection
 from bft.client._result import NOTHING, Result
 from bft.client._settings import ClientSettings
 from bft.client._stale_reads import StaleReader
@@ -25,7 +27,6 @@ from bft.core.quorum import Quorums
 from bft.errors import BftError, NoQuorum, Timeout
 from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, ConnectionSettings
 from bft.proofs.epochs import Epochs
-from bft_crypto.certificates import InvalidCertificate, verify_issued
 
 # The reasons that a replica gives at a connection limit, and advice for the user.
 _FULL: Final = {
@@ -49,7 +50,9 @@ class ClusterConnection:
         self._store = store
         self._saving_epochs: asyncio.Future[None] | None = None
         self._cluster = cluster = epochs.current
-        self._identity = identity
+        self._renewal = Renewal(identity)
+        self._renewed: ClientIdentity | None = None  # taken as soon as the outstanding requests have ended
+        self._poll_timer: asyncio.TimerHandle | None = None
         self._limits = Limits.of(cluster.parameters)
         self._authenticator = Authenticator(cluster.domain, cluster.replica_keys, self._limits)
         self.dispatcher: Final = Dispatcher(
@@ -60,6 +63,7 @@ class ClusterConnection:
             signer=KeySigner(identity.key, cluster.domain),
             connections=self,
             nonce=time.time_ns,
+            on_refused=self._on_refused,
         )
         quorums = Quorums.of(cluster.parameters.n)
         self.watches: Final = ClientWatches(quorums, self, watches_max=settings.watches_max)
@@ -85,6 +89,7 @@ class ClusterConnection:
         if not session:
             self._when_connected = opened
         self._dial()
+        self._poll_timer = loop.call_later(POLL_S, self._poll)
         try:
             async with asyncio.timeout(timeout):
                 await self._log_if_slow(opened, timeout, session=session)
@@ -106,7 +111,7 @@ class ClusterConnection:
             await asyncio.wait((opened,), timeout=_CHECK_S)
             if opened.done():
                 return
-            reachable = sum(connection.last_error in ("", NOT_CONNECTED_YET) for connection in self._connections)
+            reachable = sum(not connection.has_failed for connection in self._connections)
             if reachable < self._replicas_needed(session=session) or self._now() >= slow_at:
                 break
         addresses: dict[str, list[str]] = {}
@@ -114,36 +119,40 @@ class ClusterConnection:
             addresses.setdefault(replica.last_error or "connected, no session yet", []).append(replica.address)
         reasons = "; ".join(f"{', '.join(some)}: {reason}" for reason, some in addresses.items())
         cluster = self._cluster.cluster
-        _log.info("trying to reach cluster %s for up to %g s: %s%s", cluster, timeout, reasons, self._issuer_doubt())
+        _log.info("trying to reach cluster %s for up to %g s: %s", cluster, timeout, self._with_doubt(reasons))
 
-    def _issuer_doubt(self) -> str:
-        """The likely reason why replicas hang up without a word, to be appended to a message; or nothing."""
-        try:
-            verify_issued(self._identity.certificate, self._cluster.authorities)
-        except InvalidCertificate as error:
-            return f"; as far as is known here, {error} of {self._identity.subject.name}: is it for another cluster?"
-        return ""
+    def _with_doubt(self, errors: str) -> str:
+        doubt = errors and self._renewal.doubt(self._cluster)
+        return f"{errors}; {doubt}" if doubt else errors
 
     def _replicas_needed(self, *, session: bool) -> int:
         return Quorums.of(self._cluster.parameters.n).weak if session else 1
 
     def _dial(self) -> None:
+        """Replace all connections."""
+        for connection in self._connections:
+            connection.abandon()
+        if self._running is not None:
+            self._running.cancel()
+        contexts = partial(self._renewal.contexts, self._cluster)
         settings = ConnectionSettings(
             self._cluster,
-            self._identity.subject,
+            self._renewal.identity.subject,
             self._limits,
             self._limits.sdk,
             waiting_bytes_max=WAITING_BYTES_MAX,
         )
         self._connections = tuple(
-            ReplicaConnection(self._cluster, entry.id, self._identity.context, settings, self)
-            for entry in self._cluster.replicas
+            ReplicaConnection(self._cluster, entry.id, contexts, settings, self) for entry in self._cluster.replicas
         )
         self._running = asyncio.create_task(self._run_connections(), name="bft client connections")
         self._running.add_done_callback(self._on_stopped)
 
     async def close(self) -> None:
         """Fail the outstanding calls with ClientClosed and close the connections; idempotent."""
+        if self._poll_timer is not None:
+            self._poll_timer.cancel()
+        self._renewed = None
         self._fail_all()
         self._send_queued()
         self._timer.stop()
@@ -194,9 +203,50 @@ class ClusterConnection:
         return self._connections[replica].is_answering
 
     def describe_errors(self) -> str:
-        return by_reason(
-            {at: connection.last_error for at, connection in enumerate(self._connections) if connection.last_error}
-        )
+        errors = {at: error for at, connection in enumerate(self._connections) if (error := connection.last_error)}
+        return self._with_doubt(by_reason(errors))
+
+    # --- a replaced certificate
+
+    def _poll(self) -> None:
+        """Look at the files.  Goes on after a refusal, which a new certificate ends."""
+        self._poll_timer = asyncio.get_running_loop().call_later(POLL_S, self._poll)
+        self._look_at_files()
+        # Connections and sessions outlast a certificate, but no new connection opens.
+        is_cut_off = not self.dispatcher.has_enough_connections() and self.dispatcher.failure is None
+        if is_cut_off and (
+            reason := self._renewal.doubt(self._cluster) if self._renewed else self._renewal.identity.expiry
+        ):
+            self.dispatcher.refuse(reason)
+        self._after_event()
+
+    def _look_at_files(self) -> None:
+        if self.dispatcher.session is not None:
+            self._renewal.on_session()
+        if renewed := self._renewal.renewed(self._cluster, is_refused=self.dispatcher.failure is not None):
+            self._renewed = renewed
+            self.dispatcher.drain()
+
+    def _on_refused(self, reason: str) -> bool:
+        """Whether the client goes on with another certificate."""
+        if self.dispatcher.failure is not None:  # closed or refused already
+            return False
+        self._look_at_files()
+        if self._renewed is None and not self._renewal.fall_back(reason):
+            return False
+        self._change_identity()
+        return True
+
+    def _change_identity(self) -> None:
+        """New connections and a new session, because both end when the old certificate or the old CA is given up."""
+        if self._renewed is not None:
+            self._renewal.take(self._renewed)
+            self._renewed = None
+        identity = self._renewal.identity
+        signer = KeySigner(identity.key, self._cluster.domain)
+        self.dispatcher.change_identity(identity.key.public.raw, identity.certificate, signer)
+        self.fast_reads.give_up_all()
+        self._dial()
 
     # --- events of the connections
 
@@ -221,22 +271,21 @@ class ClusterConnection:
 
     def _enter_epoch(self, epochs: Epochs) -> None:
         """Continue with the replicas of the new epoch; no call fails."""
-        left = self._running
-        if epochs.current.epoch <= self._cluster.epoch or left is None or left.done():
+        running = self._running
+        if epochs.current.epoch <= self._cluster.epoch or running is None or running.done() or running.cancelling():
             return
         self._epochs, self._cluster = epochs, epochs.current
         cluster = self._cluster
         self._limits = Limits.of(cluster.parameters)
         self._authenticator = Authenticator(cluster.domain, cluster.replica_keys, self._limits)
         quorums = Quorums.of(cluster.parameters.n)
-        self.dispatcher.enter_epoch(epochs, KeySigner(self._identity.key, cluster.domain))
+        self.dispatcher.enter_epoch(epochs, KeySigner(self._renewal.identity.key, cluster.domain))
         self.watches.enter_epoch(quorums)
         self.fast_reads.enter_epoch(quorums)
         self.stale_reads.enter_epoch(epochs)
-        for connection in self._connections:
-            connection.abandon()
         self._dial()
-        left.cancel()
+        self._look_at_files()  # the epoch may have brought the CA of a new certificate, or ended the old CA
+        self._after_event()
         if self._store is not None and self._loop is not None:
             self._saving_epochs = self._loop.run_in_executor(None, _save_epochs, epochs, self._store)
 
@@ -262,9 +311,14 @@ class ClusterConnection:
                 elif frame_type == MessageType.WATCH_ANSWER:
                     self.watches.on_answer(replica, decode_body(frame_type, body, self._limits).unverified)
         finally:
-            self._arm()
-            if self.dispatcher.failure is not None and self._running is not None:
-                self._running.cancel()  # the replicas refuse the client; `_on_stopped` fails the remaining calls
+            self._after_event()
+
+    def _after_event(self) -> None:
+        if self._renewed is not None and self.dispatcher.is_drained:
+            self._change_identity()
+        self._arm()
+        if self.dispatcher.failure is not None and self._running is not None:
+            self._running.cancel()  # the replicas refuse the client; `_on_stopped` fails the remaining calls
 
     # --- the event loop
 
@@ -302,7 +356,7 @@ class ClusterConnection:
 
     def _on_stopped(self, running: asyncio.Task[None]) -> None:
         """Fail everything that waits, because no answer comes without connections."""
-        if running is not self._running:  # connections of an earlier epoch
+        if running is not self._running:  # connections that were replaced
             return
         self._fail_all()
         if not running.cancelled() and (failure := running.exception()) is not None and self._loop is not None:
@@ -319,7 +373,7 @@ class ClusterConnection:
         needed = self._replicas_needed(session=session)
         if up < needed:
             text = f"connected to {up} of {len(self._connections)} replicas, needs {needed}: {errors}"
-            return NoQuorum(text + self._issuer_doubt(), replies=up)
+            return NoQuorum(text, replies=up)
         text = "no session was opened in time"
         return Timeout(f"{text}: {errors}" if errors else text, ambiguous=False)
 

@@ -64,6 +64,7 @@ class Dispatcher:
         signer: Signer,
         connections: Connections,
         nonce: Callable[[], int],  # the wall clock in ns
+        on_refused: Callable[[str], bool] = lambda _: False,  # whether the owner changed the identity
         jitter: Jitter | None = None,  # None: the settings'
         chance: Callable[[], float] | None = None,  # None: the system's
     ) -> None:
@@ -79,6 +80,7 @@ class Dispatcher:
         self._signer = signer
         self._connections = connections
         self._nonce = nonce
+        self._on_refused = on_refused
         self._retry = settings.retry
         self._jitter = jitter or settings.retry.spread
         self._bundler = Bundler(
@@ -99,6 +101,7 @@ class Dispatcher:
         self._failure: Callable[[bool], BftError] | None = None
         self._on_registered: list[Waiter] = []
         self._revoked_by: set[ReplicaId] = set()
+        self._is_draining = False
 
     # --- observable state
 
@@ -135,6 +138,11 @@ class Dispatcher:
         return len(self._exchanges)
 
     @property
+    def is_drained(self) -> bool:
+        """Whether no caller waits for a request of the present session any more."""
+        return all(call.waiter.done() for each in self._exchanges.values() for call in each.calls)
+
+    @property
     def next_deadline(self) -> float:
         """When to call ``on_deadline`` at the latest; infinity means never."""
         return min(self._bundler.earliest_deadline, self._due)
@@ -161,7 +169,7 @@ class Dispatcher:
         """Send the waiting calls in as few requests as possible, as far as the limits allow."""
         # First, because a busy event loop may come here late, when a call must not be sent any more.
         self._expire_unsent(now)
-        if self._failure is not None or not self._has_enough_connections():
+        if self._failure is not None or self._is_draining or not self.has_enough_connections():
             return
         window = self._window
         if window is None:
@@ -194,6 +202,23 @@ class Dispatcher:
             earlier = exchange.collector.signed.values()
             collector = ReplyCollector(signed, self._quorums, earlier=earlier)
             exchange.sign_again(signed, encode_frame(signed), collector)
+
+    def drain(self) -> None:
+        """Begin no further request until `change_identity`; the calls wait."""
+        self._is_draining = True
+
+    def change_identity(self, client: ClientKey, certificate: bytes, signer: Signer) -> None:
+        """Leave the session, and open the next session with another certificate.  Ends a refusal of the client."""
+        self._client, self._certificate, self._signer = client, certificate, signer
+        self._leave_session("the client's certificate ended before the result came; the operation may have executed")
+        self._registration = self._failure = None
+        self._is_draining = False
+        self._revoked_by.clear()
+
+    def refuse(self, reason: str) -> None:
+        """The certificate admits the client no more: fail all calls, unless the owner has another certificate."""
+        if not self._on_refused(reason):
+            self.close(_not_authorised(reason))
 
     def close(self, error: Callable[[bool], BftError]) -> None:
         """Fail every call, also future calls, with ``error(whether the call was sent)``."""
@@ -263,7 +288,7 @@ class Dispatcher:
         if refusal.reason == Rejection.REVOKED:
             self._revoked_by.add(sender)
             if len(self._revoked_by) == self._quorums.weak:
-                self.close(_not_authorised("this client's certificate is revoked"))
+                self.refuse("this client's certificate is revoked")
             return
         exchange = self._find(refusal.session, refusal.number)
         if exchange is None or sender in exchange.refused_by:
@@ -296,7 +321,8 @@ class Dispatcher:
         exchanges = list(self._exchanges.values())
         return exchanges if self._registration is None else [self._registration, *exchanges]
 
-    def _has_enough_connections(self) -> bool:
+    def has_enough_connections(self) -> bool:
+        """Whether as many replicas are connected as must report an outcome."""
         return sum(map(self._connections.is_up, range(self._quorums.n))) >= self._quorums.weak
 
     def _expire_unsent(self, now: float) -> None:
@@ -410,12 +436,15 @@ class Dispatcher:
 
     def _lose_session(self, now: float) -> None:
         """Open another session. The outstanding requests may have executed before the old session was evicted."""
+        self._leave_session("the replicas forgot this session; the operation may have executed")
+        self._register(now)
+
+    def _leave_session(self, text: str) -> None:
         exchanges, self._exchanges = self._exchanges, {}
         self._window = None
         for exchange in exchanges.values():
             for call in exchange.calls:
-                _fail(call.waiter, SessionLost("the replicas forgot this session; the operation may have executed"))
-        self._register(now)
+                _fail(call.waiter, SessionLost(text))
 
     def _register(self, now: float) -> None:
         request = Request(self._client, 0, self._nonce(), 0, RequestKind.REGISTER, (self._certificate,))
@@ -430,7 +459,7 @@ class Dispatcher:
             self._settle_registered(None)
         elif outcome.status is ReplyStatus.REFUSED:
             reason = outcome.results[0].decode("utf-8", "replace") if outcome.results else "no reason given"
-            self.close(lambda _: NotAuthorised(f"the replicas refuse to open a session: {reason}"))
+            self.refuse(f"the replicas refuse to open a session: {reason}")
         else:
             self._register(now)  # the session was opened and closed again before the result arrived
 
@@ -453,7 +482,7 @@ class Dispatcher:
             again_at = min((e.resend_at for e in self._outstanding() if e.refusal), default=now)
             return Overloaded(text, retry_after=max(again_at - now, self._round_trip.timeout))
         errors = self._connections.describe_errors()
-        why = errors if errors and not self._has_enough_connections() else "no answer to earlier requests"
+        why = errors if errors and not self.has_enough_connections() else "no answer to earlier requests"
         return Timeout(f"the operation could not be sent in time: {why}", ambiguous=False)
 
 

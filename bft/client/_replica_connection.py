@@ -4,14 +4,15 @@ import asyncio
 import math
 import ssl
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from bft.client._retry import Backoff
 from bft.config import ClusterConfig
 from bft.errors import InvalidMessage
 from bft.net.connection import SHUTDOWN_TIMEOUT_S, Connection, ConnectionRefused, ConnectionSettings
-from bft.net.tcp import dial, explain, keep_alive
+from bft.net.resolver import unanswered
+from bft.net.tcp import dial, explain
 
 PAUSE_MIN_S: Final = 0.05
 PAUSE_MAX_S: Final = 2.0
@@ -94,13 +95,16 @@ class ReplicaConnection:
         self,
         cluster: ClusterConfig,
         replica: int,
-        context: ssl.SSLContext,
+        contexts: Callable[[], Sequence[ssl.SSLContext]],
         settings: ConnectionSettings,
         owner: ConnectionOwner,
     ) -> None:
+        """`contexts` is asked before each attempt; the attempts use the contexts in turn."""
         self._cluster: Final = cluster
         self._id: Final = replica
-        self._context = context
+        self._address: Final = cluster.replicas[replica].client
+        self._contexts = contexts
+        self._attempts = 0
         self._settings = settings
         self._owner = owner
         self._open: Connection | None = None
@@ -108,7 +112,17 @@ class ReplicaConnection:
         self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
         self._opened_at = math.inf  # the latest connection, in the loop's time
         self._is_abandoned = False
-        self.last_error = NOT_CONNECTED_YET  # empty while connected
+        self._error = NOT_CONNECTED_YET
+
+    @property
+    def last_error(self) -> str:
+        """Why there is no connection; empty while connected."""
+        return self._error and (unanswered(self._address) or self._error)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the last attempt has ended, and no connection is open."""
+        return self._error not in ("", NOT_CONNECTED_YET)
 
     @property
     def is_up(self) -> bool:
@@ -141,7 +155,7 @@ class ReplicaConnection:
         """Dial until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
-            self.last_error = await self._dial_once()
+            self._error = await self._dial_once()
             if loop.time() - self._opened_at > PAUSE_MAX_S:  # a replica that hangs up at once is not dialled faster
                 self._backoff.reset()
             self._opened_at = math.inf
@@ -150,15 +164,14 @@ class ReplicaConnection:
     async def _dial_once(self) -> str:
         """Open a connection and wait until the connection ends; return the reason."""
         connection = Connection(self, self._settings, follow=self._owner.follow)
+        contexts, turn = self._contexts(), self._attempts
+        self._attempts += 1
         try:
-            transport = await dial(connection, self._cluster.replicas[self._id].client, self._context)
+            transport = await dial(connection, self._address, contexts[turn % len(contexts)])
         except Exception as error:  # noqa: BLE001 (the resolver raises UnicodeError for some hosts, for example)
             return explain(error)
         try:
-            keep_alive(transport.get_extra_info("socket"))
             await asyncio.shield(connection.lost)
-        except OSError as error:
-            return explain(error)
         finally:
             connection.close()
             await asyncio.wait((connection.lost,), timeout=SHUTDOWN_TIMEOUT_S)
@@ -175,7 +188,7 @@ class ReplicaConnection:
     def opened(self, connection: Connection) -> None:
         self._open = connection
         self._reader = FairReader(connection, self._on_frames, senders=self._settings.limits.n)
-        self.last_error = ""
+        self._error = ""
         self._opened_at = asyncio.get_running_loop().time()
         if not self._is_abandoned:
             self._owner.on_up(self._id)
@@ -187,7 +200,7 @@ class ReplicaConnection:
     def closed(self, connection: Connection, reason: str) -> None:
         if self._open is connection:
             self._open = None
-            self.last_error = reason or "the replica closed the connection"
+            self._error = reason or "the replica closed the connection"
             if not self._is_abandoned:
                 self._owner.on_down(self._id)
 

@@ -9,7 +9,9 @@ from bft.client._errors import by_reason
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.config import ClusterConfig
+from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage, NoQuorum, VerificationFailed
+from bft.net.resolver import unanswered
 from bft.net.tcp import explain
 from bft.protocol.messages import CheckpointCertificate, FetchState, Seq, StableCheckpoint
 from bft.state.blocks import Blocks
@@ -19,6 +21,7 @@ from bft.state.transfer import TOP, StateSync
 _TIME_SLICE_S: Final = 30.0  # then the next replica takes over, so that a slow replica cannot delay the backup
 _TRIES: Final = 3  # failures after which a replica is no longer asked
 _POLLS_MAX: Final = 50  # questions for a checkpoint that is about to become stable
+_STRAGGLERS_S: Final = 1.0
 _POLL_PAUSE_S: Final = 0.2
 _NONE_YET: Final = "has no stable checkpoint yet"
 Verifier = Callable[[bytes, ClusterConfig], CheckpointCertificate]
@@ -57,8 +60,7 @@ class StateReader:
         reasons: dict[int, str] = {}
         replicas = range(len(self._config.replicas))
         for _ in range(_POLLS_MAX):
-            # Ask all replicas first, so that one faulty replica cannot pass an old checkpoint off as the newest.
-            await asyncio.gather(*(self._try(replica, reasons, nodes=False) for replica in replicas))
+            await self._find_newest(reasons)
             if self._newest >= at_least:
                 break
             await asyncio.sleep(_POLL_PAUSE_S)
@@ -77,6 +79,32 @@ class StateReader:
                         del left[replica]
         hint = "; with --fresh the backup waits for a checkpoint" if _NONE_YET in reasons.values() else ""
         raise NoQuorum(f"no replica gave the state: {by_reason(reasons)}{hint}")
+
+    async def _find_newest(self, reasons: dict[int, str]) -> None:
+        """Ask all replicas, so that one faulty replica cannot pass an old checkpoint off as the newest.
+
+        Once a quorum has answered, the other replicas get only a little more time.
+        """
+        n = len(self._config.replicas)
+        asking = {asyncio.ensure_future(self._try(replica, reasons, nodes=False)): replica for replica in range(n)}
+
+        def answered() -> int:
+            return sum(task.done() and reasons.get(at, _NONE_YET) == _NONE_YET for task, at in asking.items())
+
+        late = set(asking)
+        try:
+            while late and answered() < Quorums.of(n).quorum:
+                _, late = await asyncio.wait(late, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(asking, timeout=_STRAGGLERS_S)
+        finally:
+            for task in asking:
+                task.cancel()
+            await asyncio.wait(asking)
+        for task, replica in asking.items():
+            if task.cancelled():
+                reasons[replica] = unanswered(self._config.replicas[replica].client) or "too slow"
+            else:
+                task.result()
 
     @property
     def _newest(self) -> Seq:

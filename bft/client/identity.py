@@ -1,13 +1,16 @@
 """A client's identity: a key and a certificate in one directory, checked before anything is sent."""
 
+import logging
 import ssl
 import time
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from shlex import join
 from typing import Final
 
 from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.net.watched_files import WatchedFiles
 from bft_crypto import tls
 from bft_crypto.certificates import Certificate, ExpiredCertificate, InvalidCertificate, Role, Subject, require_valid
 from bft_crypto.keys import InvalidKey, PrivateKey
@@ -16,6 +19,7 @@ from bft_crypto.names import is_name
 CLIENTS: Final = "clients"  # directory beside cluster.toml, which has one directory for each client
 CERTIFICATE_FILE: Final = "client.crt"
 KEY_FILE: Final = "client.key"
+_log = logging.getLogger("bft.client")
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +30,16 @@ class ClientIdentity:
     subject: Subject
     certificate: bytes  # DER
     context: ssl.SSLContext
+    directory: Path
+
+    @property
+    def expiry(self) -> str:
+        """When the certificate expired, and what to do; empty while the certificate is valid."""
+        not_after = Certificate.from_der(self.certificate).not_after
+        if time.time_ns() <= not_after:
+            return ""
+        when = f"{datetime.fromtimestamp(not_after // 10**9, UTC):%Y-%m-%d %H:%M:%S} UTC"
+        return f"the certificate of {self.subject.name} expired at {when}: {_renewal_advice(self.directory)}"
 
 
 def identity_directory(cluster_path: Path, identity: str | Path) -> Path:
@@ -46,8 +60,7 @@ def load_identity(directory: Path) -> ClientIdentity:
         certificate = Certificate.from_pem(certificate_path.read_bytes())
         require_valid(certificate, at_time_ns=time.time_ns())
     except ExpiredCertificate as error:
-        renew = _ca_command("renew", directory)
-        raise ConfigurationError(f"{certificate_path}: {error}: `{renew}`, where the CA is, renews it") from error
+        raise ConfigurationError(f"{certificate_path}: {error}: {_renewal_advice(directory)}") from error
     except InvalidCertificate as error:
         raise ConfigurationError(f"{certificate_path}: {error}") from error
     except FileNotFoundError as error:
@@ -66,7 +79,28 @@ def load_identity(directory: Path) -> ClientIdentity:
         raise ConfigurationError(str(error)) from error
     except OSError as error:
         raise EnvironmentFailure.of_file(key_path, error) from error
-    return ClientIdentity(key, subject, certificate.der, context)
+    return ClientIdentity(key, subject, certificate.der, context, directory)
+
+
+def watch_identity(identity: ClientIdentity) -> WatchedFiles[ClientIdentity]:
+    """The latest usable identity in the same directory, with the same name and role."""
+    directory = identity.directory
+
+    def load() -> ClientIdentity:
+        found = load_identity(directory)
+        if found.subject != identity.subject:
+            raise ConfigurationError(f"{directory} now holds {found.subject.uri}: another name needs a restart")
+        return found
+
+    def warn(reason: str) -> None:
+        _log.warning("the client keeps its certificate: %s", reason)
+
+    return WatchedFiles((directory / CERTIFICATE_FILE, directory / KEY_FILE), load, identity, warn)
+
+
+def _renewal_advice(directory: Path) -> str:
+    """What to do about the expired certificate in `directory`."""
+    return f"`{_ca_command('renew', directory)}`, where the CA is, renews it"
 
 
 def _missing_identity_advice(directory: Path) -> str:

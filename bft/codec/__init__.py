@@ -7,6 +7,7 @@ from bft.codec.splitter import FrameSplitter
 from bft.codec.statements import Claim, Decoded, decode_payload, encode_payload, message_type
 from bft.codec.transport_messages import (
     EpochProofs,
+    Heartbeat,
     Hello,
     Inspect,
     Inspection,
@@ -27,6 +28,7 @@ __all__ = [
     "EpochProofs",
     "FrameMessage",
     "FrameSplitter",
+    "Heartbeat",
     "Hello",
     "Inspect",
     "Inspection",

@@ -21,6 +21,7 @@ from bft.codec.shapes import DIGEST, NATURAL, Shape, sized
 from bft.codec.statements import SIGNED_FIELDS, Decoded, Decoder
 from bft.codec.transport_messages import (
     EpochProofs,
+    Heartbeat,
     Hello,
     Inspect,
     Inspection,
@@ -327,6 +328,7 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.REPLIES: _replies,
     MessageType.REFUSAL: _flat(Refusal, session=natural, number=natural, reason=partial(text, at_most=REFUSAL_REASON)),
     MessageType.HELLO: _hello,
+    MessageType.HEARTBEAT: _flat(Heartbeat),
     MessageType.QUERY: _query,
     MessageType.QUERY_ANSWER: _query_answer,
     MessageType.WATCH: _flat(Watch, watch=natural, nonce=natural, wait_ms=natural, operation=_bytes(WATCH_OPERATION)),

@@ -7,6 +7,7 @@ from typing import Any, Final, TypeAlias
 from bft.codec.statements import message_type, signed_fields, stable_fields
 from bft.codec.transport_messages import (
     EpochProofs,
+    Heartbeat,
     Hello,
     Inspect,
     Inspection,
@@ -48,6 +49,7 @@ FrameMessage: TypeAlias = (
     | Replies
     | Refusal
     | Hello
+    | Heartbeat
     | Query
     | QueryAnswer
     | Watch
@@ -133,6 +135,7 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Replies: (MessageType.REPLIES, _replies_fields),
     Refusal: (MessageType.REFUSAL, lambda m: (m.session, m.number, m.reason)),
     Hello: (MessageType.HELLO, lambda m: (m.cluster, m.epoch, str(m.role), m.name)),
+    Heartbeat: (MessageType.HEARTBEAT, lambda _: ()),
     Query: (MessageType.QUERY, lambda m: (m.nonce, m.operations, m.in_full)),
     QueryAnswer: (MessageType.QUERY_ANSWER, lambda m: (m.nonce, m.seq, m.results)),
     Watch: (MessageType.WATCH, lambda m: (m.watch, m.nonce, m.wait_ms, m.operation)),

@@ -120,8 +120,8 @@ class Limits:
             + signed(view_change),
         }
         framed: dict[int, int] = {kind: size + 2 for kind, size in bounds.items()}  # version and type
-        hello: dict[int, int] = {MessageType.HELLO: HELLO + 2}
-        met: dict[int, int] = hello | {MessageType.EPOCH_PROOFS: 1 + HEAD + EPOCH_PROOFS + 2}
+        everywhere: dict[int, int] = {MessageType.HELLO: HELLO + 2, MessageType.HEARTBEAT: 1 + 2}
+        met: dict[int, int] = everywhere | {MessageType.EPOCH_PROOFS: 1 + HEAD + EPOCH_PROOFS + 2}
         query = 1 + INTEGER + HEAD + QUERY_OPERATIONS * HEAD + QUERY_BYTES + 1
         return cls(
             parameters=p,
@@ -139,7 +139,7 @@ class Limits:
             array_max=max(8, p.n, p.window, p.operations_max, p.batch_requests_max, p.transfer_nodes_max),
             peer=MappingProxyType(met | framed),
             client=MappingProxyType(
-                hello
+                everywhere
                 | {
                     MessageType.REQUEST: framed[MessageType.REQUEST],
                     MessageType.QUERY: query + 2,

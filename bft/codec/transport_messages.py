@@ -19,6 +19,10 @@ class Hello(Struct, frozen=True):
     name: str  # of a replica: the number in decimal
 
 
+class Heartbeat(Struct, frozen=True):
+    """HEARTBEAT: each end of every connection says that the end is still there; not signed, not answered."""
+
+
 class EpochProofs(Struct, frozen=True):
     """EPOCH_PROOFS: the epoch-change proofs that lead to a later epoch; see `bft.proofs.epochs`.
 

@@ -55,6 +55,7 @@ class MessageType(IntEnum):
     INSPECTION = 55
     EPOCH_PROOFS = 56
     WATCH_ANSWER = 57
+    HEARTBEAT = 58
 
 
 def unpack(data: bytes, *, fields: int, array_max: int, arrays_max: int | None = None) -> tuple[Any, ...]:

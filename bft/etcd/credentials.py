@@ -1,43 +1,91 @@
 """The TLS credentials with which the gateway serves other machines."""
 
+import logging
 import ssl
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Sequence
+from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
+from typing import Final, NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from bft.errors import ConfigurationError
-from bft.proofs.epochs import load_epochs
+from bft.net.watched_files import WatchedFiles
 from bft_crypto import tls
-from bft_crypto.certificates import InvalidCertificate
+from bft_crypto.certificates import Authority, InvalidCertificate
 from bft_crypto.keys import InvalidKey
 
+_log: Final = logging.getLogger(__name__)
 
-@dataclass(frozen=True, slots=True)
+
+class _Own(NamedTuple):
+    context: ssl.SSLContext
+    not_after: datetime
+
+
 class Credentials:
-    """Mutual TLS. A client needs a valid certificate of a member's CA that is also one of `admitted`.
+    """Mutual TLS. A client needs a valid certificate of a member's CA that is also one of the admitted certificates.
 
-    The operator names certificates, and not names, because a CA's key alone can certify any name.
+    The operator names certificates, and not names, because a CA's key alone can certify any name.  Each new connection
+    is judged by the files as they are then, and by the present members.
     """
 
-    context: ssl.SSLContext
-    admitted: frozenset[bytes]  # in DER
+    def __init__(
+        self, certificate: Path, key: Path, admitted: Iterable[Path], authorities: Sequence[Authority]
+    ) -> None:
+        """Raises ConfigurationError and OSError."""
+        self._certificate = certificate
+        self._key = key
+        self._trusted = authorities
+        self.authorities: Callable[[], Sequence[Authority]] = lambda: authorities  # of the present epoch
+        warn = partial(_log.warning, "the gateway keeps the certificate that it has: %s")
+        self._own = WatchedFiles((certificate, key), self._load, self._load(), warn)
+        self._admitted = [
+            WatchedFiles((path,), partial(_read_admitted, path), _read_admitted(path), warn) for path in admitted
+        ]
+        self._expired: _Own | None = None  # was reported
+
+    def context(self) -> ssl.SSLContext:
+        """The context for the next connection."""
+        authorities = self.authorities()
+        own = self._own.latest(authorities)
+        if authorities != self._trusted:  # the files may be unusable just now
+            self._trusted = authorities
+            tls.trust(own.context, authorities)
+        if own.not_after < datetime.now(UTC) and own is not self._expired:
+            self._expired = own
+            _log.warning("clients refuse the gateway: %s", _expired(self._certificate, own.not_after))
+        return own.context
+
+    def admits(self, certificate: bytes) -> bool:
+        """Whether the operator named this certificate, which is in DER."""
+        return any(each.latest() == certificate for each in self._admitted)
+
+    def _load(self) -> _Own:
+        try:
+            context = tls.etcd_server_context(
+                certificate=self._certificate, key=self._key, authorities=self.authorities()
+            )
+        except (InvalidCertificate, InvalidKey) as error:
+            raise ConfigurationError(str(error)) from error
+        found = _read_certificate(self._certificate, "give --certificate the gateway's .crt file")
+        if found.not_valid_after_utc < datetime.now(UTC):
+            raise ConfigurationError(_expired(self._certificate, found.not_valid_after_utc))
+        return _Own(context, found.not_valid_after_utc)
 
 
-def load_credentials(directory: Path, certificate: Path, key: Path, admitted: Iterable[Path]) -> Credentials:
-    """Raises ConfigurationError and OSError."""
-    authorities = load_epochs(directory).current.authorities
+def _expired(path: Path, not_after: datetime) -> str:
+    return f"{path} expired at {not_after:%Y-%m-%d %H:%M:%S} UTC: `bft ca etcd` makes a new certificate"
+
+
+def _read_admitted(path: Path) -> bytes:
+    return _read_certificate(path, "give --admit a client's .crt file").public_bytes(Encoding.DER)
+
+
+def _read_certificate(path: Path, advice: str) -> x509.Certificate:
     try:
-        context = tls.etcd_server_context(certificate=certificate, key=key, authorities=authorities)
-    except (InvalidCertificate, InvalidKey) as error:
-        raise ConfigurationError(str(error)) from error
-    return Credentials(context, frozenset(map(_read_certificate, admitted)))
-
-
-def _read_certificate(path: Path) -> bytes:
-    try:
-        return x509.load_pem_x509_certificate(path.read_bytes()).public_bytes(Encoding.DER)
+        return x509.load_pem_x509_certificate(path.read_bytes())
     except ValueError as error:
-        raise ConfigurationError(f"{path} is no certificate: give --admit a client's .crt file") from error
+        raise ConfigurationError(f"{path} is no certificate: {advice}") from error

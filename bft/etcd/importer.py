@@ -4,6 +4,7 @@ The keys are read in pages at one revision.  The memory holds one page, and the 
 """
 
 import asyncio
+import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
@@ -13,14 +14,17 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import aiohttp
 import msgspec
+from aiohttp.abc import AbstractResolver, ResolveResult
 from msgspec import Struct
 
 from bft import kv
 from bft.client import Result
+from bft.config import Address
 from bft.errors import ApplicationError, BftError, ConfigurationError, EnvironmentFailure, Timeout
 from bft.etcd.errors import Status
 from bft.etcd.leases import TTL_MIN_S
 from bft.kv.types import IMPORTED_REVISION_MAX
+from bft.net.resolver import resolve
 
 PAGE_KEYS_MAX: Final = 1000
 RESPONSE_BYTES_MAX: Final = 32 << 20  # etcd bounds a page by keys alone, so a larger page is dropped and read in parts
@@ -206,12 +210,25 @@ def tls_context(ca: Path | None, certificate: Path | None, key: Path | None) -> 
     return context
 
 
+class _Resolver(AbstractResolver):
+    """aiohttp's own resolver would keep the command from ending while a name server does not answer."""
+
+    async def resolve(self, host: str, port: int = 0, family: int = socket.AF_UNSPEC) -> list[ResolveResult]:
+        return [
+            ResolveResult(hostname=host, host=found, port=port, family=socket.AF_UNSPEC, proto=0, flags=0)
+            for found in await resolve(Address(host, port))
+        ]
+
+    async def close(self) -> None:
+        pass
+
+
 @asynccontextmanager
 async def reading(
     url: str, *, tls: ssl.SSLContext, user: tuple[str, str] | None, timeout: float
 ) -> AsyncIterator[Etcd]:
     """The etcd at `url`, for a block; `user` is a name and a password, and `timeout` the seconds for one answer."""
-    connector = aiohttp.TCPConnector(ssl=tls)
+    connector = aiohttp.TCPConnector(ssl=tls, resolver=_Resolver())
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(total=timeout)) as session:
         etcd = Etcd(session, url, user)
         await etcd.log_in()

@@ -7,6 +7,7 @@ import socket
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Any, Final, cast
 
 from aiohttp import web
@@ -23,7 +24,7 @@ from bft.etcd.monitoring import Monitoring
 from bft.etcd.routes import Route
 from bft.net.acceptor import Acceptor
 from bft.net.connection import HANDSHAKE_TIMEOUT_S
-from bft.net.tcp import listen
+from bft.net.tcp import is_expired, listen, no_delay
 
 GRACE_S: Final = 10.0  # for unary calls in flight at shutdown
 HANDSHAKES_MAX: Final = 512  # of TLS at a time: half of the descriptors that a process may have by default
@@ -63,12 +64,13 @@ async def _bind(
 ) -> Callable[[], object]:
     """Begin to accept connections; returns the function that stops accepting."""
     loop = asyncio.get_running_loop()
-    options: dict[str, Any] = {"ssl": credentials and credentials.context, "backlog": socket.SOMAXCONN}
+    options: dict[str, Any] = {"backlog": socket.SOMAXCONN}
     kept = _activated_socket()
     is_tcp = not address.startswith(_UNIX) if kept is None else kept.family != socket.AF_UNIX
     try:
-        if is_tcp and credentials is not None:
-            return _accept_strangers(kept or listen(Address.parse(address)), accept, credentials)
+        if credentials is not None:
+            sock = kept or (listen(Address.parse(address)) if is_tcp else _bind_unix(address.removeprefix(_UNIX)))
+            return _accept_strangers(sock, accept, credentials)
         if kept is not None:
             if is_tcp:
                 _require_loopback(kept)
@@ -83,20 +85,35 @@ async def _bind(
     return server.close
 
 
+def _bind_unix(path: str) -> socket.socket:
+    """A socket at `path`, in place of a socket that an earlier gateway left there.  Raises OSError."""
+    if Path(path).is_socket():
+        Path(path).unlink()
+    sock = socket.socket(socket.AF_UNIX)
+    try:
+        sock.bind(path)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
 def _accept_strangers(
     listening: socket.socket, accept: Callable[[], asyncio.Protocol], credentials: Credentials
 ) -> Callable[[], object]:
-    """As `_bind`, for a port that other machines reach: asyncio's own server would begin any number of handshakes."""
+    """As `_bind`, with TLS: asyncio's own server would begin any number of handshakes, and keep one certificate."""
     loop = asyncio.get_running_loop()
 
-    async def shake_hands(sock: socket.socket, _: str) -> None:
+    async def shake_hands(sock: socket.socket, host: str) -> None:
         try:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            no_delay(sock)
             await loop.connect_accepted_socket(
-                accept, sock, ssl=credentials.context, ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S
+                accept, sock, ssl=credentials.context(), ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S
             )
-        except Exception:  # noqa: BLE001 (no stranger may end the accepting)
+        except Exception as error:  # noqa: BLE001 (no stranger may end the accepting)
             sock.close()
+            if is_expired(error):
+                _log.warning("refused a client at %r whose certificate has expired: `bft ca etcd` makes another", host)
 
     listening.setblocking(False)
     listening.listen(socket.SOMAXCONN)
@@ -233,7 +250,7 @@ class _Accepted(asyncio.Protocol):
 
 def _is_admitted(transport: asyncio.BaseTransport, credentials: Credentials) -> bool:
     tls = transport.get_extra_info("ssl_object")
-    if tls.getpeercert(binary_form=True) in credentials.admitted:
+    if credentials.admits(tls.getpeercert(binary_form=True)):
         return True
     name = dict(part[0] for part in tls.getpeercert()["subject"]).get("commonName")
     _log.warning("refused a client with a certificate for %r: to let the client in, give --admit with that file", name)

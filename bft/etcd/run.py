@@ -31,11 +31,13 @@ async def run(
     Raises BftError when the cluster does not answer, EnvironmentFailure when the address cannot be bound.
     """
     logging.basicConfig(format="%(message)s")
-    stop = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
     name = load_cluster(directory).cluster
     async with connect(directory, identity=identity) as cluster:
+        stop = asyncio.Event()
+        for number in (signal.SIGINT, signal.SIGTERM):  # until here a signal ends the process at once
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        if credentials is not None:
+            credentials.authorities = lambda: cluster.cluster.authorities
         gateway = Gateway(cluster, name=name, address=url)
         maintenance = MaintenanceService(gateway, members)
         async with listening(routes_of(gateway, maintenance), maintenance, address, credentials):

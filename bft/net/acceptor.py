@@ -41,7 +41,7 @@ class Acceptor:
                     await asyncio.sleep(_OUT_OF_DESCRIPTORS_PAUSE_S)
                     continue
                 sock.setblocking(False)
-                host = str(place[0])
+                host = "" if listening.family == socket.AF_UNIX else str(place[0])
                 if not self._make_capacity(host):
                     self.refused["too many half-open connections"] += 1
                     sock.close()

@@ -11,6 +11,7 @@ from bft.config import Address
 from bft.core.effects import Rejection
 from bft.governance.ports import RevokedCertificates
 from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, Connection, ConnectionRefused, ConnectionSettings
+from bft.net.heartbeat import SILENT
 from bft.net.inbox import Inbox, Sender
 from bft.net.listener import Listener
 from bft.net.warning_log import WarningLog
@@ -56,7 +57,7 @@ class ClientPort:
         self,
         *,
         listen: Address,
-        server_context: ssl.SSLContext,
+        server_context: Callable[[], ssl.SSLContext],
         settings: ConnectionSettings,
         inbox: Inbox,
         warning_log: WarningLog,
@@ -229,7 +230,7 @@ class ClientPort:
             del self._clients[key]
         self._on_closed(connection)
         if reason:
-            self.closed_for_cause += reason not in (_EVICTED, *_TELL_REFUSED)
+            self.closed_for_cause += reason not in (_EVICTED, SILENT, *_TELL_REFUSED)
             self._warning_log.warn(
                 f"client {tenant_at(connection)}", "client connection closed", client=name_at(connection), reason=reason
             )

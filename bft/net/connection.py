@@ -1,4 +1,4 @@
-"""One TLS connection: identity, HELLO, frames in, bounded and coalesced frames out."""
+"""One TLS connection: identity, HELLO, heartbeats, frames in, bounded and coalesced frames out."""
 
 import asyncio
 import time
@@ -8,10 +8,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Protocol, cast
 
-from bft.codec import EpochProofs, FrameSplitter, Hello, Limits, MessageType, decode_body, encode_frame
+from bft.codec import EpochProofs, FrameSplitter, Heartbeat, Hello, Limits, MessageType, decode_body, encode_frame
 from bft.config import ClusterConfig
 from bft.errors import rejection_reason
-from bft.net.in_transit import InTransit, bytes_acknowledged
+from bft.net.heartbeat import Heartbeats
+from bft.net.in_transit import InTransit, TcpCounts, tcp_counts
 from bft_crypto.certificates import Certificate, InvalidCertificate, Subject, verify_issued
 from bft_crypto.tls import peer_certificate
 
@@ -21,6 +22,7 @@ SHUTDOWN_TIMEOUT_S: Final = 1.0
 # Reasons of the REFUSAL that a replica sends before closing a client's new connection.  The REFUSAL names no request.
 CLIENT_HAS_TOO_MANY: Final = "this client has too many connections"
 ALL_HAVE_TOO_MANY: Final = "too many connections"
+_HEARTBEAT: Final = encode_frame(Heartbeat())
 _WRITE_HIGH_BYTES: Final = 1 << 20  # above so many unsent bytes, frames stay in `_waiting` and may be dropped
 
 
@@ -119,6 +121,9 @@ class Connection(asyncio.Protocol):
         self._closing = False
         self._reason = ""
         self._hello_timer: asyncio.TimerHandle | None = None
+        self._heartbeats = Heartbeats(self._send_heartbeat, self.abort, self._may_be_alive)
+        self._is_paused = False  # reading
+        self._tcp_received = 0  # bytes, at the last tick
         self._writable = True
         self._waiting: deque[bytes] = deque()
         self._waiting_bytes = 0
@@ -186,21 +191,37 @@ class Connection(asyncio.Protocol):
             self._settings.traffic.sent += size
             self._in_transit.given(piece)
             self._transport.write(b"".join(piece))
-        if self._in_transit.frames:
-            self._note_arrivals()
+        if self._in_transit.frames and (counts := self._tcp_counts()):
+            self._in_transit.arrived(counts.acknowledged)
 
-    def _note_arrivals(self) -> None:
+    def _tcp_counts(self) -> TcpCounts | None:
         sock = None if self._transport is None else self._transport.get_extra_info("socket")
-        if sock is not None:
-            with suppress(OSError):  # the connection is gone, and `connection_lost` follows
-                self._in_transit.arrived(bytes_acknowledged(sock))
+        with suppress(OSError):  # the connection is gone, and `connection_lost` follows
+            return None if sock is None else tcp_counts(sock)
+        return None
+
+    def _send_heartbeat(self) -> None:
+        if self._writable and not self._waiting:  # otherwise the waiting frames are the sign of life
+            self.send(_HEARTBEAT)
+        self.flush()
+
+    def _may_be_alive(self) -> bool:
+        """Whether this end did not listen, or a TLS record is arriving: on a slow link 16 KiB take many ticks."""
+        if self._closing:
+            return False
+        before = self._tcp_received
+        if counts := self._tcp_counts():
+            self._tcp_received = counts.received
+        return self._is_paused or self._tcp_received != before
 
     def pause_reading(self) -> None:
         if self._transport is not None and not self._closing:
+            self._is_paused = True
             self._transport.pause_reading()
 
     def resume_reading(self) -> None:
         if self._transport is not None and not self._closing:
+            self._is_paused = False
             self._transport.resume_reading()
 
     def close(self, reason: str = "") -> None:
@@ -253,6 +274,7 @@ class Connection(asyncio.Protocol):
         if self._closing:
             return
         self._settings.traffic.received += len(data)
+        self._heartbeats.has_heard = True
         try:
             now_ns = time.monotonic_ns()
             self.receiving_ns = now_ns - self._frame_began_ns if self.is_receiving else 0
@@ -272,7 +294,7 @@ class Connection(asyncio.Protocol):
                 if frames:
                     self._follow_epoch_proofs(*frames[0])
                 return
-            if frames:
+            if frames := self._heartbeats.removed_from(frames):
                 self._handler.received(self, frames)
         except ConnectionRefused as error:
             self.close(str(error))
@@ -282,6 +304,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._hello_timer is not None:
             self._hello_timer.cancel()
+        self._heartbeats.stop()
         self._closing = True
         self.is_open = False
         self._waiting.clear()
@@ -325,6 +348,7 @@ class Connection(asyncio.Protocol):
             )
         if self._hello_timer is not None:
             self._hello_timer.cancel()
+        self._heartbeats.start()
         self.is_open = True
         if not self.begun.done():
             self.begun.set_result(None)

@@ -5,7 +5,7 @@ import math
 import random
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -13,7 +13,7 @@ import structlog
 
 from bft.config import Address
 from bft.net.connection import Connection
-from bft.net.tcp import dial, explain, keep_alive
+from bft.net.tcp import dial, explain
 from bft.net.warning_log import WarningLog
 
 BACKOFF_MIN_S: Final = 0.05
@@ -29,13 +29,15 @@ class Dialer:
         self,
         peer: int,
         address: Address,
-        context: ssl.SSLContext,
+        contexts: Callable[[], Sequence[ssl.SSLContext]],
         make_connection: Callable[[], Connection],
         warning_log: WarningLog,
     ) -> None:
+        """`contexts` is asked before each attempt; the attempts use the contexts in turn."""
         self.peer: Final = peer
         self._address = address
-        self._context = context
+        self._contexts = contexts
+        self._attempts = 0
         self._make_connection = make_connection
         self._warning_log = warning_log
         self._backoff_s = BACKOFF_MIN_S
@@ -88,15 +90,14 @@ class Dialer:
     async def _dial_once(self) -> str:
         """Dial, and wait until the connection ends; returns the reason for the end."""
         connection = self._make_connection()
+        contexts, turn = self._contexts(), self._attempts
+        self._attempts += 1
         try:
-            transport = await dial(connection, self._address, self._context)
+            await dial(connection, self._address, contexts[turn % len(contexts)])
         except Exception as error:  # noqa: BLE001 (the resolver raises UnicodeError for some hosts, for example)
             return explain(error)
         try:
-            keep_alive(transport.get_extra_info("socket"))
             await connection.lost
-        except OSError as error:
-            return explain(error)
         finally:
             self.connection = None
             self._dropped_before += connection.dropped

@@ -9,7 +9,7 @@ import struct
 import time
 from collections import OrderedDict, deque
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 LARGE_BYTES: Final = 16 << 10  # smaller frames cost less to repeat than to remember
 # The other end may have refused a frame that arrived, so a copy may follow, but only after a pause of so many times the
@@ -18,8 +18,8 @@ PAUSE: Final = 4
 _REMEMBERED_MAX: Final = 256
 _RECORD_BYTES: Final = 16 << 10  # of TLS, at most
 _RECORD_OVERHEAD_BYTES: Final = 22  # header, type and tag
-_BYTES_ACKED: Final = struct.Struct("Q")
-_BYTES_ACKED_AT: Final = 120  # in Linux's `struct tcp_info`
+_COUNTS: Final = struct.Struct("QQ")
+_COUNTS_AT: Final = 120  # in Linux's `struct tcp_info`
 
 
 class InTransit:
@@ -68,7 +68,14 @@ class InTransit:
                 self._throttled_until_ns.popitem(last=False)
 
 
-def bytes_acknowledged(sock: socket.socket) -> int:
-    """How many bytes the other end of a TCP connection acknowledged.  Raises OSError."""
-    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_ACKED_AT + _BYTES_ACKED.size)
-    return int(_BYTES_ACKED.unpack_from(info, _BYTES_ACKED_AT)[0])
+class TcpCounts(NamedTuple):
+    """Bytes of a TCP connection, as the kernel counts them."""
+
+    acknowledged: int  # by the other end
+    received: int
+
+
+def tcp_counts(sock: socket.socket) -> TcpCounts:
+    """Raises OSError."""
+    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _COUNTS_AT + _COUNTS.size)
+    return TcpCounts(*_COUNTS.unpack_from(info, _COUNTS_AT))

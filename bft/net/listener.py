@@ -12,7 +12,7 @@ from typing import Final
 from bft.config import Address
 from bft.net.acceptor import Acceptor
 from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Connection
-from bft.net.tcp import cannot_listen, explain, keep_alive, listen
+from bft.net.tcp import cannot_listen, explain, listen, no_delay
 from bft.net.warning_log import WarningLog
 
 HALF_OPEN_MAX: Final = 128
@@ -26,7 +26,7 @@ class Listener:
         self,
         name: str,
         address: Address,
-        context: ssl.SSLContext,
+        context: Callable[[], ssl.SSLContext],
         make_connection: Callable[[], Connection],
         warning_log: WarningLog,
     ) -> None:
@@ -74,11 +74,11 @@ class Listener:
         """From the handshake until frames may pass, or never will."""
         connection = self._make_connection()
         try:
-            keep_alive(sock)
+            no_delay(sock)
             transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: connection,
                 sock,
-                ssl=self._context,
+                ssl=self._context(),
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
                 ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
             )

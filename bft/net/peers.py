@@ -7,13 +7,14 @@ a replica can still receive from a peer that the replica cannot dial.
 import ssl
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
 from bft.config import Address, ClusterConfig
 from bft.net.connection import Connection, ConnectionRefused, ConnectionSettings
 from bft.net.dialer import Dialer
+from bft.net.heartbeat import SILENT
 from bft.net.inbox import Inbox, Sender
 from bft.net.listener import Listener
 from bft.net.warning_log import WarningLog
@@ -37,7 +38,7 @@ def check_replica(connection: Connection, cluster: ClusterConfig, own: int) -> i
 
 
 class _OutboundHandler:
-    """The handler of outbound connections, on which the peer sends only a HELLO."""
+    """The handler of outbound connections, on which the peer sends only a HELLO and HEARTBEATs."""
 
     def __init__(self, network: "PeerNetwork", peer: int) -> None:
         self._network = network
@@ -68,8 +69,8 @@ class PeerNetwork:
         own: int,
         *,
         listen: Address,
-        server_context: ssl.SSLContext,
-        client_context: ssl.SSLContext,
+        server_context: Callable[[], ssl.SSLContext],
+        client_contexts: Callable[[], Sequence[ssl.SSLContext]],
         settings: ConnectionSettings,
         inbox: Inbox,
         warning_log: WarningLog,
@@ -100,7 +101,7 @@ class PeerNetwork:
         for replica in cluster.replicas:
             if replica.id != own:
                 connect = partial(Connection, _OutboundHandler(self, replica.id), settings, follow=follow)
-                self.dialers[replica.id] = Dialer(replica.id, replica.peer, client_context, connect, warning_log)
+                self.dialers[replica.id] = Dialer(replica.id, replica.peer, client_contexts, connect, warning_log)
         self.unsent: Counter[int] = Counter()  # frames for peers that were not connected
         self.closed_for_cause = 0  # connections closed for input that no peer of this version sends
 
@@ -185,5 +186,5 @@ class PeerNetwork:
             del self._inbound[peer]
         self._inbox.forget(self._senders.pop(connection), connection)
         if reason:
-            self.closed_for_cause += reason != _REPLACED
+            self.closed_for_cause += reason not in (_REPLACED, SILENT)
             self._warning_log.warn(f"inbound {peer}", "connection closed", peer=peer, reason=reason)

@@ -1,4 +1,4 @@
-"""TCP: connecting, keep-alive, and a line of explanation for each connection error."""
+"""TCP: connecting, listening, and a line of explanation for each connection error."""
 
 import asyncio
 import errno
@@ -6,41 +6,52 @@ import os
 import socket
 import ssl
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final
 
 from bft.config import Address
 from bft.errors import EnvironmentFailure, rejection_reason
 from bft.net.connection import HANDSHAKE_TIMEOUT_S, SHUTDOWN_TIMEOUT_S, Connection
+from bft.net.resolver import resolve, resolve_blocking
 
 _CONNECT_TIMEOUT_S: Final = 10.0
 _BACKLOG: Final = 256
+_CERTIFICATE_HAS_EXPIRED: Final = 10  # of OpenSSL's verification errors
 _LISTENS: Final = "0A"  # of a socket's states in /proc/net/tcp
 
 
 async def dial(connection: Connection, address: Address, context: ssl.SSLContext) -> asyncio.Transport:
     """Connect `connection` to `address`.  The caller passes any exception to `explain`."""
+    *others, last = await resolve(address)
+
+    async def connect(host: str) -> asyncio.Transport:
+        transport, _ = await asyncio.get_running_loop().create_connection(
+            lambda: connection,
+            host,
+            address.port,
+            ssl=context,
+            server_hostname=address.host,  # a proxy may route by the name
+            ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
+            ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
+        )
+        return transport
+
     async with asyncio.timeout(_CONNECT_TIMEOUT_S):
         try:
-            transport, _ = await asyncio.get_running_loop().create_connection(
-                lambda: connection,
-                address.host,
-                address.port,
-                ssl=context,
-                ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
-                ssl_shutdown_timeout=SHUTDOWN_TIMEOUT_S,
-            )
+            for host in others:
+                with suppress(OSError):
+                    return await connect(host)
+            return await connect(last)
         except asyncio.CancelledError:
             connection.on_handshake_cancelled()
             raise
-    return transport
 
 
 def listen(address: Address) -> socket.socket:
     """A socket, not blocking, that listens at `address`.  Raises OSError."""
-    family, kind, protocol, _, place = socket.getaddrinfo(
-        address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-    )[0]
+    host = _own_host(address)
+    family, kind, protocol, _, place = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM)[0]
     listening = socket.socket(family, kind, protocol)
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -53,19 +64,16 @@ def listen(address: Address) -> socket.socket:
     return listening
 
 
-def keep_alive(sock: socket.socket | None) -> None:
-    """No delay for small frames; a peer that vanished is noticed within about 15 s.
+@cache
+def _own_host(address: Address) -> str:
+    """Looked up once, so that a replica can listen again in the next epoch while the name server is down."""
+    return resolve_blocking(address)[0]
 
-    A transport that the other end already closed has no socket (None); there is nothing to do then.  Raises OSError.
-    """
-    if sock is None:
-        return
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 5)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 5)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 2)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 15_000)
+
+def no_delay(sock: socket.socket) -> None:
+    """Let an accepted socket send small frames at once, as the event loop does for dialled sockets.  Raises OSError."""
+    if sock.family != socket.AF_UNIX:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
 def cannot_listen(port: str, address: Address, error: OSError) -> EnvironmentFailure:
@@ -98,10 +106,17 @@ def _listener(port: int) -> str:
     return ""
 
 
+def is_expired(error: Exception) -> bool:
+    """Whether a TLS handshake failed because the other end's certificate has expired."""
+    return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _CERTIFICATE_HAS_EXPIRED
+
+
 def explain(error: Exception) -> str:
     """One line on why a connection failed."""
     if not isinstance(error, OSError):  # TLS errors and timeouts are OSErrors
         return rejection_reason(error)
+    if is_expired(error):
+        return "the certificate has expired"
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"certificate not accepted ({error.verify_message}): is it of a member's CA?"
     if isinstance(error, ssl.SSLError):

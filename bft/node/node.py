@@ -44,7 +44,7 @@ from bft.node.admission import CertificateAdmission
 from bft.node.allocator import FreeMemory
 from bft.node.answers import Answers
 from bft.node.gate import ClientQuery, Gate, Opened, StateQuestion
-from bft.node.identity import load_identity
+from bft.node.identity import OwnIdentity
 from bft.node.observations import Observations
 from bft.node.outgoing import Outgoing, Round
 from bft.node.phases import Phase
@@ -132,6 +132,7 @@ class Node:
         *,
         make_replica: ReplicaFactory = Replica,
         make_state: StateFactory = ReplicatedState,
+        identity: OwnIdentity | None = None,
         epochs: Epochs | None = None,
         handoff: EpochHandoff | None = None,
     ) -> None:
@@ -142,7 +143,9 @@ class Node:
         """
         self.config: Final = config
         cluster = config.cluster
-        identity = load_identity(config)
+        identity = identity or OwnIdentity(config)
+        identity.enter_epoch(config)
+        identity.check_pinned()
         limits = Limits.of(cluster.parameters)
         self._epochs = epochs or Epochs((cluster,))
         self._handoff = handoff
@@ -174,7 +177,7 @@ class Node:
             config.id,
             listen=config.listen_peer,
             server_context=identity.server_context,
-            client_context=identity.client_context,
+            client_contexts=identity.client_contexts,
             settings=ConnectionSettings(
                 cluster,
                 identity.subject,

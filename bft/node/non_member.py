@@ -86,6 +86,7 @@ class NonMember:
             raise ConfigurationError(f"cluster.toml: {error}") from error
         self._config = config
         self._identity = identity
+        identity.enter_epoch(config)
         self._epochs = epochs
         self._was_member = any(identity.key.public.raw in earlier.replica_keys for earlier in epochs.configs)
         self._began = time.monotonic()
@@ -139,7 +140,7 @@ class NonMember:
                 tasks.create_task(listener.serve())
             for entry in cluster.replicas:
                 connect = partial(Connection, _RefusingHandler(), settings, follow=self._follow)
-                tasks.create_task(Dialer(entry.id, entry.peer, identity.client_context, connect, warning_log).run())
+                tasks.create_task(Dialer(entry.id, entry.peer, identity.client_contexts, connect, warning_log).run())
         raise AssertionError("these tasks run until they are cancelled")
 
     def _follow(self, proofs: bytes) -> None:

@@ -9,6 +9,7 @@ import signal
 import sys
 from collections.abc import Coroutine
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from shlex import quote
 from typing import Any, Final
@@ -23,7 +24,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.governance.versions import UnknownVersion
 from bft.node import logs as telemetry
 from bft.node.allocator import keep_large_blocks, return_free_pages
-from bft.node.identity import load_identity
+from bft.node.identity import OwnIdentity
 from bft.node.monitoring_port import MonitoringServer
 from bft.node.node import EpochHandoff, NextEpoch, Node, ReplicaFactory, StateFactory
 from bft.node.non_member import NonMember
@@ -126,7 +127,9 @@ async def serve(
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     epochs = known_epochs(config)
-    key = load_identity(config, is_pinned=False).key.public.raw
+    identity = OwnIdentity(config)
+    key = identity.key.public.raw
+    make_node = partial(Node, make_replica=make_replica, make_state=make_state, identity=identity)
     handoff: EpochHandoff | None = None
     while not stop.is_set():
         if epochs.proofs:
@@ -135,14 +138,13 @@ async def serve(
         inherited, handoff = handoff, None
         if key in epochs.current.replica_keys or not (config.joins or epochs.proofs):
             try:
-                await _serve_epoch(config, stop, epochs, inherited, make_replica=make_replica, make_state=make_state)
+                await _serve_epoch(make_node(config, epochs=epochs, handoff=inherited), stop)
             except NextEpoch as following:
                 epochs, handoff = following.epochs, following.handoff
                 note_lost(config.data, lost=following.amnesiac)
         else:
             if inherited is not None:
                 await inherited.close()
-            identity = load_identity(config, is_pinned=False)
             epochs = await _unless(stop, NonMember(config, identity, epochs).run()) or epochs
         epochs.save(config.data / KNOWN_EPOCHS)  # from here on this replica signs nothing in an earlier epoch
     if handoff is not None:
@@ -161,17 +163,9 @@ async def _unless(stop: asyncio.Event, finding: Coroutine[Any, Any, Epochs]) -> 
         await asyncio.gather(found, stopped, return_exceptions=True)
 
 
-async def _serve_epoch(
-    config: ReplicaConfig,
-    stop: asyncio.Event,
-    epochs: Epochs,
-    handoff: EpochHandoff | None,
-    *,
-    make_replica: ReplicaFactory,
-    make_state: StateFactory,
-) -> None:
+async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
     """Serve until told to stop.  Raises also NextEpoch."""
-    node = Node(config, make_replica=make_replica, make_state=make_state, epochs=epochs, handoff=handoff)
+    config = node.config
     admin = MonitoringServer(config.listen_admin, node.status)
     try:
         node.bind()
@@ -185,7 +179,7 @@ async def _serve_epoch(
             client=str(config.listen_client),
             admin=str(config.listen_admin),
             durability=str(config.durability),
-            epoch=epochs.current.epoch,
+            epoch=config.cluster.epoch,
         )
         await _until(stop, node)
     finally:

@@ -1,8 +1,10 @@
 """Proposes changes of the members, and changes a member's own keys.  Every function raises BftError."""
 
+import asyncio
 import shutil
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -29,6 +31,7 @@ from bft_crypto.key_files import SigningKey, create_key, open_key, protection_of
 from bft_crypto.keys import PublicKey
 
 RENEWED: Final = "renewed"  # in a member's directory: new certificates for holders on other machines
+_CLIENTS_NOTICE_S: Final = 2.0  # running clients on this machine need a moment to take their new certificates
 _DAY_NS: Final = 86_400 * 10**9
 
 
@@ -162,6 +165,9 @@ async def finish_ca_rotation(own: Administrator) -> None:
     if not old.exists():
         raise InvalidArgument("there is no old CA to give up: `bft member rotate ca` makes a new one first")
     if own.member.authorities != (new,):
+        with suppress(OSError):
+            since_s = time.time() - (own.directory / CA_FILE).stat().st_mtime  # written after the certificates
+            await asyncio.sleep(_CLIENTS_NOTICE_S - max(since_s, 0))
         await enact_card(own, next_card(own, member=replace(own.member, authorities=(new,))))
     _write_ca_file(own.directory, own.member)
     shutil.rmtree(old)

@@ -8,18 +8,19 @@ replica is asked at the admin port that cluster.toml names, which only some clus
 import asyncio
 import json
 import socket
+import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from bft.config import Address
+from bft.config import Address, ClusterConfig
 from bft.core.quorum import Quorums
 from bft.errors import BftError, ConfigurationError, EnvironmentFailure, InvalidMessage
+from bft.net.resolver import resolve_blocking, unanswered
 from bft.ops import launcher
 from bft.ops.accusations import verify_accusations
 from bft.ops.directory import CLIENTS, ClusterDirectory, local_epochs
@@ -28,6 +29,7 @@ from bft.proofs.epochs import store_beside
 
 if TYPE_CHECKING:
     from bft.client.identity import ClientIdentity
+    from bft.net.watched_files import WatchedFiles
     from bft.protocol.messages import Evidence
 
 TIMEOUT_S: Final = 2.0
@@ -97,7 +99,7 @@ def open_present(directory: Path) -> ClusterDirectory:
     if all(launcher.find(cluster.replica(entry.id)) for entry in cluster.config.replicas):
         return cluster  # all replicas run from this directory, and so their files have told
     try:
-        identity = _Administrator(cluster).identity
+        identity = _Administrator(cluster.directory).identity
     except BftError:  # `observe` gives the reason for each replica that cannot be asked without a certificate
         return cluster
     from bft.client.admin import discover
@@ -111,20 +113,32 @@ def open_present(directory: Path) -> ClusterDirectory:
     return ClusterDirectory(directory, epochs.current)
 
 
-def observe_present(cluster: ClusterDirectory) -> tuple[ClusterDirectory, list[Observation]]:
-    """As `observe`, for a process that outlives changes of the members; also returns the present cluster."""
-    observations = observe(cluster)
-    if not all(o.reachable for o in observations):  # a replica of a later epoch counts as unreachable
-        with suppress(BftError):
-            if (present := open_present(cluster.directory)).config.epoch > cluster.config.epoch:
-                return present, observe(present)
-    return cluster, observations
+class Observer:
+    """As `observe`, for a process that outlives changes of the members and of the administrator's certificate."""
+
+    def __init__(self, cluster: ClusterDirectory) -> None:
+        self.cluster = cluster  # of the last observations
+        self._administrator = _Administrator(cluster.directory)
+
+    def observe(self) -> list[Observation]:
+        observations = _observe(self.cluster, None, self._administrator)
+        if not all(o.reachable for o in observations):  # a replica of a later epoch counts as unreachable
+            with suppress(BftError):
+                if (present := open_present(self.cluster.directory)).config.epoch > self.cluster.config.epoch:
+                    self.cluster = present
+                    return _observe(present, None, self._administrator)
+        return observations
 
 
 def observe(cluster: ClusterDirectory, replicas: Sequence[int] | None = None) -> list[Observation]:
     """Ask the given replicas, or all, at the same time."""
+    return _observe(cluster, replicas, _Administrator(cluster.directory))
+
+
+def _observe(
+    cluster: ClusterDirectory, replicas: Sequence[int] | None, administrator: "_Administrator"
+) -> list[Observation]:
     wanted = range(len(cluster.config.replicas)) if replicas is None else replicas
-    administrator = _Administrator(cluster)
     with ThreadPoolExecutor(max_workers=min(32, len(wanted))) as pool:
         return list(pool.map(lambda replica: _observe_one(cluster, replica, administrator), wanted))
 
@@ -135,7 +149,11 @@ def check_certificate(cluster: ClusterDirectory, observations: Sequence[Observat
     Raises ConfigurationError if no replica answered, all replicas are remote, and no administrator's certificate is
     here.
     """
-    if any(o.reachable for o in observations) or cluster.local or _Administrator(cluster).directory is not None:
+    if (
+        any(o.reachable for o in observations)
+        or cluster.local
+        or _Administrator(cluster.directory).directory is not None
+    ):
         return
     raise ConfigurationError(
         f"only an administrator sees how a cluster is, and {cluster.directory / CLIENTS} has no administrator's "
@@ -146,47 +164,57 @@ def check_certificate(cluster: ClusterDirectory, observations: Sequence[Observat
 class _Administrator:
     """The first administrator with a certificate in the cluster's directory."""
 
-    def __init__(self, cluster: ClusterDirectory) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster_directory: Path) -> None:
+        self._clients = cluster_directory / CLIENTS
+        self._files: WatchedFiles[ClientIdentity] | None = None
+        self._loading = threading.Lock()
 
-    @cached_property
+    @property
     def directory(self) -> Path | None:
         """Where key and certificate are; None if no administrator's are here."""
         from bft.client.identity import CERTIFICATE_FILE
         from bft_crypto.certificates import Certificate, InvalidCertificate, Role
 
-        for path in sorted((self._cluster.directory / CLIENTS).glob(f"*/{CERTIFICATE_FILE}")):
+        with self._loading:
+            if self._files is not None:
+                return self._files.latest().directory
+        for path in sorted(self._clients.glob(f"*/{CERTIFICATE_FILE}")):
             with suppress(InvalidCertificate, OSError):
                 if Certificate.from_pem(path.read_bytes()).subject_identity.role is Role.ADMIN:
                     return path.parent
         return None
 
-    def ask(self, replica: int) -> Any:
+    def ask(self, config: ClusterConfig, replica: int) -> Any:
         """The status of a replica.  Raises BftError or ValueError."""
         from bft.client.admin import BadResponse, inspect
         from bft.net.tcp import explain
 
         async def ask() -> Any:
             async with asyncio.timeout(_CONNECTION_TIMEOUT_S):
-                return await inspect(self._cluster.config, replica, self.identity)
+                return await inspect(config, replica, self.identity)
 
         try:
             return asyncio.run(ask())
         except (BadResponse, InvalidMessage) as error:
             raise BftError(str(error)) from error
         except TimeoutError as error:
-            raise BftError("timed out") from error
+            raise BftError(unanswered(config.replicas[replica].client) or "timed out") from error
         except OSError as error:
             raise BftError(explain(error).lower()) from error
 
-    @cached_property
+    @property
     def identity(self) -> "ClientIdentity":
         """Raises BftError."""
-        from bft.client.identity import load_identity
+        from bft.client.identity import load_identity, watch_identity
 
-        if self.directory is None:
+        if (directory := self.directory) is None:
             raise EnvironmentFailure("no administrator's certificate is here")
-        return load_identity(self.directory)
+        with self._loading:
+            self._files = self._files or watch_identity(load_identity(directory))
+            identity = self._files.latest()
+        if identity.expiry:
+            raise ConfigurationError(identity.expiry)
+        return identity
 
 
 def _observe_one(cluster: ClusterDirectory, replica: int, administrator: _Administrator) -> Observation:
@@ -195,7 +223,12 @@ def _observe_one(cluster: ClusterDirectory, replica: int, administrator: _Admini
         return _observed(cluster, replica, address, lambda: fetch_json(address, "/status"))
 
     def as_administrator() -> Observation:
-        return _observed(cluster, replica, cluster.config.replicas[replica].client, lambda: administrator.ask(replica))
+        return _observed(
+            cluster,
+            replica,
+            cluster.config.replicas[replica].client,
+            lambda: administrator.ask(cluster.config, replica),
+        )
 
     if not cluster.replica(replica).is_dir():
         return over_http() if administrator.directory is None else as_administrator()
@@ -247,15 +280,26 @@ def fetch_json(address: Address, path: str, *, timeout_s: float = TIMEOUT_S) -> 
 def _fetch(address: Address, path: str, until: float) -> bytes:
     """The whole response, within a deadline. The timeout of http.client would restart with each byte."""
     received = bytearray()
-    with socket.create_connection((address.host, address.port), timeout=until - time.monotonic()) as connection:
+    with _connect(address, until) as connection:
         connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())
         while len(received) <= _ANSWER_BYTES_MAX:
-            left = until - time.monotonic()
-            if left <= 0:
-                raise TimeoutError("timed out")
-            connection.settimeout(left)
+            connection.settimeout(_left_s(until))
             data = connection.recv(1 << 16)
             if not data:
                 return bytes(received)
             received += data
     raise ValueError("an answer longer than any")
+
+
+def _connect(address: Address, until: float) -> socket.socket:
+    *others, last = resolve_blocking(address, _left_s(until))
+    for host in others:
+        with suppress(OSError):
+            return socket.create_connection((host, address.port), timeout=_left_s(until))
+    return socket.create_connection((last, address.port), timeout=_left_s(until))
+
+
+def _left_s(until: float) -> float:
+    if (left := until - time.monotonic()) <= 0:
+        raise TimeoutError("timed out")
+    return left

@@ -62,7 +62,7 @@ def locked(directory: Path) -> Iterator[None]:
 
 
 def read_secret(path: Path) -> bytes:
-    """Return the bytes of a file that only the owner can read.  Raises UnsafeFile or OSError.
+    """Return the bytes of a file that is open to no other user.  Raises UnsafeFile or OSError.
 
     The checks are made on the opened file, so that the file cannot be exchanged between check and read.
     """
@@ -71,13 +71,23 @@ def read_secret(path: Path) -> bytes:
         status = os.fstat(descriptor)
         if not stat.S_ISREG(status.st_mode):
             raise UnsafeFile(f"{path} is not a regular file")
-        if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-            mode = stat.S_IMODE(status.st_mode)
-            raise UnsafeFile(f"{path} is open to group or others (mode {mode:04o}): run chmod 600 {quote(str(path))}")
+        mode = stat.S_IMODE(status.st_mode)
+        if mode & (stat.S_IRWXG | stat.S_IRWXO) & ~(stat.S_IRGRP if _is_provided_by_root(status) else 0):
+            is_read_only = os.fstatvfs(descriptor).f_flag & os.ST_RDONLY
+            advice = "mount the file with mode 0400" if is_read_only else f"run chmod 600 {quote(str(path))}"
+            raise UnsafeFile(f"{path} is open to group or others (mode {mode:04o}): {advice}")
         data = file.read(FILE_BYTES_MAX + 1)
     if len(data) > FILE_BYTES_MAX:
         raise UnsafeFile(f"{path} is larger than {FILE_BYTES_MAX} bytes")
     return data
+
+
+def _is_provided_by_root(status: os.stat_result) -> bool:
+    """Whether root owns the file and this process is not meant to write the file, as with a Secret of Kubernetes.
+
+    Such a file reaches the process through the file's group, so the group may read.  PostgreSQL allows the same.
+    """
+    return status.st_uid == 0 and (os.geteuid() != 0 or not status.st_mode & stat.S_IWUSR)
 
 
 def sync_directory(directory: Path) -> None:

@@ -59,6 +59,12 @@ def etcd_server_context(*, certificate: Path, key: Path, authorities: Iterable[A
     return _listening(context, certificate, key, authorities)
 
 
+def trust(context: ssl.SSLContext, authorities: Iterable[Authority]) -> None:
+    """Let a listening context take the certificates of these `authorities` too."""
+    for authority in authorities:
+        context.load_verify_locations(cadata=authority.der)
+
+
 def peer_certificate(ssl_object: ssl.SSLObject | ssl.SSLSocket) -> bytes:
     """The peer's certificate in DER, for `verify_issued`.  Raises InvalidCertificate if there is none, or none yet."""
     try:
@@ -75,8 +81,7 @@ def _listening(
 ) -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_STRICT
-    for authority in authorities:
-        context.load_verify_locations(cadata=authority.der)
+    trust(context, authorities)
     _load_identity(context, certificate, key)
     return context
 

@@ -15,11 +15,23 @@ from typing import Final, cast
 
 from bft import kv
 from bft.client.identity import load_identity
-from bft.codec import FrameSplitter, Hello, Limits, MessageType, Prove, Query, Watch, decode_body, encode_frame
+from bft.codec import (
+    FrameSplitter,
+    Heartbeat,
+    Hello,
+    Limits,
+    MessageType,
+    Prove,
+    Query,
+    Watch,
+    decode_body,
+    encode_frame,
+)
 from bft.codec.auth import KeySigner
 from bft.codec.limits import QUERY_OPERATIONS
 from bft.config import Address, ClusterConfig, load_cluster, load_replica
 from bft.governance.pending_commands import CommandKind, encode_decision
+from bft.net.heartbeat import TICK_S
 from bft.node import identity as replica_identity
 from bft.protocol.messages import Outcome, Request, RequestKind
 from bft.protocol.parameters import SECOND
@@ -60,7 +72,11 @@ class Connection(asyncio.Protocol):
             with suppress(OSError):
                 loop = asyncio.get_running_loop()
                 await loop.create_connection(lambda: self, address.host, address.port, ssl=context)
-                await self._closed.wait()
+                while not self._closed.is_set():
+                    self.send(encode_frame(Heartbeat()))
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(TICK_S):
+                            await self._closed.wait()
             await asyncio.sleep(0.2)
 
     def send(self, frames: bytes) -> None:
@@ -127,7 +143,7 @@ class Relayer:
 
     def __init__(self, directory: Path, relays: str, tasks: asyncio.TaskGroup) -> None:
         config = load_replica(directory / "replica-3")
-        cluster, identity = config.cluster, replica_identity.load_identity(config)
+        cluster, identity = config.cluster, replica_identity.OwnIdentity(config)
         frames = []
         for kind, operations in RELAYS[relays](der_of_pem((directory / "replica-3" / "replica.crt").read_bytes())):
             key = PrivateKey.generate()
@@ -137,7 +153,7 @@ class Relayer:
         self._pieces = _pieces(frames)
         self.connections = [Connection(cluster) for _ in range(3)]
         for connection, replica in zip(self.connections, cluster.replicas, strict=False):
-            tasks.create_task(connection.keep_open(replica.peer, identity.client_context, identity.subject))
+            tasks.create_task(connection.keep_open(replica.peer, identity.client_contexts()[0], identity.subject))
 
     async def attack(self) -> None:
         await asyncio.gather(*(connection.flood(self._pieces) for connection in self.connections))

@@ -135,7 +135,7 @@ class FakeReplicas:
             lambda: Connection(port, settings),
             address.host,
             address.port,
-            ssl=own.server_context,
+            ssl=own.server_context(),
             ssl_shutdown_timeout=0.2,
         )
         self._servers.append(server)

@@ -24,7 +24,6 @@ from bft.governance.policy import Policy
 from bft.kv import decode_get, encode_get
 from bft.node import Node
 from bft.node.identity import OwnIdentity
-from bft.node.identity import load_identity as load_replica_identity
 from bft.ops.ports import free_base_port
 from bft.protocol.messages import Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
 from bft.protocol.parameters import Parameters
@@ -120,7 +119,7 @@ def identity_of(directory: Path, name: str) -> ClientIdentity:
 def replica_identity(directory: Path, replica: int, cluster: ClusterConfig | None = None) -> OwnIdentity:
     """A replica's key, name and TLS contexts, whether or not the key is pinned; by default for the first epoch."""
     config = replica_config(directory, replica)
-    return load_replica_identity(replace(config, cluster=cluster or config.cluster), is_pinned=False)
+    return OwnIdentity(replace(config, cluster=cluster or config.cluster))
 
 
 def give_new_key(directory: Path, replica: int, member: str = OWNER) -> PrivateKey:
@@ -288,6 +287,8 @@ class RawClient:
                     if frame_type == MessageType.REPLIES:
                         for reply in message.replies:
                             self._on_reply(replica, reply)
+                    elif frame_type == MessageType.HEARTBEAT and not self.writers[replica].is_closing():
+                        self.writers[replica].write(encode_frame(message))
                     elif frame_type == MessageType.REFUSAL:
                         self.refusals.append(message)
                     elif frame_type in (MessageType.QUERY_ANSWER, MessageType.WATCH_ANSWER):

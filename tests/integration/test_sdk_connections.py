@@ -105,7 +105,10 @@ async def test_a_faulty_backup_is_not_waited_for(tmp_path, cluster, behaviour):
         assert backups[0] < 20
 
 
-async def test_replicas_that_are_long_in_saying_a_result_are_not_asked_for_it_again_and_again(tmp_path, cluster):
+async def test_replicas_that_are_long_in_saying_a_result_are_not_asked_for_it_again_and_again(
+    tmp_path, cluster, monkeypatch
+):
+    monkeypatch.setattr("bft.net.heartbeat.TICK_S", 3600)  # these replicas would put a HEARTBEAT between the halves
     unsaid: dict[int, bytes] = {}
 
     def slow(replica: int) -> Answer:
@@ -264,7 +267,7 @@ async def test_a_client_of_an_unknown_ca_is_told_the_likely_reason_why_it_gets_n
 
 @pytest.mark.campaign
 async def test_a_replica_that_resets_every_connection_after_its_handshake_does_not_end_the_client(tmp_path, cluster):
-    context = replica_identity(tmp_path, 3).server_context
+    context = replica_identity(tmp_path, 3).server_context()
     async with FakeReplicas(tmp_path, cluster) as replicas:
         replicas.close_port(3)
         with rude_server(cluster.replicas[3].client, context) as server:

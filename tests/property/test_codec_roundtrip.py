@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from bft.codec import (
     EpochProofs,
     FrameSplitter,
+    Heartbeat,
     Hello,
     Inspect,
     Inspection,
@@ -181,6 +182,7 @@ FRAMES = {
     "replies": replies(),
     "refusal": st.builds(Refusal, numbers, numbers, st.text(max_size=60)),
     "epoch-proofs": st.builds(EpochProofs, st.binary(max_size=300)),
+    "heartbeat": st.just(Heartbeat()),
     "hello": st.builds(Hello, names, numbers, st.sampled_from(Role), names),
     "query": st.builds(Query, numbers, blobs, st.booleans()),
     "watch": st.builds(Watch, numbers, numbers, numbers, st.binary(max_size=300)),

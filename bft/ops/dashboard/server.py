@@ -13,7 +13,7 @@ from bft.net.http import Document, HttpServer, Page
 from bft.net.tcp import explain
 from bft.ops.directory import ClusterDirectory
 from bft.ops.health import describe
-from bft.ops.observation import observe_present
+from bft.ops.observation import Observer
 
 _FRESH_S: Final = 0.9  # the page asks each second
 _FILES: Final = {
@@ -46,15 +46,15 @@ class _Condition:
     """The cluster's latest condition.  The replicas are asked at most once a second, however many pages are open."""
 
     def __init__(self, cluster: ClusterDirectory) -> None:
-        self._cluster = cluster
+        self._observer = Observer(cluster)
         self._asking = asyncio.Lock()
         self._latest: dict[str, Any] = {"time": float("-inf")}  # monotonic
 
     async def document(self) -> dict[str, Any]:
         async with self._asking:
             if time.monotonic() - self._latest["time"] > _FRESH_S:
-                self._cluster, observations = await asyncio.to_thread(observe_present, self._cluster)
-                said = describe(self._cluster, observations)
+                observations = await asyncio.to_thread(self._observer.observe)
+                said = describe(self._observer.cluster, observations)
                 self._latest = said | {"time": time.monotonic()}
         return self._latest
 

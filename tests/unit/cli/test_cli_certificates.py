@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 
 from bft.config import load_replica
 from bft.errors import ExitCode
-from bft.node.identity import load_identity
+from bft.node.identity import OwnIdentity
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, Role
 from bft_crypto.keys import PrivateKey
@@ -161,7 +161,7 @@ def test_a_replica_starts_decades_later_and_so_needs_no_renewal(bft, cluster, mo
     assert "never expires" in result.err
     config, later = load_replica(cluster / "replica-2"), time.time_ns() + 50 * 365 * 86_400 * 10**9
     monkeypatch.setattr(time, "time_ns", lambda: later)
-    assert load_identity(config).subject.role is Role.REPLICA
+    assert OwnIdentity(config).subject.role is Role.REPLICA
 
 
 def test_a_key_that_the_ca_did_not_certify_is_not_renewed(bft, cluster, tmp_path):

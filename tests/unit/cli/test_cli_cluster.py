@@ -22,7 +22,7 @@ import pytest
 
 from bft.config import Address, load_cluster, load_replica
 from bft.errors import EnvironmentFailure, ExitCode
-from bft.node.identity import load_identity
+from bft.node.identity import OwnIdentity
 from bft.ops import launcher, observation
 from bft_crypto.certificates import Certificate, Role
 
@@ -302,7 +302,7 @@ def test_a_clock_that_is_not_set_yet_is_no_wrong_setting(cluster, monkeypatch):
     config = load_replica(cluster / "replica-0")
     monkeypatch.setattr(time, "time_ns", lambda: 0)
     with pytest.raises(EnvironmentFailure, match="the clock is wrong: it says 1970-01-01"):
-        load_identity(config)
+        OwnIdentity(config)
 
 
 def test_a_port_in_use_is_one_line(bft, tmp_path):

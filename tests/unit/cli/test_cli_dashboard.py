@@ -18,6 +18,7 @@ from bft.errors import ExitCode
 from bft.ops import dashboard
 from bft.ops.dashboard import server
 from bft.ops.directory import ClusterDirectory
+from bft.ops.observation import Observer
 
 PARTS = ("page.html", "page.css", "page.js")
 
@@ -78,11 +79,11 @@ def test_the_words_of_replicas_reach_the_page_as_text_only():
 async def test_replicas_are_asked_once_for_all_open_pages(cluster, monkeypatch):
     asked = []
 
-    def observe(directory: ClusterDirectory) -> tuple[ClusterDirectory, list[object]]:
-        asked.append(directory)
-        return directory, []
+    def observe(observer: Observer) -> list[object]:
+        asked.append(observer)
+        return []
 
-    monkeypatch.setattr(server, "observe_present", observe)
+    monkeypatch.setattr(Observer, "observe", observe)
     monkeypatch.setattr(server, "describe", lambda directory, observations: {"replicas": observations})
     condition = server._Condition(ClusterDirectory.open(cluster))
     await asyncio.gather(*[condition.document() for _ in range(5)])
@@ -91,7 +92,7 @@ async def test_replicas_are_asked_once_for_all_open_pages(cluster, monkeypatch):
 
 async def test_replicas_are_asked_again_though_the_clock_was_set_back(cluster, monkeypatch):
     """The page showed the state of an hour ago as live."""
-    monkeypatch.setattr(server, "observe_present", lambda directory: (directory, []))
+    monkeypatch.setattr(Observer, "observe", lambda _: [])
     monkeypatch.setattr(server, "describe", lambda directory, observations: {"replicas": observations})
     monkeypatch.setattr(server, "_FRESH_S", 0)
     condition = server._Condition(ClusterDirectory.open(cluster))

@@ -59,6 +59,7 @@ def test_a_type_that_the_connection_does_not_take_is_refused(kind):
 
 def test_clients_get_through_only_what_clients_and_administrators_send():
     assert set(LIMITS.client) == {
+        MessageType.HEARTBEAT,
         MessageType.HELLO,
         MessageType.REQUEST,
         MessageType.QUERY,

@@ -2,6 +2,7 @@
 
 import os
 import pickle
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -194,6 +195,30 @@ def test_a_key_file_open_to_others_is_refused_with_advice(tmp_path, mode):
     (tmp_path / "k").chmod(mode)
     with pytest.raises(InvalidKey, match="chmod 600"):
         PrivateKey.load(tmp_path / "k")
+
+
+@pytest.mark.parametrize(
+    ("owner", "process", "mode", "is_safe"),
+    [
+        (0, 1000, 0o440, True),
+        (0, 1000, 0o640, True),
+        (0, 0, 0o440, True),
+        (0, 0, 0o640, False),
+        (0, 1000, 0o444, False),
+        (0, 1000, 0o460, False),
+        (1000, 1000, 0o440, False),
+    ],
+)
+def test_the_group_may_read_only_a_key_that_root_provides(tmp_path, monkeypatch, owner, process, mode, is_safe):
+    """As Kubernetes mounts a Secret for a pod with an `fsGroup`."""
+    PrivateKey.generate().save(tmp_path / "k")
+    (tmp_path / "k").chmod(mode)
+    (tmp_path / "link").symlink_to("k")
+    fstat = os.fstat
+    monkeypatch.setattr(os, "fstat", lambda file: os.stat_result((*fstat(file)[:4], owner, *fstat(file)[5:])))
+    monkeypatch.setattr(os, "geteuid", lambda: process)
+    with nullcontext() if is_safe else pytest.raises(InvalidKey, match="open to group or others"):
+        PrivateKey.load(tmp_path / "link")
 
 
 def test_a_missing_key_file_is_reported_with_its_name(tmp_path):

@@ -15,7 +15,6 @@ from bft.etcd.credentials import Credentials
 from bft.etcd.errors import Refused, Status
 from bft.etcd.maintenance import MaintenanceService
 from bft.etcd.routes import Unary
-from bft_crypto import tls
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.keys import PrivateKey
 from tests.unit.etcd.cluster import HarnessCluster, gateway_on
@@ -115,8 +114,10 @@ def written(folder: Path, name: str, pems: tuple[bytes, bytes]) -> tuple[Path, P
 
 def credentials_for(folder: Path, ca: CertificateAuthority, *admitted: bytes) -> Credentials:
     certificate, key = written(folder, "gateway", ca.issue_etcd("gateway", ["127.0.0.1"], days=1))
-    context = tls.etcd_server_context(certificate=certificate, key=key, authorities=[ca.public])
-    return Credentials(context, frozenset(ssl.PEM_cert_to_DER_cert(pem.decode()) for pem in admitted))
+    files = [folder / f"admitted-{number}.crt" for number in range(len(admitted))]
+    for file, pem in zip(files, admitted, strict=True):
+        file.write_bytes(pem)
+    return Credentials(certificate, key, files, [ca.public])
 
 
 async def test_with_tls_only_the_holders_of_admitted_certificates_of_the_ca_are_served(tmp_path: Path):

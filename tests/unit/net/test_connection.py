@@ -46,7 +46,7 @@ def directory(tmp_path):
 
 def replica_contexts(directory: Path, replica: int) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     identity = replica_identity(directory, replica)
-    return identity.server_context, identity.client_context
+    return identity.server_context(), identity.client_contexts()[0]
 
 
 def hello_of(directory: Path, replica: int) -> bytes:
@@ -72,7 +72,7 @@ def peer_network(
         replica,
         listen=config.listen_peer,
         server_context=identity.server_context,
-        client_context=identity.client_context,
+        client_contexts=identity.client_contexts,
         settings=settings,
         inbox=inbox,
         warning_log=WarningLog(),
@@ -103,7 +103,7 @@ async def client_port(directory: Path) -> AsyncIterator[tuple[ClientPort, Inbox,
     inbox = Inbox(lambda: None)
     port = ClientPort(
         listen=config.listen_client,
-        server_context=replica_contexts(directory, 0)[0],
+        server_context=replica_identity(directory, 0).server_context,
         settings=ConnectionSettings(
             config.cluster,
             replica_identity(directory, 0).subject,
@@ -270,7 +270,7 @@ async def test_a_listener_of_an_unknown_ca_gets_only_a_hello_and_is_heard_only_w
     limits, handler, proofs = Limits.of(config.parameters), Mock(), list[bytes]()
     settings = ConnectionSettings(config, own.subject, limits, limits.sdk, waiting_bytes_max=1 << 20)
     connection = Connection(handler, settings, follow=proofs.append)
-    async with await asyncio.start_server(listen, "127.0.0.1", 0, ssl=stranger.server_context) as server:
+    async with await asyncio.start_server(listen, "127.0.0.1", 0, ssl=stranger.server_context()) as server:
         await dial(connection, Address(*server.sockets[0].getsockname()), own.context)
         connection.send(QUERY)
         connection.flush()
@@ -544,7 +544,7 @@ async def test_a_silent_handshake_is_cut_off(directory, monkeypatch):
 async def test_a_port_in_use_is_said_with_what_to_do(directory):
     number = free_base_port(1, kinds=1)
     address = Address("127.0.0.1", number)
-    context = replica_contexts(directory, 0)[0]
+    context = replica_identity(directory, 0).server_context
     first = Listener("peer", address, context, lambda: pytest.fail("no connection"), WarningLog())
     first.bind()
     with pytest.raises(EnvironmentFailure, match=f"peer port 127.0.0.1:{number} is in use.*listen_peer"):
@@ -626,7 +626,7 @@ async def test_an_accept_that_is_cancelled_just_when_its_handshake_ends_closes_t
     handler = Mock()
     connection = new_connection(directory, handler)
     listener = Listener(
-        "peer", Address("127.0.0.1", 0), replica_contexts(directory, 0)[0], lambda: connection, WarningLog()
+        "peer", Address("127.0.0.1", 0), replica_identity(directory, 0).server_context, lambda: connection, WarningLog()
     )
     handler.admit = lambda _: next(iter(listener._acceptor._half_open)).cancel()
     address = listener.bind()
@@ -839,7 +839,7 @@ async def test_all_keys_of_a_tenant_share_one_queue(directory):
             writer.close()
 
 
-@pytest.mark.parametrize("step", ["listener.keep_alive", "connection.peer_certificate", "connection.decode_body"])
+@pytest.mark.parametrize("step", ["listener.no_delay", "connection.peer_certificate", "connection.decode_body"])
 async def test_an_unexpected_exception_while_a_connection_opens_ends_only_that_connection(directory, step, caplog):
     async with client_port(directory) as (_, inbox, address):
         with pytest.MonkeyPatch.context() as patch, suppress(ConnectionError):

@@ -12,7 +12,7 @@ from tests.unit.net.test_connection import hello_of, peer_network
 
 async def test_a_peer_that_resets_after_its_handshake_does_not_end_the_dialling(tmp_path):
     cluster = make_cluster(tmp_path)
-    context = replica_identity(tmp_path, 1).server_context
+    context = replica_identity(tmp_path, 1).server_context()
     dialer = peer_network(tmp_path, 0, Inbox(lambda: None)).dialers[1]
     with rude_server(cluster.replicas[1].peer, context) as server:
         dialling = asyncio.create_task(dialer.run())
@@ -43,7 +43,7 @@ async def test_it_ends_when_it_is_cancelled_in_the_very_moment_in_which_the_peer
 async def test_a_peer_that_hangs_up_after_its_hello_is_dialled_ever_more_slowly(tmp_path):
     """Each connection costs a handshake and a line in the log."""
     cluster = make_cluster(tmp_path)
-    context = replica_identity(tmp_path, 1).server_context
+    context = replica_identity(tmp_path, 1).server_context()
     dialer = peer_network(tmp_path, 0, Inbox(lambda: None)).dialers[1]
     connections = 0
 

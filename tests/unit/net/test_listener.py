@@ -21,7 +21,7 @@ from bft.node.monitoring_port import MonitoringServer
 @pytest.mark.parametrize("turns", range(6))
 async def test_a_connection_that_comes_just_when_the_listener_stops_is_closed(turns: int):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    listener = Listener("peer", Address("127.0.0.1", 0), context, lambda: Mock(Connection), WarningLog())
+    listener = Listener("peer", Address("127.0.0.1", 0), lambda: context, lambda: Mock(Connection), WarningLog())
     address = listener.bind()
     serving = asyncio.ensure_future(listener.serve())
     await asyncio.sleep(0)

@@ -1,0 +1,58 @@
+"""Certificates and keys that somebody may replace while the process runs."""
+
+import math
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, Generic, TypeVar
+
+from bft.errors import BftError
+
+RETRY_S: Final = 1.0  # for unusable files that did not change: a certificate may become valid
+
+T = TypeVar("T")
+
+
+class WatchedFiles(Generic[T]):
+    """Loads files again when the files have changed.  A half-written or wrong file changes nothing."""
+
+    def __init__(self, paths: Sequence[Path], load: Callable[[], T], loaded: T, warn: Callable[[str], object]) -> None:
+        """`load` raises BftError or OSError for unusable files, and `warn` gets each reason once."""
+        self._paths = paths
+        self._load = load
+        self._loaded = loaded
+        self._warn = warn
+        self._stamp: object = None  # the first call loads, because the files may have changed since `loaded`
+        self._retry_at = math.inf
+        self._error = ""
+
+    def latest(self, depends_on: object = None) -> T:
+        """The result of the last load that succeeded.  Loads also when `depends_on` has changed."""
+        stamps = self._stamps()
+        if (stamps, depends_on) == self._stamp and time.monotonic() < self._retry_at:
+            return self._loaded
+        self._stamp = stamps, depends_on
+        try:
+            loaded = self._load()
+        except (BftError, OSError) as error:
+            self._retry_at = time.monotonic() + RETRY_S
+            if str(error) != self._error:
+                self._error = str(error)
+                self._warn(self._error)
+        else:
+            self._retry_at, self._error = math.inf, ""
+            if self._stamps() == stamps:  # otherwise the load may have mixed two versions
+                self._loaded = loaded
+        return self._loaded
+
+    def _stamps(self) -> list[object]:
+        return [_stamp(path) for path in self._paths]
+
+
+def _stamp(path: Path) -> object:
+    """Follows symbolic links: Kubernetes replaces the files of a Secret by turning a link to their directory."""
+    try:
+        status = path.stat()
+    except OSError:
+        return None
+    return status.st_dev, status.st_ino, status.st_size, status.st_ctime_ns

@@ -1,0 +1,224 @@
+"""A running process takes a certificate that was replaced on disk, and a wrong file does no harm."""
+
+import asyncio
+import logging
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import bft
+from bft.client.admin import Admin, connected
+from bft.client.identity import load_identity
+from bft.codec import Inspect
+from bft.node import Node
+from bft.node.identity import OwnIdentity
+from bft.ops.certificates import CertificateRegistry
+from bft.ops.directory import ClusterDirectory
+from bft.ops.observation import Observer
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import Certificate
+from bft_crypto.keys import PrivateKey
+from tests.integration.fake_replicas import until
+from tests.integration.harness import make_cluster, replica_config, running, running_cluster
+
+POLL_S = 0.01
+
+
+@pytest.fixture(autouse=True)
+def quick_polls(monkeypatch):
+    monkeypatch.setattr("bft.client._cluster_connection.POLL_S", POLL_S)
+
+
+def certificate_in(path: Path) -> Certificate:
+    return Certificate.from_pem(path.read_bytes())
+
+
+def reissue(directory: Path, *, name: str = "test", new_key: bool = False, ca: Path | None = None) -> int:
+    """Overwrite the files of `clients/test`; returns the serial number."""
+    home = directory / "clients" / "test"
+    key = PrivateKey.generate() if new_key else PrivateKey.load(home / "client.key")
+    (home / "client.crt").write_bytes(CertificateAuthority.load(ca or directory / "ca").issue_client(name, key.public))
+    (home / "client.key").write_bytes(key.to_pem())
+    return certificate_in(home / "client.crt").serial
+
+
+def foreign_ca(directory: Path) -> Path:
+    CertificateAuthority.create(directory / "foreign", "owner")
+    return directory / "foreign"
+
+
+async def revoke(directory: Path, serial: int) -> None:
+    async with bft.connect(directory, identity="admin") as client:
+        await Admin(client).revoke(CertificateRegistry(directory).revoke([serial]).der)
+
+
+def has_session(node: Node, client: bft.Client, serial: int) -> bool:
+    session = node.executor.sessions._by_id.get(client.status().session or 0)
+    return session is not None and session.certified.serial == serial
+
+
+@asynccontextmanager
+async def busy_client(directory: Path) -> AsyncIterator[bft.Client]:
+    """A client that writes all the time.  No write may fail or execute twice."""
+    revisions: list[int] = []
+    is_over = False
+
+    async def write() -> None:
+        while not is_over:
+            revisions.append(await client.put(b"key", b""))
+
+    async with bft.connect(directory, identity="test") as client, asyncio.TaskGroup() as writers:
+        for _ in range(3):
+            writers.create_task(write())
+            await asyncio.sleep(0)  # so that each writer has a request of its own
+        yield client
+        so_far = len(revisions)
+        await until(lambda: len(revisions) > so_far + 6)
+        is_over = True
+    assert sorted(revisions) == list(range(min(revisions), min(revisions) + len(revisions)))
+
+
+@pytest.mark.parametrize("new_key", [False, True])
+async def test_a_busy_client_takes_a_new_certificate_so_that_the_old_can_be_revoked(tmp_path, new_key):
+    make_cluster(tmp_path, 1)
+    old = certificate_in(tmp_path / "clients" / "test" / "client.crt").serial
+    async with running_cluster(tmp_path, 1) as nodes, busy_client(tmp_path) as client:
+        new = reissue(tmp_path, new_key=new_key)
+        await until(lambda: has_session(nodes[0], client, new))
+        await revoke(tmp_path, old)
+
+
+WRONG = {
+    "half written": lambda at: (file := at / "clients/test/client.crt").write_bytes(file.read_bytes()[:200]),
+    "only the key": lambda at: (at / "clients/test/client.key").write_bytes(PrivateKey.generate().to_pem()),
+    "gone": lambda at: shutil.rmtree(at / "clients/test"),
+    "another name": lambda at: reissue(at, name="other", new_key=True),
+    "another cluster": lambda at: reissue(at, new_key=True, ca=foreign_ca(at)),
+}
+
+
+@pytest.mark.parametrize("wrong", WRONG)
+async def test_a_wrong_file_is_reported_once_and_harms_not_even_new_connections(tmp_path, caplog, wrong):
+    make_cluster(tmp_path, 1)
+    async with running_cluster(tmp_path, 1) as (node,), busy_client(tmp_path) as client:
+        session = client.status().session
+        WRONG[wrong](tmp_path)
+        await asyncio.sleep(5 * POLL_S)
+        node.clients.close()
+        await client.get(b"key", consistency="ordered")
+        assert client.status().session == session
+    assert [record.levelno for record in caplog.records if record.name == "bft.client"] == [logging.WARNING]
+
+
+async def test_a_client_returns_to_its_certificate_if_the_new_one_is_revoked(tmp_path, caplog):
+    make_cluster(tmp_path, 1)
+    file = tmp_path / "clients" / "test" / "client.crt"
+    good, serial = file.read_bytes(), reissue(tmp_path)
+    revoked = file.read_bytes()
+    file.write_bytes(good)
+    async with running_cluster(tmp_path, 1):
+        await revoke(tmp_path, serial)
+        async with busy_client(tmp_path):
+            file.write_bytes(revoked)
+            await until(lambda: "not taken: this client's certificate is revoked" in caplog.text)
+
+
+async def test_a_revoked_client_works_again_with_a_new_certificate(tmp_path):
+    make_cluster(tmp_path, 1)
+    async with running_cluster(tmp_path, 1) as (node,), bft.connect(tmp_path, identity="test") as client:
+        await revoke(tmp_path, certificate_in(tmp_path / "clients" / "test" / "client.crt").serial)
+        with pytest.raises(bft.NotAuthorised, match="revoked"):
+            await client.put(b"key", b"")
+        new = reissue(tmp_path, new_key=True)
+        await until(lambda: has_session(node, client, new))
+        await client.put(b"key", b"")
+
+
+def let_expire(monkeypatch, file: Path) -> None:
+    """The clock of the SDK, which alone can be moved, is just past the end of the certificate."""
+    now_ns = certificate_in(file).not_after + 1
+    monkeypatch.setattr("bft.client.identity.time", SimpleNamespace(time_ns=lambda: now_ns))
+
+
+async def test_calls_and_watches_that_an_expired_certificate_cuts_off_say_so_until_it_is_renewed(tmp_path, monkeypatch):
+    make_cluster(tmp_path, 1)
+    home = tmp_path / "clients" / "test"
+    async with running_cluster(tmp_path, 1):
+        client = await bft.connect(tmp_path, identity="test").__aenter__()
+        let_expire(monkeypatch, home / "client.crt")
+        await asyncio.sleep(5 * POLL_S)
+        revision = await client.put(b"open connections", b"go on")
+    try:
+        for call in (anext(client.watch(since=revision + 1)), client.put(b"key", b"")):
+            with pytest.raises(bft.NotAuthorised, match=r"expired at .* `bft ca renew"):
+                await call
+        key = PrivateKey.load(home / "client.key").public
+        (home / "client.crt").write_bytes(
+            CertificateAuthority.load(tmp_path / "ca").issue_client("test", key, days=900)
+        )
+        async with running_cluster(tmp_path, 1) as (node,):
+            await until(lambda: has_session(node, client, certificate_in(home / "client.crt").serial))
+            await client.put(b"key", b"")
+    finally:
+        await client.close()
+
+
+async def test_a_dashboard_outlasts_a_half_written_certificate_and_names_an_expired_one(tmp_path, monkeypatch):
+    make_cluster(tmp_path, 1)
+    elsewhere = tmp_path / "elsewhere"
+    shutil.copytree(tmp_path / "clients", elsewhere / "clients")
+    shutil.copy(tmp_path / "cluster.toml", elsewhere)
+    observer = Observer(ClusterDirectory.open(elsewhere))
+
+    async def trouble() -> str:
+        return (await asyncio.to_thread(observer.observe))[0].trouble
+
+    async with running_cluster(tmp_path, 1):
+        assert await trouble() == ""
+        (elsewhere / "clients" / "admin" / "client.crt").write_bytes(b"-----BEGIN")
+        assert await trouble() == ""
+        let_expire(monkeypatch, tmp_path / "clients" / "admin" / "client.crt")
+        assert "expired at" in await trouble()
+
+
+async def test_a_replica_shows_a_new_certificate_for_its_key_and_keeps_it_if_the_file_is_wrong(tmp_path):
+    cluster = make_cluster(tmp_path, 1)
+    config = replica_config(tmp_path, 0)
+    key, authority = PrivateKey.load(config.key).public, CertificateAuthority.load(tmp_path / "ca")
+
+    async def shown() -> bytes:
+        async with connected(cluster, 0, load_identity(tmp_path / "clients" / "admin")) as admin:
+            await admin.ask(Inspect(0))
+            return admin.connection.certificate.pem
+
+    async with running(config):
+        config.certificate.write_bytes(new := authority.issue_replica(key))
+        assert await shown() == new
+        for wrong in (new[:200], CertificateAuthority.load(foreign_ca(tmp_path)).issue_replica(key)):
+            config.certificate.write_bytes(wrong)
+            assert await shown() == new
+        other = PrivateKey.generate()
+        config.certificate.write_bytes(authority.issue_replica(other.public))
+        config.key.write_bytes(other.to_pem())
+        assert await shown() == new
+
+
+async def test_a_replica_with_a_half_written_certificate_begins_an_epoch_and_admits_the_new_ca(tmp_path):
+    cluster = make_cluster(tmp_path, 1)
+    config = replica_config(tmp_path, 0)
+    identity = OwnIdentity(config)
+    config.certificate.write_bytes(b"-----BEGIN")
+    reissue(tmp_path, ca=foreign_ca(tmp_path))
+    (owner,) = cluster.members
+    authorities = (*owner.authorities, CertificateAuthority.load(tmp_path / "foreign").public)
+    later = replace(cluster, members=(replace(owner, authorities=authorities),))
+    async with (
+        running(replace(config, cluster=later), identity=identity),
+        bft.Client(later, load_identity(tmp_path / "clients" / "test")) as client,
+    ):
+        await client.put(b"key", b"")

@@ -1,0 +1,107 @@
+"""A name for which the name server never answers delays nothing else."""
+
+import asyncio
+import socket
+import subprocess
+import sys
+import threading
+from dataclasses import replace
+
+import pytest
+
+import bft
+from bft.client.admin import StateReader
+from bft.client.identity import load_identity
+from bft.config import Address, ClusterConfig
+from bft.net import resolver
+from bft.ops.observation import fetch_json
+from bft.storage.backup import open_certificate
+from tests.integration.harness import make_cluster, running_cluster
+
+SLOW = Address("slow.invalid", 1)
+
+
+class NameServer:
+    """Answers for names that begin with "slow" only once `answers` is set; every name is this machine's."""
+
+    def __init__(self) -> None:
+        self.asked: list[str] = []
+        self.answers = threading.Event()
+        self._real = socket.getaddrinfo
+
+    def getaddrinfo(self, host, port, *more, **named):
+        self.asked.append(host)
+        if host.startswith("slow"):
+            self.answers.wait()
+        found = self._real("127.0.0.1", port, *more, **named)
+        return [*self._real("127.0.0.2", port, *more, **named), *found] if host == "two.invalid" else found
+
+
+@pytest.fixture
+def names(monkeypatch):
+    server = NameServer()
+    monkeypatch.setattr(socket, "getaddrinfo", server.getaddrinfo)
+    yield server
+    server.answers.set()
+    resolver._lookups.clear()
+
+
+def named(cluster: ClusterConfig, *hosts: str) -> ClusterConfig:
+    """The cluster as a client knows it that reaches the replicas by these names."""
+    entries = zip(cluster.replicas, hosts, strict=True)
+    return replace(cluster, replicas=tuple(replace(e, client=Address(host, e.client.port)) for e, host in entries))
+
+
+async def test_many_slow_names_hold_up_no_other_name(names):
+    slow = [asyncio.ensure_future(resolver.resolve(Address(f"slow{number}.invalid", 1))) for number in range(64)]
+    await asyncio.sleep(0)
+    assert await resolver.resolve(Address("quick.invalid", 1)) == ["127.0.0.1"]
+    assert not any(lookup.done() for lookup in slow)
+    names.answers.set()
+    await asyncio.gather(*slow)
+
+
+async def test_attempts_share_a_lookup_and_a_late_answer_is_used_once(names, monkeypatch):
+    monkeypatch.setattr(resolver, "TIMEOUT_S", 0.01)
+    for _ in range(3):
+        with pytest.raises(OSError, match="the name server does not answer for slow"):
+            await resolver.resolve(SLOW)
+    names.answers.set()
+    assert resolver.resolve_blocking(SLOW) == ["127.0.0.1"]
+    assert names.asked == [SLOW.host]
+    resolver.resolve_blocking(SLOW)
+    assert names.asked == [SLOW.host] * 2
+
+
+def test_the_timeout_of_a_question_to_an_admin_port_covers_the_lookup(names):
+    with pytest.raises(OSError, match="the name server does not answer for slow"):
+        fetch_json(SLOW, "/status", timeout_s=0.01)
+
+
+async def test_a_client_and_a_backup_go_on_with_the_other_replicas_at_any_of_their_addresses(
+    tmp_path, names, monkeypatch
+):
+    monkeypatch.setattr(resolver, "TIMEOUT_S", 3600)
+    monkeypatch.setattr("bft.client._state_reader._STRAGGLERS_S", 0.01)
+    cluster = named(make_cluster(tmp_path, checkpoint_interval=2), "two.invalid", "b.invalid", "c.invalid", SLOW.host)
+    identity = load_identity(tmp_path / "clients" / "admin")
+    async with running_cluster(tmp_path), bft.Client(cluster, identity) as client:
+        for _ in range(3):
+            await client.put(b"key", b"")
+        await StateReader(cluster, identity, open_certificate, lambda *_: None).read(at_least=2)
+        errors = [replica.last_error for replica in client.status().replicas]
+        assert errors == ["", "", "", "the name server does not answer for slow.invalid"]
+
+
+def test_a_process_exits_with_the_true_reason_while_lookups_hang(tmp_path):
+    cluster = named(make_cluster(tmp_path), *["slow.invalid"] * 4)
+    (tmp_path / "cluster.toml").write_text(cluster.dump())
+    program = (
+        "import socket, threading; socket.getaddrinfo = lambda *_, **__: threading.Event().wait()\n"
+        "from bft.cli.main import main; main()"
+    )
+    words = ["kv", "get", "key", "--timeout", "0.2", "--as", "test", "--cluster", str(tmp_path)]
+    done = subprocess.run(
+        [sys.executable, "-c", program, *words], capture_output=True, text=True, timeout=60, check=False
+    )
+    assert "the name server does not answer for slow.invalid" in done.stderr

@@ -23,7 +23,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 _DAY_NS: Final = 86_400 * 10**9
 
 
-def _identity_option(default: str) -> Callable[[F], F]:
+def _identity_option(default: str | None) -> Callable[[F], F]:
     """The only option that names the identity. Commands differ only in the default identity."""
     return click.option(
         "--as",
@@ -60,6 +60,11 @@ def as_client(command: F) -> F:
 def as_administrator(command: F) -> F:
     """Add `--as` to a command for administrators."""
     return _identity_option("admin")(command)
+
+
+def as_observer(command: F) -> F:
+    """Add `--as` to a command that asks for the replicas' status; by default as any administrator that is here."""
+    return _identity_option(None)(command)
 
 
 _TIMEOUT = click.option(

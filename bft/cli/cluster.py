@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import as_administrator, as_member
+from bft.cli.calls import as_administrator, as_member, as_observer
 from bft.cli.hints import current_hints
 from bft.cli.options import (
     PATH,
@@ -226,8 +226,9 @@ def down(directory: Path, replica: int | None, grace: float) -> int:
 
 @cluster.command(epilog=examples("bft cluster status mycluster", "bft cluster status mycluster --json"))
 @cluster_directory
+@as_observer
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def status(directory: Path, as_json: bool) -> int:
+def status(directory: Path, identity: str | None, as_json: bool) -> int:
     """Show each replica, whether the cluster makes progress, and how many more faults the cluster tolerates.
 
     Each row of the table is a replica's own, unverified report. Names the tenants whose requests have waited longer
@@ -237,12 +238,13 @@ def status(directory: Path, as_json: bool) -> int:
     from bft.ops.health import cluster_status
     from bft.ops.observation import open_present
 
-    condition = cluster_status(open_present(directory))
+    condition = cluster_status(open_present(directory, identity))
     if as_json:
         print_json(condition)
     else:
         columns = ("replica#", "address", "view#", "executed#", "stable#", "state root", "")
-        print_table(columns, [_cells(row, condition["primary"]) for row in condition["replicas"]])
+        convicted = {accused for row in condition["replicas"] for accused in row["evidence"]}
+        print_table(columns, [_cells(row, condition["primary"], convicted) for row in condition["replicas"]])
         click.echo(f"cluster {condition['cluster']} {condition['summary']}")
         for finding in condition["findings"]:
             click.echo(f"  {current_hints().complete(finding)}")
@@ -276,13 +278,17 @@ def _show_log(error: "ReplicaStopped | NotReady") -> None:
         click.echo(f"  | {plain(line)}", err=True)
 
 
-def _cells(row: dict[str, Any], primary: int | None) -> list[str]:
+def _cells(row: dict[str, Any], primary: int | None, convicted: set[int]) -> list[str]:
     """A row of the table, narrow enough for a terminal of 80 columns."""
     from bft.cli.output import shown
 
     numbers = [shown(row[key]) for key in ("view", "last_executed", "stable_checkpoint")]
     if not row["reachable"]:
         note = "no answer"  # the line below the table says why
+    elif row["id"] in convicted:
+        note = "faulty"
+    elif row["disk_hangs"]:
+        note = "disk hangs"
     elif row["recovery_state"]:
         note = "rejoining"
     elif not row["active"]:
@@ -321,7 +327,8 @@ def logs(directory: Path, replica: int | None, lines: int, follow: bool) -> None
 @click.option(
     "--port", "-p", type=click.IntRange(0, 65_535), help="Port to listen on. Default: 100 above replica 0's /status."
 )
-def dashboard(directory: Path, listen: str, port: int | None) -> None:
+@as_observer
+def dashboard(directory: Path, listen: str, port: int | None, identity: str | None) -> None:
     """Show the cluster in DIR in the browser, live, until Ctrl-C.
 
     While a page is open, the dashboard polls the replicas as `bft cluster status` does, and changes nothing. There is
@@ -334,7 +341,7 @@ def dashboard(directory: Path, listen: str, port: int | None) -> None:
     from bft.ops.dashboard.server import serve
     from bft.ops.observation import open_present
 
-    cluster = open_present(directory)
+    cluster = open_present(directory, identity)
     if port is None:
         port = (cluster.admin_address(0).port + _PORTS_APART) % 65_536
     asyncio.run(
@@ -425,11 +432,12 @@ def upgrade(directory: Path, *, identity: str, without: tuple[int, ...], timeout
     Run the command after the new version is installed everywhere: until then new replicas execute as the old replicas
     do. The cluster keeps serving meanwhile. There is no way back to the old version.
     """
-    from bft.ops.observation import observe, open_present
+    from bft.ops.observation import check_certificate, observe, open_present
     from bft.ops.upgrade import claimed_versions, upgrade_cluster
 
-    cluster = open_present(directory)
+    cluster = open_present(directory, identity)
     seen = observe(cluster)
+    check_certificate(cluster, seen)
     print_table(
         ("replica#", "executes by", "knows"),
         [(str(o.id), *(map(str, claimed_versions(o)) if o.reachable else ("", "no answer"))) for o in seen],

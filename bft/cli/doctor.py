@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 
+from bft.cli.calls import as_observer
 from bft.cli.hints import current_hints
 from bft.cli.options import cluster_directory
 from bft.cli.output import examples, print_json
@@ -13,8 +14,9 @@ from bft.errors import ExitCode
 
 @click.command(epilog=examples("bft doctor mycluster", "bft doctor mycluster --json"))
 @cluster_directory
+@as_observer
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def doctor(directory: Path, as_json: bool) -> int:
+def doctor(directory: Path, identity: str | None, as_json: bool) -> int:
     """Diagnose the cluster in DIR, and suggest a remedy for each problem.
 
     Asks every replica twice, a second apart. Exits with 7 when the cluster makes no progress.
@@ -23,7 +25,7 @@ def doctor(directory: Path, as_json: bool) -> int:
     from bft.ops.diagnosis import diagnose
     from bft.ops.observation import open_present
 
-    cluster = open_present(directory)
+    cluster = open_present(directory, identity)
     verdict, notes = diagnose(cluster)
     findings, notes = ([current_hints().complete(line) for line in lines] for lines in (verdict.findings, notes))
     if as_json:

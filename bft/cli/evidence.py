@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from bft.cli.calls import as_observer
 from bft.cli.options import PATH, cluster_directory, offline
 from bft.cli.output import Group, examples, print_json, print_table, short, warn_of_retired
 
@@ -26,9 +27,10 @@ def evidence() -> None:
 
 @evidence.command("list", epilog=examples("bft evidence list mycluster", "bft evidence list mycluster --save proofs"))
 @cluster_directory
+@as_observer
 @click.option("--save", metavar="TO", type=PATH, help="Write each proof to a file in this directory.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def list_evidence(directory: Path, save: Path | None, as_json: bool) -> None:
+def list_evidence(directory: Path, identity: str | None, save: Path | None, as_json: bool) -> None:
     """List the proofs of misbehaviour that the replicas of the cluster in DIR hold.
 
     Only proofs that verify on this machine are shown.
@@ -36,7 +38,7 @@ def list_evidence(directory: Path, save: Path | None, as_json: bool) -> None:
     from bft.ops.evidence import collect
     from bft.ops.observation import open_present
 
-    found = collect(open_present(directory), report=partial(click.echo, err=True))
+    found = collect(open_present(directory, identity), report=partial(click.echo, err=True))
     _print(found, save, where="held by", none="no replica holds evidence", as_json=as_json)
 
 

@@ -9,16 +9,24 @@ from typing import Any, Final
 from bft.client.identity import ClientIdentity
 from bft.codec import FrameMessage, Inspect, Limits, MessageType, decode_body, encode_frame
 from bft.config import ClusterConfig
+from bft.core.effects import Rejection
 from bft.errors import InvalidMessage
 from bft.net.connection import Connection, ConnectionRefused, ConnectionSettings
 from bft.net.tcp import dial
+from bft_crypto.certificates import Role
 
 ANSWER_S: Final = 10.0
 _LATER_EPOCH: Final = "is in a later epoch"
+_DENIALS: Final = (Rejection.REVOKED, Rejection.NO_RIGHT)
+_NOT_ACCEPTED: Final = "certificate not accepted: its CA is not that of a present member, or a clock is wrong"
 
 
 class BadResponse(Exception):
     """A replica did not answer the request; the text says how the replica responded instead."""
+
+
+class AccessDenied(BadResponse):
+    """A replica refuses this identity, and would answer another one."""
 
 
 class AdminConnection:
@@ -27,10 +35,12 @@ class AdminConnection:
     def __init__(self, config: ClusterConfig, replica: int, identity: ClientIdentity) -> None:
         self._config = config
         self._replica = replica
+        self._role = identity.subject.role
         self._limits = limits = Limits.of(config.parameters)
         settings = ConnectionSettings(config, identity.subject, limits, limits.sdk, waiting_bytes_max=0)
         self.connection: Final = Connection(self, settings, follow=_refuse_later_epoch)
         self._answer: asyncio.Future[tuple[int, bytes]] = asyncio.get_running_loop().create_future()
+        self._was_open = False  # a replica sends HELLO as soon as TLS has accepted the certificate
 
     async def ask(self, question: FrameMessage) -> tuple[int, bytes]:
         """Type and body of the answer.  Raises BadResponse, InvalidMessage or TimeoutError."""
@@ -41,21 +51,31 @@ class AdminConnection:
             connection.flush()
             await asyncio.wait((self._answer, connection.lost), return_when=asyncio.FIRST_COMPLETED)
         if not self._answer.done():
-            raise BadResponse(connection.reason or "closed the connection: is the identity an administrator's?")
+            raise self._why_closed()
         kind, body = self._answer.result()
         self._answer = asyncio.get_running_loop().create_future()
         if kind == MessageType.REFUSAL:
-            raise BadResponse(decode_body(kind, body, self._limits).unverified.reason)
+            reason = decode_body(kind, body, self._limits).unverified.reason
+            raise AccessDenied(reason) if reason in _DENIALS else BadResponse(reason)
         if kind == MessageType.EPOCH_PROOFS:
             raise BadResponse(_LATER_EPOCH)
         return kind, body
+
+    def _why_closed(self) -> BadResponse:
+        if self.connection.reason:
+            return BadResponse(self.connection.reason)
+        if not self._was_open:
+            return AccessDenied(_NOT_ACCEPTED)
+        if self._role is not Role.ADMIN:
+            return AccessDenied("the certificate is a client's, and not an administrator's")
+        return BadResponse("closed the connection")
 
     def admit(self, connection: Connection) -> None:
         if self._config.replica_of(connection.certificate) != self._replica:
             raise ConnectionRefused(f"{connection.certificate.subject_identity.uri} answers there")
 
     def opened(self, connection: Connection) -> None:
-        pass
+        self._was_open = True
 
     def received(self, connection: Connection, frames: list[tuple[int, bytes]]) -> None:
         if not self._answer.done():

@@ -9,6 +9,7 @@ from typing import Final, Self
 
 from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
 from bft.client._cluster_connection import ClusterConnection
+from bft.client._errors import NoProof
 from bft.client._event_merger import Change
 from bft.client._inflight_limit import InflightLimit
 from bft.client._kv import KeyValueClient, within_prefix
@@ -215,6 +216,9 @@ class Client(KeyValueClient):
         await self._inflight.acquire(deadline)
         try:
             return await self._connection.stale_reads.prove(key, max_age=max_age, check=check, deadline=deadline)
+        except NoProof:
+            self._connection.check_open()  # the replicas may have refused the certificate meanwhile
+            raise
         finally:
             self._inflight.release()
 

@@ -23,13 +23,15 @@ from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body
 from bft.codec.auth import Authenticator, KeySigner
 from bft.config import ClusterConfig
+from bft.core.effects import Rejection
 from bft.core.quorum import Quorums
 from bft.errors import BftError, NoQuorum, Timeout
 from bft.net.connection import ALL_HAVE_TOO_MANY, CLIENT_HAS_TOO_MANY, ConnectionSettings
 from bft.proofs.epochs import Epochs
 
-# The reasons that a replica gives at a connection limit, and advice for the user.
-_FULL: Final = {
+# The reasons for which a replica turns a connection away for now, and advice for the user.
+_NOT_NOW: Final = {
+    Rejection.ADMISSION_UNKNOWN: "the replica is catching up, and admits no client yet",
     CLIENT_HAS_TOO_MANY: "this identity has as many connections as one may have: close some, let threads share one "
     "client, or use several identities (`bft ca issue`)",
     ALL_HAVE_TOO_MANY: "the replica is at its connection limit: try again later",
@@ -298,8 +300,8 @@ class ClusterConnection:
                     self.dispatcher.on_replies(replica, self._authenticator.open_replies(replica, body), now)
                 elif frame_type == MessageType.REFUSAL:
                     refusal = self._authenticator.open_refusal(body)
-                    if refusal.reason in _FULL:
-                        self._connections[replica].close(_FULL[refusal.reason])
+                    if refusal.reason in _NOT_NOW:
+                        self._connections[replica].close(_NOT_NOW[refusal.reason])
                     else:
                         self.dispatcher.on_refusal(replica, refusal, now)
                 elif frame_type == MessageType.EPOCH_PROOFS:

@@ -74,7 +74,8 @@ class StaleReader:
             else:
                 self._failed.discard(replica)
                 return stored
-        raise NoProof(f"no replica proves it: {by_reason(reasons)}")
+        errors = self._connections.describe_errors()
+        raise NoProof(f"no replica proves it: {by_reason(reasons)}" + (f" ({errors})" if errors else ""))
 
     async def _another_connection(self, deadline: float) -> bool:
         """Whether a connection comes up in time.  A new client may be connected to a faulty replica only."""

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from bft.client._admin_connection import AdminConnection, BadResponse, connected
-from bft.client._errors import by_reason
+from bft.client._admin_connection import AccessDenied, AdminConnection, BadResponse, connected
+from bft.client._errors import NotAuthorised, by_reason
 from bft.client.identity import ClientIdentity
 from bft.codec import Limits, MessageType, decode_body, encode_body
 from bft.config import ClusterConfig
@@ -49,18 +49,21 @@ class StateReader:
         self._sync: StateSync | None = None
         self._target: CheckpointCertificate | None = None
         self._bytes = 0
+        self._denials: dict[int, str] = {}  # by replica
         if config.epoch:
             self._aim_at(CheckpointCertificate((), config.parameters.begins))
 
     async def read(self, *, at_least: Seq = 0) -> tuple[bytes, Snapshot]:
         """The state at checkpoint ``at_least`` or later, and the checkpoint's certificate as a frame body.
 
-        The certificate is empty for the checkpoint with which the epoch began.  Raises NoQuorum when no replica helps.
+        The certificate is empty for the checkpoint with which the epoch began.  Raises NotAuthorised when f + 1
+        replicas refuse the identity, and NoQuorum when no replica helps.
         """
         reasons: dict[int, str] = {}
         replicas = range(len(self._config.replicas))
         for _ in range(_POLLS_MAX):
             await self._find_newest(reasons)
+            self._check_access()
             if self._newest >= at_least:
                 break
             await asyncio.sleep(_POLL_PAUSE_S)
@@ -77,6 +80,7 @@ class StateReader:
                     left[replica] -= 1
                     if not left[replica]:
                         del left[replica]
+        self._check_access()
         hint = "; with --fresh the backup waits for a checkpoint" if _NONE_YET in reasons.values() else ""
         raise NoQuorum(f"no replica gave the state: {by_reason(reasons)}{hint}")
 
@@ -106,17 +110,24 @@ class StateReader:
             else:
                 task.result()
 
+    def _check_access(self) -> None:
+        if len(self._denials) >= Quorums.of(len(self._config.replicas)).weak:
+            raise NotAuthorised(f"the replicas refuse {self._identity.subject.name}: {by_reason(self._denials)}")
+
     @property
     def _newest(self) -> Seq:
         return 0 if self._target is None else self._target.seq
 
     async def _try(self, replica: int, reasons: dict[int, str], *, nodes: bool) -> tuple[bytes, Snapshot] | None:
         reasons.pop(replica, None)
+        self._denials.pop(replica, None)
         try:
             return await self._read_from(replica, nodes=nodes)
         except (BadResponse, VerificationFailed, InvalidMessage, OSError) as error:
             known = explain(error) if isinstance(error, OSError) else str(error)
             reasons[replica] = known or type(error).__name__
+            if isinstance(error, AccessDenied):
+                self._denials[replica] = reasons[replica]
             return None
 
     async def _read_from(self, replica: int, *, nodes: bool) -> tuple[bytes, Snapshot] | None:

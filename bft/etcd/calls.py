@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, Self
 
+from bft.client import NotAuthorised
 from bft.errors import ApplicationError, BftError, Overloaded
 from bft.etcd.descriptors import Message
 from bft.etcd.errors import NO_LEADER, STOPPED, Refused, Status, refusal_of
@@ -101,9 +102,9 @@ class Calls:
         """Probe the cluster for all streams that need a leader."""
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
-            if not await cluster_answers(self._probe):
+            if refused := await obstacle(self._probe):
                 for stream in self._need_leader:
-                    self._cut(stream, NO_LEADER)
+                    self._cut(stream, refused)
 
 
 class _Paced:
@@ -123,28 +124,29 @@ class _Paced:
         return await anext(self._requests)
 
 
-async def cluster_answers(probe: Probe) -> bool:
-    """Whether the cluster answers within about three seconds. A refusal is an answer too."""
+async def obstacle(probe: Probe) -> Refused | None:
+    """None if the cluster answers within about three seconds, if only to refuse the call; otherwise why not."""
 
-    async def ask() -> None:
+    async def ask() -> Refused | None:
         while True:
             try:
                 await probe(Empty())
             except (Refused, ApplicationError, Overloaded):
-                return
+                return None
+            except NotAuthorised as error:  # of the gateway's own certificate
+                return refusal_of(error)
             except BftError:
                 await asyncio.sleep(PROBE_INTERVAL_S / 2)
             else:
-                return
+                return None
 
     asking = asyncio.create_task(ask())
     try:
         for _ in range(_SILENT_INTERVALS_MAX):  # in steps, so that a pause of this process counts as one interval
             await asyncio.wait([asking], timeout=PROBE_INTERVAL_S)
             if asking.done():
-                asking.result()
-                return True
-        return False
+                return asking.result()
+        return NO_LEADER
     finally:
         asking.cancel()
 

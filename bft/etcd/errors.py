@@ -3,6 +3,7 @@
 from enum import IntEnum
 from typing import Final
 
+from bft.client import NotAuthorised
 from bft.errors import ApplicationError, BftError, Overloaded
 
 
@@ -84,6 +85,8 @@ def refusal_of(error: BftError) -> Refused:
     match error:
         case ApplicationError(code="importing"):
             return Refused(Status.UNAVAILABLE, str(error))
+        case NotAuthorised():  # not the caller's fault: another gateway may serve the call
+            return Refused(Status.UNAVAILABLE, f"the cluster refuses the gateway: {error}")
         case Overloaded() | ApplicationError(code="history_full"):
             return Refused(Status.RESOURCE_EXHAUSTED, f"etcdserver: too many requests: {error}")
         case ApplicationError():

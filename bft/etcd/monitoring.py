@@ -9,8 +9,8 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from bft.etcd.calls import Calls, cluster_answers
-from bft.etcd.errors import Status
+from bft.etcd.calls import Calls, obstacle
+from bft.etcd.errors import NO_LEADER, Status
 from bft.etcd.maintenance import VERSION, MaintenanceService
 from bft.etcd.messages import AlarmRequest, AlarmType, Empty, StatusResponse
 
@@ -54,8 +54,8 @@ class Monitoring:
             names = [AlarmType(member.alarm).name for member in (await self._maintenance.alarm(AlarmRequest())).alarms]
             reasons.extend(f"ALARM {name}" for name in names if name not in query.get("exclude", []))
 
-        if query.get("serializable") != ["true"] and not await cluster_answers(read_alarms):
-            reasons.append("RAFT NO LEADER")
+        if query.get("serializable") != ["true"] and (refused := await obstacle(read_alarms)):
+            reasons.append("RAFT NO LEADER" if refused is NO_LEADER else refused.text)
         if reasons:
             return json_page({"health": "false", "reason": reasons[0]}, HTTPStatus.SERVICE_UNAVAILABLE)
         return json_page({"health": "true", "reason": ""})
@@ -65,9 +65,10 @@ class Monitoring:
         return Page(HTTPStatus.OK, TEXT, b"ok\n")
 
     async def _readyz(self, _: Query) -> Page:
-        if await cluster_answers(self._maintenance.status):
+        if (refused := await obstacle(self._maintenance.status)) is None:
             return Page(HTTPStatus.OK, TEXT, b"ok\n")
-        return Page(HTTPStatus.SERVICE_UNAVAILABLE, TEXT, b"[-]linearizable_read failed: the cluster does not answer\n")
+        why = "the cluster does not answer" if refused is NO_LEADER else refused.text
+        return Page(HTTPStatus.SERVICE_UNAVAILABLE, TEXT, f"[-]linearizable_read failed: {why}\n".encode())
 
     async def _metrics(self, _: Query) -> Page:
         statuses: list[StatusResponse] = []
@@ -75,7 +76,7 @@ class Monitoring:
         async def read_status(request: Empty) -> None:
             statuses.append(await self._maintenance.status(request))
 
-        has_leader = await cluster_answers(read_status)
+        has_leader = await obstacle(read_status) is None
         registry = CollectorRegistry()
         ProcessCollector(registry=registry)
         registry.register(_Metrics(self._calls, next(iter(statuses), None), has_leader=has_leader))

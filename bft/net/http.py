@@ -1,4 +1,4 @@
-"""A small HTTP server: the standard library reads each request on a thread, and the event loop answers.
+"""A small HTTP server: threads accept the connections and read the requests, and the event loop answers.
 
 A connection carries a single request and ends after ten seconds.  When too many connections are open, the oldest is
 evicted, so that an attacker cannot lock monitoring out or use up a replica's file descriptors by holding connections
@@ -8,13 +8,15 @@ open.
 import asyncio
 import json
 import logging
+import math
 import socket
+import time
 from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import CancelledError
+from concurrent.futures import CancelledError, wait
 from contextlib import suppress
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
-from threading import Thread
+from threading import Lock, Thread
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from bft.config import Address
@@ -22,6 +24,7 @@ from bft.net.tcp import listen
 
 CONNECTIONS_MAX: Final = 32
 _DEADLINE_S: Final = 10.0
+PATIENCE_S: Final = 1.0  # with the event loop, before a thread looks for an obstacle
 _PAUSE_S: Final = 0.1
 _log = logging.getLogger(__name__)
 
@@ -44,62 +47,93 @@ Page: TypeAlias = Callable[[], Awaitable[Document]]
 class HttpServer:
     """Serves a document for each path. Every `Page` runs on the event loop, and so may read the loop's state."""
 
-    def __init__(self, pages: Mapping[str, Page], headers: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self,
+        pages: Mapping[str, Page],
+        headers: Mapping[str, str] | None = None,
+        *,
+        obstacle: Callable[[], str] = lambda: "",
+    ) -> None:
+        """If the loop does not answer, a thread calls `obstacle`, and sends any text with the status 503."""
         self._pages = pages
         self._headers = headers or {}
-        self._accepting: asyncio.Task[None] | None = None
-        self._open: dict[socket.socket, None] = {}  # oldest first
+        self._obstacle = obstacle
+        self._accepting: tuple[socket.socket, Thread] | None = None
+        self._is_stopped = False
+        self._closing = Lock()  # otherwise a thread might hang up a descriptor that was closed and used again
 
     def start(self, address: Address) -> Address:
-        """Begin to serve on the running loop and return where.  Raises OSError when the address cannot be had."""
+        """Begin to serve for the running loop and return where.  Raises OSError when the address cannot be had."""
         listening = listen(address)
+        listening.settimeout(_DEADLINE_S / 10)  # so that the deadlines are checked
         host, port = listening.getsockname()[:2]
-        self._accepting = asyncio.get_running_loop().create_task(self._accept(listening))
+        thread = Thread(target=self._accept, args=(listening, asyncio.get_running_loop()), name="http", daemon=True)
+        self._accepting = listening, thread
+        thread.start()
         return Address(host, port)
 
     async def stop(self) -> None:
         """Stop serving; idempotent."""
+        self._is_stopped = True
         if self._accepting is not None:
-            self._accepting.cancel()
-            await asyncio.wait([self._accepting])
-        for connection in list(self._open):
-            _hang_up(connection)
+            listening, thread = self._accepting
+            self._hang_up(listening)  # ends `accept`
+            await asyncio.to_thread(thread.join)
+            listening.close()
 
-    async def _accept(self, listening: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
-        with listening:
-            while True:
-                try:
-                    connection, _ = await loop.sock_accept(listening)
-                except OSError:  # out of descriptors, or the caller hung up: neither is a reason to stop
-                    await asyncio.sleep(_PAUSE_S)
-                    continue
-                if len(self._open) >= CONNECTIONS_MAX:
-                    oldest = next(iter(self._open))
-                    del self._open[oldest]
-                    _hang_up(oldest)
-                self._open[connection] = None
-                loop.call_later(_DEADLINE_S, _hang_up, connection)
+    def _accept(self, listening: socket.socket, loop: asyncio.AbstractEventLoop) -> None:
+        deadlines: dict[socket.socket, float] = {}  # of the open connections, oldest first
+        while not self._is_stopped:
+            try:
+                connection, _ = listening.accept()
+            except TimeoutError:
+                pass
+            except OSError:  # out of descriptors, or the caller hung up: neither is a reason to stop
+                time.sleep(0 if self._is_stopped else _PAUSE_S)
+            else:
                 try:
                     Thread(target=self._serve, args=(connection, loop), name="http", daemon=True).start()
+                    deadlines[connection] = time.monotonic() + _DEADLINE_S
                 except RuntimeError:  # the system grants no more threads now; the next caller may have one
-                    del self._open[connection]
                     connection.close()
+            deadlines = {each: at for each, at in deadlines.items() if each.fileno() >= 0}
+            for each, at in list(deadlines.items()):
+                if len(deadlines) > CONNECTIONS_MAX or at <= time.monotonic():
+                    del deadlines[each]
+                    self._hang_up(each)
+        for each in deadlines:
+            self._hang_up(each)
+
+    def _hang_up(self, connection: socket.socket) -> None:
+        with self._closing, suppress(OSError):  # the connection has ended already
+            connection.shutdown(socket.SHUT_RDWR)
 
     def _serve(self, connection: socket.socket, loop: asyncio.AbstractEventLoop) -> None:
-        def ask(page: Page) -> Document:
-            async def answer() -> Document:
-                return await page()
-
-            return asyncio.run_coroutine_threadsafe(answer(), loop).result(_DEADLINE_S)
-
         try:
-            with connection, suppress(OSError):  # either end hung up
+            with suppress(OSError):  # either end hung up
                 connection.settimeout(_DEADLINE_S)
-                _Exchange(connection, self._pages, self._headers, ask)
+                _Exchange(connection, self._pages, self._headers, lambda page: self._ask(page, loop))
         finally:
-            with suppress(RuntimeError):  # the loop has ended
-                loop.call_soon_threadsafe(self._open.pop, connection, None)
+            with self._closing:
+                connection.close()
+
+    def _ask(self, page: Page, loop: asyncio.AbstractEventLoop) -> Document:
+        """Raises _Blocked, CancelledError or TimeoutError."""
+
+        async def answer() -> Document:
+            return await page()
+
+        answering = asyncio.run_coroutine_threadsafe(answer(), loop)
+        for _ in range(math.ceil(_DEADLINE_S / PATIENCE_S)):
+            if wait([answering], PATIENCE_S).done:
+                break
+            if why := self._obstacle():
+                raise _Blocked(why)
+        return answering.result(0)
+
+
+class _Blocked(Exception):
+    """The event loop cannot answer; the text says why."""
 
 
 class _Exchange(BaseHTTPRequestHandler):
@@ -123,14 +157,16 @@ class _Exchange(BaseHTTPRequestHandler):
             self.send_error(HTTPStatus.NOT_FOUND)
             return
         try:
-            document = self._ask(page)
+            status, document = HTTPStatus.OK, self._ask(page)
+        except _Blocked as why:
+            status, document = HTTPStatus.SERVICE_UNAVAILABLE, Document("text/plain; charset=utf-8", str(why).encode())
         except CancelledError:  # the server stops
             return
         except Exception:  # noqa: BLE001 (our own bug: the server goes on, and the log has it in full)
             _log.exception("no answer for %s", self.path)
             self.send_error(HTTPStatus.INTERNAL_SERVER_ERROR)
             return
-        self.send_response(HTTPStatus.OK)
+        self.send_response(status)
         self.send_header("Content-Type", document.content_type)
         self.send_header("Content-Length", str(len(document.body)))
         for name, value in self._extra.items():
@@ -143,8 +179,3 @@ class _Exchange(BaseHTTPRequestHandler):
 
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002 (the standard library's name)
         """Nothing: monitoring asks every few seconds."""
-
-
-def _hang_up(connection: socket.socket) -> None:
-    with suppress(OSError):  # the connection has ended already
-        connection.shutdown(socket.SHUT_RDWR)

@@ -10,7 +10,7 @@ from importlib import import_module
 from typing import Any, Final, TypeAlias
 
 from bft.config import Address
-from bft.net.http import Document, HttpServer
+from bft.net.http import PATIENCE_S, Document, HttpServer
 from bft.net.tcp import cannot_listen
 
 _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -20,7 +20,9 @@ StatusSource: TypeAlias = Callable[[], dict[str, Any]]
 class MonitoringServer:
     """Serves the document that `status` returns."""
 
-    def __init__(self, address: Address, status: StatusSource) -> None:
+    def __init__(self, address: Address, status: StatusSource, disk_wait_ns: Callable[[], int] = lambda: 0) -> None:
+        """`disk_wait_ns` is called on another thread, because a write may block the event loop."""
+        self._disk_wait_ns = disk_wait_ns
         self._address = address
         self._status = status
         self._server = HttpServer(
@@ -28,7 +30,8 @@ class MonitoringServer:
                 "/healthz": self._on_healthz,
                 "/status": self._on_status,
                 "/metrics": self._on_metrics,
-            }
+            },
+            obstacle=self._obstacle,
         )
 
     async def start(self) -> None:
@@ -41,6 +44,10 @@ class MonitoringServer:
     async def stop(self) -> None:
         """Stop serving; idempotent."""
         await self._server.stop()
+
+    def _obstacle(self) -> str:
+        wait_s = self._disk_wait_ns() / 1e9
+        return f"waits for its disk: a write has not finished for {wait_s:.0f} s" if wait_s >= PATIENCE_S else ""
 
     async def _on_healthz(self) -> Document:
         """An answer as long as the replica serves, even if the *cluster* makes no progress."""

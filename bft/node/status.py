@@ -120,7 +120,11 @@ class StatusReport:
             "rounds": counters.rounds,
             "frames": counters.frames,
             "phase_us": self.outgoing.phases.medians_us(),
-            "disk": {"free_bytes": self.data.free_bytes, "space_low": int(self.data.is_short_of_space)},
+            "disk": {
+                "free_bytes": self.data.free_bytes,
+                "space_low": int(self.data.is_short_of_space),
+                "waiting_ms": log.waiting_ns // MS,
+            },
             "wal": {"syncs": log.syncs, "sync_s": round(log.sync_ns / 1e9, 6), "bytes": log.bytes_written},
         }
 

@@ -63,6 +63,7 @@ class ClusterDirectory:
 
     directory: Path
     config: ClusterConfig  # of the current epoch, as far as the local files show
+    administrator: Path | None = None  # the identity that asks remote replicas; None: the first administrator's here
 
     @classmethod
     def open(cls, directory: Path) -> "ClusterDirectory":

@@ -47,7 +47,8 @@ def collect(cluster: ClusterDirectory, *, report: Report = ignore) -> list[Verif
     check_certificate(cluster, observations)
     if not any(o.reachable for o in observations):
         raise NoQuorum(
-            f"no replica of {cluster.config.cluster} answers: start them with "
+            f"no replica of {cluster.config.cluster} answers ({observations[0].trouble}): if the replicas are "
+            "down, start them with "
             f"`bft cluster up {quote(str(cluster.directory))}`"
         )
     proofs: dict[int, VerifiedEvidence] = {}

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from bft.core.quorum import Quorums
 from bft.ops.directory import ClusterDirectory
-from bft.ops.observation import Observation, check_certificate, observe
+from bft.ops.observation import Observation, check_certificate, denial, observe
 from bft.ops.waits import Overdue, find_overdue
 from bft.protocol.parameters import SECOND, Parameters
 
@@ -66,11 +66,13 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
     quorums = Quorums.of(parameters.n)
     reachable = [o for o in observations if o.reachable]
     working = _working_view(reachable)
-    in_view = [o for o in reachable if o.get("active") and o.get("view") == working and not o.get("recovery_state")]
-    obstacle = _obstacle(reachable, in_view, parameters)
+    in_view = [o for o in reachable if o.get("active") and o.get("view") == working and _may_vote(o)]
+    refused = denial(observations)
+    obstacle = f"cannot be judged from here: {refused}" if refused else _obstacle(reachable, in_view, parameters)
     overdue = find_overdue(observations, parameters)
     findings = (
         *_unreachable(observations),
+        *_hanging_disks(reachable),
         *_views(reachable),
         *_connections(reachable),
         *_clocks(reachable),
@@ -86,7 +88,10 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
     sound = [o for o in in_view if o.id not in convicted and not o.get("transferring")]
     tolerates = max(0, min(quorums.f - len(convicted), len(sound) - quorums.quorum))
     primary = quorums.primary(working or 0)
-    at_work = f"{len(in_view)} of {quorums.n} replicas work in view {working}, primary {primary}"
+    honest = sum(o.id not in convicted for o in in_view)
+    at_work = f"{honest} of {quorums.n} replicas work in view {working}, primary {primary}"
+    if convicted:
+        at_work += f"; proven faulty: {_listed(sorted(convicted))}"
     flaws = []
     if overdue:
         flaws.append("lets requests wait too long")
@@ -95,6 +100,18 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
         flaws.append(f"tolerates {f'only {tolerates}' if tolerates else 'no'} further fault{'s' * (tolerates > 1)}")
     but = f", but {' and '.join(flaws)}" if flaws else ""
     return Verdict(True, tolerates, f"makes progress{but}: {at_work}", findings, overdue)
+
+
+def _may_vote(observation: Observation) -> bool:
+    return not (observation.get("recovery_state") or observation.disk_hangs)
+
+
+def _hanging_disks(reachable: Sequence[Observation]) -> list[str]:
+    return [
+        f"replica {o.id} waits for its disk: a write has not finished for {o.get('disk')['waiting_ms'] // 1000} s"
+        for o in reachable
+        if o.disk_hangs
+    ]
 
 
 def _waiting(overdue: Overdue | None, parameters: Parameters) -> list[str]:
@@ -132,7 +149,8 @@ def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], 
             "needed"
         )
     if (primary := quorums.primary(in_view[0].get("view"))) not in {o.id for o in in_view}:
-        return f"makes no progress until the next view: primary {primary} does not answer"
+        trouble = "does not vote in this view" if primary in {o.id for o in reachable} else "does not answer"
+        return f"makes no progress until the next view: primary {primary} {trouble}"
     below_high_watermark = [
         o for o in in_view if o.get("last_executed") < o.get("stable_checkpoint")["seq"] + parameters.window
     ]
@@ -160,7 +178,11 @@ def _working_view(reachable: Sequence[Observation]) -> int | None:
 
 
 def _unreachable(observations: Sequence[Observation]) -> list[str]:
-    return [f"replica {o.id} does not answer at {o.asked}: {o.trouble}" for o in observations if not o.reachable]
+    return [
+        f"replica {o.id} {'cannot be asked' if o.denies_access else 'does not answer'} at {o.asked}: {o.trouble}"
+        for o in observations
+        if not o.reachable
+    ]
 
 
 def _views(reachable: Sequence[Observation]) -> list[str]:

@@ -10,10 +10,11 @@ import json
 import socket
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -24,6 +25,7 @@ from bft.net.resolver import resolve_blocking, unanswered
 from bft.ops import launcher
 from bft.ops.accusations import verify_accusations
 from bft.ops.directory import CLIENTS, ClusterDirectory, local_epochs
+from bft.ops.escaping import plain
 from bft.ops.replica_status import read_identity, read_status
 from bft.proofs.epochs import store_beside
 
@@ -35,6 +37,8 @@ if TYPE_CHECKING:
 TIMEOUT_S: Final = 2.0
 _CONNECTION_TIMEOUT_S: Final = 4.0  # includes the TLS handshake, and queueing behind other clients
 _ANSWER_BYTES_MAX: Final = 8 << 20
+_REASON_BYTES_MAX: Final = 100
+_DISK_HANGS_MS: Final = 2000  # the default request timeout
 _REFUSED: Final = "connection refused"
 
 
@@ -49,10 +53,16 @@ class Observation:
     trouble: str  # empty if there is a status
     proofs: "tuple[Evidence, ...]" = ()  # verified, so that a proof counts even from a faulty replica
     invalid_evidence: str = ""  # why an accusation in the status proves nothing
+    denies_access: bool = False  # the administrator's certificate is at fault, and not the replica
 
     @property
     def reachable(self) -> bool:
         return self.status is not None
+
+    @property
+    def disk_hangs(self) -> bool:
+        """Whether the replica says that it has long waited for a write, and so sends no vote."""
+        return bool((self.get("disk") or {}).get("waiting_ms", 0) >= _DISK_HANGS_MS)
 
     def get(self, key: str) -> Any:
         """A part of the status; None if there is none."""
@@ -76,6 +86,7 @@ class Observation:
             "state_root": self.get("state_root"),
             "store": self.get("store"),
             "recovery_state": self.get("recovery_state"),
+            "disk_hangs": self.disk_hangs,
             "executed_operations": self.get("executed_operations"),
             "pending": (self.get("queues") or {}).get("pending"),
             "waits_ms": self.get("waits_ms"),
@@ -90,27 +101,35 @@ class Observation:
         }
 
 
-def open_present(directory: Path) -> ClusterDirectory:
+class _Denied(BftError):
+    """A replica refuses the administrator's certificate, or would."""
+
+
+def open_present(directory: Path, identity: str | Path | None = None) -> ClusterDirectory:
     """The directory with the present members, however old the files are.  Raises BftError.
 
-    Asks the replicas as an administrator, and saves their epoch-change proofs.
+    Asks the replicas as `identity`, by default as an administrator, and saves their epoch-change proofs.
     """
     cluster = ClusterDirectory.open(directory)
+    if identity is not None:
+        from bft.client.identity import identity_directory
+
+        cluster = replace(cluster, administrator=identity_directory(directory, identity))
     if all(launcher.find(cluster.replica(entry.id)) for entry in cluster.config.replicas):
         return cluster  # all replicas run from this directory, and so their files have told
     try:
-        identity = _Administrator(cluster.directory).identity
+        asking = _Administrator(cluster).identity
     except BftError:  # `observe` gives the reason for each replica that cannot be asked without a certificate
         return cluster
     from bft.client.admin import discover
 
     known = local_epochs(directory)
     with ThreadPoolExecutor(max_workers=1) as pool:  # as in `observe`: the caller's thread may run an event loop
-        epochs = pool.submit(asyncio.run, discover(known, identity)).result()
+        epochs = pool.submit(asyncio.run, discover(known, asking)).result()
     if epochs is not known:
         with suppress(OSError):  # the user may not write there
             epochs.save(store_beside(directory))
-    return ClusterDirectory(directory, epochs.current)
+    return replace(cluster, config=epochs.current)
 
 
 class Observer:
@@ -118,13 +137,14 @@ class Observer:
 
     def __init__(self, cluster: ClusterDirectory) -> None:
         self.cluster = cluster  # of the last observations
-        self._administrator = _Administrator(cluster.directory)
+        self._administrator = _Administrator(cluster)
 
     def observe(self) -> list[Observation]:
         observations = _observe(self.cluster, None, self._administrator)
         if not all(o.reachable for o in observations):  # a replica of a later epoch counts as unreachable
             with suppress(BftError):
-                if (present := open_present(self.cluster.directory)).config.epoch > self.cluster.config.epoch:
+                present = open_present(self.cluster.directory, self.cluster.administrator)
+                if present.config.epoch > self.cluster.config.epoch:
                     self.cluster = present
                     return _observe(present, None, self._administrator)
         return observations
@@ -132,7 +152,7 @@ class Observer:
 
 def observe(cluster: ClusterDirectory, replicas: Sequence[int] | None = None) -> list[Observation]:
     """Ask the given replicas, or all, at the same time."""
-    return _observe(cluster, replicas, _Administrator(cluster.directory))
+    return _observe(cluster, replicas, _Administrator(cluster))
 
 
 def _observe(
@@ -144,16 +164,17 @@ def _observe(
 
 
 def check_certificate(cluster: ClusterDirectory, observations: Sequence[Observation]) -> None:
-    """Do not report a cluster as down when no replica could even be asked.
+    """Do not report a cluster as down when the replicas could not even be asked.
 
-    Raises ConfigurationError if no replica answered, all replicas are remote, and no administrator's certificate is
-    here.
+    Raises ConfigurationError if f+1 replicas refuse the certificate.  Likewise if no replica answered, all replicas are
+    remote, and no administrator's certificate is here.
     """
-    if (
-        any(o.reachable for o in observations)
-        or cluster.local
-        or _Administrator(cluster.directory).directory is not None
-    ):
+    if why := denial(observations):
+        raise ConfigurationError(
+            f"{_Administrator(cluster).directory} cannot see how the cluster is: {why}; name another administrator "
+            "with --as, or make one with `bft ca issue DIR NAME --admin`"
+        )
+    if any(o.reachable for o in observations) or cluster.local or _Administrator(cluster).directory is not None:
         return
     raise ConfigurationError(
         f"only an administrator sees how a cluster is, and {cluster.directory / CLIENTS} has no administrator's "
@@ -161,11 +182,18 @@ def check_certificate(cluster: ClusterDirectory, observations: Sequence[Observat
     )
 
 
-class _Administrator:
-    """The first administrator with a certificate in the cluster's directory."""
+def denial(observations: Sequence[Observation]) -> str:
+    """Why f+1 replicas, and so a correct one, refuse the administrator's certificate; "" if fewer do."""
+    reasons = Counter(o.trouble for o in observations if o.denies_access)
+    return reasons.most_common(1)[0][0] if reasons.total() >= Quorums.of(len(observations)).weak else ""
 
-    def __init__(self, cluster_directory: Path) -> None:
-        self._clients = cluster_directory / CLIENTS
+
+class _Administrator:
+    """The administrator that the user named, or the first one with a certificate in the cluster's directory."""
+
+    def __init__(self, cluster: ClusterDirectory) -> None:
+        self._clients = cluster.directory / CLIENTS
+        self._named = cluster.administrator
         self._files: WatchedFiles[ClientIdentity] | None = None
         self._loading = threading.Lock()
 
@@ -175,6 +203,8 @@ class _Administrator:
         from bft.client.identity import CERTIFICATE_FILE
         from bft_crypto.certificates import Certificate, InvalidCertificate, Role
 
+        if self._named is not None:
+            return self._named
         with self._loading:
             if self._files is not None:
                 return self._files.latest().directory
@@ -186,7 +216,7 @@ class _Administrator:
 
     def ask(self, config: ClusterConfig, replica: int) -> Any:
         """The status of a replica.  Raises BftError or ValueError."""
-        from bft.client.admin import BadResponse, inspect
+        from bft.client.admin import AccessDenied, BadResponse, inspect
         from bft.net.tcp import explain
 
         async def ask() -> Any:
@@ -195,10 +225,13 @@ class _Administrator:
 
         try:
             return asyncio.run(ask())
+        except AccessDenied as error:
+            raise _Denied(str(error)) from error
         except (BadResponse, InvalidMessage) as error:
-            raise BftError(str(error)) from error
+            raise BftError(plain(str(error))) from error
         except TimeoutError as error:
-            raise BftError(unanswered(config.replicas[replica].client) or "timed out") from error
+            unknown = "timed out; `bft doctor` on the replica's machine tells whether the disk hangs"
+            raise BftError(unanswered(config.replicas[replica].client) or unknown) from error
         except OSError as error:
             raise BftError(explain(error).lower()) from error
 
@@ -210,10 +243,13 @@ class _Administrator:
         if (directory := self.directory) is None:
             raise EnvironmentFailure("no administrator's certificate is here")
         with self._loading:
-            self._files = self._files or watch_identity(load_identity(directory))
+            try:
+                self._files = self._files or watch_identity(load_identity(directory))
+            except BftError as error:
+                raise _Denied(str(error)) from error
             identity = self._files.latest()
         if identity.expiry:
-            raise ConfigurationError(identity.expiry)
+            raise _Denied(identity.expiry)
         return identity
 
 
@@ -230,9 +266,14 @@ def _observe_one(cluster: ClusterDirectory, replica: int, administrator: _Admini
             lambda: administrator.ask(cluster.config, replica),
         )
 
-    if not cluster.replica(replica).is_dir():
-        return over_http() if administrator.directory is None else as_administrator()
+    is_remote = not cluster.replica(replica).is_dir()
+    if is_remote and administrator.directory is not None:
+        return as_administrator()
     found = over_http()
+    if is_remote and not found.reachable:
+        return replace(
+            found, trouble=f"{found.trouble}; without an administrator's certificate only this port is asked"
+        )
     if found.trouble != _REFUSED or administrator.directory is None:
         return found
     there = as_administrator()  # the files may have stayed here when the replica moved to another machine
@@ -260,7 +301,7 @@ def _observed(cluster: ClusterDirectory, replica: int, asked: Address, ask: Call
     except ValueError as error:
         return unreachable(f"what answers there is no replica's status: {error}")
     except BftError as error:
-        return unreachable(str(error))
+        return replace(unreachable(str(error)), denies_access=isinstance(error, _Denied))
     proofs, invalid_evidence = verify_accusations(status.pop("evidence") or [], config)
     return Observation(replica, config.replicas[replica].peer, asked, status, "", proofs, invalid_evidence)
 
@@ -269,6 +310,8 @@ def fetch_json(address: Address, path: str, *, timeout_s: float = TIMEOUT_S) -> 
     """The JSON document at an admin port. Raises OSError or ValueError."""
     head, _, body = _fetch(address, path, time.monotonic() + timeout_s).partition(b"\r\n\r\n")
     version, _, status = head.partition(b"\r\n")[0].partition(b" ")
+    if version.startswith(b"HTTP/") and status.startswith(b"503"):  # the event loop is blocked, and a thread says why
+        raise OSError(plain(body[:_REASON_BYTES_MAX].decode(errors="replace")))
     if not version.startswith(b"HTTP/") or not status.startswith(b"200"):
         raise ValueError("no HTTP, or no document there")
     try:

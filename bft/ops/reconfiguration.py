@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import tomli_w
 
+from bft.client import NotAuthorised
 from bft.client.admin import BadResponse, StateReader, inspect
 from bft.client.identity import identity_directory, load_identity
 from bft.config import Address, ReplicaEntry, dump_replica, read_file
@@ -285,7 +286,7 @@ class OwnReplicas:
         try:
             reader = StateReader(self._own.cluster, self._identity, open_certificate, self._progress, blocks)
             return (await reader.read())[1]
-        except NoQuorum:
+        except (NoQuorum, NotAuthorised):
             return None
 
     async def _ask_newcomer(self, change: Change, offer: CardReplica) -> Versions | str:

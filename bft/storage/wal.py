@@ -52,6 +52,11 @@ class Wal(Protocol):
         """The size of all groups in the segments."""
         ...
 
+    @property
+    def waiting_ns(self) -> int:
+        """How long the current write has taken so far; 0 if there is none.  Any thread may ask."""
+        ...
+
     def append(self, entries: Sequence[WalEntry], *, spare_ns: int = 0) -> "asyncio.Future[None]":
         """Write the entries.  The future is done when the entries are as durable as promised, in call order.
 
@@ -76,6 +81,7 @@ class MemoryWal:
     sync_ns = 0
     bytes_written = 0
     held_bytes = 0
+    waiting_ns = 0
 
     def __init__(self) -> None:
         self.failed: asyncio.Future[StorageFailure] = asyncio.get_running_loop().create_future()
@@ -130,6 +136,7 @@ class FileWal:
         self._sync_estimate_ns = SYNC_EXPECTED_NS
         self._pending_jobs = 0  # jobs that the writer thread has not finished; without any, the loop's thread may write
         self._written_ns = 0  # time of the latest append, monotonic
+        self._busy_since_ns: int | None = None  # monotonic, while a thread uses the files
         self._seal_timer: asyncio.TimerHandle | None = None
         self._jobs: SimpleQueue[_Job] = SimpleQueue()
         self._writer = threading.Thread(target=self._write_jobs, name="wal", daemon=True)
@@ -159,6 +166,11 @@ class FileWal:
     @property
     def held_bytes(self) -> int:
         return sum(segment.size for segment in (*self._closed, self._active))
+
+    @property
+    def waiting_ns(self) -> int:
+        since_ns = self._busy_since_ns
+        return 0 if since_ns is None else time.monotonic_ns() - since_ns
 
     @staticmethod
     def exists(directory: Path) -> bool:
@@ -199,6 +211,7 @@ class FileWal:
         return not self._pending_jobs and self._active.fitting(entries) == len(entries)
 
     def _write_inline(self, entries: Sequence[WalEntry]) -> "asyncio.Future[None]":
+        self._busy_since_ns = time.monotonic_ns()
         try:
             if entries:
                 self._write(GroupKind.DATA, entries)
@@ -207,6 +220,8 @@ class FileWal:
             self._resolve([done], self._failure(error), 0)
             self._enqueue(_Job(stops=True))
             return done
+        finally:
+            self._busy_since_ns = None
         return self._written
 
     def _seal_later(self) -> None:
@@ -236,6 +251,7 @@ class FileWal:
             truncated = max((job.truncated for job in jobs if job.truncated is not None), default=None)
             seals = stopping or all(job.seals for job in jobs)
             finished = 0
+            self._busy_since_ns = time.monotonic_ns()
             try:
                 self._commit([entry for job in jobs for entry in job.entries])
                 if truncated is None and not seals:
@@ -342,6 +358,8 @@ class FileWal:
         return [positions[index] for index in self._retention([(p.type, p.seq) for p in positions], seq)]
 
     def _report(self, done: "list[asyncio.Future[None]]", failure: StorageFailure | None, finished: int) -> None:
+        if finished:  # before the loop's thread may write again
+            self._busy_since_ns = None
         if done or finished or failure is not None:
             try:
                 self._loop.call_soon_threadsafe(self._resolve, done, failure, finished)

@@ -8,8 +8,9 @@ import pytest
 
 import bft
 from bft.cli import main
+from bft.client import NotAuthorised
 from bft.client.admin import StateReader
-from bft.errors import ExitCode, NoQuorum
+from bft.errors import ExitCode
 from bft.governance.policy import Policy
 from bft.storage.backup import open_certificate
 from tests.integration.harness import add_client, identity_of, make_cluster, running_cluster, until_all_executed
@@ -98,5 +99,5 @@ async def look_at_the_audit_trail(directory, capfd):
 async def test_an_administrator_that_may_not_read_all_keys_reads_no_backup(tmp_path):
     cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, policy=Policy([("access-control",)]))
     async with running_cluster(tmp_path), bft.connect(tmp_path, identity="admin", timeout=60):
-        with pytest.raises(NoQuorum, match="a backup takes the right to read all keys"):
+        with pytest.raises(NotAuthorised, match="a backup takes the right to read all keys"):
             await StateReader(cluster, identity_of(tmp_path, "admin"), open_certificate, lambda *_: None).read()

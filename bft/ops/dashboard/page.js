@@ -85,6 +85,7 @@ const colourOf = (now) => (!now.progress ? "bad" : now.overdue || now.tolerates 
 function roleOf(replica, now) {
   if (!replica.reachable) return ["does not answer", "bad"];
   if (convicted(now).has(replica.id)) return ["proven faulty", "bad"];
+  if (replica.disk_hangs) return ["waits for its disk", "bad"];
   if (replica.recovery_state) return ["does not vote yet", "warn"];
   if (!replica.active) return ["in a view change", "warn"];
   return [viewOf(now) % now.n === replica.id ? "primary" : "backup", ""]; // not the replica's own claim

@@ -13,6 +13,7 @@ import pytest
 from bft.config import Address
 from bft.net import http
 from bft.net.http import Document, HttpServer
+from bft.ops.observation import fetch_json
 
 
 class Answer(NamedTuple):
@@ -109,3 +110,13 @@ async def test_a_connection_that_sends_byte_by_byte_ends_at_its_deadline(monkeyp
     async with served() as address:
         with pytest.raises(ConnectionError):
             await asyncio.to_thread(trickle, address)
+
+
+async def test_a_thread_says_why_the_event_loop_does_not_answer(monkeypatch):
+    monkeypatch.setattr(http, "PATIENCE_S", 0.01)
+    server = HttpServer({"/": greeting}, obstacle=lambda: "waits for its disk")
+    try:
+        with pytest.raises(OSError, match="waits for its disk"):
+            fetch_json(server.start(Address("127.0.0.1", 0)), "/", timeout_s=30)  # blocks the loop
+    finally:
+        await server.stop()

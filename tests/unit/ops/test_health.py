@@ -42,6 +42,27 @@ def test_four_replicas_in_one_view_make_progress():
     assert verdict.findings == ()
 
 
+def test_a_replica_that_is_proven_faulty_does_not_count_as_working():
+    verdict = judge([up(0), up(1, accuses=[3]), up(2), up(3)], PARAMETERS)
+    assert verdict.summary.endswith("3 of 4 replicas work in view 0, primary 0; proven faulty: 3")
+
+
+def test_a_replica_whose_disk_hangs_is_named_and_does_not_count_as_working():
+    verdict = judge([up(0), up(1), up(2), up(3, disk={"waiting_ms": 7000})], PARAMETERS)
+    assert verdict.tolerates == 0
+    assert verdict.findings == ("replica 3 waits for its disk: a write has not finished for 7 s",)
+
+
+def test_a_primary_that_answers_and_does_not_vote_is_not_called_silent():
+    verdict = judge([up(0, recovery_state="asks its peers"), up(1), up(2), up(3)], PARAMETERS)
+    assert verdict.summary.endswith("primary 0 does not vote in this view")
+
+
+def test_one_replica_cannot_make_the_administrators_certificate_look_refused():
+    liar = Observation(3, ADDRESS, ADDRESS, None, "certificate revoked", denies_access=True)
+    assert judge([up(0), up(1), up(2), liar], PARAMETERS).progress
+
+
 def test_a_quorum_is_enough():
     verdict = judge([up(0), up(1), up(2), down(3)], PARAMETERS)
     assert verdict.progress

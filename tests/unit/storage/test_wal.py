@@ -494,3 +494,14 @@ def test_retention_keeps_the_recovery_that_has_not_ended():
     )
     assert retained([asked, amnesia, resumed, asked, amnesia], 10) == [2, 3, 4]
     assert retained([asked, amnesia, amnesia], 10) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("spare_ns", [0, AGES_NS], ids=["writer thread", "inline"])
+async def test_a_wal_tells_how_long_the_current_sync_has_taken(tmp_path, monkeypatch, spare_ns):
+    wal, _ = open_log(tmp_path)
+    waits_ns = []
+    monkeypatch.setattr(files, "sync", lambda _: waits_ns.append(wal.waiting_ns))
+    await wal.append(entries(1), spare_ns=spare_ns)
+    assert any(waits_ns)
+    await until(lambda: not wal.waiting_ns)
+    await wal.close()

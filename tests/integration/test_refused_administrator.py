@@ -1,0 +1,51 @@
+"""When the replicas refuse an administrator, the commands say so, and do not call the cluster down."""
+
+import asyncio
+import shutil
+from pathlib import Path
+
+import pytest
+
+from bft.client import NotAuthorised
+from bft.errors import ConfigurationError
+from bft.ops.backup import take_backup
+from bft.ops.health import cluster_status
+from bft.ops.observation import open_present
+from bft.ops.revocation import revoke_certificates
+from bft_crypto.ca import CertificateAuthority
+from bft_crypto.certificates import Certificate, Role
+from tests.integration.harness import add_client, make_cluster, running_cluster, until_all_executed
+
+
+def status_from_afar(directory: Path, identity: Path) -> bool:
+    """Whether replicas answer, as seen from a machine without replicas."""
+    afar = directory / "afar"
+    afar.mkdir(exist_ok=True)
+    shutil.copy(directory / "cluster.toml", afar)
+    return bool(cluster_status(open_present(afar, str(identity)))["reachable"])
+
+
+async def test_a_revoked_administrator_is_told_so_and_another_one_sees_the_cluster(tmp_path):
+    make_cluster(tmp_path, durability="memory")
+    add_client(tmp_path, "old", Role.ADMIN)
+    old = tmp_path / "clients/old"
+    serial = Certificate.from_pem((old / "client.crt").read_bytes()).serial
+    async with running_cluster(tmp_path) as nodes:
+        await asyncio.to_thread(revoke_certificates, tmp_path, [], [f"{serial:x}"])
+        await until_all_executed(nodes)
+        with pytest.raises(ConfigurationError, match="certificate revoked"):
+            await asyncio.to_thread(status_from_afar, tmp_path, old)
+        with pytest.raises(NotAuthorised, match="certificate revoked"):
+            await asyncio.to_thread(take_backup, tmp_path, tmp_path / "backup", identity="old")
+        assert await asyncio.to_thread(status_from_afar, tmp_path, tmp_path / "clients/admin")
+
+
+async def test_a_certificate_of_an_unknown_ca_or_of_a_client_is_named_as_the_reason(tmp_path):
+    make_cluster(tmp_path, durability="memory")
+    CertificateAuthority.create(tmp_path / "stranger/ca", "owner")
+    add_client(tmp_path / "stranger", "admin", Role.ADMIN)
+    async with running_cluster(tmp_path):
+        with pytest.raises(ConfigurationError, match="its CA is not that of a present member"):
+            await asyncio.to_thread(status_from_afar, tmp_path, tmp_path / "stranger/clients/admin")
+        with pytest.raises(ConfigurationError, match="the certificate is a client's"):
+            await asyncio.to_thread(status_from_afar, tmp_path, tmp_path / "clients/test")

@@ -58,7 +58,7 @@ sim: $(READY) ## Run SEEDS=200 seeds of the simulator; SIM_ARGS='-n 4 --budget 6
 crash: $(READY) ## Kill replica processes at random under load, ROUNDS=50 times: nothing acknowledged may be lost
 	@CRASH_ROUNDS=$(ROUNDS) $(PY) -m pytest -q -s tests/e2e/test_crash.py -m slow
 
-soak: $(READY) ## Let one cluster work for MINUTES=30, through kills and pauses: no write and no event may be lost
+soak: $(READY) ## Let one cluster work for MINUTES=30, through faults, frozen connections, changes of members, backups and renewals: no write and no event may be lost
 	@SOAK_MINUTES=$(MINUTES) $(PY) -m pytest -q -s tests/e2e/test_soak.py -m slow
 
 kubernetes: $(READY) $(KUBERNETES)/kube-apiserver ## Run a Kubernetes control plane on the etcd gateway, through a killed primary, a lying replica and a killed gateway

@@ -1,23 +1,33 @@
-"""One cluster for a long time: clients that stay, clients that come and go, leases, a watch, and faults meanwhile."""
+"""One cluster for a long time: clients that stay, clients that come and go, leases, a watch, and faults meanwhile.
+
+The long run also freezes connections, changes replicas and members, restores backups and renews certificates.
+"""
 
 import asyncio
 import contextlib
 import os
 import random
+import shutil
 import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 import pytest
 
 from bft.client import Client, connect
+from bft.config import Address
 from bft.kv import Event, EventKind
+from bft.net.heartbeat import SILENT_TICKS_MAX, TICK_S
 from bft.ops import launcher
-from tests.e2e.harness import Cluster, kill, wait_until
+from bft.ops.directory import ClusterDirectory
+from bft.ops.ports import free_base_port
+from bft.ops.provisioning import PORTS_APART
+from tests.e2e.harness import Cluster, kill, stop, wait_until
+from tests.integration.proxy import Proxy, proxy
 
 pytestmark = pytest.mark.e2e
 
@@ -26,9 +36,13 @@ WRITERS: Final = 4
 KEYS: Final = 100  # of each writer
 PACE_S: Final = 0.03
 TTL_S: Final = 1.0
+TIMEOUT_S: Final = 100.0
+PATIENT: Final = ("--timeout", str(TIMEOUT_S))
+ADVERTISED, LISTEN = "127.0.0.2", "127.0.0.1"  # the proxies, and the replicas behind them on the same ports
 DESCRIPTORS_MAX: Final = 100  # of a replica, which has about 30
 
 Written = tuple[int, bytes, bytes | None]  # revision, key, value; None: deleted
+Disturbance = Callable[["Soak"], Awaitable[None]]
 
 
 def size_of(pid: int) -> tuple[int, int]:
@@ -37,10 +51,43 @@ def size_of(pid: int) -> tuple[int, int]:
     return pages * os.sysconf("SC_PAGESIZE") >> 20, len(list(Path(f"/proc/{pid}/fd").iterdir()))
 
 
+def some_replicas() -> Sequence[int]:
+    """One replica, or now and then all."""
+    return random.choice(([random.randrange(4)], [random.randrange(4)], range(4)))
+
+
+class Proxies:
+    """A proxy before the peer port and the client port of four replicas, and of one that replaces another."""
+
+    def __init__(self) -> None:
+        base = free_base_port(5)
+        self.peer_ports: Final = range(base, base + 5)
+        self._running: dict[Address, Proxy] = {}
+        self._stack = contextlib.AsyncExitStack()
+
+    async def restart(self) -> None:
+        """Begin anew, without the frozen connections, which a proxy never closes."""
+        await self.close()
+        for port in [port + above for port in self.peer_ports for above in (0, PORTS_APART)]:
+            at = Address(ADVERTISED, port)
+            self._running[at] = await self._stack.enter_async_context(proxy(at, Address(LISTEN, port)))
+
+    async def freeze(self, addresses: Sequence[Address], directions: Sequence[str]) -> None:
+        """Return when both ends have had the time to give the connections up."""
+        for address in addresses:
+            self._running[address].hang(*directions)
+        await asyncio.sleep(2 * SILENT_TICKS_MAX * TICK_S)
+
+    async def close(self) -> None:
+        await self._stack.aclose()
+
+
 class Soak:
     """The acknowledged writes, the events of a watch, and the growth of the processes."""
 
-    def __init__(self, cluster: Cluster, client: Client) -> None:
+    def __init__(self, cluster: Cluster, client: Client, proxies: Proxies, disturbances: Sequence[Disturbance]) -> None:
+        self._proxies = proxies
+        self._disturbances = disturbances
         self._cluster = cluster
         self._client = client
         self._ends = asyncio.Event()
@@ -50,7 +97,9 @@ class Soak:
         self._told: list[Written] = []
         self._expired: Counter[bytes] = Counter()
         self._sizes: dict[str, list[tuple[int, int]]] = {}  # MB and descriptors of each process
-        self._guests = self._faults = 0
+        self._guests = 0
+        self._disturbed: Counter[str] = Counter()
+        self._restored: list[tuple[int, dict[bytes, bytes]]] = []  # a revision before the backup, and the restored keys
 
     async def run(self, seconds: float) -> None:
         first = (await self._client.store_status()).revision + 1
@@ -58,7 +107,7 @@ class Soak:
         async with asyncio.TaskGroup() as tasks:
             for writer in range(WRITERS):
                 tasks.create_task(self._again_and_again(self._writer(writer)))
-            for task in (self._lease, self._guest, self._fault, self._measure):
+            for task in (self._lease, self._guest, self._disturb, self._measure):
                 tasks.create_task(self._again_and_again(task))
             await asyncio.sleep(seconds)
             self._ends.set()
@@ -99,24 +148,102 @@ class Soak:
 
     async def _guest(self) -> None:
         """Connects under the same name as the other clients, and leaves."""
-        async with connect(self._cluster.directory, timeout=100.0) as client:
+        async with connect(self._cluster.directory, timeout=TIMEOUT_S) as client:
             await client.put(b"guest", b"%d" % self._guests)
         self._guests += 1
 
-    async def _fault(self) -> None:
-        victims = random.choice(([random.randrange(4)], [random.randrange(4)], range(4)))
-        if len(victims) == 1 and random.random() < 0.5:
-            pid = self._cluster.pid(victims[0])
-            os.kill(pid, signal.SIGSTOP)
-            await asyncio.sleep(2)
-            os.kill(pid, signal.SIGCONT)
-        else:
-            for victim in victims:
-                await asyncio.to_thread(kill, self._cluster, victim)
-            for victim in victims:
-                launcher.start(self._cluster.replica(victim))
+    async def _disturb(self) -> None:
+        """Each kind of disturbance in turn, in a new order each time; the cluster is whole again after each."""
+        for disturbance in random.sample(self._disturbances, len(self._disturbances)):
+            if self._ends.is_set():
+                return
+            await disturbance(self)
+            await self._until_whole()
+            self._disturbed[disturbance.__name__] += 1
+
+    async def _until_whole(self) -> None:
+        await self._client.put(b"time passes", b"")
         await asyncio.to_thread(wait_until, lambda: not self._cluster.status()["findings"])
-        self._faults += 1
+
+    async def _bft(self, *arguments: str | Path | int) -> None:
+        await asyncio.to_thread(self._cluster.bft, *map(str, arguments))
+
+    # --- disturbances
+
+    async def kill_replicas(self) -> None:
+        victims = some_replicas()
+        for victim in victims:
+            await asyncio.to_thread(kill, self._cluster, victim)
+        for victim in victims:
+            launcher.start(self._cluster.replica(victim))
+
+    async def pause_replicas(self) -> None:
+        pids = [self._cluster.pid(victim) for victim in some_replicas()]
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        try:
+            await asyncio.sleep(2)
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
+
+    async def freeze_connections(self) -> None:
+        """The connections to some replicas stay open and carry nothing, in one direction or in both."""
+        replicas = ClusterDirectory.open(self._cluster.directory).config.replicas
+        directions = random.choice((["to"], ["from"], ["to", "from"]))
+        addresses = [at for victim in some_replicas() for at in (replicas[victim].peer, replicas[victim].client)]
+        await self._proxies.freeze(addresses, directions)
+        await self._until_whole()
+        await self._proxies.restart()
+
+    async def replace_replica(self) -> None:
+        directory = self._cluster.directory
+        taken = {replica.peer.port for replica in ClusterDirectory.open(directory).config.replicas}
+        (spare,) = set(self._proxies.peer_ports) - taken
+        place = ("--base-port", spare, "--listen", LISTEN)
+        await self._bft("cluster", "reconfigure", directory, "--replace", random.randrange(4), *place)
+
+    async def admit_and_remove_member(self) -> None:
+        directory = self._cluster.directory
+        name = f"m{self._disturbed.total()}"
+        member = directory.parent / name
+        await self._bft("member", "init", member, "--base-port", free_base_port(1))
+        await self._bft("member", "join", member, directory / "cluster.toml")
+        try:
+            await self._bft("cluster", "up", member)
+            await self._bft("member", "admit", member / f"{name}.card", "--cluster", directory, "--anyway", *PATIENT)
+            await self._until_whole()
+            await self._bft("member", "remove", name, "--cluster", directory, "--anyway", *PATIENT)
+        finally:
+            await asyncio.to_thread(stop, Cluster(member))
+
+    async def back_up_and_restore(self) -> None:
+        """A second cluster begins with a fresh backup, and is read once."""
+        directory, revision = self._cluster.directory, (await self._client.store_status()).revision
+        file, restored = directory.parent / "backup", Cluster(directory.parent / "restored")
+        await self._bft("backup", directory, "--fresh", "--out", file)
+        place = ("--out", restored.directory, "--base-port", free_base_port(4))
+        await self._bft("restore", file, "--cluster", directory, *place)
+        try:
+            await self._bft("cluster", "up", restored.directory, *PATIENT)
+            async with connect(restored.directory, timeout=TIMEOUT_S) as client:
+                keys = [b"%d/%d" % (writer, key) for writer in range(WRITERS) for key in range(KEYS)]
+                entries = await asyncio.gather(*map(client.get, keys))
+        finally:
+            await asyncio.to_thread(stop, restored)
+        self._restored.append((revision, {key: entry.value for key, entry in zip(keys, entries, strict=True) if entry}))
+        shutil.rmtree(restored.directory)
+        file.unlink()
+
+    async def renew_certificates(self) -> None:
+        """The old CA counts no more afterwards, so every process that goes on has taken its new certificate."""
+        directory = self._cluster.directory
+        await self._bft("ca", "renew", directory, "default", "admin")
+        await self._bft("member", "rotate", "ca", "--cluster", directory, *PATIENT)
+        await self._until_whole()
+        await self._bft("member", "rotate", "ca", "--finish", "--cluster", directory, *PATIENT)
+
+    # --- observations
 
     async def _measure(self) -> None:
         processes = {f"replica {replica}": launcher.find(self._cluster.replica(replica)) for replica in range(4)}
@@ -140,6 +267,8 @@ class Soak:
     def check(self) -> None:
         assert self._told == sorted(self._written)
         assert set(self._expired.values()) == {1}
+        for revision, restored in self._restored:
+            assert restored in self._states_since(revision)
         status = self._cluster.status()
         assert not any(replica["evidence"] for replica in status["replicas"])
         for name, sizes in self._sizes.items():
@@ -148,26 +277,55 @@ class Soak:
             sys.stderr.write(f"{name}: {first} MB at first, {last} MB at last, {most} descriptors at most\n")
             assert most < DESCRIPTORS_MAX or name == "clients"
         sys.stderr.write(
-            f"{len(self._written)} writes, {self._leases} leases, {self._guests} guests, {self._faults} faults\n"
+            f"{len(self._written)} writes, {self._leases} leases, {self._guests} guests, {dict(self._disturbed)}\n"
         )
 
+    def _states_since(self, first: int) -> Iterator[dict[bytes, bytes]]:
+        """The writers' keys at revision `first`, and after each later write."""
+        state: dict[bytes, bytes] = {}
+        for revision, key, value in self._told:
+            if revision > first:
+                yield state
+            if value is None:
+                del state[key]
+            else:
+                state[key] = value
+        yield state
 
-async def soak(cluster: Cluster, seconds: float) -> None:
-    cluster.up()
-    async with connect(cluster.directory, timeout=100.0) as client:
-        work = Soak(cluster, client)
-        began = time.monotonic()
-        await work.run(seconds)
-        work.check()
-        sys.stderr.write(f"{(time.monotonic() - began) / 60:.1f} minutes\n")
+
+FAULTS: Final = (Soak.kill_replicas, Soak.pause_replicas)
+OPERATIONS: Final = (
+    Soak.replace_replica,
+    Soak.admit_and_remove_member,
+    Soak.back_up_and_restore,
+    Soak.renew_certificates,
+)
 
 
-async def test_a_cluster_that_works_through_faults_loses_no_write_and_no_event(cluster):
-    await soak(cluster, seconds=10)
+async def soak(directory: Path, seconds: float, disturbances: Sequence[Disturbance]) -> None:
+    cluster, proxies = Cluster(directory / "c"), Proxies()
+    place = ("--base-port", str(proxies.peer_ports[0]), "--host", ADVERTISED, "--listen", LISTEN)
+    cluster.bft("cluster", "init", cluster.directory, *place)
+    try:
+        await proxies.restart()
+        await asyncio.to_thread(cluster.up, *PATIENT)
+        async with connect(cluster.directory, timeout=TIMEOUT_S) as client:
+            work = Soak(cluster, client, proxies, disturbances)
+            began = time.monotonic()
+            await work.run(seconds)
+            work.check()
+            sys.stderr.write(f"{(time.monotonic() - began) / 60:.1f} minutes\n")
+    finally:
+        await proxies.close()
+        stop(cluster)
+
+
+async def test_a_cluster_that_works_through_faults_loses_no_write_and_no_event(tmp_path):
+    await soak(tmp_path, 10, FAULTS)
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(60 * MINUTES + 300)
-async def test_a_cluster_that_works_for_long_loses_no_write_and_no_event(cluster):
+@pytest.mark.timeout(60 * MINUTES + 900)
+async def test_a_cluster_that_works_for_long_loses_no_write_and_no_event(tmp_path):
     """`make soak MINUTES=30`."""
-    await soak(cluster, seconds=60 * MINUTES)
+    await soak(tmp_path, 60 * MINUTES, (*FAULTS, *FAULTS, Soak.freeze_connections, *OPERATIONS))

@@ -138,7 +138,7 @@ def _run_operation(
 ) -> tuple[T, BftError | OSError | None]:
     import asyncio
 
-    from bft.client import NoReceipt, connect
+    from bft.client import ClientSettings, NoReceipt, connect
     from bft.ops.receipts import RecordingClient
 
     receipt: Path | None = where["receipt"]
@@ -147,7 +147,8 @@ def _run_operation(
 
     async def ask() -> tuple[T, BftError | OSError | None]:
         path, identity, timeout = where["cluster"], where["identity"], where["timeout"]
-        async with connect(path, identity=identity, timeout=timeout, session=session) as client:
+        settings = ClientSettings(receipts=receipt is not None)
+        async with connect(path, identity=identity, timeout=timeout, settings=settings, session=session) as client:
             recording = RecordingClient(client)
             try:
                 answer = await call_with(recording)

@@ -298,6 +298,8 @@ class ClusterConnection:
             for frame_type, body in frames:
                 if frame_type == MessageType.REPLIES:
                     self.dispatcher.on_replies(replica, self._authenticator.open_replies(replica, body), now)
+                elif frame_type == MessageType.EARLY_REPLY:
+                    self.dispatcher.on_early_reply(replica, self._authenticator.open_early_reply(body), now)
                 elif frame_type == MessageType.REFUSAL:
                     refusal = self._authenticator.open_refusal(body)
                     if refusal.reason in _NOT_NOW:

@@ -30,6 +30,7 @@ from bft.errors import ApplicationError, BftError, Overloaded, SessionLost, Time
 from bft.proofs.epochs import Epochs
 from bft.protocol.messages import (
     ClientKey,
+    EarlyReply,
     Outcome,
     Refusal,
     ReplicaId,
@@ -75,6 +76,7 @@ class Dispatcher:
         # The bound on delay: with the most jitter, backups hear of a small request within a quarter of the timeout.
         self._small_first_s = parameters.request_timeout_ns / SECOND / 4 / (1 + settings.retry.jitter)
         self._bundles_max = settings.bundles_max
+        self._wants_receipts = settings.receipts
         self._client = client
         self._certificate = certificate
         self._signer = signer
@@ -265,6 +267,16 @@ class Dispatcher:
         if is_news and (len(self._bundler) or self._window is None):
             self.flush(now)
 
+    def on_early_reply(self, sender: ReplicaId, reply: EarlyReply, now: float) -> None:
+        """Take an early reply, unless results need receipts, which take signed replies."""
+        exchange = self._find(reply.outcome.session, reply.outcome.number)
+        if exchange is None or exchange is self._registration or self._wants_receipts:
+            return
+        if (accepted := exchange.collector.add_early(sender, reply)) is not None:
+            self._on_outcome(exchange, accepted, now)
+            if len(self._bundler):
+                self.flush(now)
+
     def _on_reply(self, sender: ReplicaId, reply: Reply, answered: Exchange, now: float) -> bool:
         """Whether the reply completes the votes for an outcome."""
         accepted = answered.collector.add(sender, reply)
@@ -386,9 +398,10 @@ class Dispatcher:
         outcome = accepted.outcome
         if outcome.status is ReplyStatus.EXECUTED and exchange.in_place_of is None:
             self._finish(exchange, now)
-            request = exchange.collector.signed[outcome.request_digest]
-            vouchers = Vouchers(self._epochs, request, accepted)
-            self._vouchers[outcome.session, outcome.number] = vouchers
+            vouchers = None
+            if self._wants_receipts:
+                request = exchange.collector.signed[outcome.request_digest]
+                vouchers = self._vouchers[outcome.session, outcome.number] = Vouchers(self._epochs, request, accepted)
             _answer(exchange.calls, outcome, vouchers)
             executed = len(outcome.results)
             # The remaining operations were too much work for one request, and go out again.
@@ -507,7 +520,7 @@ def _fail(waiter: Waiter, error: BftError) -> None:
         waiter.set_exception(error)
 
 
-def _answer(calls: list[PendingCall], outcome: Outcome, vouchers: Vouchers) -> None:
+def _answer(calls: list[PendingCall], outcome: Outcome, vouchers: Vouchers | None) -> None:
     for position, (call, encoded) in enumerate(zip(calls, outcome.results, strict=False)):
         if call.waiter.done():
             continue

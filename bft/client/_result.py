@@ -21,11 +21,12 @@ class Result(NamedTuple):
     def receipt(self) -> Receipt:
         """A proof of the result for third parties. Each access builds the receipt and verifies the signatures.
 
-        Raises NoReceipt when too few replies are well signed, because a faulty replica may sign badly.  Late replies
-        count, so try again a moment later.
+        Raises NoReceipt unless the client was opened with ``ClientSettings(receipts=True)``.  Raises NoReceipt also
+        when too few replies are well signed, because a faulty replica may sign badly: late replies count, so try again
+        a moment later.
         """
         if self.vouchers is None:
-            raise NoReceipt("this result did not come with replies of the replicas")
+            raise NoReceipt("only a client that is opened with ClientSettings(receipts=True) gets receipts")
         return self.vouchers.receipt(self.position)
 
     def __repr__(self) -> str:

@@ -18,6 +18,7 @@ class ClientSettings:
     bundle_operations_max: int = 256
     bundle_bytes_max: int = 256 << 10
     retry: RetryPolicy = field(default_factory=RetryPolicy)
+    receipts: bool = False  # results carry receipts, for which each call waits one message delay longer
     tracing: bool = True  # spans of the calls, if OpenTelemetry's API is installed
     watches_max: int = WATCHES_PER_CONNECTION_MAX  # watches open at the same time
 

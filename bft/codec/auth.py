@@ -29,6 +29,7 @@ from bft.protocol.messages import (
     Bodies,
     ClientKey,
     Commit,
+    EarlyReply,
     Evidence,
     NewView,
     PeerMessage,
@@ -57,6 +58,7 @@ _NOT_BETWEEN_REPLICAS: Final = frozenset(  # a HELLO opens a connection and is n
         MessageType.HELLO,
         MessageType.EPOCH_PROOFS,
         MessageType.REPLIES,
+        MessageType.EARLY_REPLY,
         MessageType.REFUSAL,
         MessageType.QUERY,
         MessageType.QUERY_ANSWER,
@@ -203,6 +205,11 @@ class Authenticator:
         if signer != sender:
             raise InvalidMessage(f"replica {sender} sent a reply of replica {signer}")
         return replies
+
+    def open_early_reply(self, body: bytes) -> EarlyReply:
+        """The reply in an EARLY-REPLY frame; unsigned, so only as good as the connection."""
+        reply: EarlyReply = decode_body(MessageType.EARLY_REPLY, body, self.limits).unverified
+        return reply
 
     def open_refusal(self, body: bytes) -> Refusal:
         """The refusal in a REFUSAL frame; unsigned, so only as good as the connection."""

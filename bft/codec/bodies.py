@@ -48,12 +48,14 @@ from bft.codec.wire import (
 )
 from bft.errors import InvalidMessage
 from bft.protocol.messages import (
+    EARLY_OPERATIONS_MAX,
     EVIDENCE_IN_BATCH_MAX,
     Authenticated,
     Batch,
     Batches,
     Bodies,
     CertifiedBatch,
+    EarlyReply,
     Evidence,
     FetchBatches,
     FetchBodies,
@@ -265,6 +267,25 @@ def _replies(d: Decoder, body: bytes) -> Replies:
     return Replies(tuple(replies))
 
 
+_EARLY_REPLY: Final = Shape(
+    "early reply",
+    view=NATURAL,
+    client=sized(bytes, 32, 32),
+    client_name=sized(str, 0, NAME_LENGTH_MAX),
+    session=NATURAL,
+    number=NATURAL,
+    request_digest=DIGEST,
+    seq=NATURAL,
+    results=sized(tuple[bytes, ...], 1, EARLY_OPERATIONS_MAX),
+    time_ns=NATURAL,
+)
+
+
+def _early_reply(_: Decoder, body: bytes) -> EarlyReply:
+    view, client, name, session, number, digest, seq, results, time_ns = _EARLY_REPLY.read(body)
+    return EarlyReply(view, Outcome(client, session, number, digest, seq, ReplyStatus.EXECUTED, results, name, time_ns))
+
+
 def _hello(_: Decoder, body: bytes) -> Hello:
     cluster, epoch, role, name = unpack(body, fields=4, array_max=4)
     known_role = _ROLES.get(text(role, "role", 16))
@@ -326,6 +347,7 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.QUERY_STABLE: _flat(QueryStable, nonce=natural, until=natural, above=natural),
     MessageType.REPLY_STABLE: _reply_stable,
     MessageType.REPLIES: _replies,
+    MessageType.EARLY_REPLY: _early_reply,
     MessageType.REFUSAL: _flat(Refusal, session=natural, number=natural, reason=partial(text, at_most=REFUSAL_REASON)),
     MessageType.HELLO: _hello,
     MessageType.HEARTBEAT: _flat(Heartbeat),

@@ -26,6 +26,7 @@ from bft.protocol.messages import (
     Batch,
     Batches,
     Bodies,
+    EarlyReply,
     Evidence,
     FetchBatches,
     FetchBodies,
@@ -47,6 +48,7 @@ FRAME_HEAD: Final = Struct(">IBB")  # length of the rest, version, type
 FrameMessage: TypeAlias = (
     PeerMessage
     | Replies
+    | EarlyReply
     | Refusal
     | Hello
     | Heartbeat
@@ -119,6 +121,11 @@ def _replies_fields(m: Replies) -> tuple[Any, ...]:
     return (signed_fields(first.result), first.outcome.client, first.outcome.name, first.count, tuple(answers))
 
 
+def _early_reply_fields(m: EarlyReply) -> tuple[Any, ...]:
+    o = m.outcome
+    return (m.view, o.client, o.name, o.session, o.number, o.request_digest, o.seq, o.results, o.time_ns)
+
+
 _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]] = {
     Proposal: (MessageType.PROPOSAL, lambda m: (signed_fields(m.header), _batch_fields(m.batch))),
     Evidence: (MessageType.EVIDENCE, _evidence_fields),
@@ -133,6 +140,7 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     QueryStable: (MessageType.QUERY_STABLE, lambda m: (m.nonce, m.until, m.above)),
     ReplyStable: (MessageType.REPLY_STABLE, _reply_stable_fields),
     Replies: (MessageType.REPLIES, _replies_fields),
+    EarlyReply: (MessageType.EARLY_REPLY, _early_reply_fields),
     Refusal: (MessageType.REFUSAL, lambda m: (m.session, m.number, m.reason)),
     Hello: (MessageType.HELLO, lambda m: (m.cluster, m.epoch, str(m.role), m.name)),
     Heartbeat: (MessageType.HEARTBEAT, lambda _: ()),

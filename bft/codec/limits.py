@@ -11,7 +11,7 @@ from typing import Final, Self
 
 from bft.codec.wire import ARRAYS_MIN, MessageType
 from bft.messagepack import pack
-from bft.protocol.messages import EVIDENCE_IN_BATCH_MAX
+from bft.protocol.messages import EARLY_RESULT_BYTES_MAX, EVIDENCE_IN_BATCH_MAX
 from bft.protocol.parameters import Parameters
 from bft.state.keyspace import VALUE_BYTES_MAX
 
@@ -153,6 +153,7 @@ class Limits:
                 met
                 | {
                     MessageType.REPLIES: REPLY,
+                    MessageType.EARLY_REPLY: 2 * EARLY_RESULT_BYTES_MAX,
                     MessageType.REFUSAL: 1 + 2 * INTEGER + HEAD + REFUSAL_REASON + 2,
                     MessageType.QUERY_ANSWER: REPLY,
                     MessageType.WATCH_ANSWER: REPLY,

@@ -45,6 +45,7 @@ class MessageType(IntEnum):
     REPLY_STABLE = 27
     REPLIES = 32
     REFUSAL = 33
+    EARLY_REPLY = 34
     HELLO = 48
     QUERY = 49
     QUERY_ANSWER = 50

@@ -231,15 +231,19 @@ class AmnesiaGuard:
             self._left = self._own_statements()
 
     def _own_statements(self) -> effects.Asked:
-        """All known statements of this replica that ``_lacks`` looks for."""
-        me, low = self._context.id, self._ordering.log.low
+        """All known statements of this replica that ``_lacks`` looks for.
+
+        A late vote that is in doubt counts as known, because the replica abstains there.  Otherwise one power loss
+        could make amnesiacs of all replicas.
+        """
+        me, low, in_doubt = self._context.id, self._ordering.log.low, self._ordering.late_votes.in_doubt
         slots = list(self._ordering.log) if self._current.active else []
         return effects.Asked(
             self._current.view,
             low,
             max(low, self._checkpoints.highest_of(me)),
-            proposed=frozenset(slot.seq for slot in slots if slot.header is not None),
-            prepared=frozenset(slot.seq for slot in slots if me in slot.prepares),
+            proposed=in_doubt.union(slot.seq for slot in slots if slot.header is not None),
+            prepared=in_doubt.union(slot.seq for slot in slots if me in slot.prepares),
             committed=frozenset(slot.seq for slot in slots if me in slot.commits),
         )
 

@@ -211,7 +211,7 @@ class AgreedClock:
         """
         executed = sorted([seq for seq, _ in self._claims.values()], reverse=True)
         needed = self._context.quorums.quorum - 1
-        if len(executed) < needed:
+        if not 0 < needed <= len(executed):  # a single replica needs no backup
             return
         for certified in reproposed:
             is_late = certified.seq > executed[needed - 1] and certified.batch.digest != NULL_DIGEST

@@ -82,8 +82,8 @@ class ReplicaContext:
 
     # --- effects
 
-    def persist(self, record: Record) -> None:
-        self.effects.append(Persist(record))
+    def persist(self, record: Record, *, is_late: bool = False) -> None:
+        self.effects.append(Persist(record, is_late))
 
     def send(self, to: ReplicaId, message: PeerMessage) -> None:
         self.effects.append(Send(to, message))

@@ -1,7 +1,8 @@
 """Everything that the core asks of the shell, in order.
 
 The shell appends every ``Persist`` of a round to the WAL, syncs once, and only then performs the sends and replies of
-that round (persist before sending).  The observations at the end change nothing; they feed the metrics and the logs.
+that round.  No message waits for a late record.  The observations at the end change nothing; they feed the metrics and
+the logs.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from bft.protocol.messages import (
     ClientKey,
     Commit,
     Digest,
+    EarlyReply,
     Evidence,
     NewView,
     PeerMessage,
@@ -117,6 +119,13 @@ class SigningResumed(Struct, frozen=True, gc=False):
     """Record: the recovery after a start, or the longer recovery after a lost disk, is over."""
 
 
+class Stopped(Struct, frozen=True, gc=False):
+    """Record: the last of a process that stopped in order (`bft.core.late_votes`)."""
+
+    view: View
+    not_voted: frozenset[Seq]  # in that view, although a vote there would have been late
+
+
 Record: TypeAlias = (
     Accepted
     | Prepared
@@ -130,6 +139,7 @@ Record: TypeAlias = (
     | Asked
     | Amnesia
     | SigningResumed
+    | Stopped
 )
 
 
@@ -137,6 +147,7 @@ class Persist(Struct, frozen=True, gc=False):
     """Make the record durable before any message of the round is sent."""
 
     record: Record
+    is_late: bool = False  # no message waits for the record, which reaches the disk with a later record at the latest
 
 
 class Send(Struct, frozen=True, gc=False):
@@ -156,7 +167,7 @@ class SendReply(Struct, frozen=True, gc=False):
     """Answer a client."""
 
     client: ClientKey
-    reply: Reply | Refusal
+    reply: Reply | EarlyReply | Refusal
 
 
 class SaveSnapshot(Struct, frozen=True, gc=False):
@@ -237,6 +248,7 @@ class ViewChangeCause(StrEnum):
     PRIMARY_LEFT = "the primary left the view"
     ALONE = "a replica was alone in a view change for long"
     JOINED = "f+1 replicas left the view"
+    PRIMARY_CRASHED = "this replica was primary, and may have lost a proposal in a crash"
     LOST_DISK = "a replica that lost its disk rejoins in a later view"
 
 
@@ -276,6 +288,12 @@ class Diverged(Struct, frozen=True, gc=False):
     seq: Seq
     ours: Digest  # for a state found damaged on disk: the root of the actual contents
     certified: Digest
+
+
+class NotDeterministic(Struct, frozen=True, gc=False):
+    """Observation: the service gave other results for batch ``seq`` than in the batch's dry run."""
+
+    seq: Seq
 
 
 class Difference(Struct, frozen=True, gc=False):
@@ -341,6 +359,7 @@ Effect: TypeAlias = (
     | EvidenceFound
     | Convicted
     | Diverged
+    | NotDeterministic
     | Repaired
     | CannotRepair
     | CatchingUp

@@ -59,9 +59,9 @@ def _hides(left: ViewChange, committed: Commit) -> bool:
 def conflict(first: Statement, second: Statement) -> bool:
     """True iff no correct replica signs both.
 
-    A correct replica fixes each claim on disk before first sending the claim: a header with the slot that the header
-    binds, a PREPARE with that header, a COMMIT with the prepared certificate, a CHECKPOINT by deterministic execution.
-    A VIEW-CHANGE is stored and resent unchanged.
+    A correct replica keeps each claim on disk: a header with the slot that the header binds, a PREPARE with that
+    header, a COMMIT with the prepared certificate, a CHECKPOINT by deterministic execution.  A VIEW-CHANGE is stored
+    and resent unchanged.  Where a crash may have lost a header or a PREPARE, the replica abstains.
 
     A COMMIT (first) also conflicts with a later VIEW-CHANGE (second) that hides the COMMIT.  A correct replica keeps
     the prepared certificate behind each COMMIT, and the replica's VIEW-CHANGE shows that certificate, a certificate of

@@ -13,6 +13,7 @@ from bft.core.clock import AgreedClock
 from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import Rejection
 from bft.core.evidence import evidence_of, proves
+from bft.core.late_votes import LateVotes
 from bft.core.message_log import MessageLog, Slot
 from bft.invariants import invariant
 from bft.protocol.messages import (
@@ -44,6 +45,7 @@ class Ordering:
         self._clock = clock
         self._current = current
         self.log = MessageLog(context.parameters.window, low=context.parameters.begins.seq)
+        self.late_votes = LateVotes(context, current, self.log)
         self.next_seq = self.log.low + 1  # the sequence number of the next proposal, as primary
         self._requests_lately = 0  # of the largest recent batch, less a quarter for each batch since
         self._executed_bytes = self._executed_ns = 0  # about the bytes of the last quarter timeout, and as of when
@@ -100,7 +102,7 @@ class Ordering:
         slot = self.log.slot(seq)
         proposal = Proposal(header, batch)
         slot.header, slot.batch, slot.accepted_ns = header, batch, self._context.now_ns
-        self._context.persist(effects.Accepted(proposal, None))
+        self._context.persist(effects.Accepted(proposal, None), is_late=self.late_votes.is_late(seq))
         self._context.broadcast(proposal)
         self._advance(slot)
 
@@ -192,6 +194,7 @@ class Ordering:
 
     def leave_view(self) -> None:
         self._withheld.clear()
+        self.late_votes.leave_view()
         for slot in self.log:
             slot.leave_view()
 
@@ -382,10 +385,12 @@ class Ordering:
             return
         slot.batch, slot.accepted_ns = batch, self._context.now_ns
         prepare = None
-        if not (self.is_primary or self._context.recovering or slot.seq in self._withheld):
+        abstains = slot.seq in self._withheld or slot.seq in self.late_votes.in_doubt
+        if not (self.is_primary or self._context.recovering or abstains):
             prepare = self._context.sign(Prepare(header, self._context.id))
             slot.prepares[self._context.id] = prepare
-        self._context.persist(effects.Accepted(Proposal(header, batch), prepare))
+        accepted = effects.Accepted(Proposal(header, batch), prepare)
+        self._context.persist(accepted, is_late=self.late_votes.is_late(slot.seq))
         if prepare is not None:
             self._context.broadcast(prepare)
         self._advance(slot)
@@ -413,4 +418,5 @@ class Ordering:
                 # Deviation (§4.2): committed-local does not wait until this replica has prepared.  A quorum of COMMITs
                 # already says that f + 1 correct replicas prepared, which is all that ``committed`` means.
                 slot.certified = CertifiedBatch(batch, tuple(commits[:quorum]))
-                self._context.persist(effects.Committed(slot.certified.commits))
+                # Late, because that quorum has its certificates on disk.  After a crash the batch is fetched.
+                self._context.persist(effects.Committed(slot.certified.commits), is_late=True)

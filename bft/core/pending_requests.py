@@ -6,6 +6,8 @@ request that a correct primary refuses.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from bft.core.context import CurrentView, ReplicaContext
 from bft.core.effects import Rejection
 from bft.core.ports import Disposition, ExecutedBatch, Executor, Upgrade
@@ -65,6 +67,13 @@ class PendingRequests:
             send_replies(context, (outcome,), (0,), view=self._current.view, seq=outcome.seq)
         elif reason is not None:
             context.refuse(request, reason)
+
+    def wait_for(self, requests: Iterable[Authenticated[Request]]) -> None:
+        """Take requests of a batch as if their clients had sent them here."""
+        for request in requests:
+            tenant = self._executor.tenant_of(request.message)
+            if tenant is not None and not self.refusal(request):
+                self._add(request, tenant)
 
     def _add(self, request: Authenticated[Request], tenant: Tenant) -> Rejection | None:
         """A second request with the same id is the client's fault: the first stays, and either settles both."""

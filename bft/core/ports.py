@@ -74,6 +74,10 @@ class Executor(Protocol):
         """Execute the batch that committed at ``last_executed + 1``."""
         ...
 
+    def dry_run(self, batch: Batch) -> tuple[Outcome, ...]:
+        """The first outcomes that ``execute`` would return now, as many as are cheap to tell; changes nothing."""
+        ...
+
     def checkpoint(self) -> Digest:
         """The root of the state after ``last_executed``; the state stays readable for state transfer until released."""
         ...

@@ -83,8 +83,14 @@ def replay(  # noqa: C901, PLR0912 - one case a record type
                 ordering.restore_headers(new_view.message.pre_prepares)
             case effects.Proven(evidence):
                 context.guilty.add(evidence)
-            case effects.Asked() | effects.Amnesia() | effects.SigningResumed():
+            case effects.Asked() | effects.Amnesia():
                 amnesia.restore(record)
+            case effects.SigningResumed():
+                amnesia.restore(record)
+                ordering.late_votes.restore(record)
+            case effects.Stopped():
+                ordering.late_votes.restore(record)
+    ordering.late_votes.end_replay()
     checkpoints.restore(stable, own_checkpoints)
     passed: list[tuple[Seq, Digest]] = []
     while not execution.is_over and (following := committed.get(execution.last_executed + 1)) is not None:

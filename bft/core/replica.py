@@ -15,6 +15,7 @@ from bft.core.checkpoints import Checkpoints
 from bft.core.clock import AgreedClock
 from bft.core.context import CurrentView, ReplicaContext
 from bft.core.early_messages import EarlyMessages
+from bft.core.early_replies import EarlyReplies
 from bft.core.effects import Effect, Record, Rejection, ViewChangeCause
 from bft.core.equivocation import EquivocationDetector
 from bft.core.events import (
@@ -110,6 +111,7 @@ class Replica:
         self._pending = PendingRequests(context, current, executor, self._repair)
         self._clock = AgreedClock(context, self._execution)
         self._ordering = Ordering(context, current, self._clock)
+        self._early_replies = EarlyReplies(context, current, self._ordering.log, self._execution)
         self._checkpoints = Checkpoints(context)
         self._view_changes = ViewChanges(context, current)
         self._suspicion = Suspicion(context, current, self._pending)
@@ -193,9 +195,9 @@ class Replica:
         if not self._repair.must_stop:
             self._consume(event)
             while out and self._execute_next():  # without an effect, nothing committed
-                self._is_settled = False
-            # A vote makes nothing possible, except to execute a batch or to prove that a replica is faulty.
-            if self._context.guilty.replicas or not _is_vote(event):
+                pass
+            # A vote without an effect makes nothing possible, except to prove that a replica is faulty.
+            if out or self._context.guilty.replicas or not _is_vote(event):
                 self._is_settled = False
         return out
 
@@ -242,6 +244,8 @@ class Replica:
         self._change_view()
         while self._execute_next() or self._propose_next() or self._ordering.release_votes(self._may_vote):
             pass
+        if not self._repair.under_way:
+            self._early_replies.send()
         if self._leadership_transfer.is_due:  # the last batch was executed just now
             self._change_view()
         self._arm_timers()
@@ -270,6 +274,7 @@ class Replica:
             self.active
             and self._ordering.is_primary
             and not self._context.recovering
+            and not self._ordering.late_votes.in_doubt
             and not self._leadership_transfer.has_closed
             and not self._execution.is_over
             and (
@@ -427,6 +432,7 @@ class Replica:
         executed = self._execution.execute(certified)
         seq = certified.seq
         self._pending.answer(executed, seq)
+        self._early_replies.on_executed(certified.batch, executed)
         self._pending.on_executed(certified.batch, executed, commit_ns=self._ordering.age_ns(seq))
         self._ordering.on_executed(certified.batch)
         self._slow_primary.on_executed(seq)
@@ -499,6 +505,8 @@ class Replica:
         requested, self._requested_view_change = self._requested_view_change, None
         if self.primary in self._context.guilty and not self._context.recovering:
             self._leave_view(ViewChangeCause.EQUIVOCATION, after=view)
+        elif self._ordering.late_votes.in_doubt and self._ordering.is_primary and not self._context.recovering:
+            self._leave_view(ViewChangeCause.PRIMARY_CRASHED, after=view)
         elif self._slow_primary.is_slow:
             self._leave_view(ViewChangeCause.SLOW_PRIMARY, after=view)
         elif (cause := self._suspicion.timed_out) is not None:  # for a request, or for the NEW-VIEW
@@ -643,6 +651,10 @@ class Replica:
             amnesia=self._amnesia,
         )
         self._context.guilty.note_recorded(self._executor.convictions)
+
+    def last_record(self) -> Record:
+        """For an orderly stop: the record to write after all records of the effects; no event may follow."""
+        return self._ordering.late_votes.last_record()
 
     def _on_start(self) -> None:
         self._clock.on_state()
@@ -852,6 +864,7 @@ class Replica:
         is_stalled, is_lagging = executed == self._executed_at_last_status, self._catch_up.check_lag(executed)
         if is_stalled:
             self._retransmission.retransmit()
+            self._pending.wait_for(() if self._ordering.is_primary else self._early_replies.owed())
         if behind and (is_stalled or is_lagging) and not self._catch_up.transferring:
             self._catch_up_now()
         self._executed_at_last_status = executed

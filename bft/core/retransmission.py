@@ -204,7 +204,7 @@ class Retransmission:
     def retransmit(self) -> None:
         """Nothing moves: repeat the replica's messages for the oldest unfinished slots, and ask for missing bodies.
 
-        A batch may be large, and so goes only to peers that have not voted: a peer that voted has the batch on disk.
+        A batch may be large, and so goes only to peers that have not voted: a peer that voted has received it.
         """
         peers = [peer for peer in range(self._context.quorums.n) if peer != self._context.id]
         for index, slot in enumerate(self.unfinished()[:_RESENT_SLOTS]):

@@ -6,6 +6,8 @@ alone, so every correct replica computes the same outcome.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from bft.core.ports import Disposition, ExecutedBatch, Upgrade
 from bft.execution.convictions import Convictions
 from bft.execution.replicated_state import ReplicatedState
@@ -13,6 +15,7 @@ from bft.execution.sessions import Session, Sessions, seq_position
 from bft.governance.admin_commands import AdminCommands, BatchTime
 from bft.governance.ports import Admission, CertifiedClient
 from bft.protocol.messages import (
+    EARLY_RESULT_BYTES_MAX,
     Authenticated,
     Batch,
     Digest,
@@ -21,6 +24,7 @@ from bft.protocol.messages import (
     Request,
     RequestKind,
     Seq,
+    SessionId,
 )
 from bft.protocol.parameters import Parameters
 from bft.scheduling import cost
@@ -54,8 +58,7 @@ class BatchExecutor:
         of another tenant.
         """
         seq = self.last_executed + 1
-        self.time_ns = max(self.time_ns + 1, batch.clock_ns)
-        self.wall_ns = batch.time_ns or self.wall_ns
+        self.time_ns, self.wall_ns = self._times_of(batch)
         self.last_executed = seq
         self.state.pass_time(seq=seq, time_ns=self.time_ns)
         executed: list[Authenticated[Request]] = []
@@ -91,6 +94,51 @@ class BatchExecutor:
             self.sessions.recorded_bytes = 0
         self.state.hash_ahead(-seq % self._parameters.checkpoint_interval)
         return ExecutedBatch(tuple(executed), tuple(outcomes), tuple(surpluses), operations, convicted)
+
+    def _times_of(self, batch: Batch) -> tuple[int, int]:
+        """The agreed clock and the wall clock while the next batch is executed."""
+        return max(self.time_ns + 1, batch.clock_ns), batch.time_ns or self.wall_ns
+
+    def dry_run(self, batch: Batch) -> tuple[Outcome, ...]:
+        """The first outcomes that `execute` would return now; changes nothing.
+
+        The dry run ends before the first request that is not a fresh, small request for the service.  No tenant pays
+        for the dry run, which costs no more than a few small requests, whatever the batch holds.
+        """
+        seq, (time_ns, wall_ns), limits = self.last_executed + 1, self._times_of(batch), self._parameters
+        if self.due_ns is not None and self.due_ns <= time_ns:
+            return ()
+        state, budget = self.state.scratch(), min(limits.batch_cost_max, SMALL)
+        sessions: dict[SessionId, Session] = {}  # copies
+        outcomes: list[Outcome] = []
+        for request in batch.requests:
+            m = request.message
+            session = self.sessions.find(m)
+            if session is None or m.kind is not RequestKind.APPLICATION or budget <= 0:
+                break
+            session = sessions.setdefault(session.id, replace(session, outcomes={}))
+            if session.judge(m, limits.session_window) is not Disposition.FRESH:
+                break
+            session.mark(m.number, m.acked)
+            results, work = state.apply_all(
+                m.operations,
+                client=m.client,
+                client_name=session.name,
+                seq=seq,
+                time_ns=time_ns,
+                budget=min(limits.result_bytes_max, SMALL),
+                work_max=SMALL,
+            )
+            size = sum(map(len, results))
+            if len(results) < len(m.operations) or size > EARLY_RESULT_BYTES_MAX or not state.is_exact:
+                break
+            declared = cost.declared(request)
+            budget -= declared + cost.surplus(declared, work=work, result_bytes=size)
+            status = ReplyStatus.EXECUTED
+            outcomes.append(
+                Outcome(m.client, m.session, m.number, request.digest, seq, status, (*results,), session.name, wall_ns)
+            )
+        return tuple(outcomes)
 
     def upgrade_in(self, request: Request) -> Upgrade | None:
         """The verdict on the request's upgrade; None for any other request.

@@ -2,9 +2,10 @@
 
 import struct
 from collections.abc import Callable, Iterable, Sequence
+from copy import copy
 from hashlib import sha256
 from itertools import accumulate, islice
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
@@ -102,8 +103,8 @@ class ReplicatedState:
         # Gets the exceptions of the service, which clients are not told.
         self.on_bug: Callable[[BaseException], None] = lambda _: None
         self._service: Final = service
-        self._store: Final = Store(service.uncounted)
-        self.records: Final = SystemRecords(self._store.system)
+        self._store = Store(service.uncounted)
+        self.records = SystemRecords(self._store.system)
         self.known_versions = Versions(NEWEST, service.version)  # by this code
         self.versions = self.known_versions  # in force; as configured until a state is adopted
         self._pending_versions: Versions | None = None  # in force after this batch
@@ -190,6 +191,19 @@ class ReplicatedState:
             budget -= max(len(result), counted)
         store.work_max = OPERATION_WORK_MAX
         return results, work
+
+    def scratch(self) -> Self:
+        """A copy for a dry run: good for `apply_all` alone, whose changes reach neither this state nor the disk."""
+        scratch: Self = copy(self)
+        scratch._store = self._store.scratch()
+        scratch.records = SystemRecords(scratch._store.system)
+        scratch.on_bug = lambda _: None  # the execution reports the bug
+        return scratch
+
+    @property
+    def is_exact(self) -> bool:
+        """Of a `scratch` copy: whether the results so far are those of this state, with any higher limit on work."""
+        return self._store.application.is_exact
 
     @property
     def due_ns(self) -> int | None:

@@ -50,6 +50,13 @@ class Session:
         """``contiguous`` after the request's ``acked``, because the client gives up every number up to there."""
         return max(self.contiguous, min(request.acked, request.number - 1))
 
+    def judge(self, request: Request, window_size: int) -> Disposition:
+        """Whether the request's number is executed, fresh, or too far ahead."""
+        number, contiguous = request.number, self.contiguous
+        if number <= contiguous or self.window >> (number - contiguous - 1) & 1:
+            return Disposition.EXECUTED
+        return Disposition.OUTSIDE_WINDOW if number > self.prefix_given(request) + window_size else Disposition.FRESH
+
     def mark(self, number: int, acked: int) -> None:
         """Number, not executed and inside the window, is executed; results up to ``acked`` are no longer needed."""
         # Skip first: ``number`` may be any 64-bit value whose distance is small only from the new prefix.
@@ -123,12 +130,7 @@ class Sessions:
         session = self.find(request)
         if session is None:
             return Disposition.UNKNOWN_SESSION
-        number, contiguous = request.number, session.contiguous
-        if number <= contiguous or session.window >> (number - contiguous - 1) & 1:
-            return Disposition.EXECUTED
-        if number > session.prefix_given(request) + self._parameters.session_window:
-            return Disposition.OUTSIDE_WINDOW
-        return Disposition.FRESH
+        return session.judge(request, self._parameters.session_window)
 
     def open(self, request: Request, certified: CertifiedClient, *, position: int, time_ns: int) -> Session | None:
         """A session for a REGISTER at ``position`` of the total order; another session is evicted if the table is full.

@@ -58,6 +58,7 @@ from bft.node.status import StatusReport
 from bft.node.useless_frames import UselessFrames
 from bft.proofs.epochs import Epochs, certificate_in, make_epoch_proof
 from bft.protocol.messages import (
+    EarlyReply,
     Refusal,
     Reply,
     Request,
@@ -312,6 +313,7 @@ class Node:
     async def close(self) -> None:
         """Write the pending records, close all connections, release the data directory."""
         if self._outgoing.failure is None:
+            self._outgoing.submit(Round([self.data.encode(self.core.last_record())], is_urgent=True))
             await self._outgoing.drain()
         self.peers.close()
         self.clients.close()
@@ -443,7 +445,7 @@ class Node:
         """End the round: the messages are sent once the round's records are on disk."""
         self._state.require_intact()
         round_, self._round = self._round, Round()
-        has_time = round_.entries and not self._inbox.has_frames()
+        has_time = round_.is_urgent and not self._inbox.has_frames()
         self._outgoing.submit(round_, spare_ns=self._spare_time.expected_ns() if has_time else 0)
         if round_.truncated is not None:  # after the certificate that allows the truncation went to the WAL
             self.data.truncate(round_.truncated)
@@ -458,8 +460,9 @@ class Node:
             match effect:
                 case fx.SendReply():
                     answers.append(effect)
-                case fx.Persist(record):
+                case fx.Persist(record, is_late):
                     self._persist(record)
+                    round_.is_urgent |= not is_late
                 case fx.Broadcast(message):
                     outgoing.send(round_, None, message)
                 case fx.Send(to, message):
@@ -570,5 +573,5 @@ def _new_state(cluster: ClusterConfig, make_state: StateFactory) -> ReplicatedSt
     return state
 
 
-def _result_bytes(reply: Reply | Refusal) -> int:
+def _result_bytes(reply: Reply | EarlyReply | Refusal) -> int:
     return reply.outcome.result_bytes if isinstance(reply, Reply) else 0

@@ -57,6 +57,12 @@ class Observations:
                 _log.error(
                     "state diverged: fetching the certified state", seq=seq, local=ours.hex(), certified=certified.hex()
                 )
+            case fx.NotDeterministic(seq):
+                _log.error(
+                    "the service is not deterministic: it gave two results for one operation in the same state; "
+                    "it must keep all its state in the store, and read no clock, file or randomness",
+                    seq=seq,
+                )
             case fx.Repaired(seq, differences):
                 _log.warning("state repaired", seq=seq, differences=len(differences))
                 for difference in differences:

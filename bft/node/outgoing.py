@@ -1,5 +1,6 @@
 """Persist before sending: a round's messages leave after the round's records, and all earlier records, are on disk.
 
+Only late records (`Persist.is_late`) are not waited for: those are written with the next record that is not late.
 The disk writes a round while the core processes the next rounds.  Messages keep the order of the core's effects.
 """
 
@@ -17,23 +18,21 @@ from bft.net.clients import ClientPort
 from bft.net.connection import Connection
 from bft.net.peers import PeerNetwork
 from bft.node.phases import Phase, Phases
-from bft.protocol.messages import Outcome, PeerMessage, Refusal, ReplicaId, Reply, ReplyStatus, Seq
-from bft.storage.records import RecordType, WalEntry
+from bft.protocol.messages import EarlyReply, Outcome, PeerMessage, Refusal, ReplicaId, Reply, ReplyStatus, Seq
+from bft.storage.records import WalEntry
 from bft.storage.wal import Wal
 
 ROUNDS_MAX: Final = 4  # if more rounds wait for the disk, the core waits too
 WAITING_BYTES_MAX: Final = 32 << 20  # of frames in the waiting rounds
 LATE_MAX: Final = 256
 _LARGE_BYTES: Final = 4096  # larger results travel alone, so that a frame of many replies stays bounded
-# No message waits for these records.  A committed batch is safe without the record: a quorum sent COMMITs, and so has
-# prepared certificates on disk.  A replica that lacks the record after a crash fetches the batch.
-_LATE: Final = frozenset({RecordType.COMMITTED})
 
 
 class Round(Struct):
     """The records and messages of one round, encoded already, so that encoding overlaps the disk's work."""
 
     entries: list[WalEntry] = field(default_factory=list)
+    is_urgent: bool = False  # some entry is not late, so the messages wait for the disk
     to_peers: list[tuple[ReplicaId | None, bytes]] = field(default_factory=list)  # None: to all peers
     to_clients: list[tuple[bytes, int, bytes]] = field(default_factory=list)  # client, session, frame
     to_connections: list[tuple[Connection, bytes]] = field(default_factory=list)  # answers to queries
@@ -93,6 +92,9 @@ class Outgoing:
                 round_.to_clients.append((client, reply.session or reply.number, encode_frame(reply)))
                 continue
             outcome = reply.outcome
+            if isinstance(reply, EarlyReply):
+                round_.to_clients.append((client, outcome.session, encode_frame(reply)))
+                continue
             session = outcome.session
             if not session:
                 session = outcome.number
@@ -121,11 +123,8 @@ class Outgoing:
         """
         if self.failure is not None:
             raise self.failure
-        is_urgent = False
-        for entry in round_.entries:
-            self._unwritten.append(entry)  # in order: replay needs a batch before the batch's commit record
-            is_urgent |= entry.type not in _LATE
-        if is_urgent:
+        self._unwritten += round_.entries  # in order, so that a COMMIT on disk has its batch on disk
+        if round_.is_urgent:
             entries, self._unwritten = self._unwritten, []
             synced = self._wal.append(entries, spare_ns=spare_ns)
             self._is_quiet = False

@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
-from bft.client import connect
+from bft.client import ClientSettings, connect
 from bft.client.admin import Admin
 from bft.errors import EnvironmentFailure
 from bft.ops.descriptions import moment
@@ -29,7 +29,8 @@ def fetch_trail(
     async def ask() -> tuple[list[AuditLine | Gap], AuditAnswer]:
         found: list[AuditLine | Gap] = []
         after = 0 if saved is None else saved.number
-        async with connect(cluster, identity=identity, timeout=timeout_s) as client:
+        settings = ClientSettings(receipts=True)
+        async with connect(cluster, identity=identity, timeout=timeout_s, settings=settings) as client:
             while True:
                 result = await Admin(client).audit(after)
                 answer = AuditAnswer.decode(result.value)

@@ -118,6 +118,8 @@ class Batch(Struct, frozen=True, dict=True):
         return size
 
 
+EARLY_OPERATIONS_MAX = 16  # in a batch that is answered early
+EARLY_RESULT_BYTES_MAX = 4096  # of the results in an EARLY-REPLY
 EVIDENCE_IN_BATCH_MAX = 1  # at most n proofs are ever recorded, so there is no hurry
 NULL_BATCH = Batch(0, ())  # the null request: consumes a sequence number, executes nothing. OSDI'99 §4.4
 NULL_DIGEST = NULL_BATCH.digest
@@ -414,6 +416,17 @@ class Reply(Struct, frozen=True, gc=False):
     index: int
     count: int
     path: bytes  # the siblings' digests from the leaf to the root, joined
+
+
+@final
+class EarlyReply(Struct, frozen=True, gc=False):
+    """EARLY-REPLY: a request's outcome if the batch commits that the sender prepared in ``view``.  TOCS'02 §6.1
+
+    Unsigned, because the connection vouches for the sender; so never part of a receipt.
+    """
+
+    view: View
+    outcome: Outcome  # always EXECUTED
 
 
 @final

@@ -39,6 +39,9 @@ SWARM = (
     "equivocate_votes+replay",
     "early_commits+show_and_hide",
     "stalled_transfer+lying_checkpoints",
+    "after(1s,early_replies_alone+silent_to_f+stalled_transfer)",
+    "early_replies_alone+equivocate_split",
+    "early_replies_alone+denying_new_view",
 )
 
 

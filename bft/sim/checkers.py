@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, NoReturn
 
+from bft.client.protocol.collector import AcceptedOutcome
 from bft.core.effects import (
     Accepted,
     AmnesiaDetected,
@@ -24,6 +25,8 @@ from bft.core.effects import (
     Executed,
     Fetched,
     LeftView,
+    NotDeterministic,
+    Persist,
     Prepared,
     Record,
     Rejected,
@@ -41,7 +44,6 @@ from bft.protocol.messages import (
     Commit,
     Digest,
     Evidence,
-    Outcome,
     PeerMessage,
     Prepare,
     PrePrepare,
@@ -60,6 +62,7 @@ from bft.sim.certificates import Certificates
 from bft.sim.contradictions import Contradictions, contradict
 from bft.sim.coverage import Coverage
 from bft.sim.delay_checker import DelayChecker
+from bft.sim.early_outcomes import EarlyOutcomes
 from bft.sim.faults import ActiveFaults
 from bft.sim.governance_checker import GovernanceChecker
 from bft.sim.hosts import Host, Observer
@@ -94,6 +97,7 @@ class Checker(Observer):
         self.coverage = Coverage()
         self.active_faults = ActiveFaults()  # of the run, if anybody makes some
         self.governance = GovernanceChecker(members, self._fail)
+        self.early = EarlyOutcomes(self._fail)
         self._members = members
         self.accused: set[ReplicaId] = set()  # by evidence in an executed batch
         self._executed: dict[Seq, Digest] = {}  # the one history
@@ -125,6 +129,8 @@ class Checker(Observer):
             "sessions": parameters.sessions_max,
         }
         self._effects: dict[type, Callable[[Host, Any], None]] = {
+            Persist: self._on_persist,
+            NotDeterministic: self._on_not_deterministic,
             Executed: self._on_executed,
             SaveSnapshot: self._on_save_snapshot,
             SendReply: self._on_reply,
@@ -291,8 +297,9 @@ class Checker(Observer):
         """A message was refused where `bft.codec.auth` stands in production."""
         self.rejections["not authentic"] += 1
 
-    def on_accepted(self, request: Request, outcome: Outcome) -> None:
+    def on_accepted(self, request: Request, accepted: AcceptedOutcome) -> None:
         """A correct client believes this outcome."""
+        outcome = accepted.outcome
         if self.delays is not None:
             self.delays.on_accepted(request)
         is_revoked = request.client in self._members.authority_of(request.client).revoked
@@ -300,10 +307,24 @@ class Checker(Observer):
             return
         if outcome.status is not (ReplyStatus.REFUSED if is_revoked else ReplyStatus.EXECUTED):
             self._fail(f"a correct client's {describe(request)} ended in {outcome.status.name}")
-        if not is_revoked and self._outcomes.get(_place(request.id, outcome.seq), (0, b""))[1] != outcome.leaf:
+        executed = self._outcomes.get(_place(request.id, outcome.seq))
+        if not accepted.replies:
+            self.coverage.note("accepted early")
+            self.early.on_accepted(outcome)
+            if executed is None:  # not yet, or only by a recovering replica, which answers nobody
+                return
+        if not is_revoked and (executed is None or executed[1] != outcome.leaf):
             self._fail(f"a client accepted an outcome of {describe(request)} that no correct replica produced")
 
     # --- effects
+
+    def _on_persist(self, host: Host, effect: Persist) -> None:
+        if effect.is_late:
+            self._said.on_late(_own_statements(effect.record, host.id))
+
+    def _on_not_deterministic(self, host: Host, effect: NotDeterministic) -> None:
+        if not host.state.damaged:
+            self._fail(f"replica {host.id} executed {effect.seq} otherwise than in the dry run")
 
     def _on_committed(self, host: Host, commits: tuple[Authenticated[Commit], ...], body: Digest | None) -> None:
         self._proven.check_committed(commits, body)
@@ -320,6 +341,7 @@ class Checker(Observer):
         if not self._is_at(host, seq - 1):
             self._fail(f"replica {host.id} executed {seq} after {self._position[host.id]}")
         self._position[host.id] = seq
+        self.early.on_executed(seq, effect.batch)
         known = self._executed.setdefault(seq, digest)
         self._executors.setdefault(seq, set()).add(host.id)
         if known != digest:
@@ -390,6 +412,7 @@ class Checker(Observer):
             return
         outcome = reply.outcome
         self.governance.on_executed(outcome)
+        self.early.on_reply(outcome)
         request = _place((outcome.client, outcome.session, outcome.number), outcome.seq)
         if self._outcomes.setdefault(request, (outcome.seq, outcome.leaf))[1] != outcome.leaf:
             self._fail(f"replica {host.id} answers request {outcome.number} otherwise than before, or than another")

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from bft.client.protocol.collector import ReplyCollector, ViewTracker
+from bft.client.protocol.collector import AcceptedOutcome, ReplyCollector, ViewTracker
 from bft.client.protocol.primary_probe import PrimaryProbe
 from bft.client.protocol.session import SessionWindow
 from bft.core.quorum import Quorums
@@ -21,6 +21,7 @@ from bft.protocol.messages import (
     Outcome,
     Refusal,
     ReplicaId,
+    Reply,
     ReplyStatus,
     Request,
     RequestKind,
@@ -46,7 +47,7 @@ _STRANGERS = 100  # certificates that nobody uses, revoked while a Byzantine cli
 _STRIKES_PER_NAME = 25  # of a client of the hostile member
 
 Transmit = Callable[[int, ReplicaId, Authenticated[Request]], None]
-OnAccepted = Callable[[Request, Outcome], None]
+OnAccepted = Callable[[Request, AcceptedOutcome], None]
 OnProposed = Callable[["SimulatedClient", Digest], None]
 
 
@@ -260,20 +261,20 @@ class SimulatedClient:
         reply = self._registry.open_reply(sender, sealed)
         if reply is None or isinstance(reply, Refusal):
             return
-        outcome, result = reply.outcome, reply.result.message
-        if result.replica != sender or not self._registry.is_genuine(reply.result):
+        if isinstance(reply, Reply) and not self._note_reply(sender, reply):
             return
-        self._views.report(sender, result.view)
+        outcome = reply.outcome
         entry = self._collecting.get((outcome.session, outcome.number))
-        if entry is None or not verify_inclusion(result.root, outcome.leaf, reply.index, reply.count, reply.path):
+        if entry is None:
             return
-        accepted = entry.collector.add(sender, reply)
+        collector = entry.collector
+        accepted = collector.add(sender, reply) if isinstance(reply, Reply) else collector.add_early(sender, reply)
         if accepted is None:
             return
         del self._collecting[outcome.session, outcome.number]
         took_ns = self._scheduler.now_ns - entry.submitted_ns
         self._probe.observe(took_ns / SECOND, to_all=entry.to_all, retried=took_ns > self._retry_ns)
-        self._on_accepted(entry.signed.message, outcome)
+        self._on_accepted(entry.signed.message, accepted)
         if outcome.session == 0:
             self._on_registered(outcome)
             return
@@ -286,6 +287,14 @@ class SimulatedClient:
         else:
             self._on_governed(entry.signed.message, outcome)
         self._submit_unsent()
+
+    def _note_reply(self, sender: ReplicaId, reply: Reply) -> bool:
+        """Learn the sender's view; False if the sender did not sign the outcome."""
+        result = reply.result.message
+        if result.replica != sender or not self._registry.is_genuine(reply.result):
+            return False
+        self._views.report(sender, result.view)
+        return verify_inclusion(result.root, reply.outcome.leaf, reply.index, reply.count, reply.path)
 
     def _on_governed(self, request: Request, outcome: Outcome) -> None:
         answer = decode_result(outcome.results[0]) if outcome.status is ReplyStatus.EXECUTED else None

@@ -1,4 +1,4 @@
-"""Checks that every statement of a correct replica is durable before being sent, and is never contradicted."""
+"""Checks that every statement of a correct replica is never contradicted, and durable first unless it is late."""
 
 from __future__ import annotations
 
@@ -67,6 +67,7 @@ class Contradictions:
         self.excused: list[set[bytes]] = [set() for _ in range(n)]  # lost statements of which no peer could tell
         self._written: list[list[bytes]] = [[] for _ in range(n)]  # in order of becoming durable
         self._durable: set[bytes] = set()  # signatures, of which no two statements have the same
+        self._late: set[bytes] = set()
         self._sent: set[bytes] = set()
         self._claims: dict[tuple[Any, ...], tuple[Any, bytes]] = {}  # and the signature
         self._left: list[dict[bytes, View]] = [{} for _ in range(n)]  # views of each replica's VIEW-CHANGEs
@@ -75,6 +76,10 @@ class Contradictions:
         signatures = [statement.signature for statement in statements]
         self._written[replica] += signatures
         self._durable.update(signatures)
+
+    def on_late(self, statements: Iterable[Authenticated[Any]]) -> None:
+        """The statements may leave before they are durable, if they are votes of the first phase."""
+        self._late.update(s.signature for s in statements if isinstance(s.message, PrePrepare | Prepare))
 
     def written(self, replica: ReplicaId) -> frozenset[bytes]:
         """The signatures of the replica's durable statements, which a copy of the disk holds."""
@@ -105,6 +110,8 @@ class Contradictions:
             return None
         message = statement.message
         name = type(message).__name__
+        if statement.signature in self._late:
+            self.on_durable(replica, (statement,))  # the replica is bound all the same
         if statement.signature not in self._durable:
             return f"replica {replica} sent a {name} that its disk does not hold"
         self._sent.add(statement.signature)

@@ -24,6 +24,7 @@ _NO_DEPOSITION = (
     ViewChangeCause.ALONE,
     ViewChangeCause.LOST_DISK,
     ViewChangeCause.LEADERSHIP_TRANSFER,
+    ViewChangeCause.PRIMARY_CRASHED,
     ViewChangeCause.JOINED,
     ViewChangeCause.PRIMARY_LEFT,
 )

@@ -20,8 +20,9 @@ from bft.core.effects import (
     Record,
     SigningResumed,
     Stable,
+    Stopped,
 )
-from bft.protocol.messages import CheckpointCertificate, Seq
+from bft.protocol.messages import CheckpointCertificate, PeerMessage, Seq
 from bft.protocol.parameters import ORIGIN, Beginning
 from bft.state.blocks import MemoryBlockStore
 
@@ -70,6 +71,10 @@ class Disk:
         self.synced += len(records)
         self._durable += records
         return records
+
+    def may_lose(self, vote: PeerMessage) -> bool:
+        """Whether the message is a PRE-PREPARE or PREPARE whose record is not durable."""
+        return any(isinstance(record, Accepted) and vote in (record.proposal, record.prepare) for record in self._tail)
 
     def save_snapshot(self, seq: Seq, state: SavedState) -> None:
         self._snapshots[seq] = state
@@ -136,5 +141,5 @@ def _outlives(record: Record, seq: Seq) -> bool:
             return record.checkpoint.message.seq > seq
         case Stable():
             return record.certificate.seq >= seq
-        case LeftView() | EnteredView() | Proven() | Asked() | Amnesia() | SigningResumed():
+        case LeftView() | EnteredView() | Proven() | Asked() | Amnesia() | SigningResumed() | Stopped():
             return True

@@ -46,7 +46,7 @@ class ActiveFaults:
 
 
 class Faults:
-    """Schedules partitions, crashes, pauses and clock steps inside the fault phase."""
+    """Schedules partitions, crashes, power losses, pauses and clock steps inside the fault phase."""
 
     def __init__(
         self,
@@ -74,6 +74,7 @@ class Faults:
             ("partition", options.partitions, self._partition),
             ("asymmetric", options.asymmetric_cuts, self._cut_one_way),
             ("crash", options.crashes, self._crash),
+            ("power-loss", options.power_losses, self._plan_power_loss),
             ("pause", options.pauses, self._pause),
             ("planned-stop", options.planned_stops, self._stop_as_planned),
             ("clock", options.clock_steps, self._step_clock),
@@ -187,6 +188,23 @@ class Faults:
         host.crash()
         self._while_faulty(self._random.randrange(1 * MS, 3 * SECOND), self._restart, host)
 
+    def _plan_power_loss(self) -> None:
+        """Any replicas, or all, lose power together: now, or right after the next late vote of one of them."""
+        chance, hosts = self._random, self._hosts
+        victims = hosts if chance.random() < 0.4 else chance.sample(hosts, chance.randint(1, len(hosts)))
+        if chance.random() < 0.5:
+            self._lose_power(victims)
+        else:
+            strike = partial(self._strike, self._kind, chance, partial(self._lose_power, victims))
+            chance.choice(victims).after_late_vote.append(strike)
+
+    def _lose_power(self, victims: Sequence[Host]) -> None:
+        running = [] if self.is_healed else [host for host in victims if host.up]
+        for host in running:
+            self._note(f"{host.id} loses power")
+            host.crash()
+            self._while_faulty(self._random.randrange(1 * MS, SECOND), self._restart, host)
+
     def _stop_as_planned(self) -> None:
         """The replica hands over, stops and is started again, also if the faults end meanwhile."""
         host = self._victim()
@@ -202,7 +220,7 @@ class Faults:
             self._scheduler.after(_TRANSFER_POLL_NS, self._stop_when_allowed, host, incarnation, until_ns)
         else:
             self._note(f"{host.id} stops as planned")
-            host.crash()
+            host.shut_down()
             self._scheduler.after(_TRANSFER_POLL_NS, self._restart, host)
 
     def _install(self, host: Host) -> None:

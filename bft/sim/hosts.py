@@ -12,7 +12,6 @@ from typing import Any
 from bft.core.effects import (
     Broadcast,
     CannotRepair,
-    Committed,
     Effect,
     Executed,
     Persist,
@@ -33,6 +32,7 @@ from bft.protocol.messages import (
     Bodies,
     ClientKey,
     Commit,
+    EarlyReply,
     PeerMessage,
     Prepare,
     Proposal,
@@ -99,7 +99,7 @@ class Carrier(ABC):
     def to_replica(self, source: Address, target: ReplicaId, message: PeerMessage) -> None: ...
 
     @abstractmethod
-    def to_client(self, source: Address, client: bytes, reply: Reply | Refusal) -> None: ...
+    def to_client(self, source: Address, client: bytes, reply: Reply | EarlyReply | Refusal) -> None: ...
 
 
 _Release = tuple[int, Sequence[Effect | partial[None]]]  # leaves when that many WAL records are durable
@@ -109,8 +109,8 @@ _OnAnswer = Callable[[Seq, bytes], None]
 class Host:
     """Runs one core: steps the core, writes the WAL, and releases each message once all earlier records are durable.
 
-    As in `bft.node.outgoing`, nothing waits for the record that a batch committed.  So a crash may lose the record
-    of a batch whose results have left.  While a correct replica executes, the replica handles and sends nothing.
+    As in `bft.node.outgoing`, nothing waits for a late record.  So a crash may lose the record of a vote that has
+    left, or of a batch whose results have left.  While a correct replica executes, it handles and sends nothing.
     """
 
     def __init__(
@@ -138,6 +138,7 @@ class Host:
         self.paused = False
         self.stopped = False  # for good
         self.old_code = replica in options.old_code  # knows version 1 alone; changes with the next start
+        self.after_late_vote: list[Callable[[], None]] = []  # each is called once, when such a vote has left
         self._options = options
         self._parameters = options.parameters
         self._members = members
@@ -241,6 +242,13 @@ class Host:
     def transfer_leadership(self) -> None:
         """The process will stop soon, as planned."""
         self._handle(TransferLeadership())
+
+    def shut_down(self) -> None:
+        """Stop in order: write all records, and the last."""
+        if self.core is not None:
+            self.disk.append(self.core.last_record())
+            self._observer.on_durable(self, self.disk.sync(self.disk.appended))
+            self.crash()
 
     def stop(self) -> None:
         """Crash, and never come back."""
@@ -420,7 +428,7 @@ class Host:
             match effect:
                 case Persist():
                     disk.append(effect.record)
-                    is_urgent |= not isinstance(effect.record, Committed)
+                    is_urgent |= not effect.is_late
                 case Send() | Broadcast() | SendReply() | TruncateWal():
                     held.append(effect)
                 case SaveSnapshot():
@@ -508,6 +516,8 @@ class Host:
                 for target in range(self._parameters.n):
                     if target != self.id:
                         self._carrier.to_replica(self.address, target, effect.message)
+                while self.after_late_vote and self.disk.may_lose(effect.message):
+                    self._scheduler.after(0, self.after_late_vote.pop())
             case Send():
                 self._observer.on_sent(self, effect.message)
                 self._carrier.to_replica(self.address, effect.to, effect.message)

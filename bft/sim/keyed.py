@@ -10,6 +10,7 @@ from bft.errors import InvalidMessage
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
+    EarlyReply,
     PeerMessage,
     Refusal,
     ReplicaId,
@@ -67,7 +68,7 @@ class KeyedRegistry(Registry):
             self.is_genuine(inner) for inner in nested(statement.message)
         )
 
-    def seal(self, message: PeerMessage | Reply | Refusal) -> Any:
+    def seal(self, message: PeerMessage | Reply | EarlyReply | Refusal) -> Any:
         return encode_body(Replies((message,)) if isinstance(message, Reply) else message)
 
     def open(self, receiver: ReplicaId, sender: ReplicaId, sealed: Any) -> PeerMessage | None:
@@ -85,10 +86,12 @@ class KeyedRegistry(Registry):
             self._refuse(error)
             return None
 
-    def open_reply(self, sender: ReplicaId, sealed: Any) -> Reply | Refusal | None:
+    def open_reply(self, sender: ReplicaId, sealed: Any) -> Reply | EarlyReply | Refusal | None:
         kind, body = sealed
         authenticator = self._client_authenticator
         try:
+            if kind.name == "EARLY_REPLY":
+                return authenticator.open_early_reply(body)
             if kind.name == "REFUSAL":
                 return authenticator.open_refusal(body)
             (reply,) = authenticator.open_replies(sender, body)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import sys
 from collections.abc import Sequence
+from typing import Self
 
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy
@@ -52,6 +53,12 @@ class ObservedState(ReplicatedState):
         super().pass_time(seq=seq, time_ns=time_ns)
         if self._has_ballast:
             ballast.change(self._store.application, seq)
+
+    def scratch(self) -> Self:
+        """A dry run executes nothing."""
+        scratch = super().scratch()
+        scratch.applied = []
+        return scratch
 
     def apply_all(
         self,

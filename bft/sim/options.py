@@ -37,6 +37,7 @@ class Family(StrEnum):
     ROLLBACK = "rollback"
     DAMAGE = "damage"
     PLANNED_STOP = "planned-stop"
+    POWER_LOSS = "power-loss"
     RECONFIGURATION = "reconfiguration"
 
 
@@ -65,6 +66,7 @@ _DRAWN_SEPARATELY = (
     *_DISK_FAMILIES,
     Family.DAMAGE,
     Family.PLANNED_STOP,
+    Family.POWER_LOSS,
     Family.RECONFIGURATION,
 )  # with separate random generators, so that the other families' draws stay the same
 # limits that Byzantine clients of a simulated cluster can reach
@@ -125,6 +127,7 @@ class SimOptions:
     restarts: int = 0  # spread evenly over the clients' requests, so that some meet full tables
     pauses: int = 0
     planned_stops: int = 0  # the replica transfers leadership first, and is started again
+    power_losses: int = 0  # of any replicas at once, or of all; half of them right after a late vote
     clock_offset_ns: int = 0  # wall clocks differ by up to twice this
     clock_drift_ppm: int = 0
     clock_steps: int = 0
@@ -183,6 +186,8 @@ class SimOptions:
         on |= {Family.DAMAGE} if damage.random() < 0.3 and n > 1 and Family.DAMAGE in families else set()
         planned = random.Random(f"planned stops {seed} {n}")
         on |= {Family.PLANNED_STOP} if planned.random() < 0.3 and Family.PLANNED_STOP in families else set()
+        power = random.Random(f"power losses {seed} {n}")
+        on |= {Family.POWER_LOSS} if power.random() < 0.4 and Family.POWER_LOSS in families else set()
         store = random.Random(f"store {seed} {n}")
         round_ = random.Random(f"round {seed} {n}")
         batches = random.Random(f"batches {seed} {n}")
@@ -232,6 +237,7 @@ class SimOptions:
             crashes=chance.randint(1, 2 * n) if Family.CRASH in on else 0,
             pauses=chance.randint(1, 4) if Family.PAUSE in on else 0,
             planned_stops=planned.randint(1, 2 * n) if Family.PLANNED_STOP in on else 0,
+            power_losses=power.randint(1, 4) if Family.POWER_LOSS in on else 0,
             clock_offset_ns=chance.randint(0, 5 * SECOND) if Family.CLOCK in on else 0,
             clock_drift_ppm=chance.randint(0, 500) if Family.CLOCK in on else 0,
             clock_steps=chance.randint(0, 3) if Family.CLOCK in on else 0,

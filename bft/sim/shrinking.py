@@ -27,6 +27,7 @@ _COUNTED = {  # field of SimOptions: name of the faults
     "rollbacks": "rollback",
     "damages": "damage",
     "planned_stops": "planned-stop",
+    "power_losses": "power-loss",
 }
 _LOAD = ("requests", "operations", "in_flight", "batch_requests_max", "pipeline_depth")
 _ORDINARY = {

@@ -9,13 +9,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from bft.client.protocol.collector import AcceptedOutcome
 from bft.core.quorum import Quorums
 from bft.governance.pending_commands import CommandKind
 from bft.protocol.messages import (
     Authenticated,
     ClientKey,
     Digest,
-    Outcome,
+    EarlyReply,
     PeerMessage,
     Refusal,
     ReplicaId,
@@ -337,6 +338,8 @@ class Simulation(Carrier):
         if any(host.core.recovery_state or host.core.repairing for host in self.correct if host.core is not None):
             return False
         executed = [host.core.last_executed for host in self.correct if host.core is not None]
+        if min(executed) < self.checker.early.highest_seq:
+            return False
         if not (self.options.byzantine_clients or self.options.tenants or self.options.sabotage):
             return len(set(executed)) == 1
         self._target_seq = self._target_seq or max(executed)  # attackers never stop, so fix a target
@@ -400,7 +403,7 @@ class Simulation(Carrier):
         for host in self._instances[target]:
             self._network.transmit(source, host.address, host.receive, sender, sealed, message=message)
 
-    def to_client(self, source: Address, client: bytes, reply: Reply | Refusal) -> None:
+    def to_client(self, source: Address, client: bytes, reply: Reply | EarlyReply | Refusal) -> None:
         if client in self._tenant_addresses:
             if self.hosts[source].correct:
                 self._adversary.receive(client, reply)
@@ -443,15 +446,15 @@ class Simulation(Carrier):
             return parse(texts[replica])
         return Behaviour() if replica in self.options.twins else None
 
-    def _on_accepted(self, request: Request, outcome: Outcome) -> None:
+    def _on_accepted(self, request: Request, accepted: AcceptedOutcome) -> None:
         self._note(f"client {request.client[:4].hex()} has the outcome of {request.session}/{request.number}")
-        self.checker.on_accepted(request, outcome)
+        self.checker.on_accepted(request, accepted)
         self._done_ns = self._scheduler.now_ns
         options = self.options
         if options.queries:
             self.readers.after_result(request.client)
-        accepted = sum(client.accepted for client in self.clients) + 1
-        if accepted * (options.restarts + 1) > (self._restarted + 1) * options.clients * options.requests:
+        done = sum(client.accepted for client in self.clients) + 1
+        if done * (options.restarts + 1) > (self._restarted + 1) * options.clients * options.requests:
             self._restarted += 1
             self._scheduler.after(0, self._faults.restart, self._restarted % options.n)
 

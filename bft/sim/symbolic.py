@@ -19,6 +19,7 @@ from bft.protocol.messages import (
     ClientKey,
     Commit,
     Digest,
+    EarlyReply,
     Evidence,
     NewView,
     PeerMessage,
@@ -117,7 +118,7 @@ class Registry:
         """The request under a wrong signature."""
         return Authenticated(request, _request_payload(request), b"forged")
 
-    def seal(self, message: PeerMessage | Reply | Refusal) -> Any:
+    def seal(self, message: PeerMessage | Reply | EarlyReply | Refusal) -> Any:
         """The message in the form that the network carries."""
         return message
 
@@ -131,9 +132,9 @@ class Registry:
         request: Authenticated[Request] = sealed
         return request if self.is_genuine(request) else None
 
-    def open_reply(self, sender: ReplicaId, sealed: Any) -> Reply | Refusal | None:
+    def open_reply(self, sender: ReplicaId, sealed: Any) -> Reply | EarlyReply | Refusal | None:
         """A replica's message as accepted by a client; None: refused."""
-        reply: Reply | Refusal = sealed
+        reply: Reply | EarlyReply | Refusal = sealed
         return reply
 
     def _well_formed(self, message: SignedMessage) -> bool:

@@ -2,13 +2,15 @@
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
+from copy import copy
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
-from typing import Final
+from typing import Final, Self
 
 from bft.service import OperationRefused, ReadStore
 from bft.state.nodes import Node
+from bft.state.overlay import Overlay
 from bft.state.quotas import Excess, Limits, Quotas, Usage
 from bft.state.tree import Tree
 from bft.state.working_tree import WorkingTree
@@ -46,7 +48,7 @@ class KeySpace:
     """
 
     def __init__(self, prefix: bytes, tree: WorkingTree, *, work_max: int, uncounted: tuple[bytes, ...] = ()) -> None:
-        self._tree = tree
+        self._tree: WorkingTree | Overlay = tree
         self.size = 0
         self._size_before = 0  # the current operation
         self._quotas: Quotas | None = None  # of prefixed keys
@@ -56,6 +58,7 @@ class KeySpace:
         self._uncounted: Final = tuple(prefix + beginning for beginning in sorted(outermost))
         self.work = 0
         self.work_max = work_max
+        self._was_too_much = False  # the work of some operation
         self._prefix: Final = prefix
         self._end: Final = _end_of(prefix)
         self._changed: dict[bytes, _Record] = {}  # not in the tree yet
@@ -101,6 +104,7 @@ class KeySpace:
         """See `ReadStore.charge`."""
         self.work += work
         if self.work > self.work_max:
+            self._was_too_much = True
             raise OperationRefused("too_much_work", "one operation reads or writes too much: divide it")
 
     def _read(self, key: bytes) -> bytes | None:
@@ -242,6 +246,21 @@ class KeySpace:
                 without = self._tree.usage(uncounted, _end_of(uncounted))
                 size, keys = size - without.bytes, keys - without.keys
         return Usage(size + keys * _KEY_OVERHEAD, keys)
+
+    # --- a dry run ----------------------------------------------------------------------------------------------------
+
+    def scratch(self) -> Self:
+        """A copy whose committed writes stay in an overlay.  Not during an operation."""
+        scratch: Self = copy(self)
+        scratch._tree, scratch._was_too_much = Overlay(self._tree), False
+        scratch._quotas = None if self._quotas is None else self._quotas.copy()
+        scratch._close()
+        return scratch
+
+    @property
+    def is_exact(self) -> bool:
+        """Of a `scratch` copy: whether every call did what the original would do, with any higher `work_max`."""
+        return isinstance(self._tree, Overlay) and self._tree.is_exact and not self._was_too_much
 
     # --- for the framework --------------------------------------------------------------------------------------------
 

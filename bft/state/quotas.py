@@ -34,6 +34,9 @@ class Quotas:
         self._lengths: Final = sorted({len(prefix) for prefix in limits})
         self._before: dict[bytes, Usage] = {}  # the usage that the current operation changed
 
+    def copy(self) -> "Quotas":
+        return Quotas(self._limits, self._used)
+
     def begin(self) -> None:
         """Open an operation."""
         self._before = {}

@@ -1,8 +1,9 @@
 """The replicated working state: application keys, system keys, their Merkle root, and the snapshots that are kept."""
 
 import sys
+from copy import copy
 from hashlib import sha256
-from typing import Final
+from typing import Final, Self
 
 from bft.service import OPERATION_WORK_MAX
 from bft.state.blocks import Blocks
@@ -50,10 +51,15 @@ class Store:
         self._outlines: dict[bytes, tuple[bytes | None, bytes]] = {}  # so that `digest` hashes a value only once
         self._garbage: Final = GarbageCollector(self.blocks)
         self._tree = WorkingTree(self.blocks, None, self._garbage.on_drop)
-        self.application: Final = KeySpace(
-            _APPLICATION_PREFIX, self._tree, work_max=OPERATION_WORK_MAX, uncounted=uncounted
-        )
-        self.system: Final = KeySpace(_SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)
+        self.application = KeySpace(_APPLICATION_PREFIX, self._tree, work_max=OPERATION_WORK_MAX, uncounted=uncounted)
+        self.system = KeySpace(_SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)
+
+    def scratch(self) -> Self:
+        """A copy for a dry run, of which only the two key spaces may be used."""
+        scratch = copy(self)
+        scratch.application = self.application.scratch()
+        scratch.system = KeySpace(_SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)  # never committed
+        return scratch
 
     # --- hashing
 

@@ -26,6 +26,7 @@ from bft.core.effects import (
     Record,
     SigningResumed,
     Stable,
+    Stopped,
 )
 from bft.errors import DataDirectoryError, ForeignDataError, InvalidMessage
 from bft.messagepack import pack
@@ -59,6 +60,7 @@ class RecordType(IntEnum):
     SIGNING_RESUMED = 12
     ACCEPTED_AGAIN = 13  # in a later view; an earlier entry about this sequence number has the batch
     EPOCH = 14  # the preceding entries are of earlier epochs, and bind the replica no more
+    STOPPED = 15
 
 
 class WalEntry(Struct, frozen=True, gc=False):
@@ -80,7 +82,9 @@ _SLOT_TYPES: Final = frozenset(
     }
 )
 _VIEW_TYPES: Final = (RecordType.LEFT_VIEW, RecordType.ENTERED_VIEW)
-_RECOVERY_TYPES: Final = frozenset({RecordType.ASKED, RecordType.AMNESIA, RecordType.SIGNING_RESUMED})
+_RECOVERY_TYPES: Final = frozenset(
+    {RecordType.STOPPED, RecordType.ASKED, RecordType.AMNESIA, RecordType.SIGNING_RESUMED}
+)
 
 
 def retained(heads: Sequence[tuple[int, int]], truncated: Seq) -> list[int]:
@@ -284,6 +288,12 @@ def _read_signing_resumed(payload: bytes, _: Limits) -> SigningResumed:
     return SigningResumed()
 
 
+def _read_stopped(payload: bytes, limits: Limits) -> Stopped:
+    view, not_voted = unpack(payload, fields=2, array_max=max(limits.window, 2))
+    seqs = frozenset(natural(seq, "seq") for seq in array(not_voted, "places", at_most=limits.window))
+    return Stopped(natural(view, "view"), seqs)
+
+
 def _framed(kind: MessageType, record: Callable[[Any], Record]) -> Callable[[bytes, Limits], Record]:
     """The reader of a record that is stored as the body of a frame."""
     return lambda payload, limits: record(decode_body(kind, payload, limits).unverified)
@@ -306,6 +316,7 @@ _WRITERS: Final[dict[type, tuple[RecordType, Callable[[Any], int], Callable[[Any
     Amnesia: (RecordType.AMNESIA, lambda _: 0, lambda r: pack((r.until, r.above))),
     Asked: (RecordType.ASKED, lambda _: 0, _write_asked),
     SigningResumed: (RecordType.SIGNING_RESUMED, lambda _: 0, lambda _: pack(())),
+    Stopped: (RecordType.STOPPED, lambda _: 0, lambda r: pack((r.view, tuple(sorted(r.not_voted))))),
 }
 
 _READERS: Final[dict[int, Callable[[bytes, Limits], Record]]] = {
@@ -320,5 +331,6 @@ _READERS: Final[dict[int, Callable[[bytes, Limits], Record]]] = {
     RecordType.AMNESIA: _read_amnesia,
     RecordType.ASKED: _read_asked,
     RecordType.SIGNING_RESUMED: _read_signing_resumed,
+    RecordType.STOPPED: _read_stopped,
     RecordType.PROVEN: _framed(MessageType.EVIDENCE, Proven),
 }

@@ -266,7 +266,11 @@ class Story:
 
 async def main(home: str, away: str, *, identity: str = "default") -> None:
     """Tell the story on the two clusters."""
-    async with bft.connect(home, identity=identity) as one, bft.connect(away, identity=identity) as other:
+    settings = bft.ClientSettings(receipts=True)  # a receipt proves the decision to the other cluster
+    async with (
+        bft.connect(home, identity=identity, settings=settings) as one,
+        bft.connect(away, identity=identity) as other,
+    ):
         story = Story(one, other)
         await story.open(load_cluster(Path(home)))
         await story.whole()

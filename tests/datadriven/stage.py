@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
+from bft.client.protocol.collector import ReplyCollector
 from bft.core import effects
 from bft.core.events import ClientRequest, Event, Instant, Received, SnapshotSaved, Start, Tick, TransferLeadership
 from bft.core.new_view import headers
@@ -25,6 +26,7 @@ from bft.protocol.messages import (
     CheckpointCertificate,
     Commit,
     Digest,
+    EarlyReply,
     Evidence,
     NewView,
     PeerMessage,
@@ -80,6 +82,13 @@ class Arguments:
         return [item for item in self.text(key, "").split(",") if item]
 
 
+def _place(item: str) -> tuple[int, Seq, str]:
+    """View, sequence number and batch of `1@0:x`."""
+    where, name = item.split(":")
+    seq, view = where.split("@")
+    return int(view), int(seq), name
+
+
 class Stage:
     """Runs commands; each gives the effects, in words."""
 
@@ -87,6 +96,9 @@ class Stage:
         self.now = Instant(0, _WALL_NS)
         self.words = Words()
         self._records: list[effects.Record] = []
+        self._synced = 0  # so many records are on disk for certain; the others are late
+        self._collectors: dict[str, ReplyCollector] = {}  # of each request's client
+        self._early_replies: dict[str, EarlyReply] = {}  # the replica's latest for each request
         self._view_changes: dict[int, dict[int, Authenticated[ViewChange]]] = {}
         self._requests: dict[str, Authenticated[Request]] = {}
         self._batches: dict[str, Batch] = {"null": NULL_BATCH}
@@ -125,6 +137,8 @@ class Stage:
         self._signers = [SymbolicSigner(self._registry, replica) for replica in range(self._parameters.n)]
         self._me = a.number("id")
         self._records.clear()
+        self._synced = 0
+        self._view_changes.clear()
         self._replica = self._new_replica()
         return self._step(Start())
 
@@ -135,10 +149,22 @@ class Stage:
         """
         if lost := bool(a.number("lost", 0)):
             self._records.clear()
+        self._synced = len(self._records)
         self._replica = self._new_replica()
         self._replica.recover(self._records, GENESIS)
         nonce = a.number("nonce", 0)
         return self._step(Start(nonce, lost) if nonce else Start())
+
+    def do_lose_power(self, a: Arguments) -> list[str]:
+        """The late records at the end of the WAL are lost; `restart` has to follow."""
+        lost, self._records = self._records[self._synced :], self._records[: self._synced]
+        return [f"lost {self.words.record(record)}" for record in lost]
+
+    def do_stop(self, a: Arguments) -> list[str]:
+        """The process stops in order; `restart` has to follow.  `unwritten=N`: an error kept N records from the WAL."""
+        del self._records[len(self._records) - a.number("unwritten", 0) :]
+        self._records.append(self._replica.last_record())
+        return [f"persist {self.words.record(self._records[-1])}"]
 
     def _new_replica(self) -> Replica:
         return Replica(
@@ -178,6 +204,7 @@ class Stage:
         for effect in done:
             if isinstance(effect, effects.Persist):
                 self._records.append(effect.record)
+                self._synced = self._synced if effect.is_late else len(self._records)
             elif isinstance(effect, effects.SaveSnapshot):
                 self._roots[effect.seq] = effect.root
             elif isinstance(effect, effects.Broadcast) and isinstance(effect.message, Authenticated):
@@ -186,7 +213,13 @@ class Stage:
             if isinstance(effect, effects.Broadcast) and isinstance(effect.message, Proposal):
                 batch = effect.message.batch
                 self._batches.setdefault(self.words.name_own(batch), batch)
-        return [self.words.effect(effect) for effect in done]
+        printed = [self.words.effect(effect) for effect in done]
+        for effect in done:
+            if isinstance(effect, effects.SendReply) and isinstance(effect.reply, EarlyReply):
+                name = self.words.requests[effect.reply.outcome.request_digest]
+                self._early_replies[name] = effect.reply
+                printed += self._collect(name, self._me, effect.reply)
+        return printed
 
     def _receive(self, sender: int, message: PeerMessage) -> list[str]:
         return self._step(Received(sender, message))
@@ -218,6 +251,7 @@ class Stage:
     def _from_client(self, a: Arguments, name: str, request: Request) -> list[str]:
         signed = ClientSigner(self._registry, request.client).sign(request)
         self._requests[name] = signed
+        self._collectors[name] = ReplyCollector(signed, self._quorums)
         self.words.requests[signed.digest] = name
         match a.text("via", "client"):
             case "client":
@@ -226,6 +260,15 @@ class Stage:
                 return []
             case replica:
                 return self._receive(int(replica), signed)
+
+    def do_early_reply(self, a: Arguments) -> list[str]:
+        """A peer tells the client of `request=` the outcome that the replica has foretold, and names `view=`."""
+        name = a.text("request")
+        return self._collect(name, a.number("from"), EarlyReply(a.number("view"), self._early_replies[name].outcome))
+
+    def _collect(self, name: str, sender: int, reply: EarlyReply) -> list[str]:
+        accepted = self._collectors[name].add_early(sender, reply)
+        return [] if accepted is None else [f"the client accepts {name} at seq={accepted.outcome.seq}"]
 
     def _learn_session(self, effect: effects.Effect) -> None:
         if isinstance(effect, effects.SendReply) and hasattr(effect.reply, "outcome"):
@@ -331,8 +374,7 @@ class Stage:
         return [] if "unsent" in a.items("but") else self._receive(a.number("from"), signed)
 
     def _prepared(self, item: str, a: Arguments) -> PreparedCertificate:
-        where, name = item.split(":")
-        seq, view = (int(part) for part in where.split("@"))
+        view, seq, name = _place(item)
         header = self._header(view, seq, name)
         backups = [r for r in range(self._parameters.n) if r != self._quorums.primary(view)]
         voters = a.numbers("by") or backups[: self._quorums.quorum - 1]
@@ -364,12 +406,11 @@ class Stage:
         )
 
     def do_reply_stable(self, a: Arguments) -> list[str]:
-        """`commits=1@0:x` returns the replica's COMMIT for batch x at 1 in view 0."""
-        votes = []
-        for item in a.items("commits"):
-            where, name = item.split(":")
-            seq, view = (int(part) for part in where.split("@"))
-            votes.append(self._commit(view, seq, name, self._me))
+        """`commits=1@0:x` returns the replica's COMMIT for x at 1 in view 0; likewise `pre-prepares=`, `prepares=`."""
+        sign = self._signers[self._me].sign
+        votes: list[Any] = [self._header(*_place(item)) for item in a.items("pre-prepares")]
+        votes += [sign(Prepare(self._header(*_place(item)), self._me)) for item in a.items("prepares")]
+        votes += [self._commit(*_place(item), self._me) for item in a.items("commits")]
         reply = ReplyStable(a.number("nonce"), a.number("view", 0), self._stable(a), tuple(votes), ())
         return self._receive(a.number("from"), reply)
 

@@ -15,6 +15,7 @@ from bft.protocol.messages import (
     ClientKey,
     Commit,
     Digest,
+    EarlyReply,
     Evidence,
     FetchBatches,
     FetchBodies,
@@ -66,13 +67,16 @@ class Words:
     def effect(self, effect: effects.Effect) -> str:
         match effect:
             case effects.Persist():
-                return f"persist {self.record(effect.record)}"
+                return f"persist {self.record(effect.record)}" + (" (late)" if effect.is_late else "")
             case effects.Broadcast():
                 return f"broadcast {self.message(effect.message)}"
             case effects.Send():
                 return f"send to={effect.to} {self.message(effect.message)}"
-            case effects.SendReply():
-                return f"reply {self.reply(effect.reply, effect.client)}"
+            case effects.SendReply(client, EarlyReply(view, outcome)):
+                name = self.client_name(client)
+                return f"early-reply client={name} number={outcome.number} seq={outcome.seq} view={view}"
+            case effects.SendReply(client, Reply() | Refusal() as reply):
+                return f"reply {self.reply(reply, client)}"
             case effects.Rejected():
                 sender = effect.sender if isinstance(effect.sender, int) else self.client_name(effect.sender)
                 return f"reject from={sender} {effect.message_type}: {effect.reason}"
@@ -113,7 +117,7 @@ class Words:
             case _:
                 raise ValueError(f"no words for {effect!r}")
 
-    def record(self, record: effects.Record) -> str:  # noqa: C901, PLR0911 - one line a kind of record
+    def record(self, record: effects.Record) -> str:  # noqa: C901, PLR0911, PLR0912 - one line a kind of record
         match record:
             case effects.Accepted():
                 return f"accepted {self._at(record.proposal.header.message)}"
@@ -139,6 +143,8 @@ class Words:
                 return f"asked view={record.view} low={record.low} checkpoint={record.checkpoint}"
             case effects.SigningResumed():
                 return "signing-resumed"
+            case effects.Stopped():
+                return f"stopped view={record.view} not-voted={sorted(record.not_voted)}"
 
     def reply(self, reply: Reply | Refusal, client: ClientKey) -> str:
         name = self.client_name(client)

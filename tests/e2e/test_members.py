@@ -32,7 +32,7 @@ async def test_four_replicas_become_more_and_four_again_and_no_call_fails(
     running: Cluster, tmp_path: Path, most: int
 ) -> None:
     """A client with only the first cluster.toml finds the current replicas, and old and new receipts verify."""
-    async with connect(running.directory, timeout=60.0) as client:
+    async with connect(running.directory, timeout=60.0, settings=bft.ClientSettings(receipts=True)) as client:
         first = await client.call(bft.kv.encode_put(b"first", b"1"))
         async with load(client, concurrency=CONCURRENCY) as work:
             await work.grows(by=500)

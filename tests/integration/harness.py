@@ -191,8 +191,8 @@ async def running_cluster(directory: Path, n: int = 4) -> AsyncIterator[list[Nod
 
 
 async def until_all_executed(nodes: Sequence[Node]) -> None:
-    """Wait until all nodes have executed equally far. A result comes from f + 1 nodes, and the other nodes may lag."""
-    seq = max(node.core.last_executed for node in nodes)
+    """Wait until all nodes have executed every acknowledged request: a result may come before any node has."""
+    seq = max(node.core.last_prepared for node in nodes)
     while any(node.core.last_executed < seq for node in nodes):  # noqa: ASYNC110 (the core signals nothing)
         await asyncio.sleep(0.01)
 

@@ -43,7 +43,8 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
             directory.mkdir()
             configs.append(make_cluster(directory, name=name, service="two_phase_commit:Ledger", durability="os"))
             await stack.enter_async_context(running_cluster(directory))
-            clients.append(await stack.enter_async_context(bft.connect(directory, identity="test")))
+            settings = bft.ClientSettings(receipts=True)
+            clients.append(await stack.enter_async_context(bft.connect(directory, identity="test", settings=settings)))
         world = World(clients[0], clients[1], configs[0])
         for client, account in zip(clients, (b"a", b"b"), strict=True):
             await tpc.found(client, world.config)

@@ -56,7 +56,8 @@ class MakesUp(ReplicatedState):
 
 async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path):
     make_cluster(tmp_path, durability="memory")
-    async with running_cluster(tmp_path) as nodes, bft.connect(tmp_path, identity="test", timeout=60) as client:
+    connecting = bft.connect(tmp_path, identity="test", timeout=60, settings=bft.ClientSettings(receipts=True))
+    async with running_cluster(tmp_path) as nodes, connecting as client:
         await client.put(b"a", b"1")
         await until_all_executed(nodes)
         await until(lambda: all(replica.connected for replica in client.status().replicas))

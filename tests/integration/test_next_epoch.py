@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bft.client import connect
+from bft.client import ClientSettings, connect
 from bft.config import ReplicaConfig, load_cluster
 from bft.config.cards import Card, CardReplica
 from bft.core import effects as fx
@@ -120,7 +120,7 @@ async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_
     make_cluster(tmp_path, checkpoint_interval=4, window=8)
     old = [Node(replica_config(tmp_path, replica)) for replica in range(3)]
     endings = [asyncio.ensure_future(ending(node)) for node in old]
-    async with connect(tmp_path, identity="test") as client:
+    async with connect(tmp_path, identity="test", settings=ClientSettings(receipts=True)) as client:
         # Replica 3 stops early.  Of four replicas one may lag, and no node would serve it here between the epochs.
         async with running(replica_config(tmp_path, 3)):
             await until(lambda: all(node.core.asked_before(9) for node in old))

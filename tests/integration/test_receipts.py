@@ -19,6 +19,8 @@ from bft.protocol.messages import Reply
 from bft.service.results import Ok
 from tests.integration.harness import EffectsFilter, add_client, make_cluster, replica_config, running, running_cluster
 
+RECEIPTS = bft.ClientSettings(receipts=True)
+
 
 async def cli(*arguments: str | Path) -> int:
     return await asyncio.to_thread(main.run, [str(argument) for argument in arguments])
@@ -56,7 +58,10 @@ def signs_badly(effects: list[fx.Effect], _: object) -> list[fx.Effect]:
 async def test_every_result_of_many_callers_is_proven_offline(tmp_path):
     make_cluster(tmp_path, durability="memory")
     public = public_half(tmp_path, tmp_path / "public")
-    async with running_cluster(tmp_path), bft.connect(tmp_path, identity="test", timeout=60) as client:
+    async with (
+        running_cluster(tmp_path),
+        bft.connect(tmp_path, identity="test", timeout=60, settings=RECEIPTS) as client,
+    ):
         operations = [kv.encode_put(b"%d" % i, b"v") for i in range(200)]
         results = await asyncio.gather(*(client.call(operation) for operation in operations))
     receipts = [result.receipt for result in results]
@@ -74,7 +79,7 @@ async def test_a_replica_that_signs_badly_does_not_keep_others_from_proving(tmp_
     async with AsyncExitStack() as stack:
         for replica in range(4):
             await stack.enter_async_context(running(replica_config(tmp_path, replica), filters[replica]))
-        async with bft.connect(tmp_path, identity="test", timeout=60) as client:
+        async with bft.connect(tmp_path, identity="test", timeout=60, settings=RECEIPTS) as client:
             for number in range(20):
                 result = await client.call(kv.encode_put(b"k", b"%d" % number))
                 receipt = await receipt_of(result)

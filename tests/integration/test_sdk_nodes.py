@@ -159,7 +159,7 @@ async def test_a_silent_primary_is_replaced_and_the_client_finds_the_new_one(tmp
         await client.put(b"a", b"1")
         recovering.set()
         await asyncio.gather(*(client.put(b"k%d" % i, b"v") for i in range(20)))
-        assert client.status().view >= 1
+        await until(lambda: client.status().view >= 1)  # the replies tell, which follow the early replies
         assert client.status().primary != 0
 
 

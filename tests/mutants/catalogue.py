@@ -18,6 +18,9 @@ _CERTIFICATES = "crypto/bft_crypto/certificates.py"
 _REVOCATION_LIST = "crypto/bft_crypto/revocation.py"
 _CLOCK = "bft/core/clock.py"
 _ORDERING = "bft/core/ordering.py"
+_EARLY_REPLIES = "bft/core/early_replies.py"
+_LATE_VOTES = "bft/core/late_votes.py"
+_COLLECTOR = "bft/client/protocol/collector.py"
 _EVIDENCE = "bft/core/evidence.py"
 _AMNESIA = "bft/core/amnesia.py"
 _NEW_VIEW = "bft/core/new_view.py"
@@ -296,7 +299,7 @@ MUTANTS = (
     Mutant(
         "the proposal is not persisted",
         _ORDERING,
-        "        self._context.persist(effects.Accepted(Proposal(header, batch), prepare))\n",
+        "        self._context.persist(accepted, is_late=self.late_votes.is_late(slot.seq))\n",
         "",
     ),
     Mutant(
@@ -326,7 +329,7 @@ MUTANTS = (
     Mutant(
         "a request executes as often as it is ordered",
         _SESSIONS,
-        "if number <= contiguous or session.window >> (number - contiguous - 1) & 1:",
+        "if number <= contiguous or self.window >> (number - contiguous - 1) & 1:",
         "if number < 1:",
     ),
     Mutant("closed sessions are no part of the state", _SESSIONS, "in self._dirty_clients:", "in ():"),
@@ -339,15 +342,15 @@ MUTANTS = (
     Mutant(
         "sessions have no window",
         _SESSIONS,
-        "if number > session.prefix_given(request) + self._parameters.session_window:",
-        "if False:",
+        "if number > self.prefix_given(request) + window_size else",
+        "if False else",
     ),
     Mutant("sessions are not part of the state", _EXECUTOR, "        self.sessions.flush(self.state.records)\n", ""),
     Mutant(
         "the agreed clock may run backwards",
         _EXECUTOR,
-        "self.time_ns = max(self.time_ns + 1, batch.clock_ns)",
-        "self.time_ns = batch.clock_ns",
+        "return max(self.time_ns + 1, batch.clock_ns),",
+        "return batch.clock_ns,",
     ),
     Mutant(
         "any clock is good enough",
@@ -1482,6 +1485,173 @@ MUTANTS = (
         "*self.pinned.values())",
     ),
     Mutant("state: the scrub deletes the working tree's blocks", _SCRUB, " or self._ahead[-1] >= end", ""),
+    Mutant(
+        "early replies: before the batch is prepared",
+        _EARLY_REPLIES,
+        "        if slot is None or context.id not in slot.commits or slot.prepared is self._answered:\n",
+        "        if slot is not None and slot.batch is not None and slot.prepared is None:\n"
+        "            for outcome in self._execution.executor.dry_run(slot.batch):\n"
+        "                context.note(effects.SendReply(outcome.client, EarlyReply(self._current.view, outcome)))\n"
+        "        if slot is None or context.id not in slot.commits or slot.prepared is self._answered:\n",
+    ),
+    Mutant(
+        "early replies: on the certificate of an earlier view",
+        _EARLY_REPLIES,
+        "context.id not in slot.commits or slot.prepared is self._answered:",
+        "slot.prepared is None or (slot.prepared is self._answered and slot.prepared.view == self._current.view):",
+    ),
+    Mutant(
+        "early replies: before the previous batch is executed",
+        _EARLY_REPLIES,
+        "self._context\n        slot = self._log.get(self._execution.last_executed + 1)",
+        "self._context\n        slot = self._log.get(max([each.seq for each in self._log], default=0))",
+    ),
+    Mutant("early replies: again and again", _EARLY_REPLIES, " or slot.prepared is self._answered:", ":"),
+    Mutant(
+        "early replies: always name view 0",
+        _EARLY_REPLIES,
+        "EarlyReply(self._current.view, outcome)",
+        "EarlyReply(0, outcome)",
+    ),
+    Mutant(
+        "early replies: while recovering",
+        _EARLY_REPLIES,
+        "if context.recovering or self._execution.is_over:",
+        "if self._execution.is_over:",
+    ),
+    Mutant(
+        "early replies: after the end of the epoch",
+        _EARLY_REPLIES,
+        "if context.recovering or self._execution.is_over:",
+        "if context.recovering:",
+    ),
+    Mutant(
+        "early replies: during a repair",
+        _REPLICA,
+        "        if not self._repair.under_way:\n            self._early_replies.send()",
+        "        self._early_replies.send()",
+    ),
+    Mutant(
+        "early replies: to a batch of many operations",
+        _EARLY_REPLIES,
+        "for request in batch.requests]) <= EARLY_OPERATIONS_MAX",
+        "for request in batch.requests])",
+    ),
+    Mutant(
+        "early replies: a service that is not deterministic goes unnoticed",
+        _EARLY_REPLIES,
+        "if is_same_batch and executed",
+        "if False and executed",
+    ),
+    Mutant(
+        "early replies: another batch counts against the service",
+        _EARLY_REPLIES,
+        "if is_same_batch and executed",
+        "if executed",
+    ),
+    Mutant(
+        "early replies: a backup does not time a stalled batch",
+        _REPLICA,
+        "() if self._ordering.is_primary else self._early_replies.owed()",
+        "()",
+    ),
+    Mutant(
+        "early replies: the prepared certificate is a late record",
+        _ORDERING,
+        "effects.Prepared(slot.prepared, commit))",
+        "effects.Prepared(slot.prepared, commit), is_late=True)",
+    ),
+    Mutant(
+        "early replies: f + 1 are enough", _COLLECTOR, "if equal >= self._quorum else", "if equal >= self._needed else"
+    ),
+    Mutant(
+        "early replies: those of different views add up",
+        _COLLECTOR,
+        "other == reply for",
+        "other.outcome == reply.outcome for",
+    ),
+    Mutant(
+        "early replies: count as replies",
+        _COLLECTOR,
+        "if len(equal) >= self._needed else",
+        "if len(equal) + len(self._early) >= self._needed else",
+    ),
+    Mutant(
+        "early replies: about any request",
+        _COLLECTOR,
+        "if not 0 <= sender < self._n or not self._answers(reply.outcome):",
+        "if not 0 <= sender < self._n:",
+    ),
+    Mutant(
+        "early replies: taken by a client that wants receipts",
+        "bft/client/_dispatcher.py",
+        " or self._wants_receipts:",
+        ":",
+    ),
+    Mutant(
+        "dry run: ignores what is due", _EXECUTOR, "if self.due_ns is not None and self.due_ns <= time_ns:", "if False:"
+    ),
+    Mutant("dry run: executes a request twice", _EXECUTOR, "            session.mark(m.number, m.acked)\n", ""),
+    Mutant("dry run: marks the real session", _EXECUTOR, "replace(session, outcomes={})", "session"),
+    Mutant("dry run: a result of any size", _EXECUTOR, " or size > EARLY_RESULT_BYTES_MAX", ""),
+    Mutant("dry run: a range misses earlier writes", _EXECUTOR, " or not state.is_exact", ""),
+    Mutant("dry run: writes to the real tree", _KEY_SPACE, "Overlay(self._tree), False", "self._tree, False"),
+    Mutant("dry run: uses up the real quotas", _KEY_SPACE, "else self._quotas.copy()", "else self._quotas"),
+    Mutant("late votes: behind any COMMIT", _LATE_VOTES, "self._context.id in before.commits", "bool(before.commits)"),
+    Mutant("late votes: right after a checkpoint", _LATE_VOTES, "return is_kept and before", "return before"),
+    Mutant("late votes: a backup in doubt votes", _ORDERING, " or slot.seq in self.late_votes.in_doubt", ""),
+    Mutant(
+        "late votes: a primary in doubt stays in its view",
+        _REPLICA,
+        "elif self._ordering.late_votes.in_doubt and self._ordering.is_primary and not self._context.recovering:",
+        "elif False:",
+    ),
+    Mutant(
+        "late votes: a batch without a vote ends a backup's doubt",
+        _LATE_VOTES,
+        "if is_primary else me in slot.prepares",
+        "if is_primary else slot.header is not None",
+    ),
+    Mutant(
+        "late votes: an orderly stop ends older doubts",
+        _LATE_VOTES,
+        "self._without_vote() - self.in_doubt",
+        "self._without_vote()",
+    ),
+    Mutant(
+        "late votes: an orderly stop counts for ever",
+        _LATE_VOTES,
+        "effects.Stopped) else None",
+        "effects.Stopped) else self._stopped",
+    ),
+    Mutant("late votes: an orderly stop counts for nothing", _LATE_VOTES, "-= self._stopped.not_voted", "-= set()"),
+    Mutant("late votes: a stop counts in any view", _LATE_VOTES, " and self._stopped.view == self._current.view", ""),
+    Mutant("late votes: a doubt outlasts the view", _ORDERING, "        self.late_votes.leave_view()\n", ""),
+    Mutant(
+        "late votes: a PRE-PREPARE in doubt shows amnesia", _AMNESIA, "proposed=in_doubt.union(", "proposed=frozenset("
+    ),
+    Mutant("late votes: a PREPARE in doubt shows amnesia", _AMNESIA, "prepared=in_doubt.union(", "prepared=frozenset("),
+    Mutant(
+        "late votes: a lost COMMIT is excused by a doubt", _AMNESIA, "committed=frozenset(", "committed=in_doubt.union("
+    ),
+    Mutant(
+        "late votes: truncation keeps an old orderly stop",
+        "bft/storage/records.py",
+        "{RecordType.STOPPED, RecordType.ASKED",
+        "{RecordType.ASKED",
+    ),
+    Mutant(
+        "late votes: the node waits for no record",
+        "bft/node/node.py",
+        "round_.is_urgent |= not is_late",
+        "round_.is_urgent |= False",
+    ),
+    Mutant(
+        "late votes: the node notes no orderly stop",
+        "bft/node/node.py",
+        "Round([self.data.encode(self.core.last_record())], is_urgent=True)",
+        "Round()",
+    ),
     Mutant("state: the scrub misses a lost block", _SCRUB, " + self._require(names_in(block))", ""),
     Mutant("state: blocks are deleted during a state transfer", _BLOCKS, "if not self.keeps_all:", "if True:"),
     Mutant("state: a fetched block is not hashed", _STATE_SYNC, "else is_sound(name, block))", "else True)"),

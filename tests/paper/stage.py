@@ -104,6 +104,10 @@ class Stage:
         self.now = Instant(end, self.now.wall_ns + nanoseconds)
         return new
 
+    def stop(self) -> None:
+        """Write the last record of an orderly stop; `restart` has to follow."""
+        self.effects.append(effects.Persist(self.replica.last_record()))
+
     def restart(self, *, nonce: int | None = None) -> None:
         """Crash and recover from all persisted records; with a nonce the replica first sends QUERY-STABLE."""
         records = [e.record for e in self.effects if isinstance(e, effects.Persist)]

@@ -42,6 +42,7 @@ from bft.protocol.messages import (
     Checkpoint,
     CheckpointCertificate,
     Commit,
+    EarlyReply,
     Evidence,
     FetchBatches,
     FetchBodies,
@@ -180,6 +181,13 @@ FRAMES = {
         st.lists(signed(view_changes), max_size=1).map(tuple),
     ),
     "replies": replies(),
+    "early-reply": st.builds(
+        EarlyReply,
+        numbers,
+        st.builds(
+            Outcome, digests, numbers, numbers, digests, numbers, st.just(ReplyStatus.EXECUTED), blobs, names, numbers
+        ),
+    ),
     "refusal": st.builds(Refusal, numbers, numbers, st.text(max_size=60)),
     "epoch-proofs": st.builds(EpochProofs, st.binary(max_size=300)),
     "heartbeat": st.just(Heartbeat()),

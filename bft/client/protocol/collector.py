@@ -1,18 +1,18 @@
-"""A client accepts an outcome that f+1 replicas report, each on an authenticated connection."""
+"""A client accepts an outcome that f+1 replicas report, or that a quorum foretells in one view."""
 
 from collections.abc import Collection
 
 from msgspec import Struct
 
 from bft.core.quorum import Quorums
-from bft.protocol.messages import Authenticated, Outcome, ReplicaId, Reply, ReplyStatus, Request, View
+from bft.protocol.messages import Authenticated, EarlyReply, Outcome, ReplicaId, Reply, ReplyStatus, Request, View
 
 
 class AcceptedOutcome(Struct, frozen=True):
     """An outcome that at least one correct replica reported."""
 
     outcome: Outcome
-    replies: tuple[Reply, ...]  # equal replies of at least f+1 replicas: the material for receipts
+    replies: tuple[Reply, ...]  # equal replies of f+1 replicas, the material for receipts; none if accepted early
 
 
 class ReplyCollector:
@@ -34,7 +34,9 @@ class ReplyCollector:
         self.signed[request.digest] = request
         self._n = quorums.n
         self._needed = quorums.weak
+        self._quorum = quorums.quorum
         self._votes: dict[ReplicaId, Reply] = {}
+        self._early: dict[ReplicaId, EarlyReply] = {}
 
     def add(self, sender: ReplicaId, reply: Reply) -> AcceptedOutcome | None:
         """Take the reply that came on ``sender``'s connection; return the outcome once enough replicas agree.
@@ -50,6 +52,17 @@ class ReplyCollector:
         self._votes[sender] = reply
         equal = [vote for vote in self._votes.values() if vote.outcome == outcome]
         return AcceptedOutcome(outcome, tuple(equal)) if len(equal) >= self._needed else None
+
+    def add_early(self, sender: ReplicaId, reply: EarlyReply) -> AcceptedOutcome | None:
+        """As `add`: the outcome once a quorum has sent equal early replies, and so has prepared the batch in one view.
+
+        Early replies of different views do not add up, as COMMITs do not, and no early reply counts as a reply.
+        """
+        if not 0 <= sender < self._n or not self._answers(reply.outcome):
+            return None
+        self._early[sender] = reply
+        equal = sum([other == reply for other in self._early.values()])
+        return AcceptedOutcome(reply.outcome, ()) if equal >= self._quorum else None
 
     def _answers(self, outcome: Outcome) -> bool:
         request = self._request

@@ -306,6 +306,11 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
         lambda: clients.LyingReplies(split=True),
         *(_B, "answers about half of the clients with made-up results", 0, 0.9),
     ),
+    CatalogueEntry(
+        "early_replies_alone",
+        clients.EarlyRepliesAlone,
+        *(_B, "sends early replies, also without having prepared, and no COMMIT", 0, 0.75),
+    ),
     CatalogueEntry("no_replies", clients.NoReplies, _B, "never answers a client", 0, 0.9),
     CatalogueEntry(
         "stale_reads", clients.StaleReads, _B, "answers queries from the state at the query's first arrival", 0, 0.9

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from bft.core.effects import Effect, SendReply
-from bft.protocol.messages import Reply
-from bft.sim.behaviours.base import Behaviour
+from bft.core.effects import Accepted, Broadcast, Effect, Persist, Send, SendReply
+from bft.protocol.messages import Commit, EarlyReply, Refusal, Reply
+from bft.sim.behaviours.base import Behaviour, own_statement
 from bft.sim.behaviours.context import BehaviourContext
 from bft_crypto.digests import tagged
 from bft_crypto.merkle import all_proofs
@@ -25,14 +25,32 @@ class LyingReplies(Behaviour):
 
     def alter_reply(self, effect: SendReply, context: BehaviourContext) -> Iterable[Effect]:
         reply = effect.reply
-        if not isinstance(reply, Reply) or (self._split and tagged(b"half", effect.client)[0] % 2):
+        if isinstance(reply, Refusal) or (self._split and tagged(b"half", effect.client)[0] % 2):
             return (effect,)
         honest = reply.outcome
         outcome = replace(honest, results=tuple(b"\x00lie" for _ in honest.results))
+        if isinstance(reply, EarlyReply):
+            return (SendReply(effect.client, EarlyReply(reply.view, outcome)),)
         # signed anew, so that the lie is well-formed: a single leaf is the root
         root, paths = all_proofs([outcome.leaf])
         result = context.signer.sign(replace(reply.result.message, root=root))
         return (SendReply(effect.client, Reply(outcome, result, 0, 1, paths[0])),)
+
+
+class EarlyRepliesAlone(Behaviour):
+    """Answers the next batch early as soon as the batch is accepted, though nothing is prepared; sends no COMMIT."""
+
+    def transform(self, effects: list[Effect], context: BehaviourContext) -> list[Effect]:
+        out = super().transform(effects, context)
+        for effect in effects:
+            if isinstance(effect, Persist) and isinstance(effect.record, Accepted) and context.dry_run is not None:
+                header, batch = effect.record.proposal.header.message, effect.record.proposal.batch
+                outcomes = context.dry_run(batch) if header.seq == context.executed + 1 else ()
+                out += [SendReply(outcome.client, EarlyReply(header.view, outcome)) for outcome in outcomes]
+        return out
+
+    def alter(self, effect: Send | Broadcast, context: BehaviourContext) -> Iterable[Effect]:
+        return (effect,) if own_statement(effect.message, context, Commit) is None else ()
 
 
 class NoReplies(Behaviour):

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from random import Random
 
 from msgspec import Struct, field
 
 from bft.core.ports import Signer
-from bft.protocol.messages import ReplicaId, Seq, View
+from bft.protocol.messages import Batch, Outcome, ReplicaId, Seq, View
 from bft.protocol.parameters import Parameters
 from bft.sim.conspiracy import Conspiracy
 
@@ -25,6 +26,7 @@ class BehaviourContext(Struct, frozen=True):
     executed: Seq = 0  # the core's last executed sequence number
     stable: Seq = 0  # the core's low watermark
     conspiracy: Conspiracy | None = None  # shared by the run's colluders; None: no colluders
+    dry_run: Callable[[Batch], tuple[Outcome, ...]] | None = None  # of the next batch; None: there is no state
 
     @property
     def f(self) -> int:

@@ -92,6 +92,7 @@ class ByzantineReplica(Replica):
             executed=self.last_executed,
             stable=self.stable.seq,
             conspiracy=self._conspiracy,
+            dry_run=self._executor.dry_run,
         )
 
     def _incriminates(self, event: Event) -> bool:

@@ -47,7 +47,7 @@ def test_every_error_that_a_user_meets_survives_the_way_to_another_process() -> 
 
 
 def test_a_result_survives_it_too_with_its_replies() -> None:
-    world = World.registered()
+    world = World.registered(receipts=True)
     (waiter,) = world.submit(b"a")
     world.answer(world.take()[0], replicas=(0, 1))
     came = pickle.loads(pickle.dumps(waiter.answer))  # noqa: S301 (our own)

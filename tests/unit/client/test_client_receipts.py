@@ -15,7 +15,7 @@ from tests.unit.proofs.receipts import CLUSTER, badly_signed, signed_reply
 
 
 def asked(*operations: bytes) -> tuple[World, list[Waiter], Authenticated[Request]]:
-    world = World.registered()
+    world = World.registered(receipts=True)
     waiters = world.submit(*operations)
     (request,) = world.take()
     return world, waiters, request
@@ -87,7 +87,7 @@ def test_a_result_made_by_hand_has_no_receipt():
 @pytest.mark.parametrize("kind", [RequestKind.REVOKE, RequestKind.PROPOSAL])
 def test_an_admin_command_has_no_receipt(kind):
     """The client used to give a receipt that `Receipt.verify` refused."""
-    world, waiter = World.registered(), Waiter()
+    world, waiter = World.registered(receipts=True), Waiter()
     world.dispatcher.submit(PendingCall(b"signed by the CA", world.now + 10, waiter, kind))
     world.dispatcher.flush(world.now)
     (request,) = world.take()

@@ -3,10 +3,21 @@
 import pytest
 from msgspec.structs import replace
 
-from bft.codec import Replies, encode_body, encode_payload
+from bft.codec import FrameSplitter, Replies, encode_body, encode_frame, encode_payload
 from bft.errors import InvalidMessage
-from bft.protocol.messages import Authenticated, BatchResult, Outcome, Refusal, Reply, ReplyStatus
+from bft.protocol.messages import (
+    EARLY_OPERATIONS_MAX,
+    EARLY_RESULT_BYTES_MAX,
+    Authenticated,
+    BatchResult,
+    EarlyReply,
+    Outcome,
+    Refusal,
+    Reply,
+    ReplyStatus,
+)
 from bft_crypto import merkle
+from bft_crypto.names import NAME_LENGTH_MAX
 from tests.unit.codec.auth_messages import CLIENT_KEY, SIGNERS, D, N, forged, gate
 
 
@@ -57,3 +68,28 @@ class TestReplies:
         refused = Refusal(1, 2, "overloaded")
         _, body = encode_body(refused)
         assert gate().open_refusal(body) == refused
+
+
+class TestEarlyReplies:
+    def test_the_largest_early_reply_reaches_a_client(self):
+        most, result = (1 << 64) - 1, bytes(EARLY_RESULT_BYTES_MAX // EARLY_OPERATIONS_MAX)
+        results, name = (result,) * EARLY_OPERATIONS_MAX, "n" * NAME_LENGTH_MAX
+        early = EarlyReply(most, Outcome(D, most, most, D, most, ReplyStatus.EXECUTED, results, name, most))
+        ((_, body),) = FrameSplitter(gate().limits.sdk).feed(encode_frame(early))
+        assert gate().open_early_reply(body) == early
+
+    @pytest.mark.parametrize("count", [0, EARLY_OPERATIONS_MAX + 1])
+    def test_an_early_reply_without_a_result_or_with_too_many_is_refused(self, count):
+        _, body = encode_body(EarlyReply(0, replace(outcome(1), results=(b"ok",) * count)))
+        with pytest.raises(InvalidMessage):
+            gate().open_early_reply(body)
+
+    def test_a_client_reads_no_long_early_reply(self):
+        frame = encode_frame(EarlyReply(0, replace(outcome(1), results=(bytes(2 * EARLY_RESULT_BYTES_MAX),))))
+        with pytest.raises(InvalidMessage):
+            list(FrameSplitter(gate().limits.sdk).feed(frame))
+
+    @pytest.mark.parametrize("link", ["peer", "client"])
+    def test_a_replica_reads_no_early_reply(self, link):
+        with pytest.raises(InvalidMessage):
+            list(FrameSplitter(getattr(gate().limits, link)).feed(encode_frame(EarlyReply(0, outcome(1)))))

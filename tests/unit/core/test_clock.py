@@ -269,6 +269,7 @@ def test_a_restarted_primary_does_not_propose_before_it_knows_how_much_time_has_
     primary.commit_batch(1)
     begun_ns = primary.replica._executor.time_ns
     primary.wait(HOUR)
+    primary.stop()
     primary.restart()
     late, right = (Status(0, True, 1, 0, 1, (), begun_ns + passed_ns) for passed_ns in (0, HOUR))
     primary.receive(3, late)
@@ -282,6 +283,7 @@ def test_a_restarted_primary_does_not_wait_for_ever_for_a_dead_replica_to_tell_t
     primary = Stage(n=4, me=0)
     primary.commit_batch(1)
     begun_ns = primary.replica._executor.time_ns
+    primary.stop()
     primary.restart()
     primary.receive(3, Status(0, True, 1, 0, 1, (), begun_ns + HOUR))
     primary.step(ClientRequest(primary.request(2), TENANT))
@@ -321,10 +323,11 @@ def test_after_a_long_outage_the_first_new_primary_can_lead() -> None:
 
 
 def restart(cluster: Cluster, replica: int) -> None:
-    """The replica crashes, starts again, and hears the peers."""
+    """The replica stops in order, so that a primary keeps its view; the replica starts again, and hears the peers."""
     stage = cluster.stages[replica]
     before = len(stage.effects)
     cluster.dead.discard(replica)
+    stage.stop()
     stage.restart(nonce=100 + replica)
     cluster._deliver([(replica, effect) for effect in stage.effects[before:]])
 

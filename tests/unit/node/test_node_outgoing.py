@@ -11,11 +11,12 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from bft.codec import FrameSplitter, Limits, decode_body
+from bft.codec import FrameSplitter, Limits, decode_body, encode_frame
 from bft.core.effects import SendReply
 from bft.errors import StorageFailure
 from bft.node import outgoing as module
 from bft.node.outgoing import LATE_MAX, ROUNDS_MAX, Outgoing, Round
+from bft.protocol.messages import EarlyReply
 from bft.protocol.parameters import Parameters
 from bft.storage import files
 from bft.storage.records import RecordType, WalEntry, retained
@@ -54,7 +55,7 @@ def answer(size: int) -> Round:
 async def test_a_disk_that_fails_when_all_before_was_written_ends_the_waiting(world, monkeypatch):
     """The earlier rounds are on disk but were not sent yet, and are never sent."""
     for _ in range(ROUNDS_MAX):
-        world.outgoing.submit(Round(entries=[ENTRY]))
+        world.outgoing.submit(Round([ENTRY], is_urgent=True))
     time.sleep(0.2)  # noqa: ASYNC251 - they are written, and the loop has not heard of it yet
 
     def fail(_: int) -> None:
@@ -62,7 +63,7 @@ async def test_a_disk_that_fails_when_all_before_was_written_ends_the_waiting(wo
 
     await asyncio.sleep(0)
     monkeypatch.setattr(files, "sync", fail)
-    world.outgoing.submit(Round(entries=[ENTRY]), spare_ns=1 << 60)
+    world.outgoing.submit(Round([ENTRY], is_urgent=True), spare_ns=1 << 60)
     with pytest.raises(StorageFailure):
         await world.outgoing.drain()
 
@@ -72,7 +73,7 @@ async def test_answers_that_wait_for_a_slow_disk_are_bounded(world, monkeypatch)
     monkeypatch.setattr(module, "WAITING_BYTES_MAX", 1000)
     disk = threading.Event()
     monkeypatch.setattr(files, "sync", lambda _: disk.wait())
-    world.outgoing.submit(Round(entries=[ENTRY]))
+    world.outgoing.submit(Round([ENTRY], is_urgent=True))
     for _ in range(10):
         assert not world.outgoing.is_full
         world.outgoing.submit(answer(100))
@@ -116,11 +117,12 @@ class Held:
         clients = cast("Any", SimpleNamespace(flush=lambda: None))
         self.outgoing = Outgoing(cast("Any", self.log), peers, clients, lambda: None)
 
-    def submit(self, frame: bytes, *records: RecordType) -> None:
-        self.outgoing.submit(Round([WalEntry(kind, 1, b"") for kind in records], [(None, frame)]))
+    def submit(self, frame: bytes, *records: RecordType, are_late: bool = False) -> None:
+        entries = [WalEntry(kind, 1, b"") for kind in records]
+        self.outgoing.submit(Round(entries, is_urgent=bool(entries) and not are_late, to_peers=[(None, frame)]))
 
 
-@pytest.mark.parametrize("kind", [kind for kind in RecordType if kind is not RecordType.COMMITTED])
+@pytest.mark.parametrize("kind", RecordType)
 async def test_nothing_is_said_before_its_record_is_on_disk(kind):
     held = Held()
     held.submit(b"vote", kind)
@@ -148,13 +150,37 @@ async def test_nothing_overtakes_what_was_decided_before():
     assert held.sent == [b"first", b"second"]
 
 
-async def test_that_a_batch_committed_holds_nothing_back_but_is_written_before_what_comes_after_it():
+async def test_a_late_record_holds_nothing_back_but_is_written_before_what_comes_after_it():
     held = Held()
-    held.submit(b"reply", RecordType.COMMITTED)
-    assert held.sent == [b"reply"]
-    held.submit(b"vote", RecordType.ACCEPTED)
-    held.submit(b"vote", RecordType.PREPARED)
+    held.submit(b"reply", RecordType.COMMITTED, are_late=True)
+    held.submit(b"prepare", RecordType.ACCEPTED, are_late=True)
+    assert (held.sent, held.log.written) == ([b"reply", b"prepare"], [])
+    held.submit(b"commit", RecordType.PREPARED)
     assert held.log.written == [RecordType.COMMITTED, RecordType.ACCEPTED, RecordType.PREPARED]
+
+
+async def test_a_late_vote_waits_for_the_record_of_the_commit_before_it():
+    """Otherwise no record would tell the restarted replica where it may have voted."""
+    held = Held()
+    held.submit(b"commit", RecordType.PREPARED)
+    held.submit(b"prepare", RecordType.ACCEPTED, are_late=True)
+    assert held.sent == []
+    await held.log.sync()
+    assert held.sent == [b"commit", b"prepare"]
+
+
+async def test_an_early_reply_waits_for_the_prepared_certificate_of_an_earlier_round():
+    log, round_, sent = HeldWal(), Round(), list[bytes]()
+    clients = SimpleNamespace(is_connected=lambda _: True, send=lambda *to: sent.append(to[-1]), flush=lambda: None)
+    peers = SimpleNamespace(flush=lambda: None)
+    outgoing = Outgoing(cast("Any", log), cast("Any", peers), cast("Any", clients), lambda: None)
+    outgoing.submit(Round([WalEntry(RecordType.PREPARED, 1, b"")], is_urgent=True))
+    early = EarlyReply(0, outcome_of(signed_request(b"operation")))
+    outgoing.reply(round_, [SendReply(early.outcome.client, early)])
+    outgoing.submit(round_)
+    assert sent == []
+    await log.sync()
+    assert sent == [encode_frame(early)]
 
 
 async def test_the_records_of_one_round_keep_their_order():
@@ -168,14 +194,14 @@ async def test_the_records_of_one_round_keep_their_order():
 async def test_records_for_which_nothing_waits_do_not_pile_up():
     held = Held()
     for _ in range(LATE_MAX + 1):
-        held.submit(b"reply", RecordType.COMMITTED)
+        held.submit(b"reply", RecordType.COMMITTED, are_late=True)
     assert len(held.log.written) == LATE_MAX + 1
 
 
 async def test_a_tick_writes_that_a_batch_committed_only_once_no_votes_come_that_take_the_record_along():
     held = Held()
     held.submit(b"vote", RecordType.PREPARED)
-    held.submit(b"reply", RecordType.COMMITTED)
+    held.submit(b"reply", RecordType.COMMITTED, are_late=True)
     held.outgoing.on_tick()
     assert held.log.written == [RecordType.PREPARED]
     held.outgoing.on_tick()

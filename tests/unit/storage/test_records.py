@@ -52,6 +52,8 @@ EVIDENCE = m.Evidence(COMMITS[0], SIGNERS[0].sign(m.Commit(0, 9, bytes(32), 0)))
         (fx.Amnesia(640, 9), 0),
         (fx.Asked(5, 128, 192, frozenset(), frozenset({129, 131}), frozenset({129})), 0),
         (fx.SigningResumed(), 0),
+        (fx.Stopped(0, frozenset()), 0),
+        (fx.Stopped(3, frozenset({129, 131})), 0),
     ],
     ids=lambda value: type(value).__name__,
 )

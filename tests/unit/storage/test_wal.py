@@ -505,3 +505,11 @@ async def test_a_wal_tells_how_long_the_current_sync_has_taken(tmp_path, monkeyp
     assert any(waits_ns)
     await until(lambda: not wal.waiting_ns)
     await wal.close()
+
+
+def test_retention_keeps_an_orderly_stop_only_until_signing_resumes():
+    stopped, asked, resumed = (
+        (type_, 0) for type_ in (RecordType.STOPPED, RecordType.ASKED, RecordType.SIGNING_RESUMED)
+    )
+    assert retained([resumed, stopped, asked], 10) == [0, 1, 2]
+    assert retained([resumed, stopped, asked, resumed], 10) == [3]

@@ -1,0 +1,82 @@
+"""EARLY-REPLY: a COMMIT that goes to the client, with the result (the tentative execution of TOCS'02 §6.1).
+
+A replica that has executed s - 1 and prepared s tells the clients the outcomes that s will have.  The reply leaves with
+the COMMIT, so after the prepared certificate is on disk.  A client accepts equal early replies of a quorum in one view.
+Those are a quorum of COMMITs: f + 1 correct replicas hold the certificate, so every later view proposes the batch at s
+again.  All earlier batches have committed, so the outcome is certain, one message delay before any replica executes.
+
+Deviation (§6.1): the outcomes come from a dry run, so no state is ever tentative and nothing has to be undone.  The
+batch is executed when it commits, and the signed REPLY follows.
+"""
+
+from __future__ import annotations
+
+from bft.core import effects
+from bft.core.context import CurrentView, ReplicaContext
+from bft.core.execution import Execution
+from bft.core.message_log import MessageLog
+from bft.core.ports import ExecutedBatch
+from bft.protocol.messages import (
+    EARLY_OPERATIONS_MAX,
+    Authenticated,
+    Batch,
+    EarlyReply,
+    Outcome,
+    PreparedCertificate,
+    Request,
+    RequestKind,
+)
+
+_BATCH_BYTES_MAX = 64 << 10
+
+
+class EarlyReplies:
+    """Answers the next batch early, once in each view.  Reads the other parts."""
+
+    def __init__(self, context: ReplicaContext, current: CurrentView, log: MessageLog, execution: Execution) -> None:
+        self._context = context
+        self._current = current
+        self._log = log
+        self._execution = execution
+        self._answered: PreparedCertificate | None = None
+        self._foretold: tuple[Outcome, ...] = ()  # of that batch
+
+    def send(self) -> None:
+        """Answer the batch after the last executed batch, if the batch is small and is prepared in the current view."""
+        context = self._context
+        slot = self._log.get(self._execution.last_executed + 1)
+        if slot is None or context.id not in slot.commits or slot.prepared is self._answered:
+            return
+        if context.recovering or self._execution.is_over:
+            return
+        self._answered, batch = slot.prepared, slot.prepared_batch
+        self._foretold = self._execution.executor.dry_run(batch) if batch is not None and _is_small(batch) else ()
+        for outcome in self._foretold:
+            context.note(effects.SendReply(outcome.client, EarlyReply(self._current.view, outcome)))
+
+    def on_executed(self, batch: Batch, executed: ExecutedBatch) -> None:
+        """Report a service that gave other results in the dry run of the same batch."""
+        answered, foretold, self._foretold = self._answered, self._foretold, ()
+        seq = self._execution.last_executed
+        is_same_batch = answered is not None and (answered.seq, answered.digest) == (seq, batch.digest)
+        if is_same_batch and executed.outcomes[: len(foretold)] != foretold:
+            self._context.note(effects.NotDeterministic(seq))
+
+    def owed(self) -> list[Authenticated[Request]]:
+        """The requests that a client may regard as done although their batch has not committed here.
+
+        Such a client asks no more, and a faulty replica may withhold its COMMIT.  So the backups themselves have to
+        wait for these requests, also a backup that has only accepted the batch.  Otherwise the watches of an idle
+        cluster would never show an acknowledged write.
+        """
+        slot = self._log.get(self._execution.last_executed + 1)
+        batch = None if slot is None else slot.batch or slot.prepared_batch
+        requests = batch.requests if batch is not None and _is_small(batch) else ()
+        return [request for request in requests if request.message.kind is RequestKind.APPLICATION]
+
+
+def _is_small(batch: Batch) -> bool:
+    """Whether a second execution costs less than the message delay that the dry run saves."""
+    if batch.size > _BATCH_BYTES_MAX or len(batch.requests) > EARLY_OPERATIONS_MAX:
+        return False
+    return 0 < sum([len(request.message.operations) for request in batch.requests]) <= EARLY_OPERATIONS_MAX

@@ -1,0 +1,37 @@
+"""Checks that an outcome which a client accepted from early replies comes true, at every correct replica."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NoReturn
+
+from bft.protocol.messages import Batch, Digest, Outcome, RequestId, Seq
+
+
+class EarlyOutcomes:
+    """Calls `fail` as soon as an execution contradicts what a correct client believes."""
+
+    def __init__(self, fail: Callable[[str], NoReturn]) -> None:
+        self._fail = fail
+        self._accepted: dict[Seq, dict[RequestId, Outcome]] = {}
+        self._executed: dict[Seq, set[Digest]] = {}  # the requests of each batch
+        self.highest_seq: Seq = 0  # every correct replica has to execute so far in the end
+
+    def on_accepted(self, outcome: Outcome) -> None:
+        self._accepted.setdefault(outcome.seq, {})[outcome.client, outcome.session, outcome.number] = outcome
+        self.highest_seq = max(self.highest_seq, outcome.seq)
+        self._compare(outcome.seq)
+
+    def on_executed(self, seq: Seq, batch: Batch) -> None:
+        self._executed[seq] = {request.digest for request in batch.requests}
+        self._compare(seq)
+
+    def _compare(self, seq: Seq) -> None:
+        accepted = {outcome.request_digest for outcome in self._accepted.get(seq, {}).values()}
+        if not accepted <= self._executed.get(seq, accepted):
+            self._fail(f"batch {seq} lacks a request whose outcome a client accepted early")
+
+    def on_reply(self, outcome: Outcome) -> None:
+        accepted = self._accepted.get(outcome.seq, {}).get((outcome.client, outcome.session, outcome.number))
+        if accepted not in (None, outcome):
+            self._fail(f"request {outcome.number} has another outcome at {outcome.seq} than a client accepted early")

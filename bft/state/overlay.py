@@ -1,0 +1,51 @@
+"""Writes that lie over a tree and never reach the tree: the store of a dry run."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from bft.state.nodes import Node
+from bft.state.quotas import Usage
+from bft.state.tree import Tree
+
+
+class Overlay:
+    """Behaves as a working tree would after the writes, as long as `is_exact`.
+
+    A range does not show the writes.  So a range over a written key ends the exactness, and the caller discards what
+    was computed from the range.
+    """
+
+    def __init__(self, base: "Tree | Overlay") -> None:
+        self._base: Final = base
+        self._written: Final[dict[bytes, tuple[bytes, int] | tuple[None, None]]] = {}
+        self.is_exact = True
+
+    def put(self, key: bytes, value: bytes, size: int | None = None) -> None:
+        self._written[key] = value, len(key) + len(value) if size is None else size
+
+    def delete(self, key: bytes) -> None:
+        self._written[key] = None, None
+
+    def get(self, key: bytes) -> bytes | None:
+        return self.find(key)[0]
+
+    def find(self, key: bytes) -> tuple[bytes, int] | tuple[None, None]:
+        return self._written.get(key) or self._base.find(key)
+
+    def size_of(self, key: bytes) -> int | None:
+        return self._written[key][1] if key in self._written else self._base.size_of(key)
+
+    def value_at(self, leaf: Node, at: int) -> bytes:
+        return self._base.value_at(leaf, at)
+
+    def runs(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[Node, range]]:
+        self._note_range(low, high)
+        return self._base.runs(low, high, reverse=reverse)
+
+    def usage(self, low: bytes, high: bytes) -> Usage:
+        self._note_range(low, high)
+        return self._base.usage(low, high)
+
+    def _note_range(self, low: bytes, high: bytes) -> None:
+        if any(low <= key < high for key in self._written):
+            self.is_exact = False

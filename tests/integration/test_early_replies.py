@@ -1,0 +1,55 @@
+"""Real replicas acknowledge a write without any COMMIT, and every later read sees the write."""
+
+import asyncio
+from contextlib import AsyncExitStack
+
+import bft
+from bft.core import effects as fx
+from bft.etcd.gateway import Gateway
+from bft.etcd.kv import KVService
+from bft.etcd.messages import RangeRequest
+from bft.protocol.messages import Authenticated, Commit
+from bft.protocol.parameters import SECOND
+from tests.integration.fake_replicas import until
+from tests.integration.harness import make_cluster, replica_config, running, until_all_executed
+
+
+class Commits:
+    """Drops the replicas' COMMITs while `are_held`; the replicas repeat the COMMITs later."""
+
+    are_held = False
+
+    def __call__(self, effects: list[fx.Effect], _: object) -> list[fx.Effect]:
+        return [effect for effect in effects if not (self.are_held and is_commit(effect))]
+
+
+def is_commit(effect: fx.Effect) -> bool:
+    message = effect.message if isinstance(effect, fx.Send | fx.Broadcast) else None
+    return isinstance(message, Authenticated) and isinstance(message.message, Commit)
+
+
+async def test_a_read_after_an_early_reply_sees_the_write_that_no_replica_has_executed(tmp_path):
+    make_cluster(tmp_path, durability="memory", request_timeout_ns=60 * SECOND)
+    commits = Commits()
+    async with AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(running(replica_config(tmp_path, i), commits)) for i in range(4)]
+        client = await stack.enter_async_context(bft.connect(tmp_path, identity="test", timeout=60))
+        await until(lambda: all(replica.connected for replica in client.status().replicas))
+        await client.put(b"key", b"old")
+        await until_all_executed(nodes)
+
+        commits.are_held = True
+        written = await client.call(bft.kv.encode_put(b"key", b"new"))
+        gateway = KVService(Gateway(client, name="test", address="http://127.0.0.1:2379"))
+        reads = asyncio.gather(
+            client.get(b"key", consistency="linearizable"),
+            client.get(b"key", consistency="ordered"),
+            gateway.range(RangeRequest(key=b"key")),
+        )
+        # The queries left before the ordered read, so a replica that answered them too soon has done so by now.
+        await until(lambda: all(node.core.last_prepared > written.seq for node in nodes))
+        assert [node.core.last_executed for node in nodes] == [written.seq - 1] * 4
+        commits.are_held = False
+
+        linearizable, ordered, through_gateway = await reads
+        assert [entry and entry.value for entry in (linearizable, ordered, *through_gateway.kvs)] == [b"new"] * 3

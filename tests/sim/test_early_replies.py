@@ -1,0 +1,60 @@
+"""Early replies and late votes in whole clusters, under power losses and with a replica that only answers early."""
+
+import pytest
+
+from bft.core.effects import Prepared, SendReply
+from bft.core.late_votes import LateVotes
+from bft.protocol.messages import EarlyReply
+from bft.sim.hosts import Host
+from bft.sim.options import SimOptions
+from bft.sim.scheduler import SECOND
+from bft.sim.simulation import scenario
+from bft.sim.violation import Violation
+
+pytestmark = pytest.mark.sim
+
+OUTAGES = {"power_losses": 4, "clients": 1, "in_flight": 1, "requests": 20, "think_ns": 200_000_000}
+
+
+def test_no_power_loss_takes_an_accepted_result_or_silences_the_replicas():
+    run = scenario(**OUTAGES)
+    assert (run.accepted, run.accused) == (20, ())
+
+
+@pytest.mark.parametrize("n", [1, 2, 3])
+def test_a_cluster_that_tolerates_no_fault_changes_its_view_after_a_power_loss(n):
+    run = scenario(n=n, **OUTAGES)
+    assert run.accepted == 20
+    assert run.view > 0
+
+
+def test_power_losses_strike_right_after_late_votes(monkeypatch):
+    monkeypatch.setattr(LateVotes, "end_replay", lambda _: None)
+    with pytest.raises(Violation, match="lost nothing, but detected amnesia"):
+        scenario(**OUTAGES)
+
+
+def test_an_early_reply_leaves_a_simulated_replica_only_with_the_certificate_on_disk(monkeypatch):
+    on_disk = []
+    send = Host._send
+
+    def watch(host, effect):
+        if isinstance(effect, SendReply) and isinstance(effect.reply, EarlyReply):
+            prepared = [r.certificate for r in host.disk.copy().records if isinstance(r, Prepared)]
+            on_disk.append((effect.reply.view, effect.reply.outcome.seq) in [(c.view, c.seq) for c in prepared])
+        send(host, effect)
+
+    monkeypatch.setattr(Host, "_send", watch)
+    scenario(clients=1, in_flight=1, requests=5)
+    assert set(on_disk) == {True}
+
+
+def test_a_result_is_executed_everywhere_although_the_primary_only_answers_early():
+    """The primary keeps the last batch from one backup, so no backup commits it, and the client asks no more."""
+    liar = "after(1s, early_replies_alone + silent_to_f + stalled_transfer)"
+    run = scenario(clients=1, requests=2, in_flight=1, think_ns=2 * SECOND, byzantine=((0, liar),))
+    assert (run.accepted, run.view) == (2, 1)
+
+
+def test_seeds_draw_power_losses():
+    assert 25 < sum(SimOptions.draw(seed, 4).power_losses > 0 for seed in range(100)) < 55

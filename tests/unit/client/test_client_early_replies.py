@@ -1,0 +1,95 @@
+"""A client accepts equal early replies of a quorum in one view, and nothing less."""
+
+import pytest
+from msgspec.structs import replace
+
+from bft.client._errors import NoReceipt
+from bft.client.protocol.collector import ReplyCollector
+from bft.core.quorum import Quorums
+from bft.protocol.messages import EarlyReply
+from bft.service.results import encode_ok
+from tests.unit.client.world import SESSION, World, outcome_of, reply_of, signed_request
+
+REQUEST = signed_request(b"op")
+TRUE = outcome_of(REQUEST)
+EARLY = EarlyReply(0, TRUE)
+
+
+def after_two() -> ReplyCollector:
+    """Of four replicas, 0 and 1 have sent `EARLY`."""
+    collector = ReplyCollector(REQUEST, Quorums.of(4))
+    assert [collector.add_early(replica, EARLY) for replica in (0, 1)] == [None, None]
+    return collector
+
+
+@pytest.mark.parametrize(("n", "quorum"), [(1, 1), (4, 3), (5, 4), (6, 4), (7, 5), (10, 7)])
+def test_an_outcome_is_accepted_with_the_early_reply_that_completes_a_quorum_and_not_before(n, quorum):
+    collector = ReplyCollector(REQUEST, Quorums.of(n))
+    *before, accepted = [collector.add_early(replica, EARLY) for replica in range(quorum)]
+    assert not any(before)
+    assert accepted is not None
+    assert (accepted.outcome, accepted.replies) == (TRUE, ())
+
+
+@pytest.mark.parametrize(
+    ("sender", "third"),
+    [
+        pytest.param(2, EarlyReply(1, TRUE), id="another view"),
+        pytest.param(2, EarlyReply(0, replace(TRUE, seq=TRUE.seq + 1)), id="another sequence number"),
+        pytest.param(2, EarlyReply(0, replace(TRUE, results=(encode_ok(b"lie"),))), id="another result"),
+        pytest.param(1, EARLY, id="the same replica"),
+        pytest.param(4, EARLY, id="no replica"),
+    ],
+)
+def test_only_an_equal_early_reply_of_another_replica_completes_a_quorum(sender, third):
+    assert after_two().add_early(sender, third) is None
+
+
+def test_early_replies_about_another_request_count_for_nothing():
+    collector, other = ReplyCollector(REQUEST, Quorums.of(4)), EarlyReply(0, replace(TRUE, request_digest=bytes(32)))
+    assert not any(collector.add_early(replica, other) for replica in range(4))
+
+
+def test_the_latest_early_reply_of_a_replica_counts():
+    collector = after_two()
+    votes = [collector.add_early(replica, EarlyReply(1, TRUE)) for replica in range(3)]
+    assert [vote is not None for vote in votes] == [False, False, True]
+
+
+def test_early_replies_and_replies_do_not_add_up():
+    assert after_two().add(2, reply_of(TRUE, 2)) is None
+    collector = ReplyCollector(REQUEST, Quorums.of(4))
+    collector.add(2, reply_of(TRUE, 2))
+    assert [collector.add_early(replica, EARLY) for replica in (0, 1)] == [None, None]
+
+
+def answer_early(world: World, *, view: int = 0) -> None:
+    (request,) = world.take()
+    for replica in range(world.n):
+        world.dispatcher.on_early_reply(replica, EarlyReply(view, outcome_of(request)), world.now)
+
+
+def test_a_call_ends_with_early_replies_and_has_no_receipt():
+    world = World.registered()
+    (waiter,) = world.submit(b"a")
+    answer_early(world)
+    assert waiter.answer.value == b"result of a"
+    with pytest.raises(NoReceipt, match="receipts=True"):
+        _ = waiter.answer.receipt
+
+
+def test_a_client_that_wants_receipts_waits_for_replies():
+    world = World.registered(receipts=True)
+    (waiter,) = world.submit(b"a")
+    answer_early(world)
+    assert not waiter.done()
+
+
+def test_early_replies_open_no_session():
+    world = World()
+    world.submit(b"a")
+    (request,) = world.take()
+    early = EarlyReply(0, outcome_of(request, results=(SESSION.to_bytes(8, "big"),)))
+    for replica in range(4):
+        world.dispatcher.on_early_reply(replica, early, world.now)
+    assert world.take() == []

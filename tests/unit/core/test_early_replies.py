@@ -1,0 +1,92 @@
+"""Which batches a replica answers early; `tests/datadriven/early_replies.txt` shows when."""
+
+from typing import Any
+
+import pytest
+
+from bft.core.effects import NotDeterministic, SendReply
+from bft.kv import encode_put
+from bft.protocol.messages import EARLY_OPERATIONS_MAX, Batch, EarlyReply, Outcome
+from bft.service import StateMachine
+from tests.paper.stage import Stage
+from tests.unit.core.requests import operation, outcomes, register
+from tests.unit.core.test_wrong_state import Pair
+from tests.unit.governance.test_reconfiguration import over
+
+PUT = encode_put(b"key", b"value")
+
+
+class Counter(StateMachine):
+    """Counts outside the store."""
+
+    def __init__(self) -> None:
+        self.calls = 0
+
+    def apply(self, ctx, operation):
+        self.calls += 1
+        return b"%d" % self.calls
+
+
+def registered(service: StateMachine | None = None) -> Stage:
+    stage = Stage(n=4, me=1, service=service)
+    stage.order(1, register())
+    return stage
+
+
+def foretold(happened: list[Any]) -> list[Outcome]:
+    return [e.reply.outcome for e in happened if isinstance(e, SendReply) and isinstance(e.reply, EarlyReply)]
+
+
+def reported(happened: list[Any]) -> list[int]:
+    return [e.seq for e in happened if isinstance(e, NotDeterministic)]
+
+
+def test_the_early_replies_to_a_small_batch_have_the_outcomes_of_its_execution():
+    happened = registered().order(2, operation(1, PUT), operation(2, *[PUT] * (EARLY_OPERATIONS_MAX - 1)))
+    assert len(outcomes(happened)) == 2
+    assert foretold(happened) == outcomes(happened)
+    assert reported(happened) == []
+
+
+@pytest.mark.parametrize("operations", [[PUT] * (EARLY_OPERATIONS_MAX + 1), [encode_put(b"key", bytes(64 << 10))]])
+def test_a_large_batch_is_executed_only_once(operations):
+    happened = registered().order(2, operation(1, *operations))
+    assert outcomes(happened)
+    assert foretold(happened) == []
+
+
+def test_a_service_that_gives_another_result_than_in_the_dry_run_is_reported():
+    assert reported(registered(Counter()).order(2, operation(1))) == [2]
+
+
+def test_a_service_is_not_reported_when_another_batch_commits_than_was_foretold():
+    stage = registered()
+    batch = Batch(stage.now.wall_ns, (operation(1, PUT),))
+    stage.receive(0, stage.proposal(seq=2, batch=batch))
+    assert foretold(stage.receive(2, stage.prepare(2, seq=2, digest=batch.digest)))
+    first = stage.prepared(view=0, seq=1, digest=Batch(stage.now.wall_ns, (register(),)).digest)
+    stage.receive(2, stage.new_view(2, [stage.view_change(peer, view=2, prepared=(first,)) for peer in (0, 2, 3)]))
+    other = Batch(stage.now.wall_ns, (operation(2, PUT),))
+    happened = stage.receive(2, stage.proposal(view=2, seq=2, batch=other))
+    for replica in (0, 2, 3):
+        happened += stage.receive(replica, stage.commit(replica, view=2, seq=2, digest=other.digest))
+    assert outcomes(happened)
+    assert reported(happened) == []
+
+
+def test_a_replica_that_repairs_its_state_foretells_nothing():
+    pair = Pair()
+    pair.order(2, 4, wrong_at=3)
+    pair.wrong.receive(0, pair.certificate(4))
+    assert pair.wrong.replica.repairing
+    pair.order(5, 5)
+    assert [outcome.seq for outcome in foretold(pair.honest.effects)] == [2, 3, 4, 5]
+    assert [outcome.seq for outcome in foretold(pair.wrong.effects)] == [2, 3, 4]
+
+
+def test_nothing_is_foretold_after_the_last_batch_of_an_epoch():
+    """The next epoch executes another batch there."""
+    stage = over(registered())
+    stage.order(5, operation(5, PUT))
+    assert stage.replica.last_prepared == 5
+    assert foretold(stage.effects)[-1].seq == 4

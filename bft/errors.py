@@ -184,7 +184,7 @@ class ApplicationError(BftError):
 class Compacted(BftError):
     """The history no longer reaches back so far: all events are known only from `revision` on.
 
-    Read the current entries, and watch from the revision of that read.
+    Read the current state, and watch or subscribe from the revision of that read.
     """
 
     def __init__(self, revision: int) -> None:

@@ -24,6 +24,7 @@ from bft.client import (
     Entry,
     Lease,
     Lock,
+    ServiceEvent,
 )
 from bft.client import connect as connect_async
 from bft.kv import RANGE_LIMIT_MAX
@@ -103,6 +104,7 @@ class SyncClient:
 
     call = _blocking(Client.call)
     query = _blocking(Client.query)
+    next_revision = _blocking(Client.next_revision)
     prove_stored = _blocking(Client.prove_stored)
     prove = _blocking(Client.prove)
     put = _blocking(Client.put)
@@ -158,6 +160,10 @@ class SyncClient:
         return self._iterate(
             self._client.watch(prefix, key=key, start=start, end=end, since=since, previous=previous, progress=progress)
         )
+
+    def subscribe(self, topic_prefix: bytes = b"", *, since: int | None = None) -> Iterator[ServiceEvent]:
+        """As `Client.subscribe`; each step waits for the next event."""
+        return self._iterate(self._client.subscribe(topic_prefix, since=since))
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
         try:

@@ -22,6 +22,8 @@ _COMMANDS: Final = {
     "kv": ("bft.cli.kv", "kv", "Read and write the key-value service."),
     "etcd": ("bft.cli.etcd", "etcd", "Serve etcd's v3 API, for programs written for etcd."),
     "call": ("bft.cli.call", "call", "Have a service of your own execute an operation."),
+    "query": ("bft.cli.call", "query", "Have a service of your own answer a read."),
+    "subscribe": ("bft.cli.call", "subscribe", "Print the events of a service of your own."),
     "backup": ("bft.cli.backup", "backup", "Save the certified state to a file, or verify a backup."),
     "restore": ("bft.cli.backup", "restore", "Make a new cluster that begins with a backup."),
     "ca": ("bft.cli.ca", "ca", "Show, issue, renew and revoke your member's certificates."),

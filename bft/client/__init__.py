@@ -15,7 +15,7 @@ from bft.client._errors import (
     ResultLost,
     UpgradeRefused,
 )
-from bft.client._event_merger import Change
+from bft.client._feeds import Change
 from bft.client._kv import KeyValueClient, ProvenEntry
 from bft.client._lease import Lease
 from bft.client._lock import Lock
@@ -59,6 +59,7 @@ from bft.kv import (
 from bft.proofs.envelope import Provenance
 from bft.proofs.receipt import Receipt, Verified
 from bft.proofs.state_proof import ProvenState, StateProof
+from bft.service.events import ServiceEvent
 from bft.service.results import Error, Ok
 
 __all__ = [
@@ -109,6 +110,7 @@ __all__ = [
     "Result",
     "ResultLost",
     "RetryPolicy",
+    "ServiceEvent",
     "SessionLost",
     "StateProof",
     "StoreStatus",

@@ -10,7 +10,7 @@ from typing import Final, Self
 from bft.client._bundler import OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, PendingCall
 from bft.client._cluster_connection import ClusterConnection
 from bft.client._errors import NoProof
-from bft.client._event_merger import Change
+from bft.client._feeds import Change, KeyFeed, TopicFeed
 from bft.client._inflight_limit import InflightLimit
 from bft.client._kv import KeyValueClient, within_prefix
 from bft.client._lease import Lease, held_lease
@@ -26,6 +26,7 @@ from bft.errors import ApplicationError
 from bft.kv import Entry
 from bft.proofs.epochs import Epochs, load_epochs, store_beside
 from bft.protocol.messages import RequestKind
+from bft.service.events import TOPIC_BYTES_MAX, ServiceEvent
 from bft.service.results import Ok, decode_result
 from bft.service.state_machine import NO_QUERIES
 
@@ -156,7 +157,7 @@ class Client(KeyValueClient):
         return loop
 
     async def _administer(self, kind: RequestKind, operation: bytes, timeout: float | None) -> Result:
-        """As `call`, for the requests of `bft.client.admin`."""
+        """As `call`, for a request that is not for the service, such as those of `bft.client.admin`."""
         loop, deadline = self._checked(operation, timeout)
         return await self._call(loop, operation, deadline, kind)
 
@@ -276,13 +277,54 @@ class Client(KeyValueClient):
         self._own_loop()
         if since is None:
             since = (await self.store_status()).revision + 1
-        elif since > _REVISION_MAX:
-            raise ValueError(f"a revision has at most 64 bits, not {since.bit_length()}")
         start, end = within_prefix(prefix, start, end) if key is None else (key, key + b"\0")
-        async with aclosing(self._connection.watches.watch(start, end, max(since, 1), previous=previous)) as changes:
+        async with aclosing(
+            self._connection.watches.follow(KeyFeed(start, end, previous), _revision(since))
+        ) as changes:
             async for change in changes:
-                if change.events or progress:
+                if isinstance(change, Change):
                     yield change
+                elif progress:
+                    yield Change(change, ())
+
+    async def subscribe(
+        self, topic_prefix: bytes = b"", *, since: int | None = None
+    ) -> AsyncGenerator[ServiceEvent, None]:
+        """Every event of the service whose topic begins with ``topic_prefix``, once and in order, until you stop.
+
+        The subscription begins with revision ``since``, or with the next event after the iteration has begun.  At least
+        one correct replica vouches for each event, and none is left out; the subscription survives lost connections,
+        view changes and changes of the members.  To miss nothing and repeat nothing, resume since the revision after
+        the last event that you handled.  A subscription counts as a watch.
+
+        >>> async def follow(handled: int) -> None:
+        ...     async for event in client.subscribe(b"north/", since=handled + 1):
+        ...         print(event.revision, event.topic, event.data)
+
+        Raises Compacted when the replicas no longer keep all events since then, ApplicationError when the service does
+        not let this client see the topics, Overloaded and ClientClosed as `watch` does; without ``since`` also the
+        errors of `call`.
+        """
+        self._own_loop()
+        if type(topic_prefix) is not bytes:
+            raise TypeError(f"a topic is bytes, not {type(topic_prefix).__name__}")
+        if len(topic_prefix) > TOPIC_BYTES_MAX:
+            raise ValueError(f"a topic has at most {TOPIC_BYTES_MAX} bytes, not {len(topic_prefix)}")
+        since = await self.next_revision() if since is None else _revision(since)
+        async with aclosing(self._connection.watches.follow(TopicFeed(topic_prefix, since), since)) as events:
+            async for event in events:
+                if isinstance(event, ServiceEvent):
+                    yield event
+
+    async def next_revision(self, *, timeout: float | None = None) -> int:
+        """The revision since which `subscribe` gives the events of all later calls, and of no call that has returned.
+
+        >>> await client.next_revision() > 0
+        True
+
+        Raises the errors of `call`.
+        """
+        return int.from_bytes((await self._administer(RequestKind.REVISION, b"", timeout)).value)
 
     def lease(self, ttl: float = 10) -> AbstractAsyncContextManager[Lease]:
         """A lease of ``ttl`` seconds for an ``async with`` block, kept alive until the block ends.
@@ -370,6 +412,12 @@ def _answered(result: bytes) -> bytes | None:
     if decoded.code == NO_QUERIES:
         return None
     raise ApplicationError(decoded.code, decoded.message or decoded.code)
+
+
+def _revision(since: int) -> int:
+    if since > _REVISION_MAX:
+        raise ValueError(f"a revision has at most 64 bits, not {since.bit_length()}")
+    return max(since, 1)
 
 
 def _positive(timeout: float) -> float:

@@ -1,26 +1,27 @@
-"""Decides the changes that a watch may report: f+1 replicas must name the same next change."""
+"""Decides the changes that a watch or subscription may report: f+1 replicas must name the same next change."""
 
 from collections import deque
-from collections.abc import Iterable
-from itertools import groupby
-from typing import NamedTuple
+from collections.abc import Sequence
+from typing import Generic, Protocol, TypeVar
 
 from bft.core.quorum import Quorums
-from bft.kv import Event, Events
 from bft.protocol.messages import ReplicaId
 
 
-class Change(NamedTuple):
-    """All events of one revision, applied atomically. To resume after the change, watch since ``revision + 1``."""
+class Revised(Protocol):
+    """A change, as the merger sees it: the events of one revision of the keys, or one event of a service."""
 
-    revision: int
-    events: tuple[Event, ...]
+    @property
+    def revision(self) -> int: ...
 
 
-class EventMerger:
-    """The changes of one range of keys, in order, without a gap, each vouched for by f+1 replicas.
+T = TypeVar("T", bound=Revised)
 
-    A replica's answer covers everything from the requested revision up to the answer's `next`.  The histories of
+
+class EventMerger(Generic[T]):
+    """The changes of one feed, in order, without a gap, each vouched for by f+1 replicas.
+
+    A replica's answer covers everything from the requested revision up to a revision it names.  The histories of
     correct replicas differ only in length, so all correct replicas name the same next change.  Of f+1 replicas that
     agree on a change, one is correct; and f faulty replicas cannot hide a change that f+1 correct replicas name.  The
     merger holds at most one answer of each replica.
@@ -30,7 +31,7 @@ class EventMerger:
         self._quorums = quorums
         self.position = since  # all changes before this revision were handed out
         self._next = [since] * quorums.n  # by replica: the answers cover everything before this revision
-        self._claims: list[deque[Change]] = [deque() for _ in range(quorums.n)]
+        self._claims: list[deque[T]] = [deque() for _ in range(quorums.n)]
         self._compacted: dict[ReplicaId, int] = {}  # oldest revision of each replica that compacted `position`
 
     @property
@@ -64,24 +65,23 @@ class EventMerger:
         """Whether a correct replica has compacted events from `position` on. In time all correct replicas will."""
         return len(self._compacted) >= self._quorums.weak
 
-    def add(self, replica: ReplicaId, since: int, answer: Events) -> list[Change]:
-        """Take the replica's answer to `ask` and return the changes that are proven now.
+    def add(self, replica: ReplicaId, since: int, changes: Sequence[T], following: int) -> list[T]:
+        """Take the replica's answer to `ask`, all changes before `following`; return the changes that are proven now.
 
         Raises ValueError, and takes nothing, if no correct replica gives such an answer.
         """
-        changes = _changes(answer.events)
         revisions = [change.revision for change in changes]
-        if revisions != sorted(set(revisions)) or not all(since <= r < answer.next for r in revisions):
+        if revisions != sorted(set(revisions)) or not all(since <= r < following for r in revisions):
             raise ValueError("events out of order, or not those that were asked for")
-        if answer.next < since:
+        if following < since:
             raise ValueError("an answer that leads backwards")
 
         self._claims[replica].extend([change for change in changes if change.revision >= self.position])
-        self._next[replica] = answer.next
+        self._next[replica] = following
         return self._advance()
 
-    def _advance(self) -> list[Change]:
-        proven: list[Change] = []
+    def _advance(self) -> list[T]:
+        proven: list[T] = []
         weak = self._quorums.weak
         while True:
             heads = [claims[0] if claims else None for claims in self._claims]
@@ -100,7 +100,3 @@ class EventMerger:
             for claims in self._claims:  # a replica that named another change before `position` lied
                 while claims and claims[0].revision < position:
                     claims.popleft()
-
-
-def _changes(events: Iterable[Event]) -> list[Change]:
-    return [Change(revision, tuple(group)) for revision, group in groupby(events, key=lambda event: event.revision)]

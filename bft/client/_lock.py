@@ -12,7 +12,7 @@ from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 
 from bft.client._errors import LeaseLost, LockHeld
-from bft.client._event_merger import Change
+from bft.client._feeds import Change
 from bft.client._kv import KeyValueClient
 from bft.client._lease import Lease, held_lease
 from bft.errors import Compacted

@@ -1,13 +1,12 @@
-"""The watches of a client: when to ask each replica for changes."""
+"""The watches and subscriptions of a client: when to ask each replica for changes."""
 
 import asyncio
 from collections.abc import AsyncGenerator
-from functools import partial
 from itertools import count
-from typing import Final
+from typing import Any, Final, Generic
 
-from bft import kv
-from bft.client._event_merger import Change, EventMerger
+from bft.client._event_merger import EventMerger, T
+from bft.client._feeds import Feed
 from bft.client._ports import Connections
 from bft.codec import Watch, WatchAnswer, encode_frame
 from bft.core.quorum import Quorums
@@ -28,23 +27,21 @@ class NoEvents(ValueError):
     """A well-formed answer without events: ask again later."""
 
 
-class WatchStream:
-    """One watch: asks every replica and merges their answers."""
+class WatchStream(Generic[T]):
+    """One watch or subscription: asks every replica and merges their answers."""
 
-    def __init__(
-        self, number: int, hub: "ClientWatches", start: bytes, end: bytes | None, since: int, *, previous: bool
-    ) -> None:
+    def __init__(self, number: int, hub: "ClientWatches", feed: Feed[T], since: int) -> None:
         self.number = number
         self._hub = hub
-        self._question = partial(kv.encode_events, start=start, end=end, previous=previous)
+        self._feed = feed
         quorums = hub.quorums
         self._quorums = quorums
-        self._merger = EventMerger(quorums, since)
+        self._merger: EventMerger[T] = EventMerger(quorums, since)
         self._asked: list[tuple[int, int] | None] = [None] * quorums.n  # nonce and revision of each open question
         self._again_at = [0.0] * quorums.n  # not to be asked before, in the loop's time
         self._errors: dict[ReplicaId, Error] = {}
         self._failure: BftError | None = None
-        self._changes: list[Change] = []
+        self._changes: list[T] = []
         self._news = asyncio.Event()
 
     @property
@@ -52,7 +49,7 @@ class WatchStream:
         """Right after `next`: all changes before this revision were returned."""
         return self._merger.position
 
-    async def next(self) -> list[Change]:
+    async def next(self) -> list[T]:
         """The next changes, or none after a while.  Raises Compacted, Overloaded or ApplicationError."""
         self._news.clear()
         if not self._changes:
@@ -93,12 +90,15 @@ class WatchStream:
             return
         self._asked[replica] = None
         now = asyncio.get_running_loop().time()
-        before = len(self._changes)
+        before, position = len(self._changes), self.position
         self._again_at[replica] = now + POLL_PAUSE_S
         try:
             self._take(replica, asked[1], answer.result)
             if len(self._changes) > before or not self._merger.wants(replica):
                 self._again_at[replica] = 0.0
+            if len(self._changes) == before and self.position > position:
+                # The replicas page through changes that the feed leaves out: ask for the next page without a pause.
+                self._again_at = [0.0 if at <= now + POLL_PAUSE_S else at for at in self._again_at]
         except ValueError:
             self._again_at[replica] = now + PAUSE_S
         if self._changes or self._errors or self._merger.compacted is not None:
@@ -115,11 +115,11 @@ class WatchStream:
             self._errors[replica] = decoded
             raise NoEvents(decoded.code)
         self._errors.pop(replica, None)
-        events = kv.decode_events(decoded.value)
-        if isinstance(events, int):
-            self._merger.on_compacted(replica, since, events)
+        page = self._feed.decode(decoded.value)
+        if isinstance(page, int):
+            self._merger.on_compacted(replica, since, page)
             raise NoEvents("compacted")
-        self._changes += self._merger.add(replica, since, events)
+        self._changes += self._merger.add(replica, since, *page)
 
     def _check(self) -> None:
         if self._failure is not None:
@@ -147,46 +147,47 @@ class WatchStream:
         nonce = next(self._hub.nonces)
         self._asked[replica] = nonce, since
         self._again_at[replica] = now + OVERDUE_S
-        operation = self._question(since)
-        self._hub.connections.send(replica, encode_frame(Watch(self.number, nonce, round(WAIT_S * 1000), operation)))
+        self._send(replica, since, nonce=nonce, wait_ms=round(WAIT_S * 1000))
+
+    def _send(self, replica: ReplicaId, since: int, *, nonce: int, wait_ms: int) -> None:
+        watch = Watch(self.number, nonce, wait_ms, self._feed.question(since), self._feed.is_subscription)
+        self._hub.connections.send(replica, encode_frame(watch))
 
     def end(self) -> None:
         """Cancel the watch at the replicas."""
         for replica, asked in enumerate(self._asked):
             if asked is not None:
-                operation = self._question(asked[1])
-                self._hub.connections.send(replica, encode_frame(Watch(self.number, 0, 0, operation)))
+                self._send(replica, asked[1], nonce=0, wait_ms=0)
 
 
 class ClientWatches:
-    """All watches of one client."""
+    """All watches and subscriptions of one client."""
 
     def __init__(self, quorums: Quorums, connections: Connections, *, watches_max: int) -> None:
         self.quorums = quorums
         self.connections = connections
         self.nonces = count(1)
         self._watches_max = watches_max
-        self._streams: dict[int, WatchStream] = {}
+        self._streams: dict[int, WatchStream[Any]] = {}
 
     def __len__(self) -> int:
         return len(self._streams)
 
-    async def watch(
-        self, start: bytes, end: bytes | None, since: int, *, previous: bool = False
-    ) -> AsyncGenerator[Change, None]:
-        """Changes of start <= key < end from revision `since` on, until the caller stops asking.
+    async def follow(self, feed: Feed[T], since: int) -> AsyncGenerator[T | int, None]:
+        """The feed's changes from revision `since` on, until the caller stops asking.
 
-        A change without events says that nothing else has happened up to its revision.
+        A revision in place of a change says that the feed has nothing else up to that revision.
         """
         number = next((number for number in range(self._watches_max) if number not in self._streams), None)
         if number is None:
             raise Overloaded(f"this client has {self._watches_max} watches already: end some, or set watches_max")
-        stream = self._streams[number] = WatchStream(number, self, start, end, since, previous=previous)
+        stream = self._streams[number] = WatchStream(number, self, feed, since)
         try:
             while True:
                 changes = await stream.next()
                 if not changes and stream.position > since:
-                    changes = [Change(stream.position - 1, ())]
+                    since = stream.position
+                    yield since - 1
                 for change in changes:
                     since = change.revision + 1
                     yield change

@@ -353,7 +353,9 @@ _BODIES: Final[dict[int, Callable[[Decoder, bytes], Any]]] = {
     MessageType.HEARTBEAT: _flat(Heartbeat),
     MessageType.QUERY: _query,
     MessageType.QUERY_ANSWER: _query_answer,
-    MessageType.WATCH: _flat(Watch, watch=natural, nonce=natural, wait_ms=natural, operation=_bytes(WATCH_OPERATION)),
+    MessageType.WATCH: _flat(
+        Watch, watch=natural, nonce=natural, wait_ms=natural, operation=_bytes(WATCH_OPERATION), is_subscription=flag
+    ),
     MessageType.WATCH_ANSWER: _flat(WatchAnswer, nonce=natural, seq=natural, result=_bytes(REPLY)),
     MessageType.PROVE: _flat(Prove, nonce=natural, key=_bytes(PROVE_KEY)),
     MessageType.PROOF: _flat(ProofAnswer, nonce=natural, proof=_bytes(REPLY)),

@@ -146,7 +146,7 @@ _FIELDS: Final[dict[type, tuple[MessageType, Callable[[Any], tuple[Any, ...]]]]]
     Heartbeat: (MessageType.HEARTBEAT, lambda _: ()),
     Query: (MessageType.QUERY, lambda m: (m.nonce, m.operations, m.in_full)),
     QueryAnswer: (MessageType.QUERY_ANSWER, lambda m: (m.nonce, m.seq, m.results)),
-    Watch: (MessageType.WATCH, lambda m: (m.watch, m.nonce, m.wait_ms, m.operation)),
+    Watch: (MessageType.WATCH, lambda m: (m.watch, m.nonce, m.wait_ms, m.operation, m.is_subscription)),
     WatchAnswer: (MessageType.WATCH_ANSWER, lambda m: (m.nonce, m.seq, m.result)),
     Prove: (MessageType.PROVE, lambda m: (m.nonce, m.key)),
     ProofAnswer: (MessageType.PROOF, lambda m: (m.nonce, m.proof)),

@@ -143,7 +143,7 @@ class Limits:
                 | {
                     MessageType.REQUEST: framed[MessageType.REQUEST],
                     MessageType.QUERY: query + 2,
-                    MessageType.WATCH: 1 + 3 * INTEGER + HEAD + WATCH_OPERATION + 2,
+                    MessageType.WATCH: 1 + 3 * INTEGER + HEAD + WATCH_OPERATION + 3,
                     MessageType.PROVE: 1 + INTEGER + HEAD + PROVE_KEY + 2,
                     MessageType.FETCH_STATE: framed[MessageType.FETCH_STATE],  # of administrators
                     MessageType.INSPECT: 1 + INTEGER + 2,  # likewise

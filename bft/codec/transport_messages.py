@@ -64,6 +64,7 @@ class Watch(Struct, frozen=True):
     nonce: int  # repeated in the answer
     wait_ms: int
     operation: bytes
+    is_subscription: bool = False  # the operation is no read of the service, but asks for the service's events
 
 
 class WatchAnswer(Struct, frozen=True):

@@ -3,10 +3,12 @@
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
+from functools import partial
 from hashlib import sha256
-from itertools import accumulate, islice
+from itertools import accumulate, chain, islice
 from typing import Final, NamedTuple, Self
 
+from bft.execution.event_log import EventLog
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
 from bft.service import Context, Grants, OperationRefused, Poll, ReadContext, StateMachine
@@ -42,8 +44,8 @@ _RESTORED_MAX: Final = 9 * 10**13  # reached in 2077; leaves room below 10^14, b
 def restored_state(backup: Snapshot, *, now_ns: int) -> Snapshot:
     """Return the initial state of a cluster that is restored from a backup, in the backup's blocks.
 
-    The state has the service's keys, and the system records that survive a restore (`SystemRecord`).  Raises ValueError
-    for an unknown system record, and OverflowError if revisions would begin too near to 10^14.
+    The state has the service's keys and events, and the system records that survive a restore (`SystemRecord`).  Raises
+    ValueError for an unknown system record, and OverflowError if revisions would begin too near to 10^14.
 
     Clients may remember revisions that the old cluster gave out after the backup.  So that no revision gets a second
     meaning, the new cluster begins to count at the present time, in steps of 20 microseconds since 2020.  Neither the
@@ -70,7 +72,7 @@ def restored_state(backup: Snapshot, *, now_ns: int) -> Snapshot:
 class _Position(NamedTuple):
     """How far a state has come."""
 
-    operations: int  # executed
+    operations: int  # executed, and each further event of an operation: the last revision
     seq: int  # of the last operation
     time_ns: int  # likewise, on the agreed clock
 
@@ -105,6 +107,7 @@ class ReplicatedState:
         self._service: Final = service
         self._store = Store(service.uncounted)
         self.records = SystemRecords(self._store.system)
+        self._events = EventLog(service, self._store.events)
         self.known_versions = Versions(NEWEST, service.version)  # by this code
         self.versions = self.known_versions  # in force; as configured until a state is adopted
         self._pending_versions: Versions | None = None  # in force after this batch
@@ -174,12 +177,14 @@ class ReplicatedState:
                     continue
             operation = operations[len(results)]
             store.begin()
+            self._events.begin(context)
             result, is_kept = self._apply_one(context, operation)
             is_too_much = work_max is not None and max(store.work, len(result)) > work_max
             if is_kept and not is_too_much:
                 store.commit()
             else:
                 store.rollback()
+            self._operations += self._events.end(is_kept=is_kept and not is_too_much)
             if is_too_much:
                 break
             if result is _NO_SPACE:
@@ -197,6 +202,7 @@ class ReplicatedState:
         scratch: Self = copy(self)
         scratch._store = self._store.scratch()
         scratch.records = SystemRecords(scratch._store.system)
+        scratch._events = EventLog(self._service, scratch._store.events)
         scratch.on_bug = lambda _: None  # the execution reports the bug
         return scratch
 
@@ -208,6 +214,11 @@ class ReplicatedState:
     @property
     def due_ns(self) -> int | None:
         """When time alone changes the state, on the agreed clock."""
+        service_ns, events_ns = self._service_due_ns, self._events.due_ns
+        return events_ns if service_ns is None else service_ns if events_ns is None else min(service_ns, events_ns)
+
+    @property
+    def _service_due_ns(self) -> int | None:
         if self._due_is_stale:
             # Otherwise the answer would depend on queries, which replicas do not share.
             self._store.application.work = 0
@@ -222,22 +233,31 @@ class ReplicatedState:
     def pass_time(self, *, seq: int, time_ns: int) -> None:
         """Begin a batch: readers see the new time, and the service does the work that is due, at no tenant's cost."""
         self._last_seq, self._last_time_ns = seq, time_ns
-        if self.due_ns is None or self.due_ns > time_ns:
+        self._events.remove_due(time_ns)
+        if self._service_due_ns is None or self._service_due_ns > time_ns:
             return
         store = self._store.application
         context = self._context(b"", "", None)
         self._operations += 1
         self._due_is_stale = True
         store.begin()
+        self._events.begin(context)
         try:
             self._service.on_due(context)
         except (MemoryError, RecursionError):
             raise
         except _BUGS as bug:  # the same on every replica
             store.rollback()
+            self._events.end(is_kept=False)
             self.on_bug(bug)
             return
         store.commit()
+        self._operations += self._events.end(is_kept=True)
+
+    @property
+    def next_revision(self) -> int:
+        """Every later operation and event has at least this revision, and every earlier one a lower revision."""
+        return self._operations + 1
 
     def _context(self, client: bytes, client_name: str, grants: Grants | None) -> Context:
         """The context of the next operation."""
@@ -253,6 +273,7 @@ class ReplicatedState:
             is_full=self._is_full,
             version=self.versions.service,
             revision=self._operations + 1,
+            emit=self._events.emit,
         )
 
     def _apply_many(self, context: Context, operations: Sequence[bytes], start: int, budget: int) -> list[bytes] | None:
@@ -343,9 +364,18 @@ class ReplicatedState:
 
     def poll(self, operation: bytes, *, client: bytes, client_name: str) -> Poll:
         """As `query`, for a client that is willing to wait: see `StateMachine.poll`."""
+        return self._poll(self._service.poll, operation, client, client_name)
+
+    def poll_events(self, question: bytes, *, client: bytes, client_name: str) -> Poll:
+        """As `poll`, for a subscriber of the service's events."""
+        return self._poll(partial(self._events.poll, next_revision=self.next_revision), question, client, client_name)
+
+    def _poll(
+        self, ask: Callable[[ReadContext, bytes], Poll], operation: bytes, client: bytes, client_name: str
+    ) -> Poll:
         context = self._read_context(client, client_name)
         try:
-            answer, later = self._service.poll(context, operation)
+            answer, later = ask(context, operation)
             return Poll(_checked(answer), later)
         except OperationRefused as error:
             return Poll(encode_error(error.code, error.message))
@@ -428,7 +458,8 @@ class ReplicatedState:
         """See `StateMachine.nearly_full`; the first hundred."""
         self._store.application.work = 0
         try:
-            return list(islice(self._service.nearly_full(self._read_view), _NEARLY_FULL_MAX))
+            limits = chain(self._service.nearly_full(self._read_view), self._events.nearly_full(self.versions.service))
+            return list(islice(limits, _NEARLY_FULL_MAX))
         except _BUGS as bug:  # an operator's query changes nothing, so no replica has to stop
             self.on_bug(bug)
             return []
@@ -641,6 +672,7 @@ class ReplicatedState:
         space = snapshot.get(SystemRecord.SPACE_AT_REFUSAL.tree_key())
         policy = snapshot.get(SystemRecord.POLICY.tree_key())
         self._store.load(snapshot)
+        self._events.load()
         self._enforce(Policy.decode(policy) if policy else Policy())
         self._lost_revisions = range(*_RESTORED.unpack(restored)) if restored else range(0)
         self._space_at_refusal = None if space is None else int.from_bytes(space, signed=True)

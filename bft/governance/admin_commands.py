@@ -89,6 +89,8 @@ class AdminCommands:
         kind, operation = request.kind, request.operations[0]
         if kind is RequestKind.REVOKE:
             return self._revoke(operation, by, at)
+        if kind is RequestKind.REVISION:
+            return self._state.next_revision.to_bytes(8)
         if kind is RequestKind.POLICY:
             policy = self._state.policy
             record = (policy if by.is_administrator else policy.visible_to(by.name)).record

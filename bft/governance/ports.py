@@ -66,6 +66,11 @@ class GovernedState(Protocol):
         ...
 
     @property
+    def next_revision(self) -> int:
+        """Of the next operation or event."""
+        ...
+
+    @property
     def policy(self) -> Policy: ...
 
     def set_policy(self, policy: Policy) -> None:

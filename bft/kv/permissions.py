@@ -4,8 +4,7 @@ from typing import Final
 
 from bft.kv import operations as op
 from bft.kv.table import Table
-from bft.service import DENIED, Access, Grants, OperationRefused
-from bft.service.grants import ROOT
+from bft.service import DENIED, ROOT, Access, Grants, OperationRefused
 
 _Need = tuple[Access, bytes, bytes | None]
 _EVERYTHING: Final = (b"", None)

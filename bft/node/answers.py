@@ -193,10 +193,11 @@ class Answers:
             return b""
         return StateProof.of(self._cluster, stable, state, key, self._state.referred_key).encode()
 
-    def _poll(self, connection: Connection, operation: bytes) -> Poll:
+    def _poll(self, connection: Connection, watch: Watch) -> Poll:
         certificate = connection.certificate
         name = certificate.subject_identity.name
-        return self._state.poll(operation, client=certificate.public_key.raw, client_name=name)
+        poll = self._state.poll_events if watch.is_subscription else self._state.poll
+        return poll(watch.operation, client=certificate.public_key.raw, client_name=name)
 
 
 def _size(query: Query) -> int:

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import replace
+
 from bft.codec import Watch, WatchAnswer, encode_frame
 from bft.net.clients import ClientPort, name_at, tenant_at
 from bft.net.connection import Connection
@@ -29,13 +31,12 @@ SWEEP_S: Final = 0.25  # the interval of the search for expired watches
 _NEVER: Final = -1  # `asked_at` of a watch that was not asked yet
 _TOO_MANY: Final = encode_error("too_many_watches", "this replica holds as many watches as it can: end some, try later")
 
-Ask = Callable[[Connection, bytes], Poll]
+Ask = Callable[[Connection, Watch], Poll]
 
 
 @dataclass(slots=True)
 class _Waiting:
-    nonce: int
-    operation: bytes
+    watch: Watch  # with the operation of the next poll
     deadline: float  # of the event loop's clock
     asked_at: Seq  # the last executed batch at the latest poll
 
@@ -70,13 +71,13 @@ class Watches:
     def take(self, connection: Connection, watch: Watch, executed: Seq) -> None:
         """Answer the watch now, or keep the watch waiting."""
         self._forget(connection, watch.watch)
-        answer, later = self._ask(connection, watch.operation)
+        answer, later = self._ask(connection, watch)
         if later is None or watch.wait_ms == 0:
             self._answer(connection, watch.nonce, executed, answer)
         elif not connection.is_open:
             return
         elif self._make_capacity(connection, executed):
-            self._keep(connection, watch, later, executed)
+            self._keep(connection, replace(watch, operation=later), executed)
         else:
             self.refused += 1
             self._answer(connection, watch.nonce, executed, _TOO_MANY)
@@ -85,7 +86,7 @@ class Watches:
         """Keep the watch waiting until the state is readable again, as after a start."""
         self._forget(connection, watch.watch)
         if watch.wait_ms and connection.is_open and self._may_wait(connection) and len(self.waiting) < WATCHES_MAX:
-            self._keep(connection, watch, watch.operation, _NEVER)
+            self._keep(connection, watch, _NEVER)
             self.waiting.move_to_end((connection, watch.watch), last=False)
 
     def serve(self, executed: Seq) -> None:
@@ -123,11 +124,11 @@ class Watches:
         if self._sweep is not None:
             self._sweep.cancel()
 
-    def _keep(self, connection: Connection, watch: Watch, operation: bytes, asked_at: Seq) -> None:
-        """Let the watch wait; `serve` will ask `operation`."""
+    def _keep(self, connection: Connection, watch: Watch, asked_at: Seq) -> None:
+        """Let the watch wait; `serve` will poll the watch's operation."""
         wait_s = min(watch.wait_ms / 1000, WAIT_MAX_S)
         deadline = asyncio.get_running_loop().time() + wait_s
-        self.waiting[connection, watch.watch] = _Waiting(watch.nonce, operation, deadline, asked_at)
+        self.waiting[connection, watch.watch] = _Waiting(watch, deadline, asked_at)
         self._of_connection.setdefault(connection, set()).add(watch.watch)
         self._of_tenant.setdefault(tenant_at(connection), Counter())[name_at(connection)] += 1
         self._arm()
@@ -136,14 +137,14 @@ class Watches:
         connection, watch = key
         waiting = self.waiting[key]
         cpu_ns = time.thread_time_ns()
-        answer, later = self._ask(connection, waiting.operation)
+        answer, later = self._ask(connection, waiting.watch)
         took_ns = time.thread_time_ns() - cpu_ns
         self._shares.charge(tenant_at(connection), took_ns, now_ns=time.monotonic_ns(), asked=False)
         if later is None or is_last:
             self._forget(connection, watch)
-            self._answer(connection, waiting.nonce, executed, answer)
+            self._answer(connection, waiting.watch.nonce, executed, answer)
         else:
-            waiting.operation, waiting.asked_at = later, executed
+            waiting.watch, waiting.asked_at = replace(waiting.watch, operation=later), executed
             self.waiting.move_to_end(key)
 
     def _answer(self, connection: Connection, nonce: int, executed: Seq, result: bytes) -> None:
@@ -172,7 +173,7 @@ class Watches:
             return False
         name, _ = self._of_tenant[top_holder].most_common(1)[0]
         other, watch = next(key for key in self.waiting if name_at(key[0]) == name)
-        self._answer(other, self.waiting[other, watch].nonce, executed, _TOO_MANY)
+        self._answer(other, self.waiting[other, watch].watch.nonce, executed, _TOO_MANY)
         self._forget(other, watch)
         self.refused += 1
         return True

@@ -93,14 +93,20 @@ def _near_quota(observations: Sequence[Observation], *, weak: int) -> list[str]:
     for o in observations:
         quotas = o.get("quotas") or []
         said.update({(quota["scope"], quota["unit"]) for quota in quotas if 10 * quota["used"] > 9 * quota["limit"]})
-    return [
-        f"{of} has nearly all the leases that it may have: its programs should revoke those that they do not need"
-        if unit == "leases"
-        else f"the quota of {unit} under {of!r} is nearly used up: delete something there, or give it more with "
+    return [_near_limit(of, unit) for (of, unit), replicas in sorted(said.items()) if replicas >= weak]
+
+
+def _near_limit(of: str, unit: str) -> str:
+    if unit == "leases":
+        return (
+            f"{of} has nearly all the leases that it may have: its programs should revoke those that they do not need"
+        )
+    if unit == "bytes of events":
+        return f"{of} holds nearly all the events that it may: emit less, or change the service's `event_retention`"
+    return (
+        f"the quota of {unit} under {of!r} is nearly used up: delete something there, or give it more with "
         "`bft policy apply`"
-        for (of, unit), replicas in sorted(said.items())
-        if replicas >= weak
-    ]
+    )
 
 
 def _low_on_disk(observations: Sequence[Observation]) -> list[str]:

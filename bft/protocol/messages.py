@@ -53,8 +53,9 @@ class RequestKind(IntEnum):
     # Opens a session: operations = (X.509 certificate in DER,); session = 0; number = a fresh nonce, by convention the
     # client's clock in ns.  When the session table is full, only a recent registration evicts a session.
     REGISTER = 1
-    # Requests about governance (bft/governance) are sent in a session, and only the first operation is executed.
+    # The other requests (bft/governance) are sent in a session, and only the first operation is executed.
     REVOKE = 2  # a CA's list of revoked certificates in DER
+    REVISION = 3  # asks for the revision of the next operation or event, with which a subscription begins
     POLICY = 4  # asks for the policy
     PROPOSAL = 8  # a member's proposal, approval or query; see pending_commands.py
     AUDIT = 9  # the number of a line of the audit trail, 8 bytes: asks for the following lines

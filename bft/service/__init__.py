@@ -2,7 +2,8 @@
 
 from bft.protocol.parameters import CLOCK_ERROR_NS
 from bft.service.errors import OperationRefused
-from bft.service.grants import DENIED, Access, Grants
+from bft.service.events import EventRetention, ServiceEvent
+from bft.service.grants import DENIED, ROOT, Access, Grants
 from bft.service.state_machine import (
     OPERATION_WORK_MAX,
     Context,
@@ -18,14 +19,17 @@ __all__ = [
     "CLOCK_ERROR_NS",
     "DENIED",
     "OPERATION_WORK_MAX",
+    "ROOT",
     "Access",
     "Context",
+    "EventRetention",
     "Grants",
     "OperationRefused",
     "Poll",
     "ReadContext",
     "ReadStore",
     "ReadWriteStore",
+    "ServiceEvent",
     "StateMachine",
     "tenant_of",
 ]

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Protocol
 from msgspec import Struct
 
 from bft.service.errors import OperationRefused
+from bft.service.events import Emit, EventRetention
 from bft.service.grants import Grants
 from bft_crypto.names import tenant_of
 
@@ -114,7 +115,8 @@ class Context(ReadContext, frozen=True, kw_only=True):
     """Everything that an ordered operation may depend on besides the operation's bytes.  Valid during `apply` only."""
 
     store: ReadWriteStore
-    revision: int  # number of this operation in the agreed order, from 1, never reused
+    revision: int  # of this operation and its first event: from 1, ascending in the agreed order, never reused
+    emit: Emit  # `emit(topic, data)`: an event for subscribers, which is rolled back with the operation
     grants_of: Callable[[str], Grants | None]  # as `grants`, of any certified name: `on_due` has no client
 
 
@@ -161,6 +163,7 @@ class StateMachine(ABC):
         Returns none by default; then `apply` executes the operation at `start`.  The results must be the same as if
         `apply` executed the operations in turn, with revisions from `ctx.revision` on.  If the call raises, `apply`
         executes the request's remaining operations.  The root depends on which operations are executed together.
+        `ctx.emit` raises here.
         """
         return []
 
@@ -176,7 +179,10 @@ class StateMachine(ABC):
         """
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
-        """Answer a read that is not ordered; nothing can be written."""
+        """Answer a read that is not ordered; nothing can be written.
+
+        A client whose replicas do not agree in time has the read ordered, so `apply` has to answer the operation too.
+        """
         raise OperationRefused(NO_QUERIES, "this service answers no queries")
 
     def poll(self, ctx: ReadContext, operation: bytes) -> Poll:
@@ -187,6 +193,18 @@ class StateMachine(ABC):
         that this call has looked at.
         """
         return Poll(self.query(ctx, operation))
+
+    def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
+        """Whether the client may see all events whose topic begins with `topic_prefix`, which may be any bytes.
+
+        By default every client may while access control is disabled, and no client otherwise.  Replicas ask again
+        before each answer, so a subscription ends when the right does.
+        """
+        return ctx.grants is None
+
+    def event_retention(self, version: int) -> EventRetention:
+        """The retention of the events that are emitted under this `version` of the service's rules."""
+        return EventRetention()
 
     def nearly_full(self, store: ReadStore) -> Iterable[tuple[str, str, int, int]]:
         """For operators: the service's own limits that are half used up.

@@ -1,4 +1,4 @@
-"""The replicated working state: application keys, system keys, their Merkle root, and the snapshots that are kept."""
+"""The replicated working state: application keys, events, system keys, their Merkle root, and the kept snapshots."""
 
 import sys
 from copy import copy
@@ -15,6 +15,7 @@ from bft.state.snapshot import Snapshot
 from bft.state.working_tree import WorkingTree
 
 _APPLICATION_PREFIX: Final = b"a"
+_EVENT_PREFIX: Final = b"e"
 _SYSTEM_PREFIX: Final = b"s"
 # A changed node waits as long as it can, because the node may change again.  But the checkpoint must not stall the
 # clients, so only as many nodes wait as the remaining batches can hash at this rate.
@@ -32,13 +33,13 @@ def system_key(key: bytes) -> bytes:
 
 
 class Store:
-    """Two key spaces in one Merkle tree.
+    """Three key spaces in one Merkle tree.
 
     A service gets `application` alone, and that key space puts a prefix before every key.  So no key that a service or
-    a client chooses reaches a record of the framework in `system`.
+    a client chooses reaches a record of the framework in `system`, or an event in `events`.
 
-    The tree gets the service's writes after each operation, and the system records at agreed points.  So the root
-    does not depend on the order of the writes within an operation, or on when the framework writes a record.
+    The tree gets the service's writes and events after each operation, and the system records at agreed points.  So the
+    root does not depend on the order of the writes within an operation, or on when the framework writes a record.
 
     The snapshots `latest`, `pinned` and `saved` stay readable.  Any other snapshot may lose blocks at any time.
     """
@@ -52,12 +53,14 @@ class Store:
         self._garbage: Final = GarbageCollector(self.blocks)
         self._tree = WorkingTree(self.blocks, None, self._garbage.on_drop)
         self.application = KeySpace(_APPLICATION_PREFIX, self._tree, work_max=OPERATION_WORK_MAX, uncounted=uncounted)
+        self.events = KeySpace(_EVENT_PREFIX, self._tree, work_max=sys.maxsize)
         self.system = KeySpace(_SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)
 
     def scratch(self) -> Self:
-        """A copy for a dry run, of which only the two key spaces may be used."""
+        """A copy for a dry run, of which only the key spaces may be used."""
         scratch = copy(self)
         scratch.application = self.application.scratch()
+        scratch.events = self.events.scratch()
         scratch.system = KeySpace(_SYSTEM_PREFIX, self._tree, work_max=sys.maxsize)  # never committed
         return scratch
 
@@ -91,7 +94,7 @@ class Store:
 
     def load(self, snapshot: Snapshot) -> None:
         """Replace everything by `snapshot`; ValueError, and nothing changed, if a key has no space."""
-        spaces = (self.application, self.system)
+        spaces = (self.application, self.events, self.system)
         if sum([space.count_in(snapshot) for space in spaces]) != snapshot.usage().keys:
             raise ValueError("a key belongs to no key space")
         self.latest = snapshot

@@ -20,6 +20,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.messagepack import pack_strict, unpack
 from bft.service import StateMachine
 from bft.service.loader import load_service, parts_of
+from bft.state.store import application_key
 from bft.testing.harness import grant
 
 _CLIENTS = 3  # the clients send the operations in turn
@@ -120,8 +121,9 @@ def _difference(
     mine, theirs = dict(state), dict(other_state)
     for key in sorted(mine.keys() | theirs.keys()):
         if mine.get(key) != theirs.get(key):
+            what = f"key {_short(key[1:])}" if key.startswith(application_key(b"")) else "an event"
             return (
-                f"{where} leaves key {_short(key[1:])} as {_short(mine.get(key))} with {first.name} and as "
+                f"{where} leaves {what} as {_short(mine.get(key))} with {first.name} and as "
                 f"{_short(theirs.get(key))} with {second.name}"
             )
     return f"{where} gave another result or state with {second.name} than with {first.name}, and not when repeated"

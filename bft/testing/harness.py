@@ -7,11 +7,12 @@ from typing import Final
 from bft import errors
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy, Rule
-from bft.service import OperationRefused, StateMachine
-from bft.service.grants import ROOT
+from bft.service import ROOT, OperationRefused, ServiceEvent, StateMachine
+from bft.service.events import Subscription, decode_answer
 from bft.service.results import Ok, decode_result
 
 SECOND: Final = 10**9
+_IDLE_BATCH_GAP_NS: Final = SECOND // 40  # as in an idle cluster
 
 
 class ServiceHarness:
@@ -20,7 +21,7 @@ class ServiceHarness:
     >>> from bft.kv import KeyValue, decode_get, encode_get, encode_put
     >>> harness = ServiceHarness(KeyValue())
     >>> revision = harness.call(encode_put(b"lease", b"alice", 5))
-    >>> harness.time_ns += 7 * SECOND
+    >>> harness.wait(7)
     >>> decode_get(harness.call(encode_get(b"lease"))) is None
     True
     """
@@ -30,7 +31,7 @@ class ServiceHarness:
         self._bugs: Final[list[BaseException]] = []  # the service's exceptions, which no client sees
         self._state.on_bug = self._bugs.append
         self._seq = 0
-        self.time_ns = 1_800_000_000 * SECOND  # the agreed time; increase the value to let time pass
+        self.time_ns = 1_800_000_000 * SECOND  # the agreed time; an increase shows with the next call, see also `wait`
 
     @property
     def version(self) -> int:
@@ -57,11 +58,35 @@ class ServiceHarness:
         """The answer to a read that is not ordered.  Raises as `call` does."""
         return self._result(self._state.query(operation, client=_key(client), client_name=client))
 
+    def subscribe(self, topic_prefix: bytes = b"", *, since: int = 1, client: str = "alice") -> list[ServiceEvent]:
+        """The events so far that `Client.subscribe` gives this client.  Raises as `call` does, and `bft.Compacted`."""
+        events: list[ServiceEvent] = []
+        asked = Subscription(since, since, topic_prefix)
+        while True:
+            poll = self._state.poll_events(asked.encode(), client=_key(client), client_name=client)
+            page = decode_answer(self._result(poll.answer))
+            if isinstance(page, int):
+                raise errors.Compacted(page)
+            if poll.later is not None:
+                return events
+            events += page.events
+            asked = asked._replace(since=page.next)
+
+    def wait(self, seconds: float) -> None:
+        """Let time pass as in an idle cluster: `on_due` is called whenever something is due.  Raises as `call` does."""
+        until_ns = self.time_ns + round(seconds * SECOND)
+        while self.time_ns < until_ns:
+            due_ns = self._state.due_ns
+            self._seq += 1
+            self.time_ns = min(until_ns, until_ns if due_ns is None else max(due_ns, self.time_ns + _IDLE_BATCH_GAP_NS))
+            self._state.pass_time(seq=self._seq, time_ns=self.time_ns)
+            self._raise_bug()
+
     def grant(self, client: str, role: str) -> None:
         """Give a client a role, and enable access control."""
         grant(self._state, client, role)
 
-    def _result(self, encoded: bytes) -> bytes:
+    def _raise_bug(self) -> None:
         if self._bugs:  # also in `on_due`, before an operation that succeeded
             bug = self._bugs[0]
             self._bugs.clear()
@@ -69,6 +94,9 @@ class ServiceHarness:
             if isinstance(bug, errors.ApplicationError):
                 text = "bft.ApplicationError is what clients get: to refuse, raise bft.service.OperationRefused"
             raise OperationRefused("internal", text) from bug
+
+    def _result(self, encoded: bytes) -> bytes:
+        self._raise_bug()
         result = decode_result(encoded)
         if isinstance(result, Ok):
             return result.value

@@ -18,7 +18,7 @@ A participant commits or aborts only with a *receipt*: f+1 replicas of the home 
 coordinator cannot make a participant deviate from the decision.
 
 The example trusts the coordinator with the promises and the accounts.  A real service must also check the owner of an
-account, as `bank.py` does, and the home cluster must see a receipt of the other side's promise before committing.
+account, as `ledger.py` does, and the home cluster must see a receipt of the other side's promise before committing.
 """
 
 import asyncio

@@ -133,3 +133,7 @@ class ByzantineState(ReplicatedState):
     def poll(self, operation: bytes, *, client: bytes, client_name: str) -> Poll:
         answer, later = super().poll(operation, client=client, client_name=client_name)
         return Poll(self._behaviour.answer(operation, answer), later)
+
+    def poll_events(self, question: bytes, *, client: bytes, client_name: str) -> Poll:
+        answer, later = super().poll_events(question, client=client, client_name=client_name)
+        return Poll(self._behaviour.answer(question, answer), later)

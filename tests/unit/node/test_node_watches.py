@@ -41,7 +41,8 @@ class World:
         answer = decode_body(MessageType.WATCH_ANSWER, frame[6:], Limits.of(Parameters(n=4))).unverified
         self.sent.append((to, answer))
 
-    def ask(self, to: Any, operation: bytes) -> Poll:
+    def ask(self, to: Any, watch: Watch) -> Poll:
+        operation = watch.operation
         self.asked.append(operation)
         return Poll(b"\0" + operation, None if operation in self.news else operation)
 

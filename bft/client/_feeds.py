@@ -1,0 +1,73 @@
+"""The two things that a client can follow: the changes of a range of keys, and the events of a service."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from typing import ClassVar, NamedTuple, Protocol, TypeVar
+
+from bft import kv
+from bft.client._event_merger import Revised
+from bft.service.events import ServiceEvent, Subscription, decode_answer
+
+T_co = TypeVar("T_co", bound=Revised, covariant=True)
+
+
+class Change(NamedTuple):
+    """All events of one revision, applied atomically. To resume after the change, watch since ``revision + 1``."""
+
+    revision: int
+    events: tuple[kv.Event, ...]
+
+
+class Feed(Protocol[T_co]):
+    """Items in the order of their revisions, at most one item for each revision."""
+
+    is_subscription: ClassVar[bool]  # see `bft.codec.Watch`
+
+    def question(self, since: int) -> bytes:
+        """The operation that asks a replica for the items from revision `since` on."""
+        ...
+
+    def decode(self, answer: bytes) -> tuple[Sequence[T_co], int] | int:
+        """The items and the revision before which the items are complete; or the first revision that is still kept.
+
+        Raises ValueError.
+        """
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class KeyFeed:
+    """The changes of start <= key < end in the key-value service."""
+
+    is_subscription: ClassVar[bool] = False
+    start: bytes
+    end: bytes | None
+    previous: bool
+
+    def question(self, since: int) -> bytes:
+        return kv.encode_events(since, self.start, self.end, previous=self.previous)
+
+    def decode(self, answer: bytes) -> tuple[Sequence[Change], int] | int:
+        page = kv.decode_events(answer)
+        return page if isinstance(page, int) else (changes_of(page.events), page.next)
+
+
+def changes_of(events: Sequence[kv.Event]) -> list[Change]:
+    """Group the events by revision."""
+    return [Change(revision, tuple(group)) for revision, group in groupby(events, key=lambda event: event.revision)]
+
+
+@dataclass(frozen=True, slots=True)
+class TopicFeed:
+    """The events of a service whose topic begins with a prefix, for a subscription that begins with `first`."""
+
+    is_subscription: ClassVar[bool] = True
+    topic_prefix: bytes
+    first: int
+
+    def question(self, since: int) -> bytes:
+        return Subscription(self.first, since, self.topic_prefix).encode()
+
+    def decode(self, answer: bytes) -> tuple[Sequence[ServiceEvent], int] | int:
+        return decode_answer(answer)

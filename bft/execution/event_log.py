@@ -1,0 +1,168 @@
+"""The events that the service has emitted, in the replicated state.
+
+Time alone removes an event, so no tenant shortens the retention of another tenant's events.  A tenant that holds too
+much is refused instead, which bounds the log on the disk.
+
+Each event has a revision of its own: an operation that emits three events uses up three revisions.  So a subscriber can
+resume after any event.
+"""
+
+import struct
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
+
+from bft.messagepack import pack_strict, typed_reader
+from bft.service import DENIED, Context, OperationRefused, Poll, ReadContext, StateMachine
+from bft.service.events import DATA_BYTES_MAX, TOPIC_BYTES_MAX, EventPage, ServiceEvent, Subscription, encode_answer
+from bft.service.grants import shown
+from bft.state.keyspace import KeySpace
+
+# --- the keys; a key never holds a topic, because a proof of absence shows the neighbouring keys
+_FLOOR: Final = b"f"  # the revision after the last event that was removed
+_EVENT: Final = b"l"  # and the revision: when the event goes, tenant, topic, data
+_EVENTS_END: Final = b"m"
+_HELD: Final = b"t"  # and a tenant: the bytes that the tenant's events count as
+_NUMBER: Final = struct.Struct(">Q")
+
+_TENANT_BYTES_MAX: Final = 256
+_OVERHEAD_BYTES: Final = 512  # that an event counts in addition to its record, as a key of the store does
+_EVENT_WORK: Final = 8192  # to write the event and the tenant's sum, and to remove the event later; bytes add to that
+_SLACK_NS: Final = 5 * 10**9  # events go in groups, so that an idle cluster does not order a batch for each event
+_STEP_BYTES: Final = 256 << 10  # as events count: so much is read for one answer, or removed in one batch
+
+_read_record: Final = typed_reader(tuple[int, str, bytes, bytes])
+
+
+class EventLog:
+    """The events in a key space that the service cannot reach.  An operation's events wait here until `end`."""
+
+    def __init__(self, service: StateMachine, keys: KeySpace) -> None:
+        self._service: Final = service
+        self._keys: Final = keys
+        self._context: Context | None = None  # of the operation that may emit
+        self._pending: list[bytes] = []
+        self._held: dict[str, int] = {}  # with the pending events, by the tenants of those events
+        self.due_ns: int | None = None  # when `remove_due` has something to do
+
+    def load(self) -> None:
+        """Continue with the events that the key space has now."""
+        oldest = next(self._keys.range(_EVENT, _EVENTS_END), None)
+        self.due_ns = None if oldest is None else _read_record(oldest[1])[0] + _SLACK_NS
+
+    # --- emitting
+
+    def begin(self, context: Context) -> None:
+        """Let the operation with this context emit."""
+        self._context = context
+
+    def emit(self, topic: bytes, data: bytes, *, tenant: str | None = None) -> None:
+        """See `bft.service.events.Emit`."""
+        context = self._context
+        if context is None:
+            raise RuntimeError("events are emitted during `apply` and `on_due` only")
+        tenant = context.tenant if tenant is None else tenant
+        if type(topic) is not bytes or type(data) is not bytes or type(tenant) is not str:
+            raise TypeError("an event's topic and data are bytes, and its tenant is a str")
+        if len(topic) > TOPIC_BYTES_MAX or len(data) > DATA_BYTES_MAX or len(tenant.encode()) > _TENANT_BYTES_MAX:
+            text = f"a topic or tenant has at most {TOPIC_BYTES_MAX} bytes, and data at most {DATA_BYTES_MAX}"
+            raise OperationRefused("bad_event", text)
+        context.store.charge(_EVENT_WORK + len(topic) + len(data))
+        seconds, bytes_max = self._service.event_retention(context.version)
+        if type(seconds) is not int or seconds <= 0:
+            raise ValueError("events stay for a whole number of seconds above 0")
+        record = pack_strict([context.time_ns + seconds * 10**9, tenant, topic, data])
+        held = (self._held.get(tenant) or self._held_by(tenant)) + _size(record)
+        if held > bytes_max:
+            text = f"{tenant or 'the service'} may hold {bytes_max} bytes of events, which stay {seconds} s: try later"
+            raise OperationRefused("events_full", text)
+        self._held[tenant] = held
+        self._pending.append(record)
+
+    def end(self, *, is_kept: bool) -> int:
+        """Store or forget the operation's events; return how many revisions they use up after the operation's own."""
+        context, self._context = self._context, None
+        if not self._pending:
+            return 0
+        records, held, self._pending, self._held = self._pending, self._held, [], {}
+        if context is None or not is_kept:
+            return 0
+        for revision, record in enumerate(records, context.revision):
+            self._keys.set(_EVENT + _NUMBER.pack(revision), record)
+        for tenant, size in held.items():
+            self._set_held(tenant, size)
+        self._keys.commit()
+        if self.due_ns is None:
+            self.due_ns = _read_record(records[0])[0] + _SLACK_NS
+        return len(records) - 1
+
+    # --- retention
+
+    def remove_due(self, time_ns: int) -> None:
+        """Remove some of the events whose time is over, the oldest first."""
+        if self.due_ns is None or self.due_ns > time_ns:
+            return
+        released: Counter[str] = Counter()
+        for revision, record in list(self._step(0)):
+            until_ns, tenant, _, _ = _read_record(record)
+            if until_ns > time_ns:
+                break
+            released[tenant] += _size(record)
+            self._keys.set(_EVENT + _NUMBER.pack(revision), None)
+            self._keys.set(_FLOOR, _NUMBER.pack(revision + 1))
+        for tenant, size in released.items():
+            self._set_held(tenant, self._held_by(tenant) - size)
+        self._keys.commit()
+        self.load()
+
+    def nearly_full(self, version: int) -> Iterator[tuple[str, str, int, int]]:
+        """As `StateMachine.nearly_full`: the tenants that hold more than half of the allowed bytes."""
+        bytes_max = self._service.event_retention(version).tenant_bytes_max
+        for key, value in self._keys.range(_HELD):
+            if 2 * (held := int.from_bytes(value)) > bytes_max:
+                yield key[len(_HELD) :].decode() or "the service", "bytes of events", held, bytes_max
+
+    def _held_by(self, tenant: str) -> int:
+        return int.from_bytes(self._keys.get(_HELD + tenant.encode()) or b"")
+
+    def _set_held(self, tenant: str, size: int) -> None:
+        self._keys.set(_HELD + tenant.encode(), _NUMBER.pack(size) if size else None)
+
+    # --- subscribers
+
+    def poll(self, context: ReadContext, question: bytes, *, next_revision: int) -> Poll:
+        """Answer an encoded `Subscription`, as `StateMachine.poll` answers an operation.  Raises OperationRefused."""
+        asked = Subscription.decode(question)
+        if self._service.may_subscribe(context, asked.topic_prefix) is not True:
+            topics = f"the topics that begin with {shown(asked.topic_prefix)}" if asked.topic_prefix else "all topics"
+            raise OperationRefused(DENIED, f"the service does not let {context.client_name} subscribe to {topics}")
+        floor, lost = int.from_bytes(self._keys.get(_FLOOR) or b""), context.lost_revisions
+        if lost.start < asked.first < lost.stop:  # the subscriber may have handled events that the restore undid
+            return Poll(encode_answer(max(floor, lost.stop)))
+        if asked.since < floor:
+            return Poll(encode_answer(floor))
+        events: list[ServiceEvent] = []
+        size, following = 0, max(asked.since, next_revision)
+        for revision, record in self._step(asked.since):
+            _, _, topic, data = _read_record(record)
+            if topic.startswith(asked.topic_prefix):
+                events.append(ServiceEvent(revision, topic, data))
+            size += _size(record)
+            if size >= _STEP_BYTES:
+                following = revision + 1
+        is_idle = not events and following >= next_revision
+        later = asked._replace(since=following).encode() if is_idle else None
+        return Poll(encode_answer(EventPage(tuple(events), following)), later)
+
+    def _step(self, since: int) -> Iterator[tuple[int, bytes]]:
+        """Yield revision and record of the events from `since` on, until the events count as `_STEP_BYTES`."""
+        size = 0
+        for key, record in self._keys.range(_EVENT + _NUMBER.pack(since), _EVENTS_END):
+            yield int.from_bytes(key[len(_EVENT) :]), record
+            size += _size(record)
+            if size >= _STEP_BYTES:
+                return
+
+
+def _size(record: bytes) -> int:
+    return len(record) + _OVERHEAD_BYTES

@@ -1,0 +1,78 @@
+"""Subscriptions of the SDK and of the command line against real nodes."""
+
+import asyncio
+from contextlib import AsyncExitStack, aclosing
+from typing import Any
+
+import pytest
+
+import bft
+from bft.cli import main
+from bft.client import _watch
+from bft.execution.replicated_state import ReplicatedState
+from bft.service import Poll, ServiceEvent
+from bft.service.events import EventPage, Subscription, encode_answer
+from bft.service.results import encode_ok
+from tests.integration.fake_replicas import until
+from tests.integration.harness import make_cluster, replica_config, running, running_cluster
+from tests.integration.test_sdk_nodes import client_of, cluster_on_a_thread
+
+SERVICE = "tests.emitter:Emitter"
+
+
+class Liar(ReplicatedState):
+    """Invents an event for the topic `invents`, hides all events of `hides`, and calls any other subscriber late."""
+
+    def poll_events(self, question: bytes, *, client: bytes, client_name: str) -> Poll:
+        _, since, topic = Subscription.decode(question)
+        lies = {
+            b"invents": EventPage((ServiceEvent(since, topic, b"lie"),), since + 1),
+            b"hides": EventPage((), 1 << 60),
+        }
+        return Poll(encode_ok(encode_answer(lies.get(topic, 1 << 60))))
+
+
+async def test_a_lying_replica_invents_no_event_hides_none_and_ends_no_subscription(tmp_path):
+    make_cluster(tmp_path, durability="memory", service=SERVICE)
+    async with AsyncExitStack() as stack:
+        for replica in range(4):
+            parts: dict[str, Any] = {"make_state": Liar} if replica == 0 else {}
+            await stack.enter_async_context(running(replica_config(tmp_path, replica), **parts))
+        client = await stack.enter_async_context(client_of(tmp_path))
+        for topic in (b"invents", b"hides", b"late"):
+            async with aclosing(client.subscribe(topic, since=1)) as events:
+                for data in (b"1", b"2"):
+                    event = asyncio.ensure_future(anext(events))
+                    emitted = await client.call(b"emit %s=%s" % (topic, data))
+                    assert await event == (int(emitted.value), topic, data)
+
+
+async def test_a_subscription_begins_now_and_a_late_one_pages_past_other_topics_without_a_pause(tmp_path, monkeypatch):
+    monkeypatch.setattr(_watch, "POLL_PAUSE_S", 1000)
+    monkeypatch.setattr(_watch, "OVERDUE_S", 2000)
+    make_cluster(tmp_path, durability="memory", service=SERVICE)
+    async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
+        await client.call(b"emit" + b" other" * 600 + b" a=before")
+        async with aclosing(client.subscribe(b"a")) as events:
+            event = asyncio.ensure_future(anext(events))
+            await until(lambda: all(len(node.answers.watches) == 1 for node in nodes))
+            await client.call(b"emit other a=after")
+            assert (await event).data == b"after"
+        async with aclosing(client.subscribe(b"a", since=1)) as events:
+            assert (await anext(events)).data == b"before"
+        with pytest.raises(ValueError, match="at most 256 bytes"):
+            await anext(client.subscribe(bytes(257)))
+
+
+def test_the_commands_query_a_service_and_print_its_events(tmp_path, capsys):
+    make_cluster(tmp_path, durability="memory", service=SERVICE)
+    where = ["--cluster", str(tmp_path), "--as", "test"]
+    with cluster_on_a_thread(tmp_path):
+        with bft.sync.connect(tmp_path, identity="test") as client:
+            client.call(b"emit a=1 b=2 a=\x1b")
+        capsys.readouterr()
+        assert main.run(["subscribe", "a", "--since", "1", "--count", "2", *where]) == 0
+        assert main.run(["subscribe", "--since", "2", "--count", "1", "--json", *where]) == 0
+        assert main.run(["query", "this", *where]) == 0
+    lines = ["1\ta\t1", "3\ta\t\\x1b", '{"revision": 2, "topic": "b", "data": "2"}', "read this"]
+    assert capsys.readouterr().out.splitlines() == lines

@@ -23,7 +23,7 @@ PIP := $(PY) -m pip --quiet --disable-pip-version-check --no-input
 READY := .venv/.ready
 LOCK := deploy/requirements-dev.lock
 
-.PHONY: help setup demo test test-install check format sim crash soak kubernetes attacks mutants mutants-sim track-record twins bench lock clean
+.PHONY: help setup demo test test-install check format sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -72,6 +72,9 @@ mutants: $(READY) ## Weaken the protocol in known ways; the tests must catch eac
 
 twins: $(READY) ## Run one replica twice, with the twins partitioned for DEPTH=2 rounds, in BUDGET=300 ways
 	@$(PY) -m bft.sim.run_twins --depth $(DEPTH) --budget $(BUDGET)
+
+spec: $(READY) ## Check the TLA+ specification, and the simulator's runs against it; needs Java and TLA2TOOLS=/path/to/tla2tools.jar
+	@$(PY) -m tests.spec.run $(ARGS)
 
 mutants-sim: $(READY) ## Count how many of BUDGET=300 seeds the simulator needs to find each weakness
 	@$(PY) -m tests.mutants.seeds --seeds $(BUDGET)

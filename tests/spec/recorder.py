@@ -1,0 +1,234 @@
+"""A run of the simulator as steps of the specification: `python -m tests.spec.recorder SEED` prints them as JSON.
+
+A record is a step when the record becomes durable.  A vote that leaves before that is the step `VoteLate`.  The
+recorder takes the place of the simulator's checker and judges nothing, so only TLC can refuse a run.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections import defaultdict
+from dataclasses import asdict, dataclass, replace
+from typing import Any
+from unittest.mock import patch
+
+from bft.client.protocol.collector import AcceptedOutcome
+from bft.core import effects
+from bft.core.events import Event
+from bft.protocol.messages import (
+    NULL_DIGEST,
+    Authenticated,
+    Batch,
+    Checkpoint,
+    Commit,
+    Digest,
+    EarlyReply,
+    NewView,
+    PeerMessage,
+    Prepare,
+    PreparedCertificate,
+    PrePrepare,
+    Proposal,
+    Refusal,
+    ReplicaId,
+    Reply,
+    ReplyStatus,
+    Request,
+    Seq,
+    View,
+    ViewChange,
+)
+from bft.sim.accountability import AccountabilityChecker
+from bft.sim.hosts import Host
+from bft.sim.network import Address
+from bft.sim.options import Family, SimOptions
+from bft.sim.scheduler import SECOND
+from bft.sim.simulation import Simulation
+from tests.spec.tlc import tla_set
+
+_LEFT_OUT = (Family.LOST_DISK, Family.ROLLBACK, Family.RECONFIGURATION, Family.BYZANTINE_CLIENT)
+_SHORTER = 4  # a run has this many times fewer requests than in `bft sim`
+_HEALED_NS = 10 * SECOND
+
+
+@dataclass(frozen=True, slots=True)
+class Recording:
+    constants: str  # of the module Consensus
+    steps: list[str]  # as the module Trace takes them
+
+
+class Recorder(AccountabilityChecker):
+    """Collects the steps of the correct replicas and clients."""
+
+    def __init__(self, *world: Any) -> None:
+        super().__init__(*world)
+        self.steps: list[str] = []
+        self.views: set[View] = {0}
+        self.batches: dict[Seq, dict[Digest, int]] = defaultdict(lambda: {NULL_DIGEST: 0})  # numbered as they come
+        self._holders: dict[tuple[Seq, Digest], set[int]] = defaultdict(set)  # of a request: the batches with it
+        self._held: dict[tuple[ReplicaId, Seq, Digest], Digest] = {}  # of a request: the batch accepted last
+        self._foretold: dict[tuple[ReplicaId, EarlyReply], str] = {}
+        self._written: set[object] = set()  # statements on disk
+        self._unsynced: dict[ReplicaId, set[object]] = defaultdict(set)  # votes that are sent, and not on disk
+        self._known: set[str] = set()
+
+    def step(self, action: str, *arguments: object) -> None:
+        self.steps.append("<<" + ", ".join([f'"{action}"', *map(str, arguments)]) + ">>")
+
+    def _step_once(self, action: str, *arguments: object) -> None:
+        """For a step that stays allowed once it is allowed."""
+        self.step(action, *arguments)
+        if self.steps[-1] in self._known:
+            self.steps.pop()
+        else:
+            self._known.add(self.steps[-1])
+
+    # --- values
+
+    def _batch(self, seq: Seq, digest: Digest) -> int:
+        return self.batches[seq].setdefault(digest, len(self.batches[seq]))
+
+    def _place_at(self, view: View, seq: Seq, digest: Digest) -> str:
+        self.views.add(view)
+        return f"Place({view}, {seq}, {self._batch(seq, digest)})"
+
+    def _place(self, of: PrePrepare | Prepare | Commit | PreparedCertificate) -> str:
+        return self._place_at(of.view, of.seq, of.digest)
+
+    def _view_change(self, vote: ViewChange) -> str:
+        certificates = tla_set(map(self._place, vote.prepared))
+        return f"ViewChange({vote.replica}, {vote.view}, {vote.stable.seq}, {certificates})"
+
+    # --- which batch a result is of
+
+    def on_step(self, host: Host, event: Event, done: list[effects.Effect]) -> None:
+        host.state.applied.clear()
+        for effect in done if host.correct else ():
+            match effect:
+                case effects.Persist(effects.Accepted(proposal, _)):
+                    self._hold(host.id, proposal.header.message.seq, proposal.batch)
+                case effects.Executed(seq, _, batch):
+                    self._hold(host.id, seq, batch)
+                case effects.SendReply(_, EarlyReply(view, outcome) as reply):
+                    digest = self._held[host.id, outcome.seq, outcome.request_digest]
+                    self._foretold[host.id, reply] = self._place_at(view, outcome.seq, digest)
+
+    def _hold(self, replica: ReplicaId, seq: Seq, batch: Batch) -> None:
+        for request in batch.requests:
+            self._held[replica, seq, request.digest] = batch.digest
+            self._holders[seq, request.digest].add(self._batch(seq, batch.digest))
+
+    def on_early_reply(self, host: Host, reply: EarlyReply) -> None:
+        if host.correct:
+            self._step_once("ReplyEarly", host.id, self._foretold[host.id, reply])
+
+    def on_accepted(self, request: Request, accepted: AcceptedOutcome) -> None:
+        outcome = accepted.outcome
+        if outcome.status is ReplyStatus.EXECUTED:
+            batches = tla_set(sorted(self._holders[outcome.seq, outcome.request_digest]))
+            self._step_once("Accept" if accepted.replies else "AcceptEarly", outcome.seq, batches)
+
+    # --- the WAL
+
+    def on_durable(self, host: Host, records: list[effects.Record]) -> None:
+        for record in records if host.correct else ():
+            self._on_record(host.id, record)
+
+    def _on_record(self, me: ReplicaId, record: effects.Record) -> None:
+        match record:
+            case effects.Accepted(proposal, prepare):
+                self._on_vote_written(me, (prepare or proposal.header).message)
+            case effects.Prepared(_, commit):
+                self._written.add(commit.message)
+                self.step("Commit", me, self._place(commit.message))
+            case effects.Committed(commits):
+                vote = commits[0].message
+                self._step_once("Execute", vote.seq, self._batch(vote.seq, vote.digest))
+            case effects.Fetched(certified):
+                self._step_once("Execute", certified.seq, self._batch(certified.seq, certified.batch.digest))
+            case effects.CheckpointTaken(vote):
+                self._written.add(vote.message)
+                self.step("Checkpoint", me, vote.message.seq)
+            case effects.Stable(certificate):
+                self.step("Truncate", me, certificate.seq)
+            case effects.LeftView(vote):
+                self._written.add(vote.message)
+                self.step("Leave", me, self._view_change(vote.message))
+            case effects.EnteredView(new_view):
+                self._on_entered(me, new_view.message)
+            case effects.Stopped(view, not_voted):
+                self.step("Stop", me, view, tla_set(sorted(not_voted)))
+            case effects.SigningResumed():
+                self.step("Resume", me)
+
+    def _on_vote_written(self, me: ReplicaId, vote: PrePrepare | Prepare) -> None:
+        if vote.replica != me or vote in self._written:  # an abstention, or the body of an own re-proposal
+            return
+        self._written.add(vote)
+        self.step("Sync" if vote in self._unsynced[me] else "Vote", me, self._place(vote))
+        self._unsynced[me].discard(vote)
+
+    def _on_entered(self, me: ReplicaId, new_view: NewView) -> None:
+        headers = [header.message for header in new_view.pre_prepares]
+        if new_view.replica == me:
+            self._written.update([new_view, *headers])
+        view_changes = tla_set(self._view_change(vote.message) for vote in new_view.view_changes)
+        self.step("Enter", me, new_view.view, view_changes, tla_set(map(self._place, headers)))
+
+    def on_crash(self, host: Host) -> None:
+        if host.correct:
+            self._unsynced[host.id].clear()
+            self.step("Restart", host.id)
+
+    # --- the network
+
+    def on_sent(self, host: Host, message: PeerMessage) -> None:
+        signed = message.header if isinstance(message, Proposal) else message
+        statement = signed.message if isinstance(signed, Authenticated) else None
+        if not host.correct or not isinstance(
+            statement, PrePrepare | Prepare | Commit | Checkpoint | ViewChange | NewView
+        ):
+            return
+        if statement.replica != host.id or statement in self._written or statement in self._unsynced[host.id]:
+            return
+        if isinstance(statement, PrePrepare | Prepare):
+            self._unsynced[host.id].add(statement)
+            self.step("VoteLate", host.id, self._place(statement))
+        else:
+            self.step("SendUnwritten", host.id, f'"{type(statement).__name__}"')
+
+
+class _RecordedSimulation(Simulation):
+    checker: Recorder
+
+    def to_client(self, source: Address, client: bytes, reply: Reply | EarlyReply | Refusal) -> None:
+        if isinstance(reply, EarlyReply):
+            self.checker.on_early_reply(self.hosts[source], reply)
+        super().to_client(source, client, reply)
+
+
+def record(seed: int) -> Recording:
+    """Every run has power losses and orderly stops; every fourth has seven replicas."""
+    drawn = SimOptions.draw(seed, 4 if seed % 4 else 7, [family for family in Family if family not in _LEFT_OUT])
+    shorter = replace(drawn, requests=drawn.requests // _SHORTER, think_ns=drawn.think_ns * _SHORTER)
+    options = replace(shorter, crashes=max(drawn.crashes, 3), planned_stops=max(drawn.planned_stops, 2), within_f=False)
+    with patch("bft.sim.simulation.AccountabilityChecker", Recorder):
+        simulation = _RecordedSimulation(options)
+    simulation.watch(_HEALED_NS)
+    recorder = simulation.checker
+    recorder.step("End")
+    constants = {
+        "N": options.n,
+        "Faulty": tla_set(sorted({*dict(options.byzantine), *options.twins})),
+        "K": options.checkpoint_interval,
+        "L": options.window,
+        "Views": tla_set(sorted(recorder.views)),
+        "Seqs": tla_set(sorted(recorder.batches)),
+        "Batches": tla_set(range(1, max(map(len, recorder.batches.values()), default=1))),
+    }
+    return Recording(" ".join(f"{name} = {value}" for name, value in constants.items()), recorder.steps)
+
+
+if __name__ == "__main__":
+    json.dump(asdict(record(int(sys.argv[1]))), sys.stdout)

@@ -634,7 +634,8 @@ class Replica:
         """
         records = list(records)
         is_earlier = snapshot.seq < self.stable.seq
-        snapshot = self.stable if is_earlier else snapshot
+        if snapshot.seq <= self.stable.seq:  # the epoch's beginning, in the form that comes back in a VIEW-CHANGE
+            snapshot = self.stable
         self._equivocation.recall(records)
         self._readable_from = replay.executed_at_most(records, snapshot)
         if not (is_earlier or is_lost):

@@ -65,7 +65,9 @@ class ViewChanges:
         """A replica's VIEW-CHANGE, from that replica or relayed by another."""
         message = vote.message
         known = self._votes.get(message.replica)
-        if known is not None and message.view == known.message.view and (proof := evidence_of(known, vote)):
+        if message.replica == self._context.id:
+            self._context.reject(sender, vote, Rejection.OWN_STATEMENT)
+        elif known is not None and message.view == known.message.view and (proof := evidence_of(known, vote)):
             self._context.accuse(sender, vote, proof)
         elif reason := self._reject_reason(message, known):
             self._context.reject(sender, vote, reason)
@@ -75,8 +77,6 @@ class ViewChanges:
 
     def _reject_reason(self, message: ViewChange, known: Authenticated[ViewChange] | None) -> Rejection | None:
         """Why the VIEW-CHANGE does not count, when ``known`` is the latest of the same replica."""
-        if message.replica == self._context.id:
-            return Rejection.OWN_STATEMENT
         if self._is_over(message.view) or (known is not None and message.view < known.message.view):
             return Rejection.STALE
         if known is not None and message.view == known.message.view:

@@ -17,6 +17,7 @@ from bft.config import load_cluster
 from bft.errors import BftError
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
+from bft_bench.disk import SlowDisk, prefix_for
 from bft_bench.faults import CRASH, Fault
 from bft_bench.helper import ProcessFailed
 from bft_bench.network import Links, proxied
@@ -58,10 +59,10 @@ def view_changes(events: Iterable[ViewEvent], correct: Collection[int]) -> list[
 class BenchCluster:
     """The running replicas."""
 
-    def __init__(self, directory: Path, *, durability: str, links: Links | None = None) -> None:
+    def __init__(self, directory: Path, options: BenchOptions, links: Links | None) -> None:
         self.directory = directory
         self.links = links
-        self._durability = durability
+        self._options = options
         self._addresses = [replica.admin for replica in load_cluster(directory).replicas]
         self.replicas: Final = range(len(self._addresses))
 
@@ -104,7 +105,7 @@ class BenchCluster:
 
     async def start(self, replica: int, *options: object) -> None:
         """Start a replica again, with options of `bft cluster up`.  Raises ProcessFailed."""
-        await _bft("cluster", "up", self.directory, "--replica", replica, *options, durability=self._durability)
+        await _up(self.directory, self._options, "--replica", replica, *options)
 
     def view_changes(self, correct: Collection[int]) -> list[ViewChangeSpan]:
         """The view changes of the given replicas, read from the diagnostic logs."""
@@ -152,13 +153,19 @@ async def made(options: BenchOptions, directory: Path, *, store_mib: int | None 
                 # The first signal begins a delayed behaviour, and the second signal ends the behaviour.
                 timed = "" if fault.at_s is None else "@signal"
                 behaviours += ["--behaviour", f"{fault.replica}={fault.behaviour}{timed}"]
-        await _bft("cluster", "up", directory, *behaviours, durability=options.durability)
-        yield BenchCluster(directory, durability=options.durability, links=links)
+        await _up(directory, options, *behaviours)
+        yield BenchCluster(directory, options, links)
 
 
-async def _bft(*arguments: object, durability: str = "fsync") -> None:
+async def _up(directory: Path, options: BenchOptions, *arguments: object) -> None:
+    """`bft cluster up`, whose replicas inherit the run's durability and disk. Raises ProcessFailed."""
+    await _bft("cluster", "up", directory, *arguments, durability=options.durability, disk=options.disk)
+
+
+async def _bft(*arguments: object, durability: str = "fsync", disk: SlowDisk | None = None) -> None:
     """Run a `bft` command in a separate process. Raises ProcessFailed."""
     process = await asyncio.create_subprocess_exec(
+        *prefix_for(disk),
         *(sys.executable, "-P", "-m", "bft.cli.main", *map(str, arguments)),
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.DEVNULL,

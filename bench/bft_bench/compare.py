@@ -10,6 +10,7 @@ from typing import Any, Final, TypeAlias
 from bft.errors import ConfigurationError, VerificationFailed
 from bft.ops import launcher
 from bft_bench import helper, machine
+from bft_bench.disk import SlowDisk, prefix_for
 from bft_bench.figures import BUSY_CORES
 from bft_bench.helper import Helper, together
 from bft_bench.janitor import workplace
@@ -45,10 +46,11 @@ def python_of(build: Path) -> Path:
 
 
 async def compare(
-    builds: tuple[Path, Path], rounds: int, load: Sequence[str], step: Step, *, warmup_s: float
+    builds: tuple[Path, Path], rounds: int, load: Sequence[str], step: Step, *, warmup_s: float, disk: SlowDisk | None
 ) -> dict[str, Any]:
     """Compare the builds and return the content of compare.json; `load` are options of `bft bench turns`.
 
+    Both sides get the slow disk from outside, so a build need not know `--disk`.
     Raises BftError, also when a build is not safe.
     """
     pythons = [python_of(build) for build in builds]
@@ -61,7 +63,7 @@ async def compare(
             places = [stack.enter_context(workplace()) for _ in builds]
             sides = [
                 await stack.enter_async_context(
-                    helper.started(*command, python=str(python), build=build, scratch=place)
+                    helper.started(*command, python=str(python), build=build, scratch=place, prefix=prefix_for(disk))
                 )
                 for build, python, place in zip(builds, pythons, places, strict=True)
             ]

@@ -17,11 +17,14 @@ from typing import Final
 import grpc
 import grpc.aio
 
+from bft.config import Address
 from bft.errors import EnvironmentFailure, Timeout
-from bft.etcd.messages import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
+from bft.etcd.messages import PutRequest, RangeRequest, RangeResponse, RequestOp, StatusResponse, TxnRequest
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
 from bft_bench.cluster import made
+from bft_bench.disk import SlowDisk, prefix_for
+from bft_bench.network import Profile, links_to
 from bft_bench.options import BenchOptions
 from bft_bench.systems import System
 from bft_crypto.ca import CERTIFICATE_FILE, CertificateAuthority
@@ -38,8 +41,10 @@ _QUOTA_BYTES_MIN: Final = 2 << 30
 class _EtcdApiSystem(System):
     """Processes that serve etcd's interface."""
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
+    can_be_slowed = True
+
+    def __init__(self, directory: Path, *, network: Profile | None = None, disk: SlowDisk | None = None) -> None:
+        super().__init__(directory, network=network, disk=disk)
         self.servers: list[asyncio.subprocess.Process] = []  # killed at the end of `running`
 
     async def spawn(self, command: Sequence[str]) -> asyncio.subprocess.Process:
@@ -85,28 +90,58 @@ def quota_for(store_bytes: int) -> dict[str, int]:
 class EtcdSystem(_EtcdApiSystem):
     """Debian's package etcd-server, with the default settings except for `settings`."""
 
-    def __init__(self, directory: Path, settings: Mapping[str, object] | None = None) -> None:
-        super().__init__(directory)
+    def __init__(
+        self,
+        directory: Path,
+        settings: Mapping[str, object] | None = None,
+        *,
+        network: Profile | None = None,
+        disk: SlowDisk | None = None,
+    ) -> None:
+        super().__init__(directory, network=network, disk=disk)
         self._settings = settings or {}
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[list[int]]:
-        """Start three members.  Raises EnvironmentFailure."""
+        """Start three members.  Raises BftError."""
         if shutil.which("etcd") is None:
             raise EnvironmentFailure("etcd is not installed: apt install etcd-server")
         base = free_base_port(MEMBERS, kinds=2, apart=_APART)
         self._write_files(base)
-        async with self._serving([self.command(number) for number in range(MEMBERS)]) as members:
+        async with contextlib.AsyncExitStack() as stack:
+            if self.network is not None:
+                # All peers dial the one address that a member advertises.  The proxy slows each connection separately.
+                targets = {(number, number): Address("127.0.0.1", base + _APART + number) for number in range(MEMBERS)}
+                self.links = await stack.enter_async_context(links_to(targets, self.network, self.directory))
+            members = await stack.enter_async_context(self._serving(list(map(self.command, range(MEMBERS)))))
+            await self._note_leader()
             yield members
 
+    def session(self, client: int) -> contextlib.AbstractAsyncContextManager["GrpcSession"]:
+        """Spread the clients over all members.  Client 0 gets the leader: a follower would add two message delays."""
+        return self.session_at((self.leader + client) % MEMBERS)
+
     @contextlib.asynccontextmanager
-    async def session(self, client: int) -> AsyncIterator["GrpcSession"]:
-        """Connect to a member; clients are spread over all three members."""
+    async def session_at(self, member: int) -> AsyncIterator["GrpcSession"]:
+        """Connect to a member."""
         files = [self.directory / name for name in (CERTIFICATE_FILE, "client.key", "client.crt", "port")]
         ca, key, certificate, base = [await asyncio.to_thread(file.read_bytes) for file in files]
         credentials = grpc.ssl_channel_credentials(ca, key, certificate)
-        async with grpc.aio.secure_channel(f"127.0.0.1:{int(base) + client % MEMBERS}", credentials) as channel:
+        async with grpc.aio.secure_channel(f"127.0.0.1:{int(base) + member}", credentials) as channel:
             yield GrpcSession(channel)
+
+    @property
+    def leader(self) -> int:
+        """The member that led after the start."""
+        return int((self.directory / "leader").read_text())
+
+    async def _note_leader(self) -> None:
+        for member in range(MEMBERS):
+            async with self.session_at(member) as session:
+                if await session.is_at_leader():
+                    await asyncio.to_thread((self.directory / "leader").write_text, str(member))
+                    return
+        raise EnvironmentFailure("etcd lost its leader during the start: run again on a quieter machine")
 
     def _write_files(self, base: int) -> None:
         authority, key = CertificateAuthority.create(self.directory, "bench"), PrivateKey.generate()
@@ -117,12 +152,16 @@ class EtcdSystem(_EtcdApiSystem):
             (self.directory / f"{name}.key").write_bytes(private)
             (self.directory / f"{name}.crt").write_bytes(certificate)
         (self.directory / "port").write_text(str(base))
+        (self.directory / "leader").write_text("0")  # until the first election is over
 
     def client_url(self, member: int) -> str:
         return f"https://127.0.0.1:{int((self.directory / 'port').read_text()) + member}"
 
     def peer_url(self, member: int) -> str:
-        return self.client_url(_APART + member)
+        """The address that the member's peers dial."""
+        if self.links is None:
+            return self.client_url(_APART + member)
+        return f"https://127.0.0.1:{self.links.ports[member, member]}"
 
     def command(self, number: int) -> list[str]:
         """The command line of a member."""
@@ -133,7 +172,7 @@ class EtcdSystem(_EtcdApiSystem):
             "data-dir": self.directory / f"m{number}",
             "listen-client-urls": url,
             "advertise-client-urls": url,
-            "listen-peer-urls": peers[number],
+            "listen-peer-urls": self.client_url(_APART + number),
             "initial-advertise-peer-urls": peers[number],
             "initial-cluster": ",".join(f"m{member}={peer}" for member, peer in enumerate(peers)),
         }
@@ -142,14 +181,21 @@ class EtcdSystem(_EtcdApiSystem):
             options[f"{kind}key-file"] = self.directory / f"{name}.key"
             options[f"{kind}trusted-ca-file"] = self.directory / CERTIFICATE_FILE
             options[f"{kind}client-cert-auth"] = "true"
-        return ["etcd", *(f"--{name}={value}" for name, value in options.items())]
+        return [*prefix_for(self.disk), "etcd", *(f"--{name}={value}" for name, value in options.items())]
 
 
 class GatewaySystem(_EtcdApiSystem):
     """`bft etcd` in front of four replicas."""
 
-    def __init__(self, directory: Path, *, store_mib: int | None = None) -> None:
-        super().__init__(directory)
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        store_mib: int | None = None,
+        network: Profile | None = None,
+        disk: SlowDisk | None = None,
+    ) -> None:
+        super().__init__(directory, network=network, disk=disk)
         self._store_mib = store_mib
         self._command: list[str] = []
 
@@ -161,7 +207,9 @@ class GatewaySystem(_EtcdApiSystem):
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[list[int]]:
         """Start the replicas and a single gateway, because all clients are on the same machine."""
-        async with made(BenchOptions(), self.directory / "cluster", store_mib=self._store_mib) as cluster:
+        options = BenchOptions(network=self.network, disk=self.disk)
+        async with made(options, self.directory / "cluster", store_mib=self._store_mib) as cluster:
+            self.links = cluster.links
             address = f"127.0.0.1:{free_base_port(1)}"
             (self.directory / "address").write_text(address)
             bft = [sys.executable, "-P", "-m", "bft.cli.main"]
@@ -193,6 +241,7 @@ class GrpcSession:
         self._put = channel.unary_unary("/etcdserverpb.KV/Put")
         self._range = channel.unary_unary("/etcdserverpb.KV/Range")
         self._transaction = channel.unary_unary("/etcdserverpb.KV/Txn")
+        self._status = channel.unary_unary("/etcdserverpb.Maintenance/Status")
 
     async def put(self, key: bytes, value: bytes) -> None:
         await self._call(self._put, PutRequest(key=key, value=value).SerializeToString())
@@ -209,9 +258,16 @@ class GrpcSession:
     async def range(self, request: RangeRequest) -> RangeResponse:
         return RangeResponse.FromString(await self._call(self._range, request.SerializeToString()))
 
-    async def _call(self, method: grpc.aio.UnaryUnaryMultiCallable, request: bytes) -> bytes:
+    async def is_at_leader(self) -> bool:
+        """Whether the connected member leads.  Waits for a member that is still starting."""
+        status = StatusResponse.FromString(await self._call(self._status, b"", wait_for_ready=True))
+        return status.leader == status.header.member_id
+
+    async def _call(
+        self, method: grpc.aio.UnaryUnaryMultiCallable, request: bytes, *, wait_for_ready: bool = False
+    ) -> bytes:
         try:
-            answer: bytes = await method(request, timeout=_TIMEOUT_S)
+            answer: bytes = await method(request, timeout=_TIMEOUT_S, wait_for_ready=wait_for_ready)
         except grpc.aio.AioRpcError as error:
             raise Timeout(f"etcd: {error.details()}", ambiguous=True) from error
         return answer

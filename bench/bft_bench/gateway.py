@@ -8,9 +8,7 @@ import statistics
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack
-from dataclasses import asdict, dataclass
-from pathlib import Path
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, TypeAlias
 
 from bft.errors import VerificationFailed
@@ -19,14 +17,12 @@ from bft_bench import machine
 from bft_bench.etcd import EtcdSystem, GatewaySystem, GrpcSession, quota_for
 from bft_bench.helper import together
 from bft_bench.janitor import workplace
-from bft_bench.load import connected
 from bft_bench.options import BenchOptions
 from bft_bench.scale import WRITERS, store_bytes_for
 from bft_bench.scaled_systems import BUNDLE, store_mib_for
 from bft_bench.show import rate
 from bft_bench.subject import Step, SystemUnderTest
-from bft_bench.turns import turn
-from bft_bench.verdict import checks
+from bft_bench.turns import alternate, in_turns
 
 _CLIENTS: Final = 4
 _INFLIGHT: Final = 32  # of each client
@@ -95,7 +91,7 @@ async def measure(options: GatewayOptions, step: Step) -> dict[str, Any]:
                 ]
                 for calls in ("gets", "puts"):
                     step(f"{calls}: {options.turns} turns of each system")
-                    await _measure_calls(sides, calls, options, scratch)
+                    await _measure_calls(sides, calls, options)
                 await _measure_pages(sides, options, step)
             own["used_mb"].append(machine.resident_mb(gateway.pid) or 0.0)
             step("restarting the gateway")
@@ -119,43 +115,21 @@ def rows(figures: Mapping[str, Mapping[str, float]]) -> Iterator[tuple[str, ...]
         yield (title, rate(own), rate(other), f"{own / other:.2f}") if other else (title, rate(own), "", "")
 
 
-def _in_turns(sides: Sequence[_Side], turns: int) -> Iterator[_Side]:
-    """Each side so many times; the sides take turns at going first."""
-    for number in range(turns):
-        yield from reversed(sides) if number % 2 else sides
-
-
 async def _measure_starts(gateway: GatewaySystem, store: str, samples: Samples) -> None:
     for _ in range(_STARTS):
         samples[f"{store}_start_ms"].append(1000 * await gateway.restart())
         samples[f"{store}_start_mb"].append(machine.resident_mb(gateway.pid) or 0.0)
 
 
-async def _measure_calls(sides: Sequence[_Side], calls: str, options: GatewayOptions, scratch: Path) -> None:
+async def _measure_calls(sides: Sequence[_Side], calls: str, options: GatewayOptions) -> None:
     """Put the load of `bft bench run` on each side in turns, and check each side's history."""
     reads = 1.0 if calls == "gets" else 0.0
-    runs = {
-        side.name: BenchOptions(
-            system=side.name, clients=_CLIENTS, inflight=_INFLIGHT, value_size=options.value_size, reads=reads
-        )
-        for side in sides
-    }
-    async with AsyncExitStack() as stack:
-        loads = {
-            side.name: await stack.enter_async_context(connected(runs[side.name], side.subject.directory, scratch))
-            for side in sides
-        }
-        for side in sides:  # the warm-up
-            await turn(loads[side.name], side.subject.members, _TURN_S)
-        for side in _in_turns(sides, options.turns):
-            found = await turn(loads[side.name], side.subject.members, _TURN_S)
-            side.samples[f"{calls}_per_s"].append(found["operations_per_s"])
-            side.samples[f"{calls}_cpu_us"].append(found["replicas_cpu_us_per_operation"])
-        for side in sides:
-            load = loads[side.name]
-            for check in await checks(runs[side.name], side.subject, load.prefix, await load.finish()):
-                if not check.holds:
-                    raise VerificationFailed(f"{side.name} is not safe, so the run has no figures: {check.found}")
+    load = BenchOptions(clients=_CLIENTS, inflight=_INFLIGHT, value_size=options.value_size, reads=reads)
+    running = [(replace(load, system=side.name), side.subject) for side in sides]
+    found = await alternate(running, turns=options.turns, turn_s=_TURN_S)
+    for side in sides:
+        side.samples[f"{calls}_per_s"] = [turn["operations_per_s"] for turn in found[side.name]]
+        side.samples[f"{calls}_cpu_us"] = [turn["replicas_cpu_us_per_operation"] for turn in found[side.name]]
 
 
 async def _measure_pages(sides: Sequence[_Side], options: GatewayOptions, step: Step) -> None:
@@ -165,12 +139,12 @@ async def _measure_pages(sides: Sequence[_Side], options: GatewayOptions, step: 
         await _write(side.session, range(options.keys), options.value_size)
     step("reading pages")
     revisions = {}
-    for side in _in_turns(sides, options.turns):
+    for side in in_turns(sides, options.turns):
         revisions[side.name] = await _read_page(side, "first_page_ms", range(options.keys), revision=0)
     later = range(options.keys // 2, options.keys)
     for side in sides:
         await _write(side.session, later[:: max(1, len(later) // _CHANGED_KEYS)], options.value_size)
-    for side in _in_turns(sides, options.turns):
+    for side in in_turns(sides, options.turns):
         await _read_page(side, "later_page_ms", later, revision=revisions[side.name])
 
 

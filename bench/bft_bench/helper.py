@@ -6,7 +6,7 @@ import json
 import os
 import stat
 import sys
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -54,9 +54,13 @@ class Helper:
 
 @contextlib.asynccontextmanager
 async def started(
-    *arguments: str, python: str = sys.executable, build: Path | None = None, scratch: Path | None = None
+    *arguments: str,
+    python: str = sys.executable,
+    build: Path | None = None,
+    scratch: Path | None = None,
+    prefix: Sequence[str] = (),
 ) -> AsyncIterator[Helper]:
-    """Run `python -m ARGUMENTS` until the block ends; temporary files go to `scratch`.
+    """Run `PREFIX python -m ARGUMENTS` until the block ends; temporary files go to `scratch`.
 
     With `build`, the process and its children run the code of that checkout.
     """
@@ -66,6 +70,7 @@ async def started(
         paths = (str(root), *(str(package.parent) for package in root.glob("*/bft_*")), environment.get("PYTHONPATH"))
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
     process = await asyncio.create_subprocess_exec(
+        *prefix,
         python,
         "-P",
         "-m",

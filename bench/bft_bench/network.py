@@ -6,7 +6,7 @@ only the sender's copy of cluster.toml has to name the proxies.  The proxies see
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Self
@@ -45,8 +45,9 @@ class Profile:
 class Links:
     """The running proxies; a link is (from, to)."""
 
-    def __init__(self, proxies: Helper) -> None:
+    def __init__(self, proxies: Helper, ports: Mapping[tuple[int, int], int]) -> None:
         self._proxies = proxies
+        self.ports: Final = ports  # on loopback, where the proxy of each link listens
         self.pid: Final = proxies.pid
 
     async def cut(self, links: Iterable[tuple[int, int]]) -> None:
@@ -59,20 +60,28 @@ class Links:
 
 
 @contextlib.asynccontextmanager
+async def links_to(
+    targets: Mapping[tuple[int, int], Address], profile: Profile, directory: Path
+) -> AsyncIterator[Links]:
+    """Run a proxy for each link to the link's target, until the block ends."""
+    # The argument tells `bft_bench.janitor` to which run the process belongs.
+    async with helper.started("bft_bench.proxy", str(directory)) as proxies:
+        wanted = [[*link, target.host, target.port] for link, target in targets.items()]
+        answers = await proxies.ask({"delay_ms": profile.delay_ms, "mbit": profile.mbit, "links": wanted})
+        yield Links(proxies, {(sender, receiver): port for sender, receiver, port in answers})
+
+
+@contextlib.asynccontextmanager
 async def proxied(directory: Path, profile: Profile) -> AsyncIterator[Links]:
     """Put proxies between the replicas of a cluster that does not run yet; the proxies end with the block."""
     config = load_cluster(directory)
-    # The argument tells `bft_bench.janitor` to which run the process belongs.
-    async with helper.started("bft_bench.proxy", str(directory)) as proxies:
-        peers = {replica.id: replica.peer for replica in config.replicas}
-        wanted = [[a, b, peers[b].host, peers[b].port] for a in peers for b in peers if a != b]
-        answers = await proxies.ask({"delay_ms": profile.delay_ms, "mbit": profile.mbit, "links": wanted})
-        ports = {(sender, receiver): port for sender, receiver, port in answers}
+    peers = {replica.id: replica.peer for replica in config.replicas}
+    async with links_to({(a, b): peers[b] for a in peers for b in peers if a != b}, profile, directory) as links:
         for own in peers:
             entries = tuple(
-                entry if entry.id == own else replace(entry, peer=Address("127.0.0.1", ports[own, entry.id]))
+                entry if entry.id == own else replace(entry, peer=Address("127.0.0.1", links.ports[own, entry.id]))
                 for entry in config.replicas
             )
             text = replace(config, replicas=entries).dump()
             await asyncio.to_thread((directory / f"replica-{own}" / "cluster.toml").write_text, text)
-        yield Links(proxies)
+        yield links

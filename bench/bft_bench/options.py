@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bft.errors import ConfigurationError
+from bft_bench.disk import SlowDisk
 from bft_bench.faults import Fault, check
 from bft_bench.network import Profile
 from bft_bench.systems import PBFT, find
@@ -44,6 +45,7 @@ class BenchOptions:
     durability: str = "fsync"
     faults: tuple[Fault, ...] = ()
     network: Profile | None = None  # delay and bandwidth of each link between replicas; None: no proxies
+    disk: SlowDisk | None = None  # None: the disk as it is
 
     def __post_init__(self) -> None:
         if self.bundle is not None and self.inflight > _BUNDLES_MAX:
@@ -55,15 +57,20 @@ class BenchOptions:
                 f"{self.concurrency} operations in flight are too many: at most {_CLIENT_CONCURRENCY_MAX} of each "
                 f"client and {_CONCURRENCY_MAX} in all; lower --concurrency"
             )
-        if self.cluster is not None and (self.faults or self.network or self.system != PBFT):
-            raise ConfigurationError("--cluster runs already: leave out --system, --behaviour and --network")
+        if self.cluster is not None and (self.faults or self.is_slowed or self.system != PBFT):
+            raise ConfigurationError("--cluster runs already: leave out --system, --behaviour, --network and --disk")
         if self.system != PBFT:
-            if self.faults or self.network or self.durability != "fsync":
+            if self.faults or self.durability != "fsync":
                 raise ConfigurationError(
-                    f"--system {self.system} runs as it is: leave out --behaviour, --network and --durability"
+                    f"--system {self.system} runs as it is: leave out --behaviour and --durability"
                 )
-            find(self.system)
+            if not find(self.system).can_be_slowed and self.is_slowed:
+                raise ConfigurationError(f"--system {self.system} cannot be slowed: leave out --network and --disk")
         check(self.faults, replicas=self.replicas, duration_s=self.duration_s)
+
+    @property
+    def is_slowed(self) -> bool:
+        return self.network is not None or self.disk is not None
 
     @property
     def concurrency_per_client(self) -> int:
@@ -91,4 +98,5 @@ class BenchOptions:
             "durability": self.durability,
             "behaviours": [str(fault) for fault in self.faults],
             "network": None if self.network is None else str(self.network),
+            "disk": None if self.disk is None else str(self.disk),
         }

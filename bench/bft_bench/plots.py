@@ -1,6 +1,7 @@
 """The plot of a run. Only this module loads matplotlib."""
 
 import io
+import textwrap
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -9,20 +10,30 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter
 
-from bft_bench.figures import INTERVAL_S
+from bft_bench.figures import INTERVAL_S, notes
 
 _BLUE, _GREEN, _GREY, _RED, _INK = "#2563eb", "#059669", "#94a3b8", "#dc2626", "#334155"
 _PAPER: Final = {"facecolor": "white", "edgecolor": "none", "alpha": 0.8, "pad": 1.5}  # behind words on lines
+_PLOTS_INCHES, _LINE_INCHES = 5.6, 0.2
+_LINE_CHARACTERS: Final = 140
 
 
 def png(document: Mapping[str, Any], headline: str) -> bytes:
-    """Throughput above latency on one time axis, with faults and view changes; `document` is result.json."""
+    """Throughput above latency on one time axis, with faults, view changes, the verdict and the warnings.
+
+    `document` is the result.json of a safe run.
+    """
     figures = document["figures"]
     lines = figures["timeline"]
     edges = [line["begin_s"] for line in lines] + [figures["seconds"]]
     middles = [line["begin_s"] + INTERVAL_S / 2 for line in lines]
-    figure = Figure(figsize=(10, 5.6), dpi=110, layout="constrained")
-    top, bottom = figure.subplots(2, 1, sharex=True)
+    caption = caption_of(document)
+    heights = (_PLOTS_INCHES, _LINE_INCHES * (len(caption) + 0.5))
+    figure = Figure(figsize=(10, sum(heights)), dpi=110, layout="constrained")
+    plots, below = figure.subfigures(2, 1, height_ratios=heights)
+    for number, (text, color) in enumerate(caption):
+        below.text(0.01, 1 - (number + 0.5) * _LINE_INCHES / heights[1], text, color=color, fontsize=9, va="center")
+    top, bottom = plots.subplots(2, 1, sharex=True)
     top.set_title(headline, loc="left", color=_INK, fontsize=10)
     rates = [line["operations"] / INTERVAL_S for line in lines]
     top.stairs(rates, edges, color=_BLUE, alpha=0.15, fill=True)
@@ -53,6 +64,13 @@ def png(document: Mapping[str, Any], headline: str) -> bytes:
     stream = io.BytesIO()
     FigureCanvasAgg(figure).print_png(stream)  # type: ignore[no-untyped-call]
     return stream.getvalue()
+
+
+def caption_of(document: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """The lines below the plots, with their colours: a picture is passed on without the run's summary."""
+    verdict = "Safe: " + "; ".join(check["claim"] for check in document["checks"])
+    paragraphs = [(verdict, _GREEN), *((f"Warning: {note}", _RED) for note in notes(document))]
+    return [(line, color) for text, color in paragraphs for line in textwrap.wrap(text, _LINE_CHARACTERS)]
 
 
 def _style(axes: Axes) -> None:

@@ -7,6 +7,8 @@ out:  [[from, to, port], ...], on which each proxy listens; then [] for each com
 import asyncio
 import contextlib
 import json
+import select
+import selectors
 import time
 from typing import Final
 
@@ -14,6 +16,16 @@ from bft_bench import helper
 
 _READ_BYTES: Final = 65_536
 _CHUNKS_MAX: Final = 256  # in flight in one direction of a connection, 16 MiB at most; then the sender waits
+
+
+class _PreciseSelector(selectors.EpollSelector):
+    """epoll rounds a timeout up to milliseconds, which would make a link of 1 ms up to twice as slow."""
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if timeout:
+            select.select([self.fileno()], [], [], timeout)
+            timeout = 0
+        return super().select(timeout)
 
 
 class LinkProxy:
@@ -89,4 +101,5 @@ async def _main() -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(_main())
+    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(_PreciseSelector())) as runner:
+        runner.run(_main())

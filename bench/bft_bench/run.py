@@ -16,7 +16,7 @@ from bft_bench.options import BenchOptions
 from bft_bench.subject import Step, SystemUnderTest, started
 from bft_bench.verdict import checks
 
-SCHEMA: Final = "bft-bench-run/4"
+SCHEMA: Final = "bft-bench-run/5"
 
 
 async def run(options: BenchOptions, step: Step) -> dict[str, Any]:
@@ -71,10 +71,10 @@ async def _measure(options: BenchOptions, subject: SystemUnderTest, load: LoadGe
 
 
 async def _sample(subject: SystemUnderTest, load: LoadGenerator) -> CounterSample:
-    pids, links = subject.pids(), None if subject.cluster is None else subject.cluster.links
+    pids = subject.pids()
     return CounterSample(
         at_s=time.monotonic(),
-        busy_s=machine.busy_s() - (0.0 if links is None else machine.cpu_s(links.pid) or 0.0),
+        busy_s=subject.busy_s(),
         cpu_s=[machine.cpu_s(pid) for pid in pids],
         load_cpu_s=[machine.cpu_s(pid) or 0.0 for pid in load.pids],
         resident_mb=[machine.resident_mb(pid) for pid in pids],

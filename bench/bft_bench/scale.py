@@ -18,8 +18,9 @@ from bft_bench.helper import ProcessFailed, together
 from bft_bench.janitor import workplace
 from bft_bench.scaled_systems import BUNDLE, ScaledSystem, started_replicas
 from bft_bench.subject import Step
-from bft_bench.systems import PBFT
+from bft_bench.systems import ETCD, PBFT
 
+SYSTEMS: Final = (PBFT, ETCD)
 WRITERS: Final = 8  # each with one bundle in flight
 _CHECKED_EVERY: Final = 997  # of the keys: the value is read back at the end
 _KEY_BYTES: Final = 600  # that a key counts for the store's limit, besides the value

@@ -26,25 +26,19 @@ async def started_etcd(directory: Path, *, store_bytes: int) -> AsyncIterator[Sc
     await asyncio.to_thread(directory.mkdir)
     system = EtcdSystem(directory, {"snapshot-count": _SNAPSHOT_COUNT, **quota_for(store_bytes)})
     async with system.running(), system.session(0) as session:
-        members = _EtcdMembers(system, session)
-        await members.choose_follower()
-        yield members
+        yield _EtcdMembers(system, session)
 
 
 class _EtcdMembers:
-    """etcd as a `ScaledSystem`.  The client is connected to member 0, and a follower is killed."""
+    """etcd as a `ScaledSystem`.  The client is connected to the leader, and a follower is killed."""
 
     def __init__(self, system: EtcdSystem, session: GrpcSession) -> None:
         self._system = system
-        self._member = 1
+        self._leader = system.leader
+        self._member = (self._leader + 1) % MEMBERS
         self._is_wiped = False
         self.put_all = session.put_all
         self.get = session.get
-
-    async def choose_follower(self) -> None:
-        status = await self._status(self._member)
-        if status["leader"] == status["header"]["member_id"]:
-            self._member = MEMBERS - 1
 
     @property
     def data_directory(self) -> Path:
@@ -54,7 +48,7 @@ class _EtcdMembers:
         return [server.pid for server in self._system.servers]
 
     async def leader_changes(self) -> int:
-        return int((await self._status(0))["raftTerm"])
+        return int((await self._status(self._leader))["raftTerm"])
 
     async def kill(self, *, wipe: bool) -> None:
         member_id = (await self._status(self._member))["header"]["member_id"]
@@ -74,13 +68,13 @@ class _EtcdMembers:
         async with asyncio.timeout(PATIENCE_S):
             while True:
                 with contextlib.suppress(Timeout):
-                    async with self._system.session(self._member) as session:  # a new channel has no backoff
+                    async with self._system.session_at(self._member) as session:  # a new channel has no backoff
                         await session.get(b"bench")
                     return
                 await asyncio.sleep(POLL_S)
 
     def backup_commands(self, scratch: Path) -> dict[str, list[str]]:
-        etcdctl, file = self._etcdctl(0), str(scratch / "backup")
+        etcdctl, file = self._etcdctl(self._leader), str(scratch / "backup")
         return {
             "backup": [*etcdctl, "snapshot", "save", file],
             "verify": [*etcdctl, "snapshot", "status", file],
@@ -100,7 +94,7 @@ class _EtcdMembers:
         async with asyncio.timeout(PATIENCE_S):
             while True:
                 with contextlib.suppress(ProcessFailed):
-                    await self._run(0, *arguments)
+                    await self._run(self._leader, *arguments)
                     return
                 await asyncio.sleep(POLL_S)
 

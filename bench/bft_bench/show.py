@@ -14,8 +14,10 @@ def rate(per_s: float) -> str:
 def headline(document: Mapping[str, Any]) -> str:
     """The title of the plot."""
     options, figures = document["options"], document["figures"]
+    delays = "".join(f", {name} {options[name]}" for name in ("network", "disk") if options[name])
     return (
-        f"{options['system']}, concurrency {options['concurrency']:,}: {rate(figures['operations_per_s'])} ops/s, "
+        f"{options['system']}, concurrency {options['concurrency']:,}{delays}: "
+        f"{rate(figures['operations_per_s'])} ops/s, "
         f"p50 {figures['latency_ms']['p50']:,.1f} ms, p99 {figures['latency_ms']['p99']:,.1f} ms"
     )
 
@@ -39,6 +41,7 @@ def summary(document: Mapping[str, Any]) -> str:
     if figures["phase_us"]:
         phases = "  ".join(f"{name} {us / 1000:,.1f}" for name, us in figures["phase_us"].items())
         lines.append(f"phases      {phases} ms, each after the previous phase, at the primary")
+        lines.append("            early replies answer a small batch one sync after `prepared`")
     if figures["cpu_us_per_operation"] is not None:
         cores = ", ".join(f"{replica['cores']:.2f}" for replica in figures["replicas"])
         lines.append(f"CPU time    {figures['cpu_us_per_operation']:,.0f} us/op; by replica {cores} cores")

@@ -1,72 +1,196 @@
-"""`bft bench suite`: the cases that this project quotes, each several times and interleaved, also of other systems."""
+"""`bft bench suite`: the figures that this project quotes, beside other systems, as one table in Markdown."""
 
+import shutil
 import statistics
+import subprocess
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
-from typing import Any, Final
+from contextlib import AsyncExitStack
+from dataclasses import asdict, dataclass, replace
+from datetime import UTC, datetime
+from typing import Any, Final, NamedTuple, TypeAlias
 
+from bft.errors import EnvironmentFailure, VerificationFailed
+from bft_bench import machine, scale
+from bft_bench.disk import SlowDisk
 from bft_bench.faults import Fault
+from bft_bench.figures import BUSY_CORES
+from bft_bench.janitor import workplace
+from bft_bench.network import Profile
 from bft_bench.options import BenchOptions
-from bft_bench.systems import PBFT
+from bft_bench.run import run
+from bft_bench.show import rate
+from bft_bench.subject import Step, started
+from bft_bench.systems import ETCD, PBFT, find
+from bft_bench.turns import alternate
 
-CASES: Final = {
-    "concurrency 1": BenchOptions(clients=1, inflight=1, bundle=1, keys=200, duration_s=5.0, warmup_s=1.0),
-    "concurrency 1, reads": BenchOptions(
-        clients=1, inflight=1, bundle=1, keys=200, reads=1.0, duration_s=5.0, warmup_s=1.0
+Figures: TypeAlias = dict[str, dict[str, float]]  # of a case: by system, then by the name of the figure
+
+
+class Case(NamedTuple):
+    """A load, and the rows that the table has for the load."""
+
+    title: str
+    options: BenchOptions
+    rows: Mapping[str, str]  # the title of each figure
+
+
+_TURN_S: Final = 1.5
+_OVERWRITES_S: Final = 4.0
+_LONE: Final = BenchOptions(clients=1, inflight=1, bundle=1, keys=200)
+_PUT: Final = {"p50_ms": "put, p50 ms"}
+_RATE: Final = {"operations_per_s": "puts a second"}
+_CPU: Final = {"replicas_cpu_us_per_operation": "CPU time of all servers, us/op"}
+CASES: Final = (
+    Case("concurrency 1", _LONE, _PUT),
+    Case("concurrency 1, reads", replace(_LONE, reads=1.0), {"p50_ms": "linearizable get, p50 ms"}),
+    Case(
+        "concurrency 200, one operation a request",
+        BenchOptions(clients=2, inflight=100, bundle=1),
+        _RATE | {"p99_ms": "put, p99 ms"} | _CPU,
     ),
-    "concurrency 200": BenchOptions(clients=2, inflight=100, bundle=1, duration_s=6.0, warmup_s=1.0),
-    "concurrency 4,096, bundles of 64": BenchOptions(
-        clients=4, inflight=16, bundle=64, keys=4096, duration_s=6.0, warmup_s=1.0
+    Case("concurrency 4,096, bundles of 64", BenchOptions(clients=4, inflight=16, bundle=64, keys=4096), _RATE),
+    Case("concurrency 1, links of 1 ms, syncs 5 ms slower", replace(_LONE, network=Profile(1), disk=SlowDisk(5)), _PUT),
+    Case("concurrency 1, links of 20 ms and 100 Mbit/s", replace(_LONE, network=Profile.parse("wan")), _PUT),
+    Case(
+        "concurrency 64, the primary equivocates",
+        BenchOptions(
+            clients=2,
+            inflight=32,
+            bundle=1,
+            reads=0.5,
+            duration_s=8.0,
+            warmup_s=1.0,
+            faults=(Fault(0, "equivocate_split", 4.0),),
+        ),
+        {"before_per_s": "ops/s before", "since_per_s": "ops/s since", "pause_ms": "longest pause, ms"},
     ),
-    "concurrency 64, the primary equivocates": BenchOptions(
-        clients=2,
-        inflight=32,
-        bundle=1,
-        reads=0.5,
-        duration_s=10.0,
-        warmup_s=1.0,
-        faults=(Fault(0, "equivocate_split", 4.0),),
-    ),
-}
-COLUMNS: Final = (
-    "case",
-    "system",
-    "ops/s#",
-    "min - max#",
-    "p50 ms#",
-    "p99 ms#",
-    "CPU us/op#",
-    "longest pause ms#",
-    "safe",
 )
+_LARGE_ROWS: Final = {
+    name: scale.ROWS[name] for name in ("load_per_s", "overwrites_per_s", "memory_mb", "restart_s", "rejoin_s")
+}
 
 
-def runs(systems: Sequence[str], repeats: int) -> Iterator[tuple[str, BenchOptions]]:
-    """(case, options) of every run, interleaved, so that a disturbance of the machine hits all cases and systems.
+@dataclass(frozen=True, slots=True)
+class SuiteOptions:
+    """The columns of the table, the turns of each system in each case, and the keys of the large store."""
 
-    Other systems have neither bundles nor faults, and are left out of the cases with bundles or faults.
-    """
-    for _ in range(repeats):
-        for case, options in CASES.items():
-            for system in systems:
-                if system == PBFT or (options.bundle == 1 and not options.faults):
-                    yield case, replace(options, system=system)
+    systems: Sequence[str]
+    turns: int
+    keys: int
 
 
-def row(case: str, system: str, documents: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Medians of the repeats.  One unsafe run takes all figures away."""
-    if not all(document["safe"] for document in documents):
-        return [case, system, *[""] * (len(COLUMNS) - 3), "NO"]
-    figures = [document["figures"] for document in documents]
-    rates = [each["operations_per_s"] for each in figures]
-    cpu_us = [each["cpu_us_per_operation"] for each in figures if each["cpu_us_per_operation"] is not None]
+def sides_of(case: Case, systems: Sequence[str]) -> list[BenchOptions]:
+    """The case for each system that has the case.  Only PBFT has bundles and faults.  Raises ConfigurationError."""
+    options = case.options
     return [
-        case,
-        system,
-        f"{statistics.median(rates):,.0f}",
-        f"{min(rates):,.0f} - {max(rates):,.0f}",
-        *(f"{statistics.median(each['latency_ms'][name] for each in figures):,.1f}" for name in ("p50", "p99")),
-        f"{statistics.median(cpu_us):,.0f}" if cpu_us else "",
-        f"{statistics.median(each['longest_pause_s'] for each in figures) * 1000:,.0f}",
-        "yes",
+        replace(options, system=system)
+        for system in systems
+        if system == PBFT
+        or (options.bundle == 1 and not options.faults and (not options.is_slowed or find(system).can_be_slowed))
     ]
+
+
+async def measure(options: SuiteOptions, step: Step) -> dict[str, Any]:
+    """Measure all cases, and return the content of suite.json.
+
+    Raises VerificationFailed as soon as a run is not safe; BftError or OSError.
+    """
+    began = datetime.now(UTC)
+    etcd = _etcd_version() if ETCD in options.systems else None
+    cases = []
+    for case in CASES:
+        if sides := sides_of(case, options.systems):
+            step(case.title)
+            figures = await (_with_fault(*sides) if case.options.faults else _in_turns(sides, options.turns))
+            cases.append({"title": case.title, "rows": case.rows, "figures": figures})
+    large = scale.ScaleOptions(options.keys, _LONE.value_size, _OVERWRITES_S)
+    if systems := [system for system in options.systems if system in scale.SYSTEMS]:
+        figures = (await scale.measure(systems, large, step))["figures"]
+        cases.append({"title": f"a store of {options.keys:,} keys", "rows": _LARGE_ROWS, "figures": figures})
+    return {
+        "schema": "bft-bench-suite/1",
+        "began": began.isoformat(timespec="seconds"),
+        "options": asdict(options),
+        "machine": machine.describe(),
+        "etcd": etcd,
+        "cases": cases,
+    }
+
+
+def _etcd_version() -> str:
+    """Raises EnvironmentFailure before anything is measured, if a program of etcd is missing."""
+    if shutil.which("etcd") is None or shutil.which("etcdctl") is None:
+        raise EnvironmentFailure("etcd is not installed: apt install etcd-server etcd-client, or give --system pbft")
+    printed = subprocess.run(["etcd", "--version"], capture_output=True, text=True, check=False).stdout
+    return printed.partition("\n")[0].removeprefix("etcd Version: ")
+
+
+async def _in_turns(sides: Sequence[BenchOptions], turns: int) -> Figures:
+    """The medians of each system's turns."""
+    async with AsyncExitStack() as stack:
+        running = []
+        for side in sides:
+            scratch = stack.enter_context(workplace())
+            running.append((side, await stack.enter_async_context(started(side, scratch, lambda _: None))))
+        found = await alternate(running, turns=turns, turn_s=_TURN_S)
+    return {
+        system: {name: statistics.median(turn[name] for turn in own) for name in own[0]}
+        for system, own in found.items()
+    }
+
+
+async def _with_fault(options: BenchOptions) -> Figures:
+    document = await run(options, lambda _: None)
+    if broken := [f"{check['claim']}: {check['found']}" for check in document["checks"] if not check["holds"]]:
+        raise VerificationFailed(f"{options.system} is not safe, so there are no figures: {'; '.join(broken)}")
+    figures = document["figures"]
+    return {
+        options.system: {
+            "before_per_s": figures["before_fault"]["operations_per_s"],
+            "since_per_s": figures["since_fault"]["operations_per_s"],
+            "pause_ms": 1000 * figures["longest_pause_s"],
+            "others_cores": figures["others_cores"],
+        }
+    }
+
+
+def markdown(document: Mapping[str, Any]) -> str:
+    """The table, and below the table the date, the machine, the verdict and any warning about noise."""
+    systems = document["options"]["systems"]
+    ratios = [system for system in systems if system != ETCD] if ETCD in systems else []
+    columns = [*systems, *(f"{system} / {ETCD}" for system in ratios)]
+    rows = [row for case in document["cases"] for row in _rows(case, systems, ratios)]
+    table = [f"| {' | '.join(row)} |" for row in (["case", "figure", *columns], *rows)]
+    table.insert(1, "|---|---|" + "---:|" * len(columns))
+    return "\n".join([*table, "", *_circumstances(document), ""])
+
+
+def _rows(case: Mapping[str, Any], systems: Sequence[str], ratios: Sequence[str]) -> Iterator[list[str]]:
+    for number, (name, title) in enumerate(case["rows"].items()):
+        values = {system: figures[name] for system, figures in case["figures"].items()}
+        etcd = values.get(ETCD)
+        yield [
+            "" if number else case["title"],
+            title,
+            *(rate(values[system]) if system in values else "" for system in systems),
+            *(f"{values[system] / etcd:.2f}" if etcd and system in values else "" for system in ratios),
+        ]
+
+
+def _circumstances(document: Mapping[str, Any]) -> Iterator[str]:
+    host, options = document["machine"], document["options"]
+    etcd = "" if document["etcd"] is None else f", etcd {document['etcd']}"
+    yield (
+        f"`bft bench suite` on {document['began'][:10]}: {host['cpu']}, {host['memory_mb'] / 1024:.0f} GiB, "
+        f"Linux {host['kernel'].partition('-')[0]}, Python {host['python']}{etcd}."
+    )
+    yield f"**All servers and the load shared {host['cores']} cores and one disk.**"
+    yield f"Values had {_LONE.value_size} bytes."
+    yield (
+        f"The systems worked in {options['turns']} turns of {_TURN_S:g} s each, and the table has the medians; "
+        "the equivocation and the large store are single runs."
+    )
+    yield "Verdict: **safe**. Each history was linearizable, and the sampled keys of the large store held their values."
+    others = [figures.get("others_cores", 0.0) for case in document["cases"] for figures in case["figures"].values()]
+    if max(others, default=0.0) > BUSY_CORES:
+        yield f"**Warning: other processes used up to {max(others):.2f} cores, so these figures are noise.**"

@@ -8,15 +8,18 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import ClassVar, Final, Protocol, TypeVar
 
 from bft.client import Client, ClientSettings, connect
 from bft.errors import ConfigurationError
+from bft_bench.disk import SlowDisk
+from bft_bench.network import Links, Profile
 
 T = TypeVar("T")
 
 PBFT: Final = "pbft"  # this project's
-_OTHERS: Final = {"etcd": "bft_bench.etcd:EtcdSystem", "gateway": "bft_bench.etcd:GatewaySystem"}
+ETCD: Final = "etcd"
+_OTHERS: Final = {ETCD: "bft_bench.etcd:EtcdSystem", "gateway": "bft_bench.etcd:GatewaySystem"}
 _OPEN_S: Final = 30.0
 _AT_ONCE: Final = 64
 
@@ -41,8 +44,13 @@ class System(ABC):
     Each process of a run makes a separate object for the same directory.
     """
 
-    def __init__(self, directory: Path) -> None:
+    can_be_slowed: ClassVar[bool] = False  # whether `running` heeds `network` and `disk`
+
+    def __init__(self, directory: Path, *, network: Profile | None = None, disk: SlowDisk | None = None) -> None:
         self.directory = directory  # exists; everything that the system writes belongs here
+        self.network = network
+        self.disk = disk
+        self.links: Links | None = None  # the proxies for `network`, while the system runs
 
     @abstractmethod
     def running(self) -> AbstractAsyncContextManager[list[int]]:

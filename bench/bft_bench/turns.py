@@ -1,5 +1,6 @@
-"""`bft bench turns`: one side of a comparison, a cluster and a load that stay up and work only on command.
+"""Systems that stay up and work in turns, so that a change of the machine's speed meets all systems.
 
+`bft bench turns` is one side of a comparison: a cluster and a load that work only on command.
 `bft bench compare` starts a side for each build.  A build may be older, so the options of the command and the keys
 below change only if necessary.
 
@@ -7,18 +8,24 @@ in:   lines of a number S: work for S seconds; end of input: give the verdict an
 out:  {"ready": true, "machine": ..., "duration_s": S} after the warm-up; the figures of each turn; {"verdict": ...}
 """
 
+import asyncio
 import time
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
+from contextlib import AsyncExitStack
+from typing import Any, Final, TypeVar
 
-from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.errors import ConfigurationError, EnvironmentFailure, VerificationFailed
 from bft_bench import helper, machine
 from bft_bench.figures import percentile
 from bft_bench.janitor import workplace
 from bft_bench.load import LoadGenerator, connected
 from bft_bench.options import BenchOptions
-from bft_bench.subject import started
+from bft_bench.subject import SystemUnderTest, started
 from bft_bench.verdict import checks
+
+T = TypeVar("T")
+
+_TRAILING_S_MAX: Final = 0.1
 
 
 def check(options: BenchOptions) -> None:
@@ -36,12 +43,11 @@ async def serve(options: BenchOptions) -> bool:
             started(options, scratch, lambda _: None) as subject,
             connected(options, subject.directory, scratch) as load,
         ):
-            pids = [pid for pid in subject.pids() if pid is not None]
             if options.warmup_s:
-                await turn(load, pids, options.warmup_s)
+                await turn(load, subject, options.warmup_s)
             helper.send({"ready": True, "machine": machine.describe(), "duration_s": options.duration_s})
             while command := await commands.readline():
-                helper.send(await turn(load, pids, float(command)))
+                helper.send(await turn(load, subject, float(command)))
             record = await load.finish()
             found = await checks(options, subject, load.prefix, record)
     safe = all(one.holds for one in found)
@@ -49,16 +55,48 @@ async def serve(options: BenchOptions) -> bool:
     return safe
 
 
-async def turn(load: LoadGenerator, pids: Sequence[int], seconds: float) -> dict[str, Any]:
+def in_turns(sides: Sequence[T], turns: int) -> Iterator[T]:
+    """Each side so many times; the sides take turns at going first."""
+    for number in range(turns):
+        yield from reversed(sides) if number % 2 else sides
+
+
+async def alternate(
+    sides: Sequence[tuple[BenchOptions, SystemUnderTest]], *, turns: int, turn_s: float
+) -> dict[str, list[dict[str, Any]]]:
+    """Put load on running systems in turns, after a turn of warm-up, and return the turns of each system.
+
+    Raises VerificationFailed if a system was not safe; BftError or OSError.
+    """
+    found: dict[str, list[dict[str, Any]]] = {options.system: [] for options, _ in sides}
+    async with AsyncExitStack() as stack:
+        scratch = stack.enter_context(workplace())
+        loaded = [
+            (options, subject, await stack.enter_async_context(connected(options, subject.directory, scratch)))
+            for options, subject in sides
+        ]
+        for options, subject, load in in_turns(loaded, 1 + turns):
+            found[options.system].append(await turn(load, subject, turn_s))
+        for options, subject, load in loaded:
+            verdict = await checks(options, subject, load.prefix, await load.finish())
+            if broken := [f"{one.claim}: {one.found}" for one in verdict if not one.holds]:
+                raise VerificationFailed(f"{options.system} is not safe, so there are no figures: {'; '.join(broken)}")
+    return {system: own[1:] for system, own in found.items()}
+
+
+async def turn(load: LoadGenerator, subject: SystemUnderTest, seconds: float) -> dict[str, Any]:
     """Let tasks begin operations for that long. A turn lasts until the last answer and counts all answers.
 
     A turn of fixed length would hold a wave of answers more or less when latency is a large part of the turn.
     """
-    begin_s, before = load.soon(), _used(load, pids)
+    pids = subject.pids()
+    begin_s, before = load.soon(), _used(load, subject, pids)
     work = await load.work(begin_s, begin_s + seconds)
     took_s = max(work.ended_s, default=begin_s + seconds) - begin_s
-    busy_s, cpu_s, load_cpu_s = (b - a for a, b in zip(before, _used(load, pids), strict=True))
     operations, ordered = len(work.ended_s), sorted(work.latency_ms)
+    # After an early reply the replicas still commit and execute.  That work belongs to this turn, not to the next.
+    await asyncio.sleep(min(ordered[0] / 1000, _TRAILING_S_MAX) if ordered else 0)
+    busy_s, cpu_s, load_cpu_s = (b - a for a, b in zip(before, _used(load, subject, pids), strict=True))
     return {
         "operations_per_s": operations / took_s,
         "p50_ms": percentile(ordered, 50) if ordered else 0.0,
@@ -69,9 +107,9 @@ async def turn(load: LoadGenerator, pids: Sequence[int], seconds: float) -> dict
     }
 
 
-def _used(load: LoadGenerator, pids: Sequence[int]) -> tuple[float, float, float]:
+def _used(load: LoadGenerator, subject: SystemUnderTest, pids: Sequence[int | None]) -> tuple[float, float, float]:
     """CPU time in seconds of the machine, of the replicas and of the load. Raises EnvironmentFailure."""
     replicas = [machine.cpu_s(pid) for pid in pids]
     if None in replicas:
         raise EnvironmentFailure("a replica ended during the comparison: `bft bench run` tells more")
-    return machine.busy_s(), sum(cpu or 0.0 for cpu in replicas), sum(machine.cpu_s(pid) or 0.0 for pid in load.pids)
+    return subject.busy_s(), sum(cpu or 0.0 for cpu in replicas), sum(machine.cpu_s(pid) or 0.0 for pid in load.pids)

@@ -39,7 +39,7 @@ async def checks(options: BenchOptions, subject: SystemUnderTest, prefix: str, r
     """
     found = []
     if subject.cluster is not None:
-        found = of_replicas(options, await _settled(options, subject.cluster), record)
+        found = of_replicas(options, await _settled(options, subject.cluster, record), record)
     return [await _history(options, subject.directory, prefix, record), *found]
 
 
@@ -63,23 +63,29 @@ async def _history(options: BenchOptions, directory: Path, prefix: str, record: 
     return Check(claim, bool(verdict), f"{len(rows)} operations on {record.keys} keys" if verdict else str(verdict))
 
 
-async def _settled(options: BenchOptions, cluster: BenchCluster) -> list[Status]:
+async def _settled(options: BenchOptions, cluster: BenchCluster, record: Record) -> list[Status]:
     """The replicas' statuses as soon as the correct replicas have caught up, or after a timeout."""
     deadline = time.monotonic() + _SETTLE_S
     while True:
         statuses = await cluster.statuses()
-        if _agree(_correct(options, statuses).values()) or time.monotonic() > deadline:
+        if is_settled(options, statuses, record) or time.monotonic() > deadline:
             return statuses
         await asyncio.sleep(_POLL_S)
+
+
+def is_settled(options: BenchOptions, statuses: Sequence[Status], record: Record) -> bool:
+    """Whether the correct replicas agree, and have executed all acknowledged operations.
+
+    Agreement alone is too little: early replies acknowledge an operation before any replica executes the operation.
+    """
+    return _agree(_correct(options, statuses).values()) and _executed(options, statuses) >= record.acknowledged
 
 
 def of_replicas(options: BenchOptions, statuses: Sequence[Status], record: Record) -> list[Check]:
     """Check the statuses that the replicas report."""
     correct = _correct(options, statuses)
-    disturbed = {fault.replica for fault in options.faults}
-    undisturbed = [status for replica, status in correct.items() if replica not in disturbed]
     lying = {fault.replica for fault in options.faults if fault.behaviour != CRASH}
-    return [_roots(correct), _once(options, undisturbed, record), _accused(correct, lying)]
+    return [_roots(correct), _once(_executed(options, statuses), record), _accused(correct, lying)]
 
 
 def _correct(options: BenchOptions, statuses: Sequence[Status]) -> dict[int, Status]:
@@ -102,10 +108,17 @@ def _roots(correct: Mapping[int, Status]) -> Check:
     return Check("all correct replicas have the same state", _agree(correct.values()), found)
 
 
-def _once(options: BenchOptions, undisturbed: Collection[Status], record: Record) -> Check:
+def _executed(options: BenchOptions, statuses: Sequence[Status]) -> int:
+    """The operations of the load that the replicas without any fault have executed."""
+    disturbed = {fault.replica for fault in options.faults}
+    counts: list[int] = [
+        s["executed_operations"] for replica, s in enumerate(statuses) if s and replica not in disturbed
+    ]
     # Each session's registration counts as an operation, also for the session that wrote the keys before the load.
-    sessions = options.clients + (options.reads > 0)
-    executed = max((s["executed_operations"] for s in undisturbed if s), default=0) - sessions
+    return max(counts, default=0) - options.clients - (options.reads > 0)
+
+
+def _once(executed: int, record: Record) -> Check:
     holds = record.acknowledged <= executed <= record.acknowledged + record.failed
     found = f"{record.acknowledged} acknowledged, {record.failed} of unknown outcome, {executed} executed"
     return Check("every operation was executed once", holds, found)

@@ -28,6 +28,7 @@ _CONCURRENCY: Final = click.option(
     type=click.IntRange(1),
     help="Operations in flight, divided equally among the clients.  [default: 16 a client, times N of --bundle]",
 )
+_DISK: Final = click.option("--disk", metavar="ms=N", help="Each sync of a replica or member takes N ms longer.")
 
 
 class _Bundle(click.IntRange):
@@ -92,8 +93,9 @@ _OPTIONS: Final = (
     click.option(
         "--network",
         metavar="PROFILE",
-        help="Links between replicas: lan, wan, ms=20 or ms=20,mbit=50 in each direction.",
+        help="Links between replicas or members: lan, wan, ms=20 or ms=20,mbit=50 in each direction.",
     ),
+    _DISK,
 )
 
 
@@ -111,12 +113,14 @@ def _options_of(
     warmup: float,
     behaviours: tuple[str, ...],
     network: str | None,
+    disk: str | None,
     clients: int,
     concurrency: int | None = None,
     inflight: int | None = None,
     **same: Any,
 ) -> "BenchOptions":
     """The run that the options say.  Raises ConfigurationError."""
+    from bft_bench.disk import SlowDisk
     from bft_bench.faults import Fault
     from bft_bench.network import Profile
     from bft_bench.options import BenchOptions, inflight_for
@@ -129,6 +133,7 @@ def _options_of(
         warmup_s=warmup,
         faults=tuple(map(Fault.parse, behaviours)),
         network=None if network is None else Profile.parse(network),
+        disk=None if disk is None else SlowDisk.parse(disk),
         **same,
     )
 
@@ -153,6 +158,7 @@ def bench() -> None:
         "bft bench run --clients 1 --concurrency 1",
         "bft bench run --clients 2 --concurrency 200 --bundle 1 --reads 0.5 --duration 20",
         "bft bench run --behaviour 0=equivocate_split@8s --duration 20 --out equivocation",
+        "bft bench run --clients 1 --concurrency 1 --network ms=1 --disk ms=5 --system etcd",
         "bft bench run --cluster mycluster",
     )
 )
@@ -170,7 +176,7 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
 
     options = _options_of(**load)
     with _results(out) as directory:
-        document = _run_and_save(options, directory, title="")
+        document = _run_and_save(options, directory)
     if as_json:
         print_json(document)
     else:
@@ -181,38 +187,37 @@ def run(*, out: Path | None, as_json: bool, **load: Any) -> int:
 
 @bench.command(
     epilog=examples(
-        "bft bench suite", "bft bench suite --system pbft --system etcd", "bft bench suite --system your.module:Class"
+        "bft bench suite",
+        "bft bench suite --keys 1000000 --turns 10",
+        "bft bench suite --system pbft --system your.module:Class",
     )
 )
-@click.option("--repeats", type=click.IntRange(1, 50), default=3, show_default=True, help="Runs of each case.")
 @click.option(
     "--system",
     "systems",
     multiple=True,
-    default=("pbft",),
+    default=("pbft", "etcd"),
     metavar="NAME",
-    help="The measured system, as for `bft bench run`; may be repeated.  [default: pbft]",
+    help="A measured system, as for `bft bench run`; may be repeated.  [default: pbft and etcd]",
 )
+@click.option("--turns", type=click.IntRange(1, 100), default=4, show_default=True, help="Turns of each system.")
+@click.option("--keys", type=click.IntRange(1000), default=100_000, show_default=True, help="Keys of the large store.")
 @_OUT
-def suite(repeats: int, systems: tuple[str, ...], out: Path | None) -> int:
-    """Measure the standard cases, also of several systems side by side.
+def suite(*, systems: tuple[str, ...], turns: int, keys: int, out: Path | None) -> None:
+    """Measure the standard cases beside etcd, and print one table in Markdown.
 
-    Concurrency 1, concurrency 200, bundles of 64, and an equivocating primary. All runs are interleaved; the table has
-    the medians. Exits with 8 when any run was not safe.
+    Low and high concurrency, slow disks and links, an equivocating primary, a large store. Exits with 8 and without a
+    table when any run was not safe.
     """
-    from bft_bench import suite as cases
+    from bft_bench.suite import SuiteOptions, markdown, measure
 
-    runs = list(cases.runs(systems, repeats))
-    documents: dict[tuple[str, str], list[dict[str, Any]]] = {}
+    options = SuiteOptions(tuple(dict.fromkeys(systems)), turns, keys)
     with _results(out) as directory:
-        for number, (case, options) in enumerate(runs, 1):
-            title = f"{number} of {len(runs)}, {options.system}, {case}: "
-            with _results(directory / f"{number:02}") as place:
-                documents.setdefault((case, options.system), []).append(_run_and_save(options, place, title=title))
-    print_table(cases.COLUMNS, [cases.row(case, system, found) for (case, system), found in documents.items()])
-    click.echo(f"results in {directory}")
-    safe = all(document["safe"] for found in documents.values() for document in found)
-    return ExitCode.OK if safe else ExitCode.VERIFICATION
+        document = asyncio.run(measure(options, _step))
+        (directory / "suite.json").write_text(json.dumps(document, indent=2) + "\n")
+        (directory / "suite.md").write_text(table := markdown(document))
+    _step(f"results in {directory}")
+    click.echo(table, nl=False)
 
 
 @bench.command(
@@ -225,11 +230,20 @@ def suite(repeats: int, systems: tuple[str, ...], out: Path | None) -> int:
     "--rounds", type=click.IntRange(6, 100), default=8, show_default=True, help="How often both clusters are started."
 )
 @_CONCURRENCY
+@_DISK
 @_OUT
 @_JSON
 @click.argument("load", nargs=-1, type=click.UNPROCESSED)
 def compare(
-    a: Path, b: Path, rounds: int, load: tuple[str, ...], *, concurrency: int | None, out: Path | None, as_json: bool
+    a: Path,
+    b: Path,
+    rounds: int,
+    load: tuple[str, ...],
+    *,
+    concurrency: int | None,
+    disk: str | None,
+    out: Path | None,
+    as_json: bool,
 ) -> int:
     """Say whether build B differs from build A.
 
@@ -243,11 +257,13 @@ def compare(
     context = click.get_current_context()
     given = run.make_context("run", list(load), parent=context.parent).params
     del given["out"], given["as_json"]
-    options = _options_of(**given | {"concurrency": concurrency})
+    options = _options_of(**given | {"concurrency": concurrency, "disk": disk})
     check(options)
     load += ("--inflight", str(options.inflight))
     with _results(out) as directory:
-        document = asyncio.run(comparing.compare((a, b), rounds, load, _step, warmup_s=options.warmup_s))
+        document = asyncio.run(
+            comparing.compare((a, b), rounds, load, _step, warmup_s=options.warmup_s, disk=options.disk)
+        )
         (directory / "compare.json").write_text(json.dumps(document, indent=2) + "\n")
     if as_json:
         print_json(document)
@@ -342,12 +358,12 @@ def turns(**load: Any) -> int:
     return ExitCode.OK if asyncio.run(serve(_options_of(**load))) else ExitCode.VERIFICATION
 
 
-def _run_and_save(options: "BenchOptions", directory: Path, *, title: str) -> dict[str, Any]:
+def _run_and_save(options: "BenchOptions", directory: Path) -> dict[str, Any]:
     """Run, and write result.json and, of a safe run, run.png."""
     from bft_bench import plots, show
     from bft_bench.run import run as measure
 
-    document = asyncio.run(measure(options, lambda text: _step(title + text)))
+    document = asyncio.run(measure(options, _step))
     (directory / "result.json").write_text(json.dumps(document, indent=2) + "\n")
     if document["safe"] and document["figures"]["operations"]:
         (directory / "run.png").write_bytes(plots.png(document, show.headline(document)))

@@ -83,6 +83,18 @@ def test_a_replica_that_crashes_comes_back_before_the_verdict(tmp_path):
     assert "replica 2" in document["checks"][1]["found"]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("system", ["pbft", "etcd"])
+def test_a_write_waits_for_two_slow_links_and_a_slow_sync_in_either_system(tmp_path, scratch, system):
+    if system == "etcd" and shutil.which("etcd") is None:
+        pytest.skip("etcd is not installed")
+    link_ms, sync_ms = 30, 40
+    slowed = ("--network", f"ms={link_ms}", "--disk", f"ms={sync_ms}")
+    document = run(tmp_path / "out", *SHORT, "--system", system, *slowed)
+    assert document["figures"]["latency_ms"]["p50"] >= 2 * link_ms + sync_ms
+    assert_nothing_is_left(scratch)
+
+
 # Every Python process of the run loads the module, so that the replicas acknowledge and then lose some writes.
 FORGETFUL = """
 import sys
@@ -159,7 +171,7 @@ def test_a_store_of_ones_own_is_measured_by_the_same_rules(tmp_path, monkeypatch
 @pytest.mark.slow
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGINT])
 def test_a_run_that_is_ended_leaves_nothing(tmp_path, scratch, how):
-    process = start(tmp_path / "out", *LIGHT, "--duration", "60", "--network", "ms=1")
+    process = start(tmp_path / "out", *LIGHT, "--duration", "60", "--network", "ms=1", "--disk", "ms=1")
     assert process.stderr is not None
     while "measured" not in (line := process.stderr.readline()):
         assert line, "it ended by itself"

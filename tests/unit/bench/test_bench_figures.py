@@ -5,6 +5,7 @@ from collections import Counter
 from bft_bench.cluster import ViewChangeSpan, view_changes
 from bft_bench.figures import latency_ms, longest_pause_s, notes, percentile, speed, timeline
 from bft_bench.load import Work
+from bft_bench.plots import caption_of
 
 
 def test_a_percentile_is_the_smallest_value_that_so_many_do_not_exceed():
@@ -50,6 +51,14 @@ def test_a_view_that_not_all_entered_is_part_of_the_change_to_the_next_one():
 def document(**changes: object) -> dict[str, object]:
     figures = {"others_cores": 0.1, "load_cores": [0.5], "view_changes": [], "faults": [], "errors": {}}
     return {"figures": figures | changes}
+
+
+def test_the_picture_carries_the_verdict_and_the_warning_about_noise():
+    caption = caption_of(document(others_cores=0.3) | {"checks": [{"claim": "nothing is lost"}]})
+    assert [text for text, _ in caption] == [
+        "Safe: nothing is lost",
+        "Warning: other processes used 0.3 cores: the figures are too low",
+    ]
 
 
 def test_doubtful_figures_are_told():

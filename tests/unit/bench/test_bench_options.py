@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bft.errors import ConfigurationError
-from bft_bench import suite
+from bft_bench.disk import SlowDisk
 from bft_bench.faults import Fault
 from bft_bench.network import Profile
 from bft_bench.options import BenchOptions, inflight_for
@@ -57,6 +57,8 @@ def test_faults_that_the_cluster_does_not_tolerate_are_refused(faults, says):
         ({"inflight": 8193}, "too many"),
         ({"clients": 5, "inflight": 8192}, "too many"),
         ({"cluster": Path(), "network": Profile(20)}, "--cluster runs already"),
+        ({"cluster": Path(), "disk": SlowDisk(5)}, "--cluster runs already"),
+        ({"system": "bft_bench.systems:System", "disk": SlowDisk(5)}, "cannot be slowed"),
         ({"system": "etcd", "durability": "os"}, "runs as it is"),
         ({"system": "ectd"}, "write pbft, etcd, gateway, or module:Class"),
         ({"system": "no.such:Thing"}, "No module named"),
@@ -90,17 +92,3 @@ def test_profiles_of_links_have_names():
 def test_faults_do_not_repeat_in_every_turn_of_a_comparison():
     with pytest.raises(ConfigurationError, match="leave out --cluster and --behaviour"):
         check(BenchOptions(faults=(Fault.parse("0=silent"),)))
-
-
-def test_the_suite_leaves_other_systems_out_of_cases_that_they_do_not_have():
-    runs = [(case, options.system) for case, options in suite.runs(("pbft", "etcd"), repeats=2)]
-    assert len(runs) == 2 * (5 + 3)
-    assert {case for case, system in runs if system == "etcd"} == {
-        "concurrency 1",
-        "concurrency 1, reads",
-        "concurrency 200",
-    }
-
-
-def test_one_unsafe_run_takes_the_figures_of_its_case_away():
-    assert suite.row("concurrency 1", "pbft", [{"safe": False, "figures": None}])[2:] == ["", "", "", "", "", "", "NO"]

@@ -8,7 +8,7 @@ from bft_bench.faults import Fault
 from bft_bench.history import History, Row, judge, name_of, value_of
 from bft_bench.load import Record
 from bft_bench.options import BenchOptions
-from bft_bench.verdict import of_replicas
+from bft_bench.verdict import is_settled, of_replicas
 
 SIZE = 32
 
@@ -70,6 +70,12 @@ def broken(statuses: list[dict[str, Any] | None], *faults: str) -> list[str]:
     options = BenchOptions(clients=4, faults=tuple(map(Fault.parse, faults)))
     record = Record(acknowledged=99, failed=1, keys=0, rows=[])
     return [check.claim for check in of_replicas(options, statuses, record) if not check.holds]
+
+
+def test_the_verdict_waits_for_an_operation_that_early_replies_acknowledged_and_no_replica_has_executed():
+    options, record = BenchOptions(clients=4), Record(acknowledged=100, failed=0, keys=0, rows=[])
+    assert not is_settled(options, [status(executed=103)] * 4, record)
+    assert is_settled(options, [status(executed=104)] * 4, record)
 
 
 def test_replicas_that_agree_are_safe():

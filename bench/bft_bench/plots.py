@@ -30,7 +30,8 @@ def png(document: Mapping[str, Any], headline: str) -> bytes:
     caption = caption_of(document)
     heights = (_PLOTS_INCHES, _LINE_INCHES * (len(caption) + 0.5))
     figure = Figure(figsize=(10, sum(heights)), dpi=110, layout="constrained")
-    plots, below = figure.subfigures(2, 1, height_ratios=heights)
+    grid = figure.add_gridspec(2, 1, height_ratios=heights)
+    plots, below = figure.add_subfigure(grid[0]), figure.add_subfigure(grid[1])
     for number, (text, color) in enumerate(caption):
         below.text(0.01, 1 - (number + 0.5) * _LINE_INCHES / heights[1], text, color=color, fontsize=9, va="center")
     top, bottom = plots.subplots(2, 1, sharex=True)

@@ -9,8 +9,8 @@ import contextlib
 import json
 import select
 import selectors
-import time
-from typing import Final
+from collections import deque
+from typing import ClassVar, Final, cast
 
 from bft_bench import helper
 
@@ -32,51 +32,95 @@ class LinkProxy:
     """A directed network link, shared by all connections from the sender to the receiver."""
 
     def __init__(self, host: str, port: int, *, delay_ms: float = 0.0, mbit: float = 0.0) -> None:
+        self.target: Final = (host, port)
+        self.delay_s: Final = delay_ms / 1000
+        self.s_per_byte: Final = 1 / (mbit * 125_000) if mbit else 0.0
         self.is_up: Final = asyncio.Event()  # not set: the link is cut
         self.is_up.set()
-        self._host, self._port = host, port
-        self._delay_s = delay_ms / 1000
-        self._bytes_per_s = mbit * 125_000  # 0: no limit
 
-    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Forward a connection until either end closes."""
+    async def listen(self) -> asyncio.Server:
+        """Forward each connection to a free port on loopback, until either end closes."""
+        return await asyncio.get_running_loop().create_server(lambda: _Socket(self), "127.0.0.1", 0)
+
+
+class _Socket(asyncio.BufferedProtocol):
+    """One of the two sockets of a forwarded connection.  Delivers the data that the socket reads to the other socket.
+
+    Streams and queues would cost half as much CPU time again, which the proxies take from the measured system.
+    """
+
+    transport: asyncio.Transport
+    _buffer: ClassVar = memoryview(bytearray(_READ_BYTES))
+
+    def __init__(self, link: LinkProxy, other: "_Socket | None" = None) -> None:
+        self._link = link
+        self._other = other  # None: the sender's socket, while the receiver is being dialled
+        self._loop = asyncio.get_running_loop()
+        self._in_flight: deque[tuple[float, bytes]] = deque()  # when each chunk is due; an empty chunk is the end
+        self._free_s = 0.0  # when the link has sent all data read so far
+        self.has_space = asyncio.Event()  # for writes to this socket
+        self.has_space.set()
+        self._waiting: asyncio.Task[None] | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+        if self._other is None:
+            self._waiting = self._loop.create_task(self._dial())
+
+    async def _dial(self) -> None:
+        await self._link.is_up.wait()
         try:
-            await self.is_up.wait()
-            onward = await asyncio.open_connection(self._host, self._port)
+            _, self._other = await self._loop.create_connection(lambda: _Socket(self._link, self), *self._link.target)
         except OSError:  # nobody listens there
-            writer.close()
-            return
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                for source, sink in ((reader, onward[1]), (onward[0], writer)):
-                    in_flight: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_CHUNKS_MAX)
-                    tasks.create_task(self._take(source, in_flight))
-                    tasks.create_task(self._deliver(in_flight, sink))
-        except* OSError:
-            pass
-        finally:
-            for each in (writer, onward[1]):
-                each.close()
+            self.transport.close()
+        self._deliver()
 
-    async def _take(self, source: asyncio.StreamReader, in_flight: "asyncio.Queue[tuple[float, bytes]]") -> None:
-        """Read arriving data, and note when each chunk is due at the other end."""
-        free_s = 0.0  # when the link has sent all data read so far
-        while data := await source.read(_READ_BYTES):
-            free_s = max(time.monotonic(), free_s) + (len(data) / self._bytes_per_s if self._bytes_per_s else 0.0)
-            await in_flight.put((free_s + self._delay_s, data))
-        await in_flight.put((0.0, b""))
+    def get_buffer(self, _sizehint: int, /) -> memoryview:
+        return self._buffer
 
-    async def _deliver(self, in_flight: "asyncio.Queue[tuple[float, bytes]]", sink: asyncio.StreamWriter) -> None:
-        """Raises ConnectionError at the end of the connection, which ends the other direction as well."""
-        while True:
-            due_s, data = await in_flight.get()
-            if not data:
-                raise ConnectionError
-            if (left := due_s - time.monotonic()) > 0:
-                await asyncio.sleep(left)
-            await self.is_up.wait()
-            sink.write(data)
-            await sink.drain()
+    def buffer_updated(self, nbytes: int) -> None:
+        self._free_s = max(self._loop.time(), self._free_s) + nbytes * self._link.s_per_byte
+        self._send(self._free_s + self._link.delay_s, bytes(self._buffer[:nbytes]))
+        if len(self._in_flight) >= _CHUNKS_MAX:
+            self.transport.pause_reading()
+
+    def connection_lost(self, _error: Exception | None, /) -> None:
+        self.has_space.set()
+        self._send(0.0, b"")
+
+    def pause_writing(self) -> None:
+        self.has_space.clear()
+
+    def resume_writing(self) -> None:
+        self.has_space.set()
+
+    def _send(self, due_s: float, chunk: bytes) -> None:
+        self._in_flight.append((due_s, chunk))
+        if len(self._in_flight) == 1:  # otherwise a delivery is pending already
+            self._deliver()
+
+    def _deliver(self) -> None:
+        """Write the chunks that are due, and arrange the next delivery."""
+        while self._in_flight and (other := self._other) is not None:
+            due_s, chunk = self._in_flight[0]
+            if not chunk:
+                other.transport.close()
+                return
+            if due_s > self._loop.time():
+                self._loop.call_at(due_s, self._deliver)
+                return
+            for condition in (self._link.is_up, other.has_space):
+                if not condition.is_set():
+                    self._waiting = self._loop.create_task(self._deliver_after(condition))
+                    return
+            if not other.transport.is_closing():
+                other.transport.write(chunk)
+            self._in_flight.popleft()
+            self.transport.resume_reading()
+
+    async def _deliver_after(self, condition: asyncio.Event) -> None:
+        await condition.wait()
+        self._deliver()
 
 
 async def _main() -> None:
@@ -87,7 +131,7 @@ async def _main() -> None:
     async with contextlib.AsyncExitStack() as stack:
         for sender, receiver, host, port in first["links"]:
             line = lines[sender, receiver] = LinkProxy(host, port, delay_ms=first["delay_ms"], mbit=first["mbit"])
-            server = await asyncio.start_server(line.serve, "127.0.0.1", 0)
+            server = await line.listen()
             stack.callback(server.close)
             ports.append([sender, receiver, server.sockets[0].getsockname()[1]])
         helper.send(ports)

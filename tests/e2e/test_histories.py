@@ -238,7 +238,7 @@ async def client_lines(config: ClusterConfig, path: Path) -> AsyncIterator[list[
         lines, entries = [], []
         for entry in config.replicas:
             line = LinkProxy(entry.client.host, entry.client.port)
-            server = await asyncio.start_server(line.serve, "127.0.0.1", 0)
+            server = await line.listen()
             stack.callback(server.close)
             lines.append(line)
             entries.append(replace(entry, client=Address("127.0.0.1", server.sockets[0].getsockname()[1])))

@@ -1,0 +1,46 @@
+"""A proxy delays and holds a connection's bytes, and loses none."""
+
+import asyncio
+import random
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+
+import pytest
+
+from bft_bench.proxy import LinkProxy
+
+
+@asynccontextmanager
+async def connection(delay_ms: float) -> AsyncIterator[tuple[LinkProxy, asyncio.StreamWriter, asyncio.StreamReader]]:
+    """The proxy, the sender's end and the receiver's end."""
+    accepted: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Queue()
+    with closing(await asyncio.start_server(lambda *ends: accepted.put_nowait(ends), "127.0.0.1", 0)) as receiver:
+        link = LinkProxy(*receiver.sockets[0].getsockname(), delay_ms=delay_ms)
+        with closing(await link.listen()) as proxy:
+            _, sending = await asyncio.open_connection(*proxy.sockets[0].getsockname())
+            receiving, back = await accepted.get()
+            with closing(sending), closing(back):
+                yield link, sending, receiving
+            await asyncio.sleep(0.01)  # the proxy closes its sockets
+
+
+async def test_the_last_bytes_arrive_after_the_delay_and_before_the_end():
+    async with connection(delay_ms=30) as (link, sending, receiving):
+        began = time.monotonic()
+        sending.write(b"last")
+        sending.close()
+        assert await receiving.read() == b"last"
+        assert time.monotonic() - began >= link.delay_s
+
+
+async def test_a_cut_link_keeps_more_than_the_proxy_can_hold_until_the_link_heals(monkeypatch):
+    monkeypatch.setattr("bft_bench.proxy._CHUNKS_MAX", 2)
+    data = random.Random(1).randbytes(8 << 20)
+    async with connection(delay_ms=0) as (link, sending, receiving):
+        link.is_up.clear()
+        sending.write(data)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(receiving.read(1), 0.05)
+        link.is_up.set()
+        assert await receiving.readexactly(len(data)) == data

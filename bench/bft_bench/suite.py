@@ -187,7 +187,7 @@ def _circumstances(document: Mapping[str, Any]) -> Iterator[str]:
     yield f"**All servers and the load shared {host['cores']} cores and one disk.**"
     yield f"Values had {_LONE.value_size} bytes."
     yield (
-        f"The systems worked in {options['turns']} turns of {_TURN_S:g} s each, and the table has the medians; "
+        f"The systems worked in turns of {_TURN_S:g} s, {options['turns']} each, and the table has the medians; "
         "the equivocation and the large store are single runs."
     )
     yield "Verdict: **safe**. Each history was linearizable, and the sampled keys of the large store held their values."

@@ -66,6 +66,10 @@ class AgreedClock:
         if sender is not None:
             self._heard_ns[sender] = now_ns
 
+    def hears_quorum(self) -> bool:
+        """Whether a quorum was heard lately, so that the clock runs."""
+        return self._extend_run() > self._context.now_ns
+
     def _extend_run(self) -> int:
         """Until when the clock runs, by the latest messages of a quorum."""
         heard_ns = sorted(self._heard_ns)[-self._context.quorums.quorum]
@@ -122,7 +126,7 @@ class AgreedClock:
     def due_in_ns(self, log: MessageLog) -> int | None:
         """As primary with no batch in flight, how long until the service needs an empty batch; None: never."""
         due_ns = self._due_ns
-        if due_ns is None or self._extend_run() <= self._context.now_ns:  # no timer while the clock stands still
+        if due_ns is None or not self.hears_quorum():  # no timer while the clock stands still
             return None
         return max(0, due_ns - self.propose_ns(log))
 

@@ -249,6 +249,7 @@ class ViewChangeCause(StrEnum):
     ALONE = "a replica was alone in a view change for long"
     JOINED = "f+1 replicas left the view"
     PRIMARY_CRASHED = "this replica was primary, and may have lost a proposal in a crash"
+    EMPTY_BATCH_TIMEOUT = "this replica was primary, and its empty batch got too few votes"
     LOST_DISK = "a replica that lost its disk rejoins in a later view"
 
 

@@ -509,7 +509,7 @@ class Replica:
             self._leave_view(ViewChangeCause.PRIMARY_CRASHED, after=view)
         elif self._slow_primary.is_slow:
             self._leave_view(ViewChangeCause.SLOW_PRIMARY, after=view)
-        elif (cause := self._suspicion.timed_out) is not None:  # for a request, or for the NEW-VIEW
+        elif (cause := self._suspicion.timed_out) is not None:  # for a request, a NEW-VIEW or an empty batch
             self._leave_view(cause, after=view)
         elif requested is not None:  # a peer cannot come back alone
             if requested.passed_on is not None:
@@ -866,6 +866,7 @@ class Replica:
         if is_stalled:
             self._retransmission.retransmit()
             self._pending.wait_for(() if self._ordering.is_primary else self._early_replies.owed())
+        self._suspicion.on_status_timeout(is_stuck=is_stalled and not behind and self._awaits_empty_batch())
         if behind and (is_stalled or is_lagging) and not self._catch_up.transferring:
             self._catch_up_now()
         self._executed_at_last_status = executed
@@ -873,6 +874,13 @@ class Replica:
         busy = behind or self._pending.pool or self._early or self._ahead or self._retransmission.has_unfinished()
         interval_ns = parameters.status_interval_ns if busy else parameters.idle_status_interval_ns
         self._status_due_ns = now_ns + interval_ns
+
+    def _awaits_empty_batch(self) -> bool:
+        """Whether the replica leads and hears a quorum, and the next batch to execute has no request."""
+        slot = self._ordering.log.get(self.last_executed + 1)
+        if slot is None or slot.batch is None or slot.batch.requests or slot.certified is not None:
+            return False
+        return self._ordering.is_primary and not self._context.recovering and self._clock.hears_quorum()
 
     def _status(self) -> Status:
         return self._retransmission.status(clock_ns=self._clock.report_ns())

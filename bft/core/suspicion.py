@@ -27,6 +27,7 @@ class Suspicion:
         self._was_calm = False  # for a whole timeout, in this view
         self._new_view_due_ns: int | None = None
         self._was_paused = False  # while waiting for this NEW-VIEW
+        self._stuck_since_ns: int | None = None  # as primary: since then an empty batch has waited for votes
         self._backlog_ns = 0  # as of the latest tick
         self.timed_out: ViewChangeCause | None = None  # the timeout that the latest tick found to be over
 
@@ -47,7 +48,7 @@ class Suspicion:
         self._new_view_due_ns = self.timed_out = None
 
     def enter_view(self) -> None:
-        self._new_view_due_ns = None
+        self._new_view_due_ns = self._stuck_since_ns = None
         self._calm_since_ns, self._was_calm = self._context.now_ns, False
 
     def _shrink_timeouts(self) -> None:
@@ -91,6 +92,17 @@ class Suspicion:
     def _once_read(self, due_ns: int | None) -> int | None:
         """A timeout is over when the replica has read what had come by then."""
         return None if due_ns is None or self._context.recovering else due_ns + self._backlog_ns
+
+    def on_status_timeout(self, *, is_stuck: bool) -> None:
+        """``is_stuck``: the primary hears a quorum, but its empty batch has not committed since the last STATUS.
+
+        No backup times an empty batch, and a backup in doubt votes again only in the next view.  So the primary ends
+        its view itself.  Otherwise an idle cluster would end no lease and no epoch, and help no amnesiac.
+        """
+        now_ns = self._context.now_ns
+        self._stuck_since_ns = (self._stuck_since_ns or now_ns) if is_stuck else None
+        if self._stuck_since_ns is not None and now_ns >= self._stuck_since_ns + self.request_timeout_ns:
+            self.timed_out = ViewChangeCause.EMPTY_BATCH_TIMEOUT
 
     def on_tick(self, backlog_ns: int) -> None:
         """Note in ``timed_out`` which of the two timeouts is over."""

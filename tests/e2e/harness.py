@@ -25,6 +25,8 @@ ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT)}
 ENVIRONMENT.pop("BFT_CLUSTER", None)
 CONCURRENCY = 8
 
+_WAITING = re.compile(r"(?m)^trying to reach cluster .*\n")  # said or not, as the machine is busy
+
 
 @dataclass(frozen=True)
 class Cluster:
@@ -41,7 +43,7 @@ class Cluster:
         with redirected() as printed:
             ended = main.run([str(argument) for argument in arguments])
         assert ended == code, f"{arguments} ended with {ended}\n{printed()}"
-        return re.sub(r"(?m)^trying to reach cluster .*\n", "", printed())  # said or not, as the machine is busy
+        return _WAITING.sub("", printed())
 
     def up(self, *arguments: str) -> str:
         return self.bft("cluster", "up", self.directory, *arguments)
@@ -49,7 +51,7 @@ class Cluster:
     def status(self) -> dict[str, Any]:
         with redirected() as printed:
             main.run(["cluster", "status", str(self.directory), "--json"])
-        status: dict[str, Any] = json.loads(printed())
+        status: dict[str, Any] = json.loads(_WAITING.sub("", printed()))
         return status
 
     def replica(self, replica: int) -> Path:

@@ -58,6 +58,7 @@ async def write_under_attack(target: Target) -> None:
 
 
 @pytest.mark.parametrize("attack", ["administrator"])
+@pytest.mark.slow
 async def test_an_upgrade_proposed_in_a_session_that_ends_meanwhile_deposes_no_primary(target: Target) -> None:
     await write_under_attack(target)
     assert target.view_changes() == {}

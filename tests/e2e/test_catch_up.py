@@ -141,6 +141,7 @@ async def test_who_missed_a_million_operations_comes_back_and_nobody_kept_them(c
     assert memory_peak(pids[3]) < max(peaks[1])
 
 
+@pytest.mark.slow
 async def test_a_replica_that_is_killed_while_it_fetches_the_state_goes_on_where_it_was(cluster: Cluster) -> None:
     configure(cluster, transfer_nodes_max=1)
     cluster.up()

@@ -228,6 +228,7 @@ def small_disk(cluster: Cluster) -> Iterator[Path]:
     subprocess.run(["umount", data], check=True)
 
 
+@pytest.mark.slow
 async def test_a_replica_whose_disk_is_full_stops_and_starts_clean_when_there_is_space(
     small_disk: Path, recorded: Cluster
 ) -> None:

@@ -56,6 +56,7 @@ async def test_four_replicas_become_more_and_four_again_and_no_call_fails(
     await asyncio.to_thread(wait_until, (running.directory / "cluster.epochs").exists)
 
 
+@pytest.mark.slow
 async def test_a_lost_machine_is_replaced_at_another_address_and_no_call_fails(running: Cluster) -> None:
     before = addresses(running)
     async with connect(running.directory, timeout=60.0) as client:

@@ -26,6 +26,7 @@ def longest(work: Load, since: float) -> float:
     return max(wait for ended, wait in work.waits if ended > since)
 
 
+@pytest.mark.slow
 async def test_planned_stops_of_the_primary_cost_no_call_and_at_most_three_times_the_usual_longest_wait(
     running: Cluster,
 ) -> None:
@@ -66,6 +67,7 @@ async def test_a_rolling_restart_reaches_all_replicas_the_primary_last_and_costs
     assert not set(before) & set(pids(running))
 
 
+@pytest.mark.slow
 def test_a_rolling_restart_ends_with_the_reason_when_a_replica_does_not_come_back(running: Cluster) -> None:
     before = pids(running)
     key = running.replica(2) / "replica.key"

@@ -18,6 +18,7 @@ def limits(cluster: Cluster) -> list[int | None]:
     return [(row.get("store") or {}).get("bytes_max") for row in cluster.status()["replicas"]]
 
 
+@pytest.mark.slow
 def test_a_raised_limit_outlives_a_restart_a_new_replica_and_a_restore(tmp_path: Path) -> None:
     cluster, restored, backup = Cluster(tmp_path / "small"), Cluster(tmp_path / "restored"), tmp_path / "backup"
     at = ("--cluster", cluster.directory)

@@ -6,6 +6,8 @@ BUDGET ?= 300
 DEPTH ?= 2
 ROUNDS ?= 50
 MINUTES ?= 30
+OTHER_PYTHON ?= 3.14
+OTHER := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/python-$(OTHER_PYTHON)
 KUBERNETES_VERSION := 1.34
 KUBERNETES ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/bft/kubernetes-$(KUBERNETES_VERSION)/bin
 
@@ -23,7 +25,7 @@ PIP := $(PY) -m pip --quiet --disable-pip-version-check --no-input
 READY := .venv/.ready
 LOCK := deploy/requirements-dev.lock
 
-.PHONY: help setup demo test test-install check format sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec bench lock clean
+.PHONY: help setup demo test test-install test-pythons check format sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -39,6 +41,9 @@ test: $(READY) ## Run the tests, without clusters of processes and long campaign
 
 test-install: $(READY) ## Install the wheel into a fresh environment, and run the README's first commands there
 	@$(PY) -m pytest -q tests/e2e/test_install.py
+
+test-pythons: $(OTHER)/.deps ## Execute the recorded history under OTHER_PYTHON=3.14: every result and root must be the same (needs micromamba)
+	@PYTHONPATH=.:crypto $(OTHER)/bin/python -c 'import tests.unit.execution.test_recorded_execution as recorded; recorded.test_execution_gives_the_recorded_results_and_roots(); print("Python $(OTHER_PYTHON): the same results and roots")'
 
 check: $(READY) ## Formatting, lint, types, import contracts, and that the mutants still fit the code
 	@$(BIN)/ruff format --check --quiet --output-format=concise . || { echo "run 'make format'"; exit 1; }
@@ -100,6 +105,14 @@ clean: ## Remove .venv, caches and build products
 	  { echo 'install micromamba, or name a folder with the programs of Kubernetes: make KUBERNETES=/path/to/bin' >&2; exit 1; }
 	@micromamba create --yes --quiet --prefix $* --override-channels --channel conda-forge \
 	  kubernetes-server=$(KUBERNETES_VERSION) kubernetes-client=$(KUBERNETES_VERSION)
+
+$(OTHER)/bin/python:
+	@command -v micromamba > /dev/null || { echo 'install micromamba, which fetches the other Python' >&2; exit 1; }
+	@micromamba create --yes --quiet --prefix $(OTHER) --override-channels --channel conda-forge python=$(OTHER_PYTHON) pip
+
+$(OTHER)/.deps: deploy/requirements.lock | $(OTHER)/bin/python
+	@$(OTHER)/bin/python -m pip --quiet --disable-pip-version-check --no-input install --root-user-action=ignore --no-compile --require-hashes --requirement $<
+	@touch $@
 
 # Made once: another Python on top of an existing .venv would break it.  `make clean` lets you choose again.
 $(BIN)/pip:

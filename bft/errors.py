@@ -10,7 +10,6 @@ An unexpected exception while a connection is opened or a frame is read counts a
 import errno
 from collections.abc import Mapping
 from enum import IntEnum, unique
-from pathlib import Path
 from typing import Any, Final, Self
 
 
@@ -54,7 +53,7 @@ class BftError(Exception):
     exit_code: ExitCode = ExitCode.FAILED
 
     @classmethod
-    def of_file(cls, path: Path, error: OSError) -> Self:
+    def of_file(cls, path: object, error: OSError) -> Self:
         """The error for `error`, about the file that `error` names or otherwise about `path`."""
         return cls(f"{error.filename or path}: {error.strerror}")
 
@@ -102,7 +101,7 @@ class StorageFailure(BftError):
     exit_code = ExitCode.STORAGE
 
     @classmethod
-    def of_file(cls, path: Path, error: OSError) -> Self:
+    def of_file(cls, path: object, error: OSError) -> Self:
         """The error for `error`, with a remedy: the disk is not always the cause."""
         remedy = _REMEDIES.get(error.errno, "check the disk")
         return cls(f"{error.filename or path}: {error.strerror}: the replica stops; {remedy}, then start it again")
@@ -174,11 +173,16 @@ class Overloaded(BftError):
 
 
 class ApplicationError(BftError):
-    """The service executed the operation and answered with an error; every replica agrees on `code`."""
+    """The service refused the operation, and the operation's writes are rolled back.
 
-    def __init__(self, code: str, text: str) -> None:
-        super().__init__(text)
-        self.code = code
+    A service raises the error, and clients and `bft.testing.ServiceHarness` raise the error again.  `code` is 1..32
+    printable ASCII characters.  A replica cuts `message` after 256 characters.
+    """
+
+    def __init__(self, code: str, message: str = "") -> None:
+        super().__init__(message or code)
+        self.code: Final = code
+        self.message: Final = message
 
 
 class Compacted(BftError):

@@ -411,7 +411,7 @@ def _answered(result: bytes) -> bytes | None:
         return decoded.value
     if decoded.code == NO_QUERIES:
         return None
-    raise ApplicationError(decoded.code, decoded.message or decoded.code)
+    raise ApplicationError(decoded.code, decoded.message)
 
 
 def _revision(since: int) -> int:

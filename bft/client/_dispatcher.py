@@ -532,4 +532,4 @@ def _answer(calls: list[PendingCall], outcome: Outcome, vouchers: Vouchers | Non
         if isinstance(decoded, Ok):
             call.waiter.set_result(Result(decoded.value, outcome.seq, vouchers, position))
         else:
-            call.waiter.set_exception(ApplicationError(decoded.code, decoded.message or decoded.code))
+            call.waiter.set_exception(ApplicationError(decoded.code, decoded.message))

@@ -133,7 +133,7 @@ class WatchStream(Generic[T]):
             raise Overloaded("the replicas hold as many watches as they can: try again later")
         for error in errors:
             if error.code != _TOO_MANY and errors.count(error) >= self._quorums.weak:
-                raise ApplicationError(error.code, error.message or error.code)
+                raise ApplicationError(error.code, error.message)
 
     def _ask_all(self) -> None:
         now = asyncio.get_running_loop().time()

@@ -62,6 +62,12 @@ class EarlyReplies:
         if is_same_batch and executed.outcomes[: len(foretold)] != foretold:
             self._context.note(effects.NotDeterministic(seq))
 
+    def promised(self) -> tuple[Outcome, ...]:
+        """The outcomes that a client may have accepted from this replica although their batch has not committed."""
+        slot = self._log.get(self._execution.last_executed + 1)
+        batch = None if slot is None or self._execution.is_over else slot.prepared_batch
+        return self._execution.executor.dry_run(batch) if batch is not None and _is_small(batch) else ()
+
     def owed(self) -> list[Authenticated[Request]]:
         """The requests that a client may regard as done although their batch has not committed here.
 

@@ -79,6 +79,7 @@ from bft.protocol.messages import (
 )
 from bft.protocol.parameters import MS, Parameters
 from bft.scheduling.fair_share import FairShare
+from bft_crypto.digests import sha256
 
 _AHEAD_WAIT_MIN_NS = 10 * MS  # a proposal that waits for an earlier batch is not looked at more often
 _DIFFERENCES_REPORTED = 4  # how many keys of a repaired state are named
@@ -954,6 +955,10 @@ class Replica:
     def state_root(self) -> Digest:
         """A hash of the state after ``last_executed``; the cost grows with the changes since the last call."""
         return self._executor.root()
+
+    def execution_digest(self) -> Digest:
+        """A hash of the state, and of the early replies to the next batch.  A faithful replay gives the same hash."""
+        return sha256(b"".join([self.state_root, *[outcome.leaf for outcome in self._early_replies.promised()]]))
 
     @property
     def transferring(self) -> bool:

@@ -15,7 +15,7 @@ from bft.service import Context, Grants, OperationRefused, Poll, ReadContext, St
 from bft.service.grants import shown
 from bft.service.results import encode_error, encode_ok
 from bft.service.state_machine import OPERATION_WORK_MAX
-from bft.state.blocks import BlockStore
+from bft.state.blocks import BlockStore, StateDamage
 from bft.state.keyspace import ReadView
 from bft.state.nodes import HASH_BYTES
 from bft.state.quotas import Limits, Usage
@@ -31,7 +31,6 @@ _NEARLY_FULL_MAX: Final = 100
 _FREE_WORK: Final = 5120  # an operation
 # Without the exception's class, because the class that a bug raises depends on libraries and on Python's version.
 _INTERNAL: Final = encode_error("internal", "the service failed: the log of a replica says where")
-_BUGS: Final = (Exception, SystemExit)  # of a service; argparse exits for text that cannot be parsed
 _NO_SPACE: Final = encode_error("no_space", "the store is full: delete something, or raise its limit in the policy")
 _POSITION: Final = struct.Struct(">QQQLL")  # `_Position`, then the `Versions` in force
 _RESTORED: Final = struct.Struct(">QQ")  # `Context.lost_revisions`
@@ -104,6 +103,8 @@ class ReplicatedState:
     def __init__(self, service: StateMachine) -> None:
         # Gets the exceptions of the service, which clients are not told.
         self.on_bug: Callable[[BaseException], None] = lambda _: None
+        # Exceptions that signals cause in this process.  None in a replica, whose event loop takes the signals.
+        self.interrupts: tuple[type[BaseException], ...] = ()
         self._service: Final = service
         self._store = Store(service.uncounted)
         self.records = SystemRecords(self._store.system)
@@ -224,7 +225,8 @@ class ReplicatedState:
             self._store.application.work = 0
             try:
                 self._due_ns = self._service.due_ns(self._read_view)
-            except _BUGS as bug:
+            except BaseException as bug:
+                self._raise_unless_deterministic(bug)
                 self.on_bug(bug)
                 self._due_ns = None
             self._due_is_stale = False
@@ -244,9 +246,8 @@ class ReplicatedState:
         self._events.begin(context)
         try:
             self._service.on_due(context)
-        except (MemoryError, RecursionError):
-            raise
-        except _BUGS as bug:  # the same on every replica
+        except BaseException as bug:
+            self._raise_unless_deterministic(bug)
             store.rollback()
             self._events.end(is_kept=False)
             self.on_bug(bug)
@@ -285,9 +286,8 @@ class ReplicatedState:
         store.begin()
         try:
             results = [_checked(value) for value in self._service.apply_many(context, operations, start)]
-        except (MemoryError, RecursionError):
-            raise
-        except _BUGS:  # the same on every replica
+        except BaseException as error:
+            self._raise_unless_deterministic(error)
             store.rollback()
             return None
         if not results and store.work <= _FREE_WORK:  # the usual answer for anything but a plain write
@@ -309,12 +309,9 @@ class ReplicatedState:
         """The encoded result, and whether the operation's changes may be kept."""
         try:
             result = _checked(self._service.apply(context, operation))
-        except OperationRefused as error:
-            return encode_error(error.code, error.message), False
-        except (MemoryError, RecursionError):
-            raise
-        except _BUGS as bug:  # the service's own bug, the same on every replica
-            return self._failed(bug), False
+        except BaseException as error:
+            self._raise_unless_deterministic(error)
+            return self._error_result(error), False
         if self._exceeds_limit():
             return _NO_SPACE, False
         if excess := self._store.application.excess:
@@ -338,8 +335,32 @@ class ReplicatedState:
         """See `ReadContext.is_full`."""
         return self._space_at_refusal is not None and self.store_bytes_max - self.store_bytes <= self._space_at_refusal
 
-    def _failed(self, bug: BaseException) -> bytes:
-        self.on_bug(bug)
+    def _raise_unless_service_failed(self, error: BaseException) -> None:
+        """Raise what only passed through the service's frames: damage, a failure of the disk, an interrupt.
+
+        The blocks remember their failure, so a service that raises another exception instead hides nothing.
+        """
+        self.require_intact()
+        if isinstance(error, (StateDamage, *self.interrupts)):
+            raise error
+
+    def _raise_unless_deterministic(self, error: BaseException) -> None:
+        """For a call that decides the state: return only if every replica meets `error` in the same call.
+
+        A read changes nothing, so a read that runs out of memory or stack need not stop the replica.
+        """
+        self._raise_unless_service_failed(error)
+        if isinstance(error, MemoryError | RecursionError):
+            raise error
+
+    def _error_result(self, error: BaseException) -> bytes:
+        """The encoded result for the service's refusal or bug."""
+        if isinstance(error, OperationRefused):
+            try:
+                return encode_error(error.code, error.message)
+            except (AttributeError, TypeError, ValueError) as malformed:
+                error = malformed.with_traceback(error.__traceback__)
+        self.on_bug(error)
         return _INTERNAL
 
     def query(self, operation: bytes, *, client: bytes, client_name: str) -> bytes:
@@ -347,10 +368,9 @@ class ReplicatedState:
         context = self._read_context(client, client_name)
         try:
             return _checked(self._service.query(context, operation))
-        except OperationRefused as error:
-            return encode_error(error.code, error.message)
-        except _BUGS as bug:  # a query changes nothing, so no replica has to stop
-            return self._failed(bug)
+        except BaseException as error:
+            self._raise_unless_service_failed(error)
+            return self._error_result(error)
 
     def query_all(self, operations: Sequence[bytes], *, client: bytes, client_name: str, budget: int) -> list[bytes]:
         """Answer reads in order, until the results or the work exhaust `budget`; there is at least one result."""
@@ -377,10 +397,9 @@ class ReplicatedState:
         try:
             answer, later = ask(context, operation)
             return Poll(_checked(answer), later)
-        except OperationRefused as error:
-            return Poll(encode_error(error.code, error.message))
-        except _BUGS as bug:  # as above
-            return Poll(self._failed(bug))
+        except BaseException as error:
+            self._raise_unless_service_failed(error)
+            return Poll(self._error_result(error))
 
     def _read_context(self, client: bytes, client_name: str) -> ReadContext:
         self._store.application.work = 0
@@ -460,7 +479,8 @@ class ReplicatedState:
         try:
             limits = chain(self._service.nearly_full(self._read_view), self._events.nearly_full(self.versions.service))
             return list(islice(limits, _NEARLY_FULL_MAX))
-        except _BUGS as bug:  # an operator's query changes nothing, so no replica has to stop
+        except BaseException as bug:
+            self._raise_unless_service_failed(bug)
             self.on_bug(bug)
             return []
 
@@ -479,14 +499,16 @@ class ReplicatedState:
             return False
         try:
             return self._service.provable(key)
-        except _BUGS:  # as above
+        except BaseException as bug:
+            self._raise_unless_service_failed(bug)
             return False
 
     def referred_key(self, key: bytes, value: bytes) -> bytes | None:
         """See `StateMachine.referred_key`."""
         try:
             return self._service.referred_key(key, value)
-        except _BUGS:  # as above
+        except BaseException as bug:
+            self._raise_unless_service_failed(bug)
             return None
 
     # --- checkpoints ------------------------------------------------------------------------------------------------

@@ -49,6 +49,7 @@ from bft.node.observations import Observations
 from bft.node.outgoing import Outgoing, Round
 from bft.node.phases import Phase
 from bft.node.recovery import advance_epoch, recover
+from bft.node.runtime import RuntimeRecord, runtime_of
 from bft.node.schedule import Schedule
 from bft.node.scrub import Scrubber
 from bft.node.service_bugs import ServiceBugs
@@ -233,8 +234,11 @@ class Node:
         self._free_memory = FreeMemory()
         self._useless = UselessFrames(self.peers.sources)
         self.counters: Final = self._observations.counters
+        runtime = runtime_of(cluster.service)
+        self._runtime_record = None if runtime is None else RuntimeRecord(config.data, runtime, core)
         self._status = StatusReport(
             config=config,
+            runtime=runtime,
             core=core,
             executor=self.executor,
             data=self.data,
@@ -249,14 +253,21 @@ class Node:
             authenticator=authenticator,
             observations=self._observations,
         )
+        self._recover(recovered)
+        self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
+        self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
+
+    def _recover(self, recovered: Recovered | None) -> None:
+        """Bring the new core to where the replica stopped or, after a handoff, to where the epoch begins."""
+        config = self.config
         if recovered is None:
             advance_epoch(config.cluster.parameters.begins, core=self.core, snapshots=self._snapshots)
         elif not recover(config, self.data, recovered, core=self.core, state=self._state, snapshots=self._snapshots):
             self._after_start.append(StateDamaged())
-        if core.last_executed < cluster.parameters.begins.seq:  # an earlier epoch's state says who may see the status
-            self.executor.admin_commands.load()
-        self._over: asyncio.Future[NextEpoch] = asyncio.get_running_loop().create_future()
-        self._is_handed_off = False  # `run` has raised NextEpoch, and the next node takes the handoff
+        if self._runtime_record is not None and recovered is not None and recovered.records:
+            self._runtime_record.check_replay()
+        if self.core.last_executed < config.cluster.parameters.begins.seq:
+            self.executor.admin_commands.load()  # an earlier epoch's state says who may see the status
 
     def status(self) -> dict[str, Any]:
         """The replica's status document, for administrators."""
@@ -276,6 +287,8 @@ class Node:
         Raises StorageFailure or DataDirectoryError when the replica must stop, StateDamage when the replica must start
         anew, and NextEpoch when a new epoch begins.
         """
+        if self._runtime_record is not None:
+            self._runtime_record.note_start()
         now = self._now()
         for event in (self._start(), *self._after_start):
             self._gather(self.core.step(event, now))
@@ -309,6 +322,11 @@ class Node:
         """Whether this replica leads, and the connected peers alone are a quorum."""
         others = sum(map(self.peers.is_connected, self.peers.dialers))
         return self.core.blocks_shutdown and others >= self.core.quorums.quorum
+
+    def note_planned_stop(self) -> None:
+        """After `run` was cancelled: record the result of execution, for a start under another Python."""
+        if self._runtime_record is not None:
+            self._runtime_record.note_planned_stop()
 
     async def close(self) -> None:
         """Write the pending records, close all connections, release the data directory."""

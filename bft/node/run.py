@@ -182,6 +182,7 @@ async def _serve_epoch(node: Node, stop: asyncio.Event) -> None:
             epoch=config.cluster.epoch,
         )
         await _until(stop, node)
+        node.note_planned_stop()
     finally:
         await admin.stop()
         await node.close()

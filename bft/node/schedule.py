@@ -5,8 +5,6 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from bft.state.blocks import StateDamage
-
 # A timer that is so late means that the process was stopped or starved.  The peers' messages still wait in the sockets
 # and are read first.  Otherwise a pause would look like a silent primary.
 _PAUSED_NS: Final = 200_000_000
@@ -50,7 +48,7 @@ class Schedule:
         self._is_next_due = False
         try:
             due_ns = self._run()
-        except (Exception, StateDamage) as error:  # noqa: BLE001 - `serve` raises it
+        except BaseException as error:  # noqa: BLE001 - `serve` raises it; the event loop would go on after half a round
             self._end.set_exception(error)
             return
         if due_ns == 0:

@@ -18,6 +18,7 @@ from bft.net.peers import PeerNetwork
 from bft.node.gate import Gate
 from bft.node.observations import Observations
 from bft.node.outgoing import Outgoing
+from bft.node.runtime import Runtime
 from bft.node.scrub import Scrubber
 from bft.node.snapshots import SnapshotWriter
 from bft.protocol.parameters import MS
@@ -38,6 +39,7 @@ class StatusReport:
     """Reads the parts of one node, and changes no part."""
 
     config: ReplicaConfig
+    runtime: Runtime | None
     core: Replica
     executor: BatchExecutor
     data: DataDirectory
@@ -64,6 +66,7 @@ class StatusReport:
             "epoch": config.cluster.epoch,
             "version": __version__,
             "execution": {"active": str(state.versions), "known": str(state.known_versions)},
+            "runtime": None if self.runtime is None else self.runtime._asdict(),
             "pid": os.getpid(),
             "uptime_s": round((time.monotonic_ns() - self.started_ns) / 1e9, 3),
             "time": round(time.time(), 3),

@@ -78,6 +78,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
         *_clocks(reachable),
         *_recovering(reachable),
         *_behind(reachable, quorums),
+        *_runtimes(reachable),
         *_states(reachable, quorums),
         *_convicted(reachable),
         *_waiting(overdue, parameters),
@@ -255,6 +256,20 @@ def _with_amnesia(reachable: Sequence[Observation]) -> list[int]:
     from bft.core.amnesia import LOST  # loads half the core; a healthy cluster's status avoids the cost
 
     return [replica for replica, why in recovering.items() if why.startswith(LOST)]
+
+
+def _runtimes(reachable: Sequence[Observation]) -> list[str]:
+    """Replicas that execute a user's service with different Pythons or different code, before any state differs."""
+    found = []
+    for part, what in (("python", "under different Pythons"), ("code", "with different code")):
+        holders: dict[str, list[int]] = {}
+        for o in reachable:
+            if runtime := o.get("runtime"):
+                holders.setdefault(runtime[part], []).append(o.id)
+        if len(holders) > 1:
+            told = "; ".join(f"{_quoted(said)} at {_listed(held)}" for said, held in holders.items())
+            found.append(f"replicas run the service {what} ({told}), so results may differ: install the same on all")
+    return found
 
 
 def _states(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:

@@ -84,6 +84,7 @@ class Observation:
             "stable_checkpoint": stable.get("seq"),
             "stable_root": stable.get("root"),
             "state_root": self.get("state_root"),
+            "runtime": self.get("runtime"),
             "store": self.get("store"),
             "recovery_state": self.get("recovery_state"),
             "disk_hangs": self.disk_hangs,

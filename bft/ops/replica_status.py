@@ -147,6 +147,7 @@ _STATUS: Final[dict[str, Reader]] = {
         "id": _natural,
         "pid": _natural,
         "execution": _object({"active": _versions, "known": _versions}),
+        "runtime": _object({"python": _text, "code": _text}),
         "time": _seconds,
         "view": _natural,
         "primary": _natural,

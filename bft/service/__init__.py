@@ -1,5 +1,6 @@
 """Everything that the author of a replicated service imports; `bft.testing` has the tools for the tests."""
 
+from bft.errors import ApplicationError
 from bft.protocol.parameters import CLOCK_ERROR_NS
 from bft.service.errors import OperationRefused
 from bft.service.events import EventRetention, ServiceEvent
@@ -21,6 +22,7 @@ __all__ = [
     "OPERATION_WORK_MAX",
     "ROOT",
     "Access",
+    "ApplicationError",
     "Context",
     "EventRetention",
     "Grants",

@@ -8,8 +8,9 @@ from hashlib import sha256
 from typing import Any, Final
 
 from bft.messagepack import pack_strict, unpack_bounded
-from bft.service.errors import CODE_LENGTH_MAX, MESSAGE_LENGTH_MAX
 
+CODE_LENGTH_MAX: Final = 32
+MESSAGE_LENGTH_MAX: Final = 256
 SHORT_RESULT_BYTES_MAX: Final = 1024  # a digest in place of so few bytes would save nothing
 _OK: Final = b"\x00"
 _ERROR: Final = b"\x01"
@@ -38,8 +39,11 @@ def encode_ok(value: bytes) -> bytes:
 
 
 def encode_error(code: str, message: str) -> bytes:
-    """Return the result of a refused operation; limits on both as for `OperationRefused`."""
-    return _ERROR + pack_strict([code, message])
+    """Return the result of a refused operation, with a long message cut.  Raises ValueError for an invalid code."""
+    if not (0 < len(code) <= CODE_LENGTH_MAX and code.isascii() and code.isprintable()):
+        raise ValueError(f"an error code is 1..{CODE_LENGTH_MAX} printable ASCII characters, not {code!a}")
+    text = message.encode("utf-8", "backslashreplace").decode()  # a lone surrogate has no UTF-8 form
+    return _ERROR + pack_strict([code, text[:MESSAGE_LENGTH_MAX]])
 
 
 def decode_result(encoded: bytes) -> Ok | Error:

@@ -152,9 +152,9 @@ class StateMachine(ABC):
         """Execute one ordered operation and return the result, at most 2 MiB.
 
         A client may send any bytes as `operation`: treat the bytes as hostile.  Raise `OperationRefused` to refuse the
-        operation.  Any other exception is a bug of the service: the writes are rolled back as well, the client gets
-        `internal`, and the replica logs the exception.  `MemoryError` and `RecursionError` depend on the host, not on
-        the operation, and stop the replica.
+        operation.  Anything else that is raised, also a `BaseException`, is a bug of the service: the writes are rolled
+        back as well, the client gets `internal`, and the replica logs the exception.  `MemoryError` and
+        `RecursionError` depend on the host, not on the operation, and stop the replica.
         """
 
     def apply_many(self, ctx: Context, operations: Sequence[bytes], start: int) -> list[bytes]:

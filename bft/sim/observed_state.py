@@ -38,6 +38,7 @@ class ObservedState(ReplicatedState):
         service: StateMachine = (KeyValue if old_code else _NextKeyValue)(**options)
         service.uncounted += (ballast.PREFIX,)  # so that the clients' keys alone fill the store
         super().__init__(service)
+        self.interrupts = (KeyboardInterrupt,)
         self._has_ballast = has_ballast
         self._scrub: Scrub | None = None
         self._blocks = MemoryBlockStore()

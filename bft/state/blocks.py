@@ -20,7 +20,7 @@ _DECODED_ENTRY_BYTES: Final = 180  # likewise, for each key
 class StateDamage(BaseException):
     """A block that the state needs is missing or has changed.
 
-    Not an Exception, because no handler for a service's bugs may turn damage into the result of an operation.
+    Not an Exception, so that a service's own handlers let the damage pass.
     """
 
 

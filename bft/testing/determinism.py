@@ -8,12 +8,16 @@ from __future__ import annotations
 import importlib
 import multiprocessing
 import os
+import shutil
+import site
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha256
+from pathlib import Path
 from typing import Any
 
 from bft.execution.replicated_state import ReplicatedState
@@ -41,6 +45,7 @@ class Condition:
     hash_seed: str
     time_zone: str = "UTC"
     restart_every: int = 0  # operations; 0: never
+    python: str = sys.executable
 
 
 CONDITIONS = (
@@ -53,20 +58,25 @@ CONDITIONS = (
 
 
 def check_determinism(
-    service: type[StateMachine] | str, operations: Sequence[bytes], *, roles: Sequence[str] = ()
+    service: type[StateMachine] | str,
+    operations: Sequence[bytes],
+    *,
+    roles: Sequence[str] = (),
+    pythons: Sequence[str | Path] = (),
 ) -> bytes:
     """The state's Merkle root after ``operations``, if the root and every result are the same under all `CONDITIONS`.
 
     Each condition runs in a separate process and empty directory.  ``service`` is a class that can be imported, or the
-    name "package.module:Class".  The clients have the given ``roles``.  Raises NotDeterministic, and ValueError when
-    the service cannot be found or run.
+    name "package.module:Class".  The clients have the given ``roles``.  Each of ``pythons`` is one more condition: the
+    command or path of another interpreter, in whose environment bft is installed.  Raises NotDeterministic, and
+    ValueError when the service cannot be found or run.
 
     >>> from bft.kv import KeyValue, encode_put
     >>> len(check_determinism(KeyValue, [encode_put(b"key", b"value")]))
     32
     """
     name = service if isinstance(service, str) else _name_of(service)
-    reference, *others = CONDITIONS
+    reference, *others = (*CONDITIONS, *map(_under, pythons))
     expected = _execute(name, operations, roles, reference)
     for condition in others:
         found = _execute(name, operations, roles, condition)
@@ -74,6 +84,23 @@ def check_determinism(
             if first != second:
                 raise NotDeterministic(_difference(name, operations[: number + 1], roles, reference, condition))
     return bytes(expected[-1][1]) if expected else b""
+
+
+def _under(python: str | Path) -> Condition:
+    """The first condition, with another interpreter."""
+    found = shutil.which(python)
+    if found is None:
+        raise ValueError(f"{python} is no program: name a Python by its command or path")
+    return replace(CONDITIONS[0], name=str(python), python=str(Path(found).absolute()))
+
+
+def _import_path(python: str) -> list[Path]:
+    """Where this process finds modules.  Another interpreter has its own library and installed packages."""
+    entries = [Path(entry).absolute() for entry in sys.path]
+    if python == sys.executable:
+        return entries
+    own = (sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages())
+    return [entry for entry in entries if not any(map(entry.is_relative_to, own))]
 
 
 def _name_of(service: type[StateMachine]) -> str:
@@ -92,11 +119,11 @@ def _execute(
     environment = os.environ | {
         "PYTHONHASHSEED": condition.hash_seed,
         "TZ": condition.time_zone,
-        "PYTHONPATH": os.pathsep.join(os.path.abspath(entry or ".") for entry in sys.path),  # noqa: PTH100 (strings)
+        "PYTHONPATH": os.pathsep.join(map(str, _import_path(condition.python))),
     }
     with tempfile.TemporaryDirectory(prefix="bft-determinism-") as directory:
         done = subprocess.run(  # noqa: S603 (this very module)
-            [sys.executable, "-P", "-c", f"import {__name__} as this; this.main()"],
+            [condition.python, "-P", "-c", f"import {__name__} as this; this.main()"],
             input=task,
             capture_output=True,
             cwd=directory,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from bft import errors
+from bft.errors import ApplicationError, Compacted
 from bft.execution.replicated_state import ReplicatedState
 from bft.governance.policy import Policy, Rule
-from bft.service import ROOT, OperationRefused, ServiceEvent, StateMachine
+from bft.service import ROOT, ServiceEvent, StateMachine
 from bft.service.events import Subscription, decode_answer
 from bft.service.results import Ok, decode_result
 
@@ -30,6 +30,7 @@ class ServiceHarness:
         self._state: Final = ReplicatedState(service)
         self._bugs: Final[list[BaseException]] = []  # the service's exceptions, which no client sees
         self._state.on_bug = self._bugs.append
+        self._state.interrupts = (KeyboardInterrupt,)
         self._seq = 0
         self.time_ns = 1_800_000_000 * SECOND  # the agreed time; an increase shows with the next call, see also `wait`
 
@@ -45,7 +46,7 @@ class ServiceHarness:
     def call(self, operation: bytes, *, client: str = "alice") -> bytes:
         """The result of an ordered operation.
 
-        Raises OperationRefused with the code that a client gets; for `internal` the service's exception is the cause.
+        Raises ApplicationError with the code that a client gets; for `internal` the service's exception is the cause.
         """
         self._seq += 1
         self.time_ns += 1
@@ -66,7 +67,7 @@ class ServiceHarness:
             poll = self._state.poll_events(asked.encode(), client=_key(client), client_name=client)
             page = decode_answer(self._result(poll.answer))
             if isinstance(page, int):
-                raise errors.Compacted(page)
+                raise Compacted(page)
             if poll.later is not None:
                 return events
             events += page.events
@@ -90,17 +91,20 @@ class ServiceHarness:
         if self._bugs:  # also in `on_due`, before an operation that succeeded
             bug = self._bugs[0]
             self._bugs.clear()
-            text = type(bug).__name__
-            if isinstance(bug, errors.ApplicationError):
-                text = "bft.ApplicationError is what clients get: to refuse, raise bft.service.OperationRefused"
-            raise OperationRefused("internal", text) from bug
+            raise _refusal("internal", type(bug).__name__) from bug
 
     def _result(self, encoded: bytes) -> bytes:
         self._raise_bug()
         result = decode_result(encoded)
         if isinstance(result, Ok):
             return result.value
-        raise OperationRefused(result.code, result.message)
+        raise _refusal(result.code, result.message)
+
+
+def _refusal(code: str, message: str) -> ApplicationError:
+    error = ApplicationError(code, message)
+    error.add_note(f"code: {code}")  # for the traceback of a failed test
+    return error
 
 
 def grant(state: ReplicatedState, client: str, role: str) -> None:

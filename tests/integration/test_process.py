@@ -82,6 +82,42 @@ def fail_to_start(directory: Path, replica: int = 0) -> tuple[int, list[str]]:
     return process.returncode, [line for line in said.splitlines() if line.startswith("error: ")]
 
 
+NAMES = """
+import os
+from bft.service import StateMachine
+
+class Names(StateMachine):
+    def apply(self, ctx, operation):
+        ctx.store.put(operation, os.environb[b"UNICODE"])
+        return b""
+"""
+
+
+async def test_another_python_replays_the_wal_of_a_users_service_only_to_the_same_state(tmp_path, monkeypatch):
+    (tmp_path / "names.py").write_text(NAMES)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    monkeypatch.setenv("UNICODE", "14")
+    cluster = make_cluster(tmp_path, 1, service="names:Names")
+    async with cluster_of_processes(tmp_path, cluster) as (process,):
+        async with RawClient(tmp_path, cluster) as client:
+            await client.register()
+            await client.call(b"anna")
+        before = await status(cluster, 0)
+        assert (await stop(process))[0] == ExitCode.OK
+    record = tmp_path / "replica-0" / "data" / "runtime"
+    record.write_text(record.read_text().replace(before["runtime"]["python"], "CPython 3.0.0"))
+
+    monkeypatch.setenv("UNICODE", "15")
+    code, (said,) = fail_to_start(tmp_path)
+    assert code == ExitCode.DATA_DIRECTORY
+    assert "gives another state than CPython 3.0.0" in said
+
+    monkeypatch.setenv("UNICODE", "14")
+    async with cluster_of_processes(tmp_path, cluster):
+        assert (await status(cluster, 0))["state_root"] == before["state_root"]
+    assert record.read_text().split("\n")[:3] == [*before["runtime"].values(), ""]  # killed
+
+
 async def test_four_processes_serve_survive_a_kill_of_the_primary_and_stop_cleanly(tmp_path):
     cluster = make_cluster(tmp_path, request_timeout_ns=500_000_000, view_change_timeout_ns=500_000_000)
     async with cluster_of_processes(tmp_path, cluster) as processes:

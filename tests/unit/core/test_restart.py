@@ -3,7 +3,17 @@
 from bft.core import effects
 from bft.core.events import ClientRequest, SnapshotSaved, Start
 from bft.execution.replicated_state import ReplicatedState
-from bft.protocol.messages import Checkpoint, CheckpointCertificate, Prepare, Proposal, StableCheckpoint, ViewChange
+from bft.execution.sessions import seq_position
+from bft.protocol.messages import (
+    Batch,
+    Checkpoint,
+    CheckpointCertificate,
+    Prepare,
+    Proposal,
+    StableCheckpoint,
+    ViewChange,
+)
+from bft.service import Context, StateMachine
 from tests.checkpoints import blocks_at
 from tests.paper.stage import TENANT, Stage, sent
 
@@ -19,6 +29,29 @@ def test_headers_of_a_new_view_beyond_our_old_window_bind_after_a_crash() -> Non
     backup.restart()
     happened = backup.receive(2, backup.proposal(view=2, seq=12, batch=backup.batch(99)))
     assert not sent(happened, Prepare)
+
+
+def test_the_digest_of_execution_shows_a_replay_that_would_break_an_early_reply() -> None:
+    """The batch is prepared and not executed, so the state alone shows nothing."""
+
+    class Answers(StateMachine):
+        answer = b"no"
+
+        def apply(self, ctx: Context, operation: bytes) -> bytes:
+            return self.answer
+
+    backup = Stage(n=4, me=1, service=(service := Answers()))
+    backup.commit_batch(1)
+    batch = Batch(backup.now.wall_ns, (backup.request(1, session=seq_position(1, 0)),))
+    backup.receive(0, backup.proposal(seq=2, batch=batch))
+    backup.receive(2, backup.prepare(2, seq=2, digest=batch.digest))
+    root, digest = backup.replica.state_root, backup.replica.execution_digest()
+    backup.restart()
+    assert backup.replica.execution_digest() == digest
+    service.answer = b"yes"
+    backup.restart()
+    assert backup.replica.state_root == root
+    assert backup.replica.execution_digest() != digest
 
 
 def test_a_checkpoint_passed_in_recovery_gets_its_vote() -> None:

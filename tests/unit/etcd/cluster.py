@@ -1,8 +1,8 @@
 """A gateway on a service without a cluster."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from copy import copy
 from itertools import groupby
 from operator import attrgetter
@@ -14,7 +14,6 @@ from bft.errors import ApplicationError, Compacted
 from bft.etcd.errors import Refused, refusal_of
 from bft.etcd.gateway import Gateway
 from bft.governance.policy import Policy, Rule
-from bft.service import OperationRefused
 from bft.testing import ServiceHarness
 
 
@@ -88,8 +87,7 @@ class HarnessCluster:
         """Order an operation at once."""
         self.operations.append(operation)
         self.tell()
-        with _as_client_sees():
-            return self.harness.call(operation, client=self.name)
+        return self.harness.call(operation, client=self.name)
 
     def put(self, key: bytes, value: bytes = b"", lease: int = 0) -> int:
         """Write a key at once; return the revision."""
@@ -114,16 +112,7 @@ class HarnessCluster:
         self._news.clear()
 
     def _answer(self, operation: bytes) -> bytes:
-        with _as_client_sees():
-            return self.harness.query(operation, client=self.name)
-
-
-@contextmanager
-def _as_client_sees() -> Iterator[None]:
-    try:
-        yield
-    except OperationRefused as error:
-        raise ApplicationError(error.code, error.message) from error
+        return self.harness.query(operation, client=self.name)
 
 
 @asynccontextmanager

@@ -49,10 +49,7 @@ class Move:
 
     async def _call(self, operation: bytes) -> Result:
         self.largest_operation = max(self.largest_operation, len(operation))
-        try:
-            return Result(self.store.call(operation, client="admin"), 1)
-        except OperationRefused as error:
-            raise ApplicationError(error.code, error.message) from error
+        return Result(self.store.call(operation, client="admin"), 1)
 
     async def _answer(self, request: web.BaseRequest) -> web.Response:
         asked = await request.json()

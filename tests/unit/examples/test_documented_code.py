@@ -28,7 +28,7 @@ def run(code: str, names: dict[str, Any]) -> dict[str, Any]:
 
 def test_the_desk_shows_where_a_service_failed():
     names = run(snippet("own-services.md", "Adds the number"), {"__name__": "counter"})
-    with pytest.raises(OperationRefused, match="internal: ValueError") as caught:
+    with pytest.raises(OperationRefused, match="ValueError\ncode: internal") as caught:
         run(snippet("own-services.md", "harness = ServiceHarness"), names)
     assert "invalid literal for int()" in str(caught.value.__cause__)
 

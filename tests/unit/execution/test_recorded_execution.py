@@ -4,7 +4,8 @@
 and a hash of the outcomes that its clients get.  A line that differs means that replicas with old and new code would
 diverge: docs/consensus.md, "Versions of execution", says what to do.
 
-To record the file again: ``python -m tests.unit.execution.test_recorded_execution``.
+``make test-pythons`` compares the lines under another Python.  To record the file again:
+``python -m tests.unit.execution.test_recorded_execution``.
 """
 
 import random
@@ -167,6 +168,7 @@ def lines() -> Iterator[str]:
     yield from _at_random(script)
     for number in range(3):
         yield batch(f"the history ages {number}", call("ada", kv.encode_status()), wait_s=60)
+    yield from _what_pythons_read_differently(script)
     yield from _sessions(script)
     first, second = (REPLICA.sign(Commit(0, 3, bytes([digest]) * 32, 0)) for digest in (1, 2))
     yield batch("a conviction", evidence=(Evidence(first, second),))
@@ -329,6 +331,27 @@ def _proposals(script: Script) -> Iterator[str]:
     ]
     yield batch("the members change", *changes, decide("admin", "show", flood[9][1]))
     yield batch("the audit trail", script.call("admin", bytes(8), kind=RequestKind.AUDIT))
+
+
+def _what_pythons_read_differently(script: Script) -> Iterator[str]:
+    """Characters that Unicode 15 made printable or a digit, and nesting beyond some Pythons' recursion limit."""
+    batch, call, revision = script.batch, script.call, script.state.policy.revision
+    for text in ("\U0001fa77", "1.\U00011f51"):
+        for rule in (("role", text), ("grant", text, "clerk")):
+            change = PolicyChange(revision, (), (rule,)).encode()
+            yield batch("new characters in a policy", *script.agreed(CommandKind.POLICY, change))
+        upgrade = script.agreed(CommandKind.UPGRADE, text.encode())
+        yield batch("new characters in commands", *upgrade, script.decide("admin", text))
+    key = "a\U0001fa77".encode()
+    rules = ("access-control",), ("role", "clerk"), ("grant", "admin", "root"), ("quota", key, 1, None)
+    yield batch("a quota on new characters", *script.policy(*rules))
+    yield batch("refusals that quote them", *[call(name, kv.encode_put(key, b"")) for name in ("ada", "admin")])
+    yield batch("the quota ends", *script.policy())
+    for depth in (900, 1500, 20_000):
+        nested, put = b"\x91" * depth + b"\xc0", kv.encode_put(b"k", b"v")
+        longer = bytes((put[0] + 1,)) + put[1:] + nested
+        deep = call("ada", nested, longer), call("admin", nested, kind=RequestKind.PROPOSAL)
+        yield batch(f"nested {depth} deep", *deep, *script.agreed(CommandKind.POLICY, nested))
 
 
 def _at_random(script: Script) -> Iterator[str]:

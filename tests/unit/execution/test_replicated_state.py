@@ -1,15 +1,19 @@
 """ReplicatedState: execution, rollback, isolation, checkpoints, transfer."""
 
+import asyncio
+import contextlib
 import os
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from hashlib import sha256
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
+from bft.errors import StorageFailure
 from bft.execution.replicated_state import RESULT_BYTES_MAX, ReplicatedState
 from bft.kv import KeyValue, encode_put
 from bft.service import Context, OperationRefused, ReadContext, StateMachine
@@ -169,9 +173,11 @@ def test_a_message_that_has_no_utf8_form_still_reaches_the_client(bench):
 
 
 @pytest.mark.parametrize("code", ["", "é", "a\nb", "x" * 33])
-def test_an_error_code_is_short_printable_ascii(code):
-    with pytest.raises(ValueError, match="error code"):
-        OperationRefused(code)
+def test_an_error_code_is_short_printable_ascii(bench, code):
+    bugs: list[BaseException] = []
+    bench.state.on_bug = bugs.append
+    assert bench.run(raising(OperationRefused(code))) == INTERNAL
+    assert "error code" in str(bugs[0])
 
 
 def test_a_bug_of_the_service_is_told_to_the_replica_and_leaves_no_word_of_python_in_the_state(bench):
@@ -186,16 +192,70 @@ def test_a_bug_of_the_service_is_told_to_the_replica_and_leaves_no_word_of_pytho
     assert [type(bug) for bug in bugs] == [KeyError]
 
 
-def test_a_service_that_exits_for_an_operation_does_not_end_the_replica(bench):
-    """As argparse does for text that it does not understand; ordered, it would end every replica at every start."""
+class Panic(BaseException):
+    """As an extension written in Rust raises."""
+
+
+@pytest.mark.parametrize("error", [Panic, SystemExit, KeyboardInterrupt, GeneratorExit, asyncio.CancelledError])
+def test_whatever_a_service_raises_is_rolled_back_and_does_not_end_the_replica(bench, error):
+    """argparse exits for text that it does not understand; ordered, that would end every replica at every start."""
 
     def leave(ctx):
         ctx.store.put(b"k", b"v")
-        sys.exit(2)
+        raise error
 
     assert bench.run(leave) == INTERNAL
     assert bench.run(lambda ctx: ctx.store.get(b"k") or b"nothing") == Ok(b"nothing")
-    assert bench.ask(lambda _: sys.exit(2)) == INTERNAL
+
+
+def raising(error: BaseException) -> Callable[..., Any]:
+    def fail(*_):
+        raise error
+
+    return fail
+
+
+def write(state: ReplicatedState) -> bytes:
+    return state.apply(b"", client=CLIENT, client_name="ada", seq=1, time_ns=1)
+
+
+WRITES = ("apply", "apply_many", "due_ns", "on_due")
+CALLS: dict[str, Callable[[ReplicatedState], object]] = dict.fromkeys(WRITES, write) | {
+    "query": lambda state: state.query(b"", client=CLIENT, client_name="ada"),
+    "poll": lambda state: state.poll(b"", client=CLIENT, client_name="ada"),
+    "nearly_full": lambda state: state.nearly_full,
+    "provable": lambda state: state.provable(b"k", client_name="ada"),
+    "referred_key": lambda state: state.referred_key(b"k", b"v"),
+}
+
+
+def with_method(name: str, method: Callable[..., Any]) -> ReplicatedState:
+    service = Bare()
+    vars(service).update({"due_ns": lambda _: 0, name: method})
+    return ReplicatedState(service)
+
+
+@pytest.mark.parametrize("method", CALLS)
+def test_a_panic_in_any_method_of_a_service_stays_there(method):
+    CALLS[method](with_method(method, raising(Panic())))
+
+
+@pytest.mark.parametrize("method", CALLS)
+def test_damage_passes_through_any_method_of_a_service(method):
+    with pytest.raises(StateDamage):
+        CALLS[method](with_method(method, raising(StateDamage())))
+
+
+def test_a_failure_of_the_disk_becomes_no_result_even_if_the_service_raises_something_else():
+    def refuse(*_):
+        with contextlib.suppress(StorageFailure):
+            state._store.blocks.read(b"a block")
+        raise OperationRefused("not_found")
+
+    state = with_method("apply", refuse)
+    state.keep_blocks_in(cast("Any", SimpleNamespace(get=raising(StorageFailure()))))
+    with pytest.raises(StorageFailure):
+        write(state)
 
 
 def test_a_key_about_which_the_service_fails_is_not_provable(bench, monkeypatch):
@@ -206,12 +266,10 @@ def test_a_key_about_which_the_service_fails_is_not_provable(bench, monkeypatch)
 
 
 @pytest.mark.parametrize("error", [MemoryError, RecursionError])
-def test_an_error_of_the_host_stops_the_replica(bench, error):
-    def fail(ctx):
-        raise error
-
+@pytest.mark.parametrize("method", WRITES)
+def test_an_error_of_the_host_stops_the_replica(method, error):
     with pytest.raises(error):
-        bench.run(fail)
+        write(with_method(method, raising(error())))
 
 
 @pytest.mark.parametrize("value", [None, "text", bytearray(b"x"), 7])
@@ -598,6 +656,7 @@ def test_a_sync_that_gets_a_newer_target_adopts_that(bench):
 _HISTORY = """
 import random
 from bft.kv import KeyValue, encode_cas, encode_delete, encode_put, encode_range
+from bft.errors import StorageFailure
 from bft.execution.replicated_state import ReplicatedState
 state, rng, results = ReplicatedState(KeyValue()), random.Random(7), []
 for seq in range(1, 400):

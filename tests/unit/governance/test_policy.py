@@ -127,7 +127,7 @@ def test_all_rules_together_are_bounded():
     ids=lambda rule: str(rule)[:50],
 )
 def test_no_change_has_a_rule_that_makes_no_sense(rule):
-    with pytest.raises(OperationRefused, match="bad_policy"):
+    with pytest.raises(OperationRefused, check=lambda error: error.code == "bad_policy"):
         PolicyChange.decode(PolicyChange(0, (), (rule,)).encode())
 
 

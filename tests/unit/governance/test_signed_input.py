@@ -249,7 +249,7 @@ def test_an_upgrade_that_is_no_step_gets_the_same_result_at_every_replica(comman
 OWN_TEXTS = re.compile(
     r"this is no (card|change of the members)|the administrator's key on the card did not sign the card"
     r"|[a-z]+ is no member|the threshold is from 1 .*|replica -?\d+ cannot lead the next epoch|nothing proves that .*"
-    r"|\d replicas stay, .*|\d of 4 replicas leave, .*|a key is there twice: .*"
+    r"|\d replicas stay, .*|\d of 4 replicas leave, .*|a key is there twice: .*|this may be an old card of .*"
 )
 
 

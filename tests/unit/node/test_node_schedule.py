@@ -61,12 +61,13 @@ async def test_a_round_runs_when_it_is_due(rounds):
     assert time.monotonic_ns() >= due_ns
 
 
-async def test_the_error_of_a_round_ends_them_all():
+@pytest.mark.parametrize("error", [KeyError, BaseException])
+async def test_the_error_of_a_round_ends_them_all(error):
     def fail() -> int | None:
-        raise KeyError("a bug")
+        raise error("a bug")
 
     schedule = Schedule(fail)
-    with pytest.raises(KeyError):
+    with pytest.raises(error, match="a bug"):
         await schedule.serve()
     schedule.wake()
 

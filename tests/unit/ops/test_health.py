@@ -87,6 +87,15 @@ def test_replicas_in_different_views_are_named():
     assert any("views differ" in finding for finding in verdict.findings)
 
 
+@pytest.mark.parametrize("part", ["python", "code"])
+def test_replicas_with_another_python_or_other_code_are_named_before_their_states_differ(part):
+    old = {"python": "old", "code": "old"}
+    assert judge([up(i, runtime=old) for i in range(4)], PARAMETERS).findings == ()
+    (finding,) = judge([up(i, runtime=old | {part: "new"} if i > 1 else old) for i in range(4)], PARAMETERS).findings
+    assert part in finding.lower()
+    assert '"old" at 0, 1; "new" at 2, 3' in finding
+
+
 def test_a_view_change_is_named():
     verdict = judge([up(0), up(1), up(2, active=False, view=1), up(3, active=False, view=1)], PARAMETERS)
     assert not verdict.progress

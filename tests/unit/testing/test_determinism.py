@@ -39,6 +39,9 @@ def services(tmp_path, monkeypatch) -> Iterator[str]:
             class TimeZone(StateMachine):
                 def apply(self, ctx, operation):
                     return time.strftime("%H", time.localtime(0)).encode()
+            class Interpreter(StateMachine):
+                def apply(self, ctx, operation):
+                    return os.environb.get(b"INTERPRETER", b"")
             class Talkative(StateMachine):
                 def apply(self, ctx, operation):
                     print("hello")
@@ -95,6 +98,19 @@ def test_what_only_a_role_may_do_is_checked_when_the_role_is_named(services):
     check_determinism(f"{services}:Guarded", [b"x"])  # refused everywhere, in the same way
     with pytest.raises(NotDeterministic, match="leaves key b'when'"):
         check_determinism(f"{services}:Guarded", [b"x"], roles=["teller"])
+
+
+def test_another_python_that_gives_another_result_is_named(services, tmp_path):
+    other = tmp_path / "python-next"
+    other.write_text(f'#!/bin/sh\nINTERPRETER=next exec "{sys.executable}" "$@"\n')
+    other.chmod(0o700)
+    with pytest.raises(NotDeterministic, match=f"next' with {other}"):
+        check_determinism(f"{services}:Interpreter", [b"x"], pythons=[other])
+
+
+def test_a_python_that_does_not_exist_is_the_callers_mistake():
+    with pytest.raises(ValueError, match="python2000 is no program"):
+        check_determinism(KeyValue, [b"x"], pythons=["python2000"])
 
 
 def test_what_a_service_prints_does_no_harm(services):

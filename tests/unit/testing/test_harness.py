@@ -5,7 +5,7 @@ import doctest
 import pytest
 
 import bft
-from bft.service import Context, OperationRefused, ReadContext, ReadStore, StateMachine
+from bft.service import ApplicationError, Context, ReadContext, ReadStore, StateMachine
 from bft.testing import ServiceHarness
 from bft.testing import harness as harness_module
 
@@ -16,7 +16,7 @@ class Halves(StateMachine):
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         ctx.store.put(b"last", operation)
         if int(operation) % 2:
-            raise OperationRefused("odd", "no half")
+            raise ApplicationError("odd", "no half")
         return b"%d" % (int(operation) // 2)
 
     def query(self, ctx: ReadContext, operation: bytes) -> bytes:
@@ -32,22 +32,22 @@ def test_the_example_in_the_docstring_does_what_it_says():
 def test_a_refusal_comes_as_to_a_client_and_undoes_what_was_written():
     table = ServiceHarness(Halves())
     assert table.call(b"8") == b"4"
-    with pytest.raises(OperationRefused, match="odd: no half"):
+    with pytest.raises(bft.ApplicationError, match="no half\ncode: odd"):
         table.call(b"7")
     assert table.query(b"last") == b"8"
 
 
 def test_a_bug_of_the_service_is_the_cause_of_the_internal_error():
-    with pytest.raises(OperationRefused, match="internal: ValueError") as caught:
+    with pytest.raises(bft.ApplicationError, match="ValueError\ncode: internal") as caught:
         ServiceHarness(Halves()).call(b"seven")
     assert "seven" in str(caught.value.__cause__)
 
 
 def test_an_earlier_bug_is_not_the_cause_of_a_later_error():
     table = ServiceHarness(Halves())
-    with pytest.raises(OperationRefused):
+    with pytest.raises(bft.ApplicationError):
         table.call(b"seven")
-    with pytest.raises(OperationRefused) as caught:
+    with pytest.raises(bft.ApplicationError) as caught:
         table.call(b"7")
     assert (caught.value.code, caught.value.__cause__) == ("odd", None)
 
@@ -60,18 +60,17 @@ def test_the_work_that_is_due_is_done_before_an_operation_and_a_bug_in_that_work
         def on_due(self, ctx: Context) -> None:
             raise KeyError
 
-    with pytest.raises(OperationRefused, match="internal: KeyError"):
+    with pytest.raises(bft.ApplicationError, match="KeyError\ncode: internal"):
         ServiceHarness(Overdue()).call(b"8")
 
 
-class Mistaken(StateMachine):
-    def apply(self, ctx: Context, operation: bytes) -> bytes:
-        raise bft.ApplicationError("odd", "no half")
+def test_ctrl_c_ends_a_test_and_is_no_bug_of_the_service():
+    class Interrupted(StateMachine):
+        def apply(self, ctx: Context, operation: bytes) -> bytes:
+            raise KeyboardInterrupt
 
-
-def test_a_service_that_raises_the_clients_error_is_told_which_one_to_raise():
-    with pytest.raises(OperationRefused, match=r"internal: .* raise bft\.service\.OperationRefused"):
-        ServiceHarness(Mistaken()).call(b"7")
+    with pytest.raises(KeyboardInterrupt):
+        ServiceHarness(Interrupted()).call(b"")
 
 
 class Vault(StateMachine):
@@ -84,5 +83,5 @@ def test_a_role_opens_what_a_service_protects_by_it():
     harness = ServiceHarness(Vault())
     harness.grant("alice", "teller")
     assert harness.call(b"open", client="alice") == b"open"
-    with pytest.raises(OperationRefused, match="bob does not have the role teller"):
+    with pytest.raises(bft.ApplicationError, match="bob does not have the role teller"):
         harness.call(b"open", client="bob")

@@ -113,6 +113,7 @@ def test_a_lease_may_have_a_negative_number(client, command):
 def test_a_revocation_returns_when_all_keys_are_gone(client, command, monkeypatch, expiring):
     client.call(kv.encode_lease_grant(7, 60))
     client.txn([], [kv.Put(b"%d" % number, b"", lease=7) for number in range(12)])
+    assert client.get(b"0")  # waits for the execution, which an early reply does not
     monkeypatch.setattr(table, "REVISION_EVENTS_MAX", 8)
     monkeypatch.setattr(table, "_EXPIRED_MAX", expiring)
     done = json.loads(command("lease", "revoke", 7, "--json"))

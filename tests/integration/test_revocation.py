@@ -10,7 +10,7 @@ import bft
 from bft.cli import main
 from bft.client.admin import Admin, StateReader
 from bft.codec import Query, Watch, encode_body, encode_frame
-from bft.errors import ExitCode, NoQuorum
+from bft.errors import ExitCode
 from bft.kv import encode_get
 from bft.ops import observation
 from bft.ops.certificates import CertificateRegistry
@@ -174,7 +174,7 @@ async def test_a_revoked_administrator_reads_no_state(tmp_path):
         await Admin(client).revoke(sign(tmp_path, "admin"))
         await until_all_executed(nodes)
         reader = StateReader(cluster, identity_of(tmp_path, "admin"), open_certificate, lambda *_: None)
-        with pytest.raises(NoQuorum, match="certificate revoked"):
+        with pytest.raises(bft.NotAuthorised, match="certificate revoked"):
             await reader.read()
 
 
@@ -197,5 +197,5 @@ async def test_a_replica_that_was_away_refuses_clients_that_the_fetched_state_re
             open_certificate,
             lambda *_: None,
         )
-        with pytest.raises(NoQuorum, match="replicas 0, 1, 2, 3: certificate revoked"):
+        with pytest.raises(bft.NotAuthorised, match="replicas 0, 1, 2, 3: certificate revoked"):
             await reader.read()

@@ -7,6 +7,7 @@ from collections import Counter
 from pathlib import Path
 
 from bft.client import Client
+from bft.client.identity import ClientIdentity
 from bft.kv import encode_put
 from tests.integration.fake_replicas import FakeReplicas, until
 from tests.integration.harness import make_cluster, running_cluster
@@ -22,9 +23,10 @@ def open_files() -> int:
 
 
 def held_by_clients() -> Counter[str]:
-    """Live objects of the SDK and awaited futures, by type."""
+    """Live objects of the SDK and awaited futures, by type; without identities, which the client reads on a timer."""
     gc.collect()
-    names = (f"{type(each).__module__}.{type(each).__name__}" for each in gc.get_objects())
+    kinds = (type(each) for each in gc.get_objects())
+    names = (f"{kind.__module__}.{kind.__name__}" for kind in kinds if kind is not ClientIdentity)
     return Counter(name for name in names if name.startswith("bft.client") or name.endswith(("Future", "Task")))
 
 
@@ -63,7 +65,7 @@ async def test_ten_thousand_calls_cancelled_at_random_leave_the_session_whole(tm
         del status
         assert [len(connections) for connections in replicas.connections] == [1, 1, 1, 1]
         assert open_files() == files
-        assert held_by_clients() <= held  # of no kind more
+        assert not held_by_clients() - held  # of no kind more
     await asyncio.sleep(0)
     assert only_this_task_is_left()
 

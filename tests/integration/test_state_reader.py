@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from bft.client import NotAuthorised
 from bft.client import _state_reader as state_reader
 from bft.client.admin import StateReader
 from bft.errors import NoQuorum
@@ -104,6 +105,6 @@ async def test_only_an_administrator_is_served(tmp_path):
     async with running_cluster(tmp_path) as nodes:
         await filled(tmp_path, cluster, nodes)
         who = identity_of(tmp_path, "test")
-        with pytest.raises(NoQuorum, match="closed the connection"):
+        with pytest.raises(NotAuthorised, match="not an administrator's"):
             await StateReader(cluster, who, open_certificate, lambda *_: None).read()
         assert nodes[0].gate.invalid["FETCH_STATE"] > 0

@@ -14,7 +14,8 @@ pytestmark = pytest.mark.sim
 
 
 def test_a_replica_that_was_cut_off_fetches_a_tree_of_three_levels_with_long_values():
-    simulation = Simulation(SimOptions(seed=1, ballast=True, requests=30, cut_off=((3, 0, 6 * SECOND),)))
+    options = SimOptions(seed=1, ballast=True, requests=30, think_ns=SECOND // 10, cut_off=((3, 0, 6 * SECOND),))
+    simulation = Simulation(options)
     run = simulation.run()
     snapshot = simulation.hosts[3].state._store.latest
     assert run.transfers

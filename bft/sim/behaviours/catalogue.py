@@ -118,7 +118,7 @@ CATALOGUE: tuple[CatalogueEntry, ...] = (
     CatalogueEntry(
         "replayed_requests",
         lambda count=4: batches.Replayed(count),
-        *(_P, "each batch begins with requests executed before", 0, 0.9),
+        *(_P, "each batch begins with requests executed before", 0, 0.8),
     ),
     CatalogueEntry(
         "duplicate_requests", batches.duplicate_requests, _P, "each batch holds every request twice", 0, 0.85

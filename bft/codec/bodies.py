@@ -268,7 +268,7 @@ def _replies(d: Decoder, body: bytes) -> Replies:
 
 
 _EARLY_REPLY: Final = Shape(
-    "early reply",
+    "reply before the commit",
     view=NATURAL,
     client=sized(bytes, 32, 32),
     client_name=sized(str, 0, NAME_LENGTH_MAX),

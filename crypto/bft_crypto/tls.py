@@ -62,7 +62,8 @@ def etcd_server_context(*, certificate: Path, key: Path, authorities: Iterable[A
 def trust(context: ssl.SSLContext, authorities: Iterable[Authority]) -> None:
     """Let a listening context take the certificates of these `authorities` too."""
     for authority in authorities:
-        context.load_verify_locations(cadata=authority.der)
+        # As PEM: with DER, Python 3.11.7 raises an error that an earlier, unrelated call left in OpenSSL's queue.
+        context.load_verify_locations(cadata=ssl.DER_cert_to_PEM_cert(authority.der))
 
 
 def peer_certificate(ssl_object: ssl.SSLObject | ssl.SSLSocket) -> bytes:

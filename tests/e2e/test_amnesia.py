@@ -80,6 +80,7 @@ def test_a_replica_whose_directory_is_an_older_copy_notices_and_votes_again(quic
     its_vote_is_needed(quick, 3, without=2)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_replica_that_is_deployed_a_second_time_notices_and_votes_again(quick: Cluster) -> None:
     """The files of `cluster init`, copied again after a loss, look like a replica that never ran."""

@@ -59,6 +59,7 @@ def memory_peak(pid: int) -> int:
     return peak - files
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stopped", pytest.param("killed", marks=pytest.mark.slow)])
 async def test_a_replica_that_was_away_for_thousands_of_operations_comes_back_without_new_traffic(
     cluster: Cluster, how: str

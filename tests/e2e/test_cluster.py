@@ -120,6 +120,7 @@ def test_a_transaction_prints_plain_lines_where_no_terminal_is(shared: Cluster) 
     assert second == "get plain\tline"
 
 
+@pytest.mark.slow
 def test_up_starts_only_what_does_not_run(running: Cluster) -> None:
     before = [running.pid(i) for i in range(4)]
     kill(running, 2)
@@ -190,6 +191,7 @@ async def test_a_killed_replica_catches_up_when_it_is_started_again(running: Clu
     await asyncio.to_thread(wait_until, lambda: same_state(running))
 
 
+@pytest.mark.slow
 async def test_load_goes_on_when_the_primary_is_stopped_and_continued(running: Cluster) -> None:
     """SIGSTOP makes a replica merely slow: the replica comes back and still acts as the primary."""
     pid = running.pid(0)

@@ -263,6 +263,7 @@ def caught_up(cluster: Cluster, replica: int) -> bool:
 # --- a damaged disk
 
 
+@pytest.mark.slow
 async def test_a_replica_with_a_damaged_log_refuses_to_start_is_repaired_and_takes_part_again(
     recorded: Cluster,
 ) -> None:

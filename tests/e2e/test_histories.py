@@ -328,6 +328,7 @@ async def assert_errors_are_true(cluster: Cluster, behaviour: str, *, rounds: in
     assert happened.keys() <= told.done.keys() | told.ambiguous
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 async def test_a_call_that_is_told_that_it_was_not_executed_never_is(cluster: Cluster) -> None:
     await assert_errors_are_true(cluster, "equivocate_split", rounds=4, seed=1)

@@ -6,6 +6,8 @@ import random
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from bft.client import Client
 from bft.client.identity import ClientIdentity
 from bft.kv import encode_put
@@ -70,6 +72,7 @@ async def test_ten_thousand_calls_cancelled_at_random_leave_the_session_whole(tm
     assert only_this_task_is_left()
 
 
+@pytest.mark.slow
 async def test_what_was_cancelled_executes_at_most_once_and_costs_the_replicas_nothing(tmp_path):
     make_cluster(tmp_path, durability="memory")
     rng = random.Random(8)

@@ -29,6 +29,7 @@ def test_three_byzantine_clients_change_no_view_and_take_at_most_half_of_the_goo
     assert latency_ns(run) <= 2 * latency_ns(fault_free)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("behaviour", ["flood", "flood_backups"])
 def test_a_flood_beyond_what_can_be_ordered_costs_correct_clients_their_turn_at_most(behaviour):
     """Twelve clients ask for some five times what one request a batch, one batch at a time, can do.
@@ -54,7 +55,7 @@ def hostile_seeds():
     return [seed for seed in range(100) if SimOptions.draw(seed, 4).byzantine_clients]
 
 
-@pytest.mark.campaign
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_drawn_byzantine_clients_stop_nothing(seed):
     simulate(SimOptions.draw(hostile_seeds()[seed], 4))

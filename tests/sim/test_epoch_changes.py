@@ -38,7 +38,7 @@ def test_a_tenth_of_the_seeds_has_changes():
     simulate(SimOptions.draw(drawn[0], 4))
 
 
-@pytest.mark.campaign
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [200050, 200127])
 def test_a_damaged_state_is_repaired_before_or_after_the_change(seed):
     simulate(SimOptions.draw(seed, 4))

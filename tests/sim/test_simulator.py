@@ -28,7 +28,7 @@ def test_four_replicas_keep_every_promise_under_drawn_faults(seed):
     simulate(SimOptions.draw(seed, 4))
 
 
-@pytest.mark.campaign
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", some_of(8))
 def test_seven_replicas_keep_every_promise_under_drawn_faults(seed):
     simulate(SimOptions.draw(seed, 7))
@@ -71,6 +71,7 @@ def test_one_seed_gives_one_trace_hash_whatever_the_hash_seed(seed, n):
     assert len(hashes) == 1
 
 
+@pytest.mark.slow
 def test_different_seeds_give_different_traces():
     assert simulate(SimOptions.draw(1, 4)).trace_hash != simulate(SimOptions.draw(2, 4)).trace_hash
 

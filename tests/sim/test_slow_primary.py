@@ -10,8 +10,8 @@ from bft.sim.simulation import Simulation
 pytestmark = pytest.mark.sim
 
 
-def world(seed: int = 1, n: int = 4, **settings) -> Simulation:
-    ran = Simulation(SimOptions(seed=seed, n=n, requests=60, **settings))
+def world(seed: int = 1, n: int = 4, requests: int = 60, **settings) -> Simulation:
+    ran = Simulation(SimOptions(seed=seed, n=n, requests=requests, **settings))
     ran.run()
     return ran
 
@@ -20,13 +20,14 @@ def middle(latencies_ns: list[int]) -> int:
     return sorted(latencies_ns)[len(latencies_ns) // 2]
 
 
-@pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.campaign)])
+@pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("seed", range(2))
 def test_a_primary_that_delays_just_under_the_timeout_is_rotated_out(n, seed):
     """No request times out, though it may wait for the batch before its own; and yet latency comes back to what the
     network allows.
     """
-    ran = world(seed, n, byzantine=((0, "delay(ms=400)"),), request_timeout_ns=SECOND)
+    # Clients sample the primary at random, so the backups may need most of sixty requests to find it slow.
+    ran = world(seed, n, 80, byzantine=((0, "delay(ms=400)"),), request_timeout_ns=SECOND)
     causes = ran.checker.causes
     assert causes[ViewChangeCause.SLOW_PRIMARY] > 0
     assert causes[ViewChangeCause.REQUEST_TIMEOUT] == 0
@@ -56,7 +57,7 @@ def test_trouble_that_all_share_is_not_held_against_the_primary(n, trouble):
     assert ran.checker.causes[ViewChangeCause.SLOW_PRIMARY] == 0
 
 
-@pytest.mark.parametrize(("n", "liars"), [(4, (3,)), pytest.param(7, (5, 6), marks=pytest.mark.campaign)])
+@pytest.mark.parametrize(("n", "liars"), [(4, (3,)), pytest.param(7, (5, 6), marks=pytest.mark.slow)])
 def test_f_backups_that_are_late_or_early_with_everything_depose_no_primary(n, liars):
     for behaviour in ("delay(ms=700)", "early_commits", "view_change_spam(jump=1)"):
         ran = world(1, n, byzantine=tuple((liar, behaviour) for liar in liars), request_timeout_ns=SECOND)

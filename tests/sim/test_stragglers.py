@@ -43,7 +43,7 @@ def positions(hosts: list[Host]) -> set[tuple[View, bool]]:
     return {(host.core.view, host.core.active) for host in hosts if host.core is not None}
 
 
-@pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.campaign)])
+@pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("seed", some_of(3))
 def test_a_replica_that_was_cut_off_for_one_timeout_takes_part_again_without_any_fault(n, seed):
     """The other replicas have no reason of their own to change the view."""
@@ -59,7 +59,7 @@ def test_a_replica_that_was_cut_off_for_one_timeout_takes_part_again_without_any
     assert world.checker.causes[ViewChangeCause.REQUEST_TIMEOUT] == 1
 
 
-@pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.campaign)])
+@pytest.mark.parametrize("n", [4, pytest.param(7, marks=pytest.mark.slow)])
 def test_a_perpetual_straggler_costs_at_most_six_view_changes_in_two_minutes(n):
     """After 3, 6, 12, 24 and 48 s, whichever replica is primary; without the backoff there would be 40.
 

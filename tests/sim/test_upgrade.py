@@ -1,5 +1,7 @@
 """Replicas get new code in the midst of requests and faults, and all end with the same version of execution."""
 
+import pytest
+
 from bft.sim.options import SimOptions
 from bft.sim.simulation import scenario, simulate
 
@@ -8,6 +10,7 @@ def test_replicas_that_crash_while_they_get_new_code_all_end_with_the_next_versi
     assert scenario(1, old_code=(0, 1, 2, 3), crashes=6).accepted >= 36
 
 
+@pytest.mark.slow
 def test_some_seeds_have_an_upgrade():
     drawn = [seed for seed in range(100) if SimOptions.draw(seed, 4).old_code]
     assert 10 <= len(drawn) <= 40

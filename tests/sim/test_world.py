@@ -151,6 +151,7 @@ def test_chosen_options_replay_as_written():
     assert simulate(options).trace_hash == simulate(options).trace_hash
 
 
+@pytest.mark.slow
 def test_some_seeds_hold_requests_back_until_they_are_worth_a_batch_beside_those_in_flight(monkeypatch):
     large = [options for seed in range(40) if (options := SimOptions.draw(seed, 4)).batch_requests_max >= 64]
     judged: Counter[bool] = Counter()

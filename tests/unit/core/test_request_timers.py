@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bft.core.effects import Send
-from bft.protocol.messages import Authenticated, Batch, Request
+from bft.protocol.messages import EARLY_OPERATIONS_MAX, Authenticated, Batch, Request
 from bft.protocol.parameters import MS, SECOND
 from tests.paper.stage import Stage, left, sent
 from tests.unit.core.requests import register
@@ -80,8 +80,9 @@ def test_a_proposal_does_not_stop_the_timer(backup: Stage) -> None:
     assert sent(happened, Request) == []
 
 
-def test_a_request_that_is_known_only_from_a_proposal_has_no_timer(backup: Stage) -> None:
-    backup.receive(0, backup.proposal(seq=2, batch=Batch(backup.now.wall_ns, (request_of(0, 1),))))
+def test_a_request_that_is_known_only_from_a_batch_too_large_for_early_replies_has_no_timer(backup: Stage) -> None:
+    requests = tuple(request_of(0, number) for number in range(1, EARLY_OPERATIONS_MAX + 2))
+    backup.receive(0, backup.proposal(seq=2, batch=Batch(backup.now.wall_ns, requests)))
     assert left(backup.wait(3 * TIMEOUT_NS)) == []
 
 

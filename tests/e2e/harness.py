@@ -49,9 +49,9 @@ class Cluster:
         return self.bft("cluster", "up", self.directory, *arguments)
 
     def status(self) -> dict[str, Any]:
-        with redirected() as printed:
+        with redirected() as printed, contextlib.redirect_stderr(io.StringIO()):  # any client of the process logs there
             main.run(["cluster", "status", str(self.directory), "--json"])
-        status: dict[str, Any] = json.loads(_WAITING.sub("", printed()))
+        status: dict[str, Any] = json.loads(printed())
         return status
 
     def replica(self, replica: int) -> Path:

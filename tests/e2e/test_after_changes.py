@@ -57,8 +57,11 @@ LINES: Final = (
     ("backup verify backup", "valid", 0),
     ("restore backup --out restored", "replicas that begin", 0),
 )
-# The other commands of `kv` connect as `put` does; the tests below run these commands, or the fixture.
-ELSEWHERE: Final = ("kv", "etcd", "bench run", "member rotate", "cluster dashboard", "cluster up", "cluster restart")
+# `query`, `subscribe` and all of `kv` connect as `kv put` does; the tests below run the other commands, or the fixture.
+ELSEWHERE: Final = (
+    *("kv", "query", "subscribe", "etcd", "bench run", "member rotate"),
+    *("cluster dashboard", "cluster up", "cluster restart"),
+)
 WITH_A_REPLICA: Final = ("cluster down", "cluster logs", "replica repair")
 ASK_NO_REPLICA: Final = (
     *("cluster init", "cluster found", "cluster kubernetes", "member init", "member join", "member passphrase"),

@@ -94,7 +94,7 @@ class ReadContext(Struct, frozen=True, kw_only=True):
 
     @property
     def tenant(self) -> str:
-        """Whose limits the client uses: `north/` for `north/alice`, and `alice` for `alice`.
+        """The tenant of the client: `north/` for `north/alice`, and `alice` for `alice`.
 
         Count a limit for the tenant and not for `client_name`, because a member issues any number of names.
         """

@@ -37,7 +37,7 @@ def member_of(name: str) -> str:
 
 
 def tenant_of(name: str) -> str:
-    """Whose limits and fair share the client uses: `north/` for `north/alice`, and `alice` for `alice`.
+    """The tenant that has the limits and the fair share: `north/` for `north/alice`, and `alice` for `alice`.
 
     A member issues names without asking anybody, so a share for each name would give a member any number of shares.
     """

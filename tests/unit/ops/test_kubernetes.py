@@ -95,7 +95,7 @@ def test_a_replica_that_gets_another_number_keeps_its_objects(cluster):
 
 
 def sources(cluster: Path, *, public: bool = False) -> dict[int, str]:
-    """Who may connect to each port."""
+    """The sources that may connect to each port."""
     (policy,) = objects(cluster, "NetworkPolicy", public=public).values()
     rules = policy["spec"]["ingress"]
     return {each["port"]: "pods" if "from" in rule else "all" for rule in rules for each in rule["ports"]}

@@ -1,5 +1,5 @@
 # The `bft` command and all that a replica needs:  docker build --file deploy/Dockerfile --tag bft .
-# By default a container runs the replica whose directory is mounted at /replica.  docs/deploy.md, Containers
+# By default a container runs the replica whose directory is mounted at /replica.  docs/operating/deploy.md, Containers
 
 ARG PYTHON=python:3.11-slim-bookworm
 

@@ -2,7 +2,7 @@
 #   BFT_CLUSTER=/path/to/DIR BFT_USER=$(id -u):$(id -g) docker compose --file deploy/compose.yaml up --detach
 # A member of several runs only the replica that it has, here DIR/replica-2:
 #   BFT_REPLICA=2 BFT_CLUSTER=/path/to/DIR BFT_USER=$(id -u):$(id -g) docker compose --file deploy/compose.yaml up --detach own
-# The containers use the host's network, so that DIR works unchanged for clients on this machine.  docs/deploy.md, Containers
+# The containers use the host's network, so that DIR works unchanged for clients on this machine.  docs/operating/deploy.md, Containers
 
 x-replica: &replica
   image: bft
@@ -14,7 +14,7 @@ x-replica: &replica
   restart: unless-stopped
   stop_grace_period: 20s
   cpus: 1.0
-  mem_limit: 6g  # with the page cache: docs/durability.md
+  mem_limit: 6g  # with the page cache: docs/concepts/durability.md
   pids_limit: 256
   read_only: true
   cap_drop: [ALL]

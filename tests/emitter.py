@@ -1,6 +1,6 @@
 """A service that emits the events that an operation names."""
 
-from bft.service import Context, EventRetention, OperationRefused, ReadContext, ReadStore, StateMachine
+from bft.service import ApplicationError, Context, EventRetention, ReadContext, ReadStore, StateMachine
 
 KEPT_S = 60
 
@@ -23,7 +23,7 @@ class Emitter(StateMachine):
             topic, _, data = word.partition(b"=")
             ctx.emit(topic, data)
         if verb == b"refuse":
-            raise OperationRefused("no")
+            raise ApplicationError("no")
         if verb == b"fail":
             raise KeyError(verb)
         return b"%d" % ctx.revision

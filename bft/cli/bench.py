@@ -88,7 +88,7 @@ _OPTIONS: Final = (
         multiple=True,
         metavar="N=NAME[@Ts[..Ts]]",
         help="Replica N misbehaves, from T seconds of the measurement to the end or to another T. "
-        "NAME is one of docs/behaviours.md, or crash.",
+        "NAME is one of docs/reference/behaviours.md, or crash.",
     ),
     click.option(
         "--network",

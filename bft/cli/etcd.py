@@ -124,7 +124,7 @@ def etcd(
     """Serve etcd's v3 API, for programs that were written for etcd.
 
     An etcd client trusts any server that answers. So run a gateway beside each client: the gateway checks that enough
-    replicas agree. Any number of gateways may work side by side. docs/etcd.md lists the differences from etcd.
+    replicas agree. Any number of gateways may work side by side. docs/coding/etcd.md lists the differences from etcd.
 
     A program that reaches the address has the rights of the gateway's identity. So an address that other machines
     reach needs a certificate, and then each client needs a certificate too, which you name with --admit; `bft ca etcd`

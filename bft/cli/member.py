@@ -29,7 +29,7 @@ def member() -> None:
     """Make a member's keys and card; let members join and leave; change keys.
 
     A member is an organisation with a CA, an administrator's key, one vote, and its own replicas and clients.
-    docs/consortium.md shows how four companies found a cluster.
+    docs/operating/consortium.md shows how four companies found a cluster.
     """
 
 

@@ -1,4 +1,4 @@
-"""Messages to bytes and back; docs/protocol.md describes the format.  Everything that fails is an InvalidMessage."""
+"""Messages to bytes and back (docs/reference/protocol.md).  Everything that fails is an InvalidMessage."""
 
 from bft.codec.bodies import decode_body
 from bft.codec.frames import PROTOCOL_VERSION, FrameMessage, encode_body, encode_frame

@@ -29,7 +29,7 @@ from bft.config.table import Table, read_toml
 from bft.errors import ConfigurationError
 from bft.governance.policy import Policy, Rule, require_rule
 from bft.kv import prefix_end
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 from bft.service.grants import ACCESSES, Range
 
 _UNITS: Final = {"TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
@@ -70,7 +70,7 @@ def read_policy(values: Mapping[str, Any], origin: str) -> Policy:
         rules.append(_rule(where, "quota", unquote_to_bytes(prefix), size, count))
     try:
         return Policy(rules)
-    except OperationRefused as error:
+    except ApplicationError as error:
         raise ConfigurationError(f"{origin}: {error.message}") from error
 
 
@@ -114,7 +114,7 @@ def size_text(size: int) -> str:
 def _rule(where: str, *words: object) -> Rule:
     try:
         return require_rule(words)
-    except OperationRefused as error:
+    except ApplicationError as error:
         raise ConfigurationError(f"{where}: {error.message}") from error
 
 

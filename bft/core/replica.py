@@ -986,9 +986,9 @@ class Replica:
         """Whether a read may be answered from the state.
 
         The state has to be right, and no older than any that a read was answered from before: an answer has to show
-        every batch that the replica ever voted to commit, also after a restart (docs/reads.md).  A recovering replica
-        may have lost its disk and does not know its earlier position yet.  After the last batch of an epoch, the next
-        epoch may have written since.
+        every batch that the replica ever voted to commit, also after a restart (docs/concepts/reads.md).  A recovering
+        replica may have lost its disk and does not know its earlier position yet.  After the last batch of an epoch,
+        the next epoch may have written since.
         """
         if self._execution.is_over:
             return False

@@ -7,5 +7,5 @@ store's events.
 `port` accepts connections, which `http2` or `http1` then serves.  `grpc_interface` and `json_interface` decode a call,
 and `calls` runs the call's handler.  `monitoring` makes the pages for probes.
 
-`importer` copies a running etcd into the store.  See docs/etcd.md.
+`importer` copies a running etcd into the store.  See docs/coding/etcd.md.
 """

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from bft.messagepack import pack_strict, typed_reader
-from bft.service import DENIED, Context, OperationRefused, Poll, ReadContext, StateMachine
+from bft.service import DENIED, ApplicationError, Context, Poll, ReadContext, StateMachine
 from bft.service.events import DATA_BYTES_MAX, TOPIC_BYTES_MAX, EventPage, ServiceEvent, Subscription, encode_answer
 from bft.service.grants import shown
 from bft.state.keyspace import KeySpace
@@ -66,7 +66,7 @@ class EventLog:
             raise TypeError("an event's topic and data are bytes, and its tenant is a str")
         if len(topic) > TOPIC_BYTES_MAX or len(data) > DATA_BYTES_MAX or len(tenant.encode()) > _TENANT_BYTES_MAX:
             text = f"a topic or tenant has at most {TOPIC_BYTES_MAX} bytes, and data at most {DATA_BYTES_MAX}"
-            raise OperationRefused("bad_event", text)
+            raise ApplicationError("bad_event", text)
         context.store.charge(_EVENT_WORK + len(topic) + len(data))
         seconds, bytes_max = self._service.event_retention(context.version)
         if type(seconds) is not int or seconds <= 0:
@@ -75,7 +75,7 @@ class EventLog:
         held = (self._held.get(tenant) or self._held_by(tenant)) + _size(record)
         if held > bytes_max:
             text = f"{tenant or 'the service'} may hold {bytes_max} bytes of events, which stay {seconds} s: try later"
-            raise OperationRefused("events_full", text)
+            raise ApplicationError("events_full", text)
         self._held[tenant] = held
         self._pending.append(record)
 
@@ -131,11 +131,11 @@ class EventLog:
     # --- subscribers
 
     def poll(self, context: ReadContext, question: bytes, *, next_revision: int) -> Poll:
-        """Answer an encoded `Subscription`, as `StateMachine.poll` answers an operation.  Raises OperationRefused."""
+        """Answer an encoded `Subscription`, as `StateMachine.poll` answers an operation.  Raises ApplicationError."""
         asked = Subscription.decode(question)
         if self._service.may_subscribe(context, asked.topic_prefix) is not True:
             topics = f"the topics that begin with {shown(asked.topic_prefix)}" if asked.topic_prefix else "all topics"
-            raise OperationRefused(DENIED, f"the service does not let {context.client_name} subscribe to {topics}")
+            raise ApplicationError(DENIED, f"the service does not let {context.client_name} subscribe to {topics}")
         floor, lost = int.from_bytes(self._keys.get(_FLOOR) or b""), context.lost_revisions
         if lost.start < asked.first < lost.stop:  # the subscriber may have handled events that the restore undid
             return Poll(encode_answer(max(floor, lost.stop)))

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, Self
 from bft.execution.event_log import EventLog
 from bft.governance.policy import Policy
 from bft.governance.versions import FIRST, NEWEST, UnknownVersion, Versions
-from bft.service import Context, Grants, OperationRefused, Poll, ReadContext, StateMachine
+from bft.service import ApplicationError, Context, Grants, Poll, ReadContext, StateMachine
 from bft.service.grants import shown
 from bft.service.results import encode_error, encode_ok
 from bft.service.state_machine import OPERATION_WORK_MAX
@@ -355,7 +355,7 @@ class ReplicatedState:
 
     def _error_result(self, error: BaseException) -> bytes:
         """The encoded result for the service's refusal or bug."""
-        if isinstance(error, OperationRefused):
+        if isinstance(error, ApplicationError):
             try:
                 return encode_error(error.code, error.message)
             except (AttributeError, TypeError, ValueError) as malformed:
@@ -437,10 +437,10 @@ class ReplicatedState:
     def upgrade(self, versions: Versions) -> None:
         """Execute by the next versions after this batch, so that older code can still finish the batch.
 
-        Raises OperationRefused for a second upgrade in the batch, which would undo the first.
+        Raises ApplicationError for a second upgrade in the batch, which would undo the first.
         """
         if self._pending_versions is not None:
-            raise OperationRefused("wrong_version", f"the upgrade to {self._pending_versions} came first")
+            raise ApplicationError("wrong_version", f"the upgrade to {self._pending_versions} came first")
         self._pending_versions = versions
 
     def knows(self, command: bytes) -> bool:
@@ -718,5 +718,5 @@ def _checked(value: bytes) -> bytes:
     if type(value) is not bytes:
         raise TypeError("a service returns bytes")
     if len(value) > RESULT_BYTES_MAX:
-        raise OperationRefused("result_too_large", f"a result is at most {RESULT_BYTES_MAX} bytes")
+        raise ApplicationError("result_too_large", f"a result is at most {RESULT_BYTES_MAX} bytes")
     return encode_ok(value)

@@ -29,7 +29,7 @@ from bft.invariants import invariant
 from bft.messagepack import bytes_of, pack_strict
 from bft.protocol.messages import Digest, Request, RequestKind, Seq
 from bft.protocol.parameters import Parameters
-from bft.service import DENIED, OperationRefused
+from bft.service import DENIED, ApplicationError
 from bft.service.results import encode_error, encode_ok
 from bft_crypto.names import member_of
 
@@ -81,7 +81,7 @@ class AdminCommands:
         self._work = 0
         try:
             result = encode_ok(self._answer(request, by, at))
-        except OperationRefused as error:
+        except ApplicationError as error:
             result = encode_error(error.code, error.message)
         return CommandResult(result, self._work)
 
@@ -97,7 +97,7 @@ class AdminCommands:
             self._work += _BYTE_WORK * len(record)
             return record
         if not by.is_administrator:
-            raise OperationRefused(DENIED, f"{by.name} is a plain client, and this takes an admin certificate")
+            raise ApplicationError(DENIED, f"{by.name} is a plain client, and this takes an admin certificate")
         if kind is RequestKind.AUDIT:
             return self.trail.after(int.from_bytes(operation[:8]), time_ns=at.wall_ns)
         invariant(kind is RequestKind.PROPOSAL, f"{kind!r} is no request about governance")
@@ -109,7 +109,7 @@ class AdminCommands:
         self._work += _SIGNATURE_WORK + _LIST_BYTE_WORK * len(encoded)
         listed = self._admission.revoked(encoded, member)
         if listed is None:
-            raise OperationRefused("no_revocations", f"no CA of {member} signed this list of revoked certificates")
+            raise ApplicationError("no_revocations", f"no CA of {member} signed this list of revoked certificates")
         if added := self.revocations.replace(member, encoded, listed):
             serials = pack_strict([bytes_of(serial) for serial in sorted(added)])
             self.trail.add(CommandKind.REVOKE, serials, by=by.name, time_ns=at.wall_ns, records=self._state.records)
@@ -128,7 +128,7 @@ class AdminCommands:
             case ["withdraw", bytes(digest), bytes(signature)]:
                 proposal = proposals.find_open(digest, time_ns=at.clock_ns)
                 if proposal.proposer != member:
-                    raise OperationRefused(DENIED, f"only {proposal.proposer} withdraws this proposal")
+                    raise ApplicationError(DENIED, f"only {proposal.proposer} withdraws this proposal")
                 self._verify_signature(withdrawal_of(digest), member, signature)
                 proposals.close(proposal, _WITHDRAWN)
             case ["approve", bytes(digest), bytes(signature)]:
@@ -137,36 +137,36 @@ class AdminCommands:
                 self._count_approval(proposal, member, signature, at)
             case ["propose", int(kind), bytes(command), int(since_ns), int(until_ns), bytes(signature)]:
                 if kind not in _PROPOSED or len(command) > COMMAND_BYTES_MAX:
-                    raise OperationRefused("bad_operation", "a proposal is an admin command of at most 128 KiB")
+                    raise ApplicationError("bad_operation", "a proposal is an admin command of at most 128 KiB")
                 if not 0 <= since_ns <= at.clock_ns <= until_ns <= since_ns + VALID_NS_MAX:
-                    raise OperationRefused("bad_operation", "a proposal has begun, and is open for 30 days at most")
+                    raise ApplicationError("bad_operation", "a proposal has begun, and is open for 30 days at most")
                 proposal = PendingCommand(member, since_ns, until_ns, CommandKind(kind), command)
                 self._verify_signature(proposal.digest, member, signature)
                 self._validate(proposal)
                 proposals.add(proposal, time_ns=at.clock_ns)
                 self._count_approval(proposal, member, signature, at)
             case _:
-                raise OperationRefused("bad_operation", "this is no request about proposals")
+                raise ApplicationError("bad_operation", "this is no request about proposals")
         return proposal.encode()
 
     def _verify_signature(self, digest: Digest, member: str, signature: bytes) -> None:
         self._work += _SIGNATURE_WORK
         if not self._admission.is_approval(member, digest, signature):
-            raise OperationRefused(
+            raise ApplicationError(
                 "not_signed", f"the administrator's key that {member} has in this epoch did not sign this"
             )
 
     def _validate(self, proposal: PendingCommand) -> None:
         """Refuse at once a command that is malformed, or is not for the present state."""
         if self.reconfiguration.last_seq is not None:  # so no epoch has two successors
-            raise OperationRefused("changing", "a change of members is under way: try again in a moment")
+            raise ApplicationError("changing", "a change of members is under way: try again in a moment")
         self._work += (_CARD_BYTE_WORK if proposal.kind is CommandKind.MEMBERS else _BYTE_WORK) * len(proposal.command)
         if proposal.kind is CommandKind.POLICY:
             self._state.policy.require_base_of(PolicyChange.decode(proposal.command))
         elif proposal.kind is CommandKind.UPGRADE:
             self._next_versions(proposal.command)
         elif error := self._admission.change_error(proposal.command, proposal.proposer):
-            raise OperationRefused("bad_change", error)
+            raise ApplicationError("bad_change", error)
 
     def _count_approval(self, proposal: PendingCommand, member: str, signature: bytes, at: BatchTime) -> None:
         self.proposals.approve(proposal, member, signature)
@@ -174,7 +174,7 @@ class AdminCommands:
             return
         try:
             self._apply(proposal, at)
-        except OperationRefused as error:
+        except ApplicationError as error:
             self.proposals.close(proposal, encode_error(error.code, error.message))
             return
         self.proposals.close(proposal, encode_ok(b""))
@@ -190,7 +190,7 @@ class AdminCommands:
             self.proposals.on_epoch_ending(proposal, time_ns=at.clock_ns)
 
     def _apply(self, proposal: PendingCommand, at: BatchTime) -> None:
-        """Raises OperationRefused, and changes nothing, if another command came in between."""
+        """Raises ApplicationError, and changes nothing, if another command came in between."""
         if proposal.kind is CommandKind.POLICY:
             self._work += _BYTE_WORK * (len(self._state.policy.record) + len(proposal.command))
             self._state.set_policy(self._state.policy.changed(PolicyChange.decode(proposal.command)))
@@ -203,7 +203,7 @@ class AdminCommands:
         try:
             wanted = Versions.parse(command.decode("ascii"))
         except ValueError:
-            raise OperationRefused("bad_version", 'an upgrade names two versions, such as "1.2"') from None
+            raise ApplicationError("bad_version", 'an upgrade names two versions, such as "1.2"') from None
         if not wanted.is_next_after(self._state.versions):
-            raise OperationRefused("wrong_version", f"from {self._state.versions} there is no step to {wanted}")
+            raise ApplicationError("wrong_version", f"from {self._state.versions} there is no step to {wanted}")
         return wanted

@@ -19,7 +19,7 @@ from typing import Any, Final
 from bft.messagepack import pack_strict, typed_reader, unpack_bounded
 from bft.protocol.messages import Digest, Request, RequestKind
 from bft.protocol.parameters import SECOND
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 from bft.service.results import encode_error
 from bft.state.system_records import SystemRecord, SystemRecords
 from bft_crypto.digests import tagged
@@ -104,30 +104,30 @@ class PendingCommands:
         return iter(sorted(self._held.values(), key=lambda proposal: (proposal.since_ns, proposal.digest)))
 
     def find(self, digest: bytes) -> PendingCommand:
-        """Raises OperationRefused."""
+        """Raises ApplicationError."""
         if digest not in self._held:
-            raise OperationRefused("no_proposal", "there is no such proposal, or no longer")
+            raise ApplicationError("no_proposal", "there is no such proposal, or no longer")
         return self._held[digest]
 
     def find_open(self, digest: bytes, *, time_ns: int) -> PendingCommand:
-        """Raises OperationRefused."""
+        """Raises ApplicationError."""
         proposal = self.find(digest)
         if not proposal.is_open(time_ns):
             why = "is over already" if proposal.outcome else "was not approved in time: propose it again"
-            raise OperationRefused("proposal_over", f"the proposal of {proposal.proposer} {why}")
+            raise ApplicationError("proposal_over", f"the proposal of {proposal.proposer} {why}")
         return proposal
 
     def add(self, new: PendingCommand, *, time_ns: int) -> None:
-        """Keep a proposal, in place of the proposer's oldest closed ones.  Raises OperationRefused, changes nothing."""
+        """Keep a proposal, in place of the proposer's oldest closed ones.  Raises ApplicationError, changes nothing."""
         own = [held for held in self if held.proposer == new.proposer]
         if own and own[-1].since_ns >= new.since_ns:
-            raise OperationRefused("overtaken", f"a later proposal of {new.proposer} came first: propose it again")
+            raise ApplicationError("overtaken", f"a later proposal of {new.proposer} came first: propose it again")
         closed = [held for held in own if not held.is_open(time_ns)]
         count, size = len(own) + 1, sum([len(held.command) for held in (*own, new)])
         evicted = 0
         while count > PER_MEMBER_MAX or size > PER_MEMBER_BYTES_MAX:
             if evicted == len(closed):
-                raise OperationRefused(
+                raise ApplicationError(
                     "too_many_proposals",
                     f"{new.proposer} has {len(own) - evicted} open proposals: withdraw one, or wait until it is over",
                 )

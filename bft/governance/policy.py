@@ -1,4 +1,4 @@
-"""The policy: roles, permissions on keys, grants, quotas and the store's limit.  For operators: docs/rights.md.
+"""The policy: roles, permissions on keys, grants, quotas and the store's limit.  See docs/operating/rights.md.
 
 The terms come from etcd's role-based access control.  A policy is a set of rules, and a change names the rules that go
 and the rules that come.  So an approver reads exactly what the approval signs, however long the policy is.
@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from bft.messagepack import pack_strict, unpack, unpack_bounded
-from bft.service import Grants, OperationRefused
+from bft.service import ApplicationError, Grants
 from bft.service.grants import ACCESSES, ROOT, Range
 from bft.service.state_machine import STORE_BYTES_MAX
 from bft.state.quotas import QUOTAS_MAX, Limits
@@ -49,22 +49,22 @@ class PolicyChange(NamedTuple):
 
     @classmethod
     def decode(cls, command: bytes) -> Self:
-        """Read any bytes.  A change has one encoding, so two commands never read alike.  Raises OperationRefused.
+        """Read any bytes.  A change has one encoding, so two commands never read alike.  Raises ApplicationError.
 
         Every refusal has the same text: how deep msgpack reads nested arrays differs between replicas, so one replica
         may find a wrong rule where another reads nothing.
         """
-        with suppress(ValueError, OperationRefused):  # the shortest rule has 7 bytes
+        with suppress(ValueError, ApplicationError):  # the shortest rule has 7 bytes
             match unpack_bounded(command, array_max=len(command), arrays_max=3 + len(command) // 7, tuples=True):
                 case (int(revision), tuple(removed), tuple(added)) if _is_count(revision):
                     change = cls(revision, _in_order(removed), _in_order(added))
                     if change.encode() == command:
                         return change
-        raise OperationRefused("bad_policy", _NO_CHANGE)
+        raise ApplicationError("bad_policy", _NO_CHANGE)
 
 
 class Policy:
-    """Immutable: `changed` returns a new object.  Raises OperationRefused for rules that make no policy."""
+    """Immutable: `changed` returns a new object.  Raises ApplicationError for rules that make no policy."""
 
     def __init__(self, rules: Iterable[Rule] = (), revision: int = 0) -> None:
         self.rules: Final = _in_order(rules)
@@ -87,9 +87,9 @@ class Policy:
                 self._permissions(role)
             self.holders.setdefault(name, []).append(role)
         if len(of_kind["store-limit"]) > 1 or len(of_kind["quota"]) > len(self.quotas):
-            raise OperationRefused("bad_policy", "the store has one limit, and a prefix one quota")
+            raise ApplicationError("bad_policy", "the store has one limit, and a prefix one quota")
         if len(self.quotas) > QUOTAS_MAX or len(self.record) > RECORD_BYTES_MAX:
-            raise OperationRefused("bad_policy", f"a policy has at most {QUOTAS_MAX} quotas, and 1 MiB in all")
+            raise ApplicationError("bad_policy", f"a policy has at most {QUOTAS_MAX} quotas, and 1 MiB in all")
 
     @classmethod
     def decode(cls, record: bytes) -> Self:
@@ -132,16 +132,16 @@ class Policy:
         return PolicyChange(self.revision, _without(self.rules, wanted.rules), _without(wanted.rules, self.rules))
 
     def require_base_of(self, change: PolicyChange) -> None:
-        """Raise OperationRefused unless the change was made for this revision."""
+        """Raise ApplicationError unless the change was made for this revision."""
         if change.revision != self.revision:
-            raise OperationRefused("policy_changed", "the policy has changed since: look at it, and propose again")
+            raise ApplicationError("policy_changed", "the policy has changed since: look at it, and propose again")
 
     def changed(self, change: PolicyChange) -> "Policy":
-        """The next revision.  Raises OperationRefused."""
+        """The next revision.  Raises ApplicationError."""
         self.require_base_of(change)
         after = Policy((*_without(self.rules, change.removed), *change.added), self.revision + 1)
         if self.change_to(after) != change:  # otherwise a change could show approvers a removal that removes nothing
-            raise OperationRefused("bad_policy", "the change is not the difference between two policies")
+            raise ApplicationError("bad_policy", "the change is not the difference between two policies")
         return after
 
     def _roles_of(self, name: str) -> frozenset[str]:
@@ -149,12 +149,12 @@ class Policy:
 
     def _permissions(self, role: str) -> list[tuple[Range, str]]:
         if role not in self.roles:
-            raise OperationRefused("bad_policy", f"there is no role {role}")
+            raise ApplicationError("bad_policy", f"there is no role {role}")
         return self.roles[role]
 
 
 def _in_order(rules: Iterable[Any]) -> tuple[Rule, ...]:
-    """Raises OperationRefused."""
+    """Raises ApplicationError."""
     return tuple(sorted({require_rule(rule) for rule in rules}, key=pack_strict))
 
 
@@ -164,7 +164,7 @@ def _without(rules: tuple[Rule, ...], others: tuple[Rule, ...]) -> tuple[Rule, .
 
 
 def require_rule(rule: Any) -> Rule:
-    """Return the rule, if a policy can have it.  Raises OperationRefused.
+    """Return the rule, if a policy can have it.  Raises ApplicationError.
 
     The text quotes nothing from the rule, which may be anything.
     """
@@ -190,7 +190,7 @@ def require_rule(rule: Any) -> Rule:
         case _:
             is_valid, need = False, _NO_CHANGE
     if not is_valid:
-        raise OperationRefused("bad_policy", need)
+        raise ApplicationError("bad_policy", need)
     return tuple(rule)
 
 

@@ -78,5 +78,5 @@ class GovernedState(Protocol):
         ...
 
     def upgrade(self, versions: Versions) -> None:
-        """Execute by the next versions after this batch.  Raises OperationRefused if the batch has an upgrade."""
+        """Execute by the next versions after this batch.  Raises ApplicationError if the batch has an upgrade."""
         ...

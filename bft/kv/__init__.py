@@ -2,7 +2,7 @@
 
 `records` lists what the store holds.  `table` has the keys at each revision, with the help of `history` and `expiry`.
 `reads`, `writes`, `transactions` and `imports` execute the `operations`, and `service` joins them.
-See docs/key-value.md.
+See docs/coding/key-value.md.
 """
 
 from bft.kv.encoding import (

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from bft.kv.records import EXPIRY_QUEUE, KEYS_OF_LEASE, LEASES, NUMBER, TENANTS, TURNS, within
 from bft.kv.types import TTL_NS_MAX, prefix_end
-from bft.service import CLOCK_ERROR_NS, OperationRefused, ReadStore, ReadWriteStore, tenant_of
+from bft.service import CLOCK_ERROR_NS, ApplicationError, ReadStore, ReadWriteStore, tenant_of
 
 _LEASE: Final = struct.Struct(">q")
 _PAIR: Final = struct.Struct(">QQ")
@@ -46,9 +46,9 @@ def leases_by_tenant(store: ReadStore) -> Iterator[tuple[str, int]]:
         yield place[len(TENANTS) :].decode(), _PAIR.unpack(record)[1]
 
 
-def no_lease(lease: int) -> OperationRefused:
+def no_lease(lease: int) -> ApplicationError:
     """The refusal of an operation with a lease that does not exist."""
-    return OperationRefused("no_lease", f"there is no lease {lease}, or it is over")
+    return ApplicationError("no_lease", f"there is no lease {lease}, or it is over")
 
 
 class Expiry:
@@ -63,9 +63,9 @@ class Expiry:
         self.added = 0  # leases, and keys with a ttl or a lease: how many more there are than before
 
     def after(self, ttl_ns: int) -> int:
-        """Return the expiry time of a ttl that begins now.  Raises OperationRefused if the ttl is out of bounds."""
+        """Return the expiry time of a ttl that begins now.  Raises ApplicationError if the ttl is out of bounds."""
         if not 1 <= ttl_ns <= TTL_NS_MAX:
-            raise OperationRefused("bad_ttl", f"a ttl is 1..{TTL_NS_MAX} ns")
+            raise ApplicationError("bad_ttl", f"a ttl is 1..{TTL_NS_MAX} ns")
         return min(self._now_ns + ttl_ns + CLOCK_ERROR_NS, _TIME_NS_MAX)
 
     # --- leases -------------------------------------------------------------------------------------------------------
@@ -79,7 +79,7 @@ class Expiry:
         return Lease(expires_ns, ttl_ns, record[_PAIR.size :])
 
     def live(self, lease: int) -> Lease:
-        """Return a lease.  Raises OperationRefused if the lease is missing or over."""
+        """Return a lease.  Raises ApplicationError if the lease is missing or over."""
         found = self.find(lease)
         if found is None or found.expires_ns <= self._now_ns:
             raise no_lease(lease)
@@ -109,19 +109,19 @@ class Expiry:
         return first
 
     def grant(self, lease: int, ttl_ns: int, name: str, *, leases_max: int) -> None:
-        """Grant a lease.  Raises OperationRefused if the lease exists, or if the name's tenant has `leases_max` leases.
+        """Grant a lease.  Raises ApplicationError if the lease exists, or if the name's tenant has `leases_max` leases.
 
         A lease is under no key, so no quota counts leases.
         """
         if not lease:
-            raise OperationRefused("bad_operation", "a lease has a number other than 0")
+            raise ApplicationError("bad_operation", "a lease has a number other than 0")
         if self.find(lease) is not None:
-            raise OperationRefused("lease_exists", f"there is a lease {lease}, or a few of its keys are left")
+            raise ApplicationError("lease_exists", f"there is a lease {lease}, or a few of its keys are left")
         holder = name.encode()
         tenant = _tenant(holder)
         held = self._account(tenant)[1] + self._changed.get(tenant, 0)
         if held >= leases_max:
-            raise OperationRefused(
+            raise ApplicationError(
                 "too_many_leases", f"{tenant.decode()} has {held} leases, and may have {leases_max}: revoke some"
             )
         self._put(lease, Lease(self.after(ttl_ns), ttl_ns, holder))

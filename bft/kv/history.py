@@ -35,7 +35,7 @@ from bft.kv.records import (
 )
 from bft.kv.types import first_position
 from bft.messagepack import pack, typed_reader
-from bft.service import OPERATION_WORK_MAX, Grants, OperationRefused, ReadWriteStore, tenant_of
+from bft.service import OPERATION_WORK_MAX, ApplicationError, Grants, ReadWriteStore, tenant_of
 
 OVERSHOOT_BYTES_MAX: Final = 256 << 20  # beyond the limit of a tenant's history
 _RECORD_EVENTS_MAX: Final = 64
@@ -147,7 +147,7 @@ class History:
     def append(self, name: str, now_ns: int) -> None:
         """Put the pending events into the log, as history that `name` caused.
 
-        Raises OperationRefused for a put of a tenant that writes faster than its history is removed.
+        Raises ApplicationError for a put of a tenant that writes faster than its history is removed.
         """
         tenant = tenant_of(name)
         store, head, owner = self._store, self._head, tenant.encode()
@@ -155,7 +155,7 @@ class History:
         if held > self._retention.bytes_max + OVERSHOOT_BYTES_MAX and not all(
             map(is_tombstone, map(_stored, self.pending))
         ):
-            raise OperationRefused("history_full", f"{tenant} writes faster than its old history is removed: try again")
+            raise ApplicationError("history_full", f"{tenant} writes faster than its old history is removed: try again")
         for first in range(0, len(self.pending), _RECORD_EVENTS_MAX):
             events = self.pending[first : first + _RECORD_EVENTS_MAX]
             position, record = events[-1][1][:8], pack((now_ns, name, events))

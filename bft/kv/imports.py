@@ -21,14 +21,14 @@ from bft.kv.records import (
 )
 from bft.kv.table import Table
 from bft.kv.types import first_position, last_position
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 
 
 def begin(table: Table, asked: op.ImportBegin) -> bool:
     """Begin an import; return False if the operation has to be repeated, to remove more of an unfinished import."""
     head = table.head
     if table.ctx.lost_revisions or (not head.is_importing and (head.revision > 1 or table.expiry.count)):
-        raise OperationRefused("not_empty", "only a store that was never written takes an import: found a new cluster")
+        raise ApplicationError("not_empty", "only a store that was never written takes an import: found a new cluster")
     head.is_importing, head.revision, head.floor = True, asked.revision, last_position(asked.revision)
     head.compacted = 0
     for prefix in (TABLE, VALUES, KEYS_OF_LEASE, MISSING_LEASES, LEASES, EXPIRY_QUEUE, TURNS, TENANTS):
@@ -46,7 +46,7 @@ def add(table: Table, asked: op.Import, *, leases_max: int) -> None:
     taken: dict[int, int] = {}  # by revision: how many positions have a long value
     for each in asked.keys:
         if not each.create_revision <= each.mod_revision <= asked.revision or table.get(each.key) is not None:
-            raise OperationRefused("bad_operation", "an imported key comes twice, or has impossible revisions")
+            raise ApplicationError("bad_operation", "an imported key comes twice, or has impossible revisions")
         position, size = first_position(each.mod_revision), len(each.value)
         if size > SHORT_VALUE_BYTES_MAX:
             position = _take_position(table, each.mod_revision, taken)
@@ -63,16 +63,16 @@ def add(table: Table, asked: op.Import, *, leases_max: int) -> None:
 
 
 def end(table: Table, asked: op.ImportEnd) -> None:
-    """Open the store.  Raises OperationRefused if a key's lease was not imported."""
+    """Open the store.  Raises ApplicationError if a key's lease was not imported."""
     _require_import(table, asked.revision)
     if next(table.store.range(*within(MISSING_LEASES)), None) is not None:
-        raise OperationRefused("no_lease", "an imported key has a lease that was not imported")
+        raise ApplicationError("no_lease", "an imported key has a lease that was not imported")
     table.head.is_importing = False
 
 
 def _require_import(table: Table, revision: int) -> None:
     if not table.head.is_importing or table.head.revision != revision:
-        raise OperationRefused("bad_operation", f"no import of revision {revision} is under way")
+        raise ApplicationError("bad_operation", f"no import of revision {revision} is under way")
 
 
 def _take_position(table: Table, revision: int, taken: dict[int, int]) -> int:
@@ -83,5 +83,5 @@ def _take_position(table: Table, revision: int, taken: dict[int, int]) -> int:
     position = first_position(revision) + taken[revision]
     taken[revision] += 1
     if position == last_position(revision):
-        raise OperationRefused("bad_operation", "too many imported keys have one revision")
+        raise ApplicationError("bad_operation", "too many imported keys have one revision")
     return position

@@ -19,7 +19,7 @@ from bft.kv.types import (
     Target,
 )
 from bft.messagepack import typed_reader
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 
 _Natural: TypeAlias = Annotated[int, Meta(ge=0)]
 _Lease: TypeAlias = Annotated[int, Meta(ge=-LEASE_MAX - 1, le=LEASE_MAX)]
@@ -243,11 +243,11 @@ _PLAIN_PUT_HEAD: Final = bytes((0x90 | 3, Opcode.PUT))
 
 
 def decode(operation: bytes) -> Operation:
-    """Raises OperationRefused.  The text is not the library's, which may differ between replicas."""
+    """Raises ApplicationError.  The text is not the library's, which may differ between replicas."""
     try:
         decoded: Operation = _read(operation)
     except ValueError as error:
-        raise OperationRefused("bad_operation", "not an operation of the key-value service") from error
+        raise ApplicationError("bad_operation", "not an operation of the key-value service") from error
     return decoded
 
 

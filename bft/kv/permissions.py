@@ -1,17 +1,17 @@
-"""The rights that each operation of the key-value service needs, as docs/rights.md says."""
+"""The rights that each operation of the key-value service needs, as docs/operating/rights.md says."""
 
 from typing import Final
 
 from bft.kv import operations as op
 from bft.kv.table import Table
-from bft.service import DENIED, ROOT, Access, Grants, OperationRefused
+from bft.service import DENIED, ROOT, Access, ApplicationError, Grants
 
 _Need = tuple[Access, bytes, bytes | None]
 _EVERYTHING: Final = (b"", None)
 
 
 def permit(table: Table, asked: op.Operation | op.Compare) -> None:
-    """Raise OperationRefused unless the client has the rights for an operation or a condition.
+    """Raise ApplicationError unless the client has the rights for an operation or a condition.
 
     Each part of a transaction, in both branches, is checked as a separate operation.
     """
@@ -63,7 +63,7 @@ def _permit_lease(table: Table, grants: Grants, asked: op.Operation | op.Compare
             has_keys = next(table.expiry.keys_of(lease), None) is not None
             is_own = found is None or found.holder == grants.name.encode()
             if not (_may_use_keys(table, grants, "read", lease) if has_keys else is_own):
-                raise OperationRefused(DENIED, f"{grants.name} has no right to read all keys of lease {lease}")
+                raise ApplicationError(DENIED, f"{grants.name} has no right to read all keys of lease {lease}")
 
 
 def _permit_holder(table: Table, grants: Grants, lease: int) -> None:
@@ -73,11 +73,11 @@ def _permit_holder(table: Table, grants: Grants, lease: int) -> None:
     """
     found = table.expiry.find(lease)
     if found is not None and found.holder != grants.name.encode():
-        raise OperationRefused(DENIED, f"lease {lease} belongs to another name than {grants.name}")
+        raise ApplicationError(DENIED, f"lease {lease} belongs to another name than {grants.name}")
     if found is None or grants.may("write", *_EVERYTHING):
         return
     if not _may_use_keys(table, grants, "write", lease):
-        raise OperationRefused(DENIED, f"{grants.name} has no right to write all keys of lease {lease}")
+        raise ApplicationError(DENIED, f"{grants.name} has no right to write all keys of lease {lease}")
 
 
 def _may_use_keys(table: Table, grants: Grants, access: Access, lease: int) -> bool:

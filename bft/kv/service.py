@@ -16,7 +16,7 @@ from bft.kv.records import TABLE, UNCOUNTED, value_key
 from bft.kv.table import Table, head_of
 from bft.kv.types import Events, LeaseResult, NewLease
 from bft.messagepack import pack
-from bft.service import Context, OperationRefused, Poll, ReadContext, ReadStore, StateMachine
+from bft.service import ApplicationError, Context, Poll, ReadContext, ReadStore, StateMachine
 
 HISTORY_SECONDS: Final = 300
 HISTORY_BYTES: Final = 1 << 30
@@ -114,7 +114,7 @@ class KeyValue(StateMachine):
     def _execute(self, table: Table, asked: op.Operation) -> Any:
         permit(table, asked)
         if table.head.is_importing and not isinstance(asked, _IMPORTS):
-            raise OperationRefused("importing", "the store is being imported: wait, or run `bft etcd import` again")
+            raise ApplicationError("importing", "the store is being imported: wait, or run `bft etcd import` again")
         return self._handlers[type(asked)](table, asked)
 
     def _grant(self, table: Table, asked: op.LeaseGrant) -> LeaseResult:
@@ -155,7 +155,7 @@ class KeyValue(StateMachine):
 
     def _read(self, table: Table, asked: op.Operation) -> Any:
         if type(asked) not in _READS and not (isinstance(asked, op.Txn) and transactions.is_read_only(asked)):
-            raise OperationRefused("bad_operation", "a query of the key-value service cannot write")
+            raise ApplicationError("bad_operation", "a query of the key-value service cannot write")
         return self._execute(table, asked)
 
     def nearly_full(self, store: ReadStore) -> Iterator[tuple[str, str, int, int]]:

@@ -41,7 +41,7 @@ from bft.kv.types import (
     revision_at,
 )
 from bft.messagepack import pack
-from bft.service import OPERATION_WORK_MAX, OperationRefused, ReadContext, ReadStore, ReadWriteStore
+from bft.service import OPERATION_WORK_MAX, ApplicationError, ReadContext, ReadStore, ReadWriteStore
 
 _EXPIRED_MAX: Final = 256  # keys and leases that a batch removes; a lease that is begun may have as many keys again
 _TENANTS_A_BATCH: Final = 16
@@ -139,17 +139,17 @@ class Table:
         return max(self.history.floor(start, end), first_position(self.history.compacted(self.ctx.grants)))
 
     def require_known(self, start: bytes, end: bytes | None, position: int, *, has_begun: bool) -> None:
-        """Raise OperationRefused unless the range can be read at `position`.
+        """Raise ApplicationError unless the range can be read at `position`.
 
         Like a running watch, a read that `has_begun` goes on after a compaction, for as long as the events are there.
         """
         revision, now = revision_at(position), self.head.revision - bool(self._written)
         if revision > now:
-            raise OperationRefused("future_revision", f"revision {revision} is not reached: the store is at {now}")
+            raise ApplicationError("future_revision", f"revision {revision} is not reached: the store is at {now}")
         floor = self.history.floor(start, end) if has_begun else self.readable_from(start, end)
         if position < min(self.position, floor):
             oldest = revision_at(floor)
-            raise OperationRefused("compacted", f"revision {revision} is compacted: the oldest revision is {oldest}")
+            raise ApplicationError("compacted", f"revision {revision} is compacted: the oldest revision is {oldest}")
 
     def count_at(self, start: bytes, end: bytes | None, position: int) -> tuple[int, int]:
         """Count the keys of a range at a position: the keys now, less the keys that were added since.
@@ -229,7 +229,7 @@ class Table:
             self.expiry.detach(key, end, owner_of(stored))
 
     def _next_position(self, size: int) -> int:
-        """Raises OperationRefused if the revision's events would not fit in one answer."""
+        """Raises ApplicationError if the revision's events would not fit in one answer."""
         if self._written:
             self._position += 1
         else:
@@ -238,7 +238,7 @@ class Table:
         self._written += 1
         self._event_bytes += size + ITEM_OVERHEAD_BYTES
         if self._event_bytes > REVISION_BYTES_MAX or self._written > REVISION_EVENTS_MAX:
-            raise OperationRefused("too_much_work", "one operation changes too much: divide it")
+            raise ApplicationError("too_much_work", "one operation changes too much: divide it")
         return self._position
 
     # --- expiry -------------------------------------------------------------------------------------------------------

@@ -20,7 +20,7 @@ from bft.kv.types import (
     TxnPart,
     TxnResult,
 )
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 
 _RELATIONS: Final[dict[Relation, Callable[[Any, Any], bool]]] = {
     Relation.EQUAL: eq,
@@ -64,7 +64,7 @@ def execute(table: Table, asked: op.Txn) -> TxnResult:
     nested = iter(asked.nested)
     root = _checked(table, (asked.compares, asked.then, asked.otherwise), nested, 0)
     if next(nested, None) is not None:
-        raise OperationRefused("bad_transaction", "a nested transaction has no place")
+        raise ApplicationError("bad_transaction", "a nested transaction has no place")
     return _Execution(table).run(_plan(table, root))
 
 
@@ -72,11 +72,11 @@ def _checked(table: Table, branches: op.Branches, nested: Iterator[op.Branches],
     """Check both branches, so that a mistake or a missing right shows at once, and not when the other is taken."""
     compares, *both = branches
     if depth > TXN_DEPTH_MAX:
-        raise OperationRefused("bad_transaction", f"transactions are nested at most {TXN_DEPTH_MAX} deep")
+        raise ApplicationError("bad_transaction", f"transactions are nested at most {TXN_DEPTH_MAX} deep")
     table.store.charge(_PART_WORK * (len(compares) + len(branches[1]) + len(branches[2])))
     for compare in compares:
         if isinstance(compare.operand, int) is (compare.target is Target.VALUE):
-            raise OperationRefused("bad_transaction", "a value is compared with bytes or nil, the rest with a number")
+            raise ApplicationError("bad_transaction", "a value is compared with bytes or nil, the rest with a number")
         permit(table, compare)
     node = _Node(compares, [], [])
     for parts, checked in zip(both, (node.then, node.otherwise), strict=True):
@@ -85,7 +85,7 @@ def _checked(table: Table, branches: op.Branches, nested: Iterator[op.Branches],
                 permit(table, part)
                 checked.append(part)
             elif (inner := next(nested, None)) is None:
-                raise OperationRefused("bad_transaction", "a nested transaction is missing")
+                raise ApplicationError("bad_transaction", "a nested transaction is missing")
             else:
                 checked.append(_checked(table, inner, nested, depth + 1))
     return node
@@ -108,7 +108,7 @@ def _holds(table: Table, compare: op.Compare) -> bool:
     )
     if is_ordered_revision and lost_from and operand in range(lost_from, table.ctx.lost_revisions.stop - 1):
         text = f"revision {operand!r} is from before the cluster was restored from a backup: read anew"
-        raise OperationRefused("restored", text)
+        raise ApplicationError("restored", text)
     if compare.end == b"":
         return _entry_fits(table, compare, table.get(compare.key))
     is_empty = True
@@ -169,5 +169,5 @@ class _Execution:
     def _counted_entry(self, entry: Entry | None) -> Entry | None:
         self._bytes_left -= 0 if entry is None else len(entry.value)
         if self._bytes_left < 0:
-            raise OperationRefused("result_too_large", f"a transaction reads at most {TXN_RESULT_BYTES_MAX} bytes")
+            raise ApplicationError("result_too_large", f"a transaction reads at most {TXN_RESULT_BYTES_MAX} bytes")
         return entry

@@ -15,7 +15,7 @@ from bft.kv.types import (
     LeaseResult,
     RevokeResult,
 )
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 
 ALARMS_MAX: Final = 16
 _KEPT_BYTE_WORK: Final = 8  # a value that is kept is written again, and costs as much as a value in a request
@@ -37,20 +37,20 @@ class Write(NamedTuple):
 
 
 def resolve(table: Table, put: op.Put) -> Write:
-    """Check a put, and look up what the put keeps.  Raises OperationRefused."""
+    """Check a put, and look up what the put keeps.  Raises ApplicationError."""
     if not 0 < len(put.key) <= KEY_BYTES_MAX:
-        raise OperationRefused("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes, not {len(put.key)}")
+        raise ApplicationError("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes, not {len(put.key)}")
     if len(put.value) > VALUE_BYTES_MAX:
-        raise OperationRefused("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes, not {len(put.value)}")
+        raise ApplicationError("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes, not {len(put.value)}")
     if (put.ttl_ns is not None) + bool(put.lease) + put.keep_lease > 1 or (put.keep_value and put.value):
-        raise OperationRefused("bad_operation", "a put gives or keeps one value, and at most one ttl or lease")
+        raise ApplicationError("bad_operation", "a put gives or keeps one value, and at most one ttl or lease")
     require_no_alarm(table)
     value, name = put.value, table.ctx.client_name.encode()
     end, owner = (put.lease, b"") if put.ttl_ns is None else (table.expiry.after(put.ttl_ns), name)
     if put.keep_value or put.keep_lease:
         stored = table.get(put.key)
         if stored is None:
-            raise OperationRefused("no_key", "a put keeps the value or the lease of a key that does not exist")
+            raise ApplicationError("no_key", "a put keeps the value or the lease of a key that does not exist")
         if put.keep_value:
             value = table.entry(stored).value
             table.store.charge(_KEPT_BYTE_WORK * len(value))
@@ -60,9 +60,9 @@ def resolve(table: Table, put: op.Put) -> Write:
 
 
 def require_no_alarm(table: Table) -> None:
-    """Raise OperationRefused while an alarm is set."""
+    """Raise ApplicationError while an alarm is set."""
     if table.head.alarms:
-        raise OperationRefused("no_space", "an alarm is set: clear it with `etcdctl alarm disarm`")
+        raise ApplicationError("no_space", "an alarm is set: clear it with `etcdctl alarm disarm`")
 
 
 def put(table: Table, asked: op.Put) -> int:
@@ -117,11 +117,11 @@ def compact(table: Table, asked: op.Compact) -> int:
     """Give up the history before a revision; return the store's revision."""
     revision, head = asked.revision, table.head
     if revision > head.revision:
-        raise OperationRefused(
+        raise ApplicationError(
             "future_revision", f"revision {revision} is not reached: the store is at {head.revision}"
         )
     if revision <= (compacted := table.history.compacted(table.ctx.grants)):
-        raise OperationRefused("compacted", f"revision {revision} is compacted: the oldest revision is {compacted}")
+        raise ApplicationError("compacted", f"revision {revision} is compacted: the oldest revision is {compacted}")
     table.history.compact(revision, table.ctx.grants)
     return head.revision
 
@@ -131,5 +131,5 @@ def alarm(table: Table, asked: op.Alarm) -> bool:
     before = table.head.alarms
     table.head.alarms = tuple(sorted({*before, asked.number} if asked.is_set else {*before} - {asked.number}))
     if len(table.head.alarms) > ALARMS_MAX:
-        raise OperationRefused("bad_operation", f"at most {ALARMS_MAX} alarms are set at a time")
+        raise ApplicationError("bad_operation", f"at most {ALARMS_MAX} alarms are set at a time")
     return asked.number in before

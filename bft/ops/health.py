@@ -143,7 +143,7 @@ def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], 
         if len(lost := _with_amnesia(reachable)) > quorums.f:
             return (
                 f"makes no progress, and none will come by itself: replicas {_listed(lost)} say that they lost their "
-                f"disks, {quorums.f} may; docs/durability.md has the ways out (More than f disks are lost)"
+                f"disks, {quorums.f} may; docs/concepts/durability.md has the ways out (More than f disks are lost)"
             )
         return (
             f"makes no progress now: {len(in_view)} of {quorums.n} replicas work in one view, {quorums.quorum} are "
@@ -158,7 +158,7 @@ def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], 
     if len(below_high_watermark) < quorums.quorum:
         return (
             f"makes no progress until a checkpoint is stable: {parameters.window} batches came after the last one; if "
-            "it stays so, docs/own-services.md has the way out"
+            "it stays so, docs/coding/own-services.md has the way out"
         )
     return ""
 
@@ -286,7 +286,7 @@ def _states(reachable: Sequence[Observation], quorums: Quorums) -> list[str]:
         found.append(
             f"replicas report different states after batch {seq}: {told}"
             + (
-                "; is the service's code the same everywhere, and deterministic? See docs/own-services.md"
+                "; is the service's code the same everywhere, and deterministic? See docs/coding/own-services.md"
                 if differing > quorums.f
                 else ""
             )

@@ -1,7 +1,7 @@
 """The common envelope of files that prove something offline: receipts, state proofs and evidence.
 
-A file is the canonical MessagePack array [magic, format version, content, checksum].  docs/receipts.md has the format
-byte by byte.
+A file is the canonical MessagePack array [magic, format version, content, checksum].  docs/coding/receipts.md has the
+format byte by byte.
 """
 
 import os

@@ -1,8 +1,8 @@
 """Receipts prove that a named client's operation had a certain result at a certain sequence number and time.
 
 A receipt has the client's signed request and the signed batch results of f+1 replicas, each with the Merkle path from
-the request's outcome to the signed root, and the epoch-change proofs that lead to those replicas.  docs/receipts.md has
-the file format.
+the request's outcome to the signed root, and the epoch-change proofs that lead to those replicas.
+docs/coding/receipts.md has the file format.
 """
 
 from collections.abc import Iterable

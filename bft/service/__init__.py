@@ -2,7 +2,6 @@
 
 from bft.errors import ApplicationError
 from bft.protocol.parameters import CLOCK_ERROR_NS
-from bft.service.errors import OperationRefused
 from bft.service.events import EventRetention, ServiceEvent
 from bft.service.grants import DENIED, ROOT, Access, Grants
 from bft.service.state_machine import (
@@ -26,7 +25,6 @@ __all__ = [
     "Context",
     "EventRetention",
     "Grants",
-    "OperationRefused",
     "Poll",
     "ReadContext",
     "ReadStore",

@@ -3,8 +3,8 @@
 import struct
 from typing import Final, NamedTuple, Protocol
 
+from bft.errors import ApplicationError
 from bft.messagepack import pack, typed_reader
-from bft.service.errors import OperationRefused
 
 TOPIC_BYTES_MAX: Final = 256
 DATA_BYTES_MAX: Final = 64 << 10
@@ -32,7 +32,7 @@ class Emit(Protocol):
     def __call__(self, topic: bytes, data: bytes, *, tenant: str | None = None) -> None:
         """Emit an event, which lasts only if the operation returns.  A topic has up to 256 bytes, data up to 64 KiB.
 
-        The event counts for `tenant`, by default the client's.  Raises OperationRefused `events_full` if that tenant
+        The event counts for `tenant`, by default the client's.  Raises ApplicationError `events_full` if that tenant
         holds too much (`StateMachine.event_retention`), and `bad_event` for a topic or data that is too long.
         """
 
@@ -49,9 +49,9 @@ class Subscription(NamedTuple):
 
     @classmethod
     def decode(cls, encoded: bytes) -> "Subscription":
-        """Raises OperationRefused."""
+        """Raises ApplicationError."""
         if not 0 <= len(encoded) - _REVISIONS.size <= TOPIC_BYTES_MAX:
-            raise OperationRefused("bad_subscription", f"this takes two revisions and up to {TOPIC_BYTES_MAX} bytes")
+            raise ApplicationError("bad_subscription", f"this takes two revisions and up to {TOPIC_BYTES_MAX} bytes")
         first, since = _REVISIONS.unpack_from(encoded)
         return cls(first, since, encoded[_REVISIONS.size :])
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from operator import itemgetter
 from typing import Final, Literal, TypeAlias
 
-from bft.service.errors import OperationRefused
+from bft.errors import ApplicationError
 
 ROOT: Final = "root"  # the role that may do everything, and alone may change rights
 DENIED: Final = "permission_denied"
@@ -59,9 +59,9 @@ class Grants:
         return (starts[place], last) if last is None or key < last else None
 
     def permit(self, access: Access, start: bytes, end: bytes | None) -> None:
-        """Raise OperationRefused unless `may`; the error names the missing right."""
+        """Raise ApplicationError unless `may`; the error names the missing right."""
         if not self.may(access, start, end):
-            raise OperationRefused(DENIED, f"{self.name} has no right to {access} {described(start, end)}")
+            raise ApplicationError(DENIED, f"{self.name} has no right to {access} {described(start, end)}")
 
     @property
     def writes(self) -> bool:

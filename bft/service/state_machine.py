@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
-from bft.service.errors import OperationRefused
+from bft.errors import ApplicationError
 from bft.service.events import Emit, EventRetention
 from bft.service.grants import Grants
 from bft_crypto.names import tenant_of
@@ -24,7 +24,8 @@ class ReadStore(Protocol):
     """Ordered byte keys, read-only.
 
     Each call is counted as work, and so are the returned bytes.  An operation or query that does too much gets
-    OperationRefused `too_much_work` from the store, at every replica at the same call.  See docs/own-services.md.
+    ApplicationError `too_much_work` from the store, at every replica at the same call.  See
+    docs/coding/own-services.md.
     """
 
     @property
@@ -101,14 +102,14 @@ class ReadContext(Struct, frozen=True, kw_only=True):
         return tenant_of(self.client_name)
 
     def require(self, role: str) -> None:
-        """Refuse the operation unless the client has `role`, by OperationRefused `permission_denied`.
+        """Refuse the operation unless the client has `role`, by ApplicationError `permission_denied`.
 
         While access control is disabled no client has a role, so that a forgotten `access_control` opens nothing.
         """
         if self.grants is None:
-            raise OperationRefused("permission_denied", f"this takes the role {role}, and access control is disabled")
+            raise ApplicationError("permission_denied", f"this takes the role {role}, and access control is disabled")
         if not self.grants.holds(role):
-            raise OperationRefused("permission_denied", f"{self.client_name} does not have the role {role}")
+            raise ApplicationError("permission_denied", f"{self.client_name} does not have the role {role}")
 
 
 class Context(ReadContext, frozen=True, kw_only=True):
@@ -151,7 +152,7 @@ class StateMachine(ABC):
     def apply(self, ctx: Context, operation: bytes) -> bytes:
         """Execute one ordered operation and return the result, at most 2 MiB.
 
-        A client may send any bytes as `operation`: treat the bytes as hostile.  Raise `OperationRefused` to refuse the
+        A client may send any bytes as `operation`: treat the bytes as hostile.  Raise `ApplicationError` to refuse the
         operation.  Anything else that is raised, also a `BaseException`, is a bug of the service: the writes are rolled
         back as well, the client gets `internal`, and the replica logs the exception.  `MemoryError` and
         `RecursionError` depend on the host, not on the operation, and stop the replica.
@@ -183,7 +184,7 @@ class StateMachine(ABC):
 
         A client whose replicas do not agree in time has the read ordered, so `apply` has to answer the operation too.
         """
-        raise OperationRefused(NO_QUERIES, "this service answers no queries")
+        raise ApplicationError(NO_QUERIES, "this service answers no queries")
 
     def poll(self, ctx: ReadContext, operation: bytes) -> Poll:
         """Answer a read of a client that is willing to wait for news.

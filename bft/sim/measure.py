@@ -71,7 +71,7 @@ def _scenario(role: MeasuredRole, n: int) -> tuple[SimOptions, int]:
 
 
 def document() -> str:
-    """The table of docs/behaviours.md, measured anew."""
+    """The table of docs/reference/behaviours.md, measured anew."""
     lines = []
     for entry in CATALOGUE:
         view, goodput = measure(entry, SIZES[0]).cells

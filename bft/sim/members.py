@@ -14,7 +14,7 @@ from typing import Final
 from bft.governance.pending_commands import VALID_NS_MAX, CommandKind, PendingCommand, encode_decision, withdrawal_of
 from bft.governance.policy import Policy, Rule
 from bft.protocol.messages import ClientKey, Digest, Seq
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 from bft.service.state_machine import STORE_BYTES_MAX
 from bft.sim.symbolic import (
     SymbolicAdmission,
@@ -122,7 +122,7 @@ class Members:
                 wanted = {other for other in wanted if other == rule or other[:same] != rule[:same]}
             try:
                 rules = set(Policy(wanted).rules)
-            except OperationRefused:  # a role is missing, or in use
+            except ApplicationError:  # a role is missing, or in use
                 continue
         return Policy(rules, policy.revision + 1)
 

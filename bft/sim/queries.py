@@ -1,4 +1,4 @@
-"""Reads without ordering, as the SDK sends them (docs/reads.md); the results become part of the history.
+"""Reads without ordering, as the SDK sends them (docs/concepts/reads.md); the results become part of the history.
 
 The reads have their own random generator and change no replica, so a run has the same trace with and without reads.
 """

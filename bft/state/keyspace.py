@@ -8,7 +8,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Final, Self
 
-from bft.service import OperationRefused, ReadStore
+from bft.service import ApplicationError, ReadStore
 from bft.state.nodes import Node
 from bft.state.overlay import Overlay
 from bft.state.quotas import Excess, Limits, Quotas, Usage
@@ -42,7 +42,7 @@ class KeySpace:
     Keys are held with the prefix, as in the tree.  Writes wait here until `commit` makes them, in key order.
 
     `work` is the cost of the current operation or query so far.  The cost depends on the calls and on the content
-    alone, and so is the same at every replica.  Every call that takes `work` past `work_max` raises OperationRefused.
+    alone, and so is the same at every replica.  Every call that takes `work` past `work_max` raises ApplicationError.
 
     `size` is the size of the content in bytes, without the keys that begin with a prefix in `uncounted`.
     """
@@ -105,7 +105,7 @@ class KeySpace:
         self.work += work
         if self.work > self.work_max:
             self._was_too_much = True
-            raise OperationRefused("too_much_work", "one operation reads or writes too much: divide it")
+            raise ApplicationError("too_much_work", "one operation reads or writes too much: divide it")
 
     def _read(self, key: bytes) -> bytes | None:
         record = self._changed.get(key) or self._read_records.get(key)
@@ -150,9 +150,9 @@ class KeySpace:
     def put(self, key: bytes, value: bytes, counts_as: int | None = None) -> None:
         """See `ReadWriteStore.put`."""
         if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
-            raise OperationRefused("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes")
+            raise ApplicationError("bad_key", f"a key is 1..{KEY_BYTES_MAX} bytes")
         if type(value) is not bytes or (size := len(value)) > VALUE_BYTES_MAX:
-            raise OperationRefused("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes")
+            raise ApplicationError("bad_value", f"a value is at most {VALUE_BYTES_MAX} bytes")
         if not self._is_open:
             raise RuntimeError("the store is written during `apply` only")
         if counts_as is not None and (type(counts_as) is not int or not 0 <= counts_as <= VALUE_BYTES_MAX):

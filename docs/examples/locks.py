@@ -10,7 +10,7 @@ the highest token seen so far (`Guarded`).
 
 from dataclasses import dataclass
 
-from bft.service import Context, OperationRefused, StateMachine
+from bft.service import ApplicationError, Context, StateMachine
 
 _SECOND_NS = 1_000_000_000
 _SECONDS_MAX = 86_400
@@ -23,7 +23,7 @@ class Locks(StateMachine):
         match operation.split():
             case [b"acquire", name, seconds]:
                 if _held(ctx, name) is not None:
-                    raise OperationRefused("held", "somebody holds this lock")
+                    raise ApplicationError("held", "somebody holds this lock")
                 return _hold(ctx, name, ctx.revision, seconds)
             case [b"renew", name, token, seconds]:
                 return _hold(ctx, name, _own(ctx, name, token), seconds)
@@ -35,7 +35,7 @@ class Locks(StateMachine):
                 held = _held(ctx, name)
                 return b"" if held is None else b"%d" % held[0]
             case _:
-                raise OperationRefused("bad_operation", "acquire, renew, release or holder")
+                raise ApplicationError("bad_operation", "acquire, renew, release or holder")
 
 
 def _held(ctx: Context, name: bytes) -> tuple[int, bytes] | None:
@@ -50,21 +50,21 @@ def _held(ctx: Context, name: bytes) -> tuple[int, bytes] | None:
 def _own(ctx: Context, name: bytes, token: bytes) -> int:
     held = _held(ctx, name)
     if held is None or held != (_number(token), ctx.client):
-        raise OperationRefused("lost", "this lock is not, or no longer, yours")
+        raise ApplicationError("lost", "this lock is not, or no longer, yours")
     return held[0]
 
 
 def _hold(ctx: Context, name: bytes, token: int, seconds: bytes) -> bytes:
     duration_s = _number(seconds)
     if not 0 < duration_s <= _SECONDS_MAX:
-        raise OperationRefused("bad_duration", f"a lock is held for 1..{_SECONDS_MAX} seconds")
+        raise ApplicationError("bad_duration", f"a lock is held for 1..{_SECONDS_MAX} seconds")
     ctx.store.put(name, b"%d %d %s" % (token, ctx.time_ns + duration_s * _SECOND_NS, ctx.client))
     return b"%d" % token
 
 
 def _number(text: bytes) -> int:
     if not text.isdigit() or len(text) > 18:
-        raise OperationRefused("bad_number", "tokens and seconds are whole numbers")
+        raise ApplicationError("bad_number", "tokens and seconds are whole numbers")
     return int(text)
 
 

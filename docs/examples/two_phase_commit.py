@@ -31,7 +31,7 @@ import bft
 from bft.config import Address, ClusterConfig, ReplicaEntry, load_cluster
 from bft.errors import VerificationFailed
 from bft.protocol.parameters import Parameters
-from bft.service import Context, OperationRefused, ReadWriteStore, StateMachine
+from bft.service import ApplicationError, Context, ReadWriteStore, StateMachine
 from bft.service.results import Ok
 
 COMMIT, ABORT = b"commit", b"abort"
@@ -55,7 +55,7 @@ class Ledger(StateMachine):
         match word, rest.split(b" ", 2):
             case b"found", [cluster, epoch, keys]:
                 if store.get(_HOME) is not None:
-                    raise OperationRefused("founded", "the home cluster is known already")
+                    raise ApplicationError("founded", "the home cluster is known already")
                 store.put(_HOME, b" ".join((cluster, epoch, keys)))
             case b"open", [account, amount]:
                 store.put(_ACCOUNT + account, b"%d" % _number(amount))
@@ -70,18 +70,18 @@ class Ledger(StateMachine):
             case b"finish", [tx, *_]:
                 return _finish(store, tx, rest[len(tx) + 1 :])
             case _:
-                raise OperationRefused("bad_operation", "found, open, balance, prepare, decide or finish")
+                raise ApplicationError("bad_operation", "found, open, balance, prepare, decide or finish")
         return b""
 
 
 def _prepare(store: ReadWriteStore, tx: bytes, account: bytes, amount: int) -> None:
     if store.get(_DONE + tx) is not None:
-        raise OperationRefused("finished", "this transaction is over here")  # aborted before this promise came
+        raise ApplicationError("finished", "this transaction is over here")  # aborted before this promise came
     if store.get(_PROMISE + tx) is not None:
         return
     balance = _balance(store, account)
     if balance + min(amount, 0) < 0:
-        raise OperationRefused("no_cover", "the account does not hold as much")
+        raise ApplicationError("no_cover", "the account does not hold as much")
     store.put(_ACCOUNT + account, b"%d" % (balance + min(amount, 0)))
     store.put(_PROMISE + tx, b"%d %s" % (amount, account))
 
@@ -102,14 +102,14 @@ def _proven_decision(store: ReadWriteStore, tx: bytes, receipt: bytes) -> bytes:
     """The home cluster's decision, from the state and the receipt alone, so that all replicas find the same."""
     home = store.get(_HOME)
     if home is None:
-        raise OperationRefused("not_founded", "no home cluster was set: `found` does it")
+        raise ApplicationError("not_founded", "no home cluster was set: `found` does it")
     try:
         proven = bft.Receipt.decode(receipt).verify(_trusted(home))
     except VerificationFailed as error:
-        raise OperationRefused("no_proof", "this receipt proves no decision of the home cluster") from error
+        raise ApplicationError("no_proof", "this receipt proves no decision of the home cluster") from error
     about_this = proven.operation in {b"decide %s %s" % (tx, wish) for wish in (COMMIT, ABORT)}
     if not about_this or not isinstance(proven.result, Ok):
-        raise OperationRefused("no_proof", "this receipt is about something else")
+        raise ApplicationError("no_proof", "this receipt is about something else")
     return proven.result.value
 
 
@@ -127,13 +127,13 @@ def _trusted(home: bytes) -> ClusterConfig:
 def _balance(store: ReadWriteStore, account: bytes) -> int:
     held = store.get(_ACCOUNT + account)
     if held is None:
-        raise OperationRefused("no_account", "there is no such account")
+        raise ApplicationError("no_account", "there is no such account")
     return int(held)
 
 
 def _number(text: bytes) -> int:
     if not text.removeprefix(b"-").isdigit() or len(text) > 18:
-        raise OperationRefused("bad_amount", "an amount is a whole number")
+        raise ApplicationError("bad_amount", "an amount is a whole number")
     return int(text)
 
 

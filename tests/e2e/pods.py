@@ -100,7 +100,7 @@ async def change_replicas(root: Path) -> None:
         return cluster.bft("cluster", "kubernetes", cluster.directory, "--image", "bft:1")
 
     async def reconfigure(*arguments: str, starts: str) -> None:
-        """As in docs/operate.md: the command waits until the new replica's objects are applied."""
+        """As in docs/operating/operate.md: the command waits until the new replica's objects are applied."""
         changing = asyncio.create_subprocess_exec(
             sys.executable,
             "-m",

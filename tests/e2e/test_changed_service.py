@@ -1,4 +1,4 @@
-"""Two versions of a service in one cluster, and the way out that docs/own-services.md describes."""
+"""Two versions of a service in one cluster, and the way out that docs/coding/own-services.md describes."""
 
 import os
 from pathlib import Path

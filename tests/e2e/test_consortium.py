@@ -1,4 +1,4 @@
-"""Four companies follow docs/consortium.md word by word, and no company alone can harm the others."""
+"""Four companies follow docs/operating/consortium.md word by word, and no company alone can harm the others."""
 
 import base64
 import contextlib
@@ -27,7 +27,7 @@ MEMBERS = ("east", "north", "south", "west")
 
 @contextlib.contextmanager
 def founded(root: Path) -> Iterator[Transcript]:
-    with contextlib.closing(Transcript(ROOT / "docs" / "consortium.md", root)) as page:
+    with contextlib.closing(Transcript(ROOT / "docs" / "operating" / "consortium.md", root)) as page:
         page.follow("Found the cluster")
         yield page
 

@@ -29,7 +29,7 @@ def channel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[grpc.Channel]:
         stop(cluster)
 
 
-DIFFERENT = {"large_key": "our keys have at most 4000 bytes"}  # docs/etcd.md
+DIFFERENT = {"large_key": "our keys have at most 4000 bytes"}  # docs/coding/etcd.md
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""A reader follows docs/ledger.md word by word."""
+"""A reader follows docs/coding/ledger.md word by word."""
 
 import contextlib
 import os
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 def test_the_page_of_the_ledger_does_what_it_says_and_the_browser_accepts_the_receipt(tmp_path, monkeypatch):
     copy = Path(shutil.copytree(ROOT / "docs" / "examples" / "payments", tmp_path / "payments"))
     monkeypatch.setitem(ENVIRONMENT, "PATH", f"{Path(sys.executable).parent}{os.pathsep}{ENVIRONMENT['PATH']}")
-    with contextlib.closing(Transcript(ROOT / "docs" / "ledger.md", tmp_path)) as page:
+    with contextlib.closing(Transcript(ROOT / "docs" / "coding" / "ledger.md", tmp_path)) as page:
         for heading in page.sections:
             page.follow(heading)
     if shutil.which("node") is None:

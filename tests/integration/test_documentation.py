@@ -48,7 +48,9 @@ async def write(cluster: Path) -> None:
 
 
 def snippets() -> list[str]:
-    pages = README + "".join((ROOT / "docs" / page).read_text() for page in ("client.md", "operate.md"))
+    pages = README + "".join(
+        (ROOT / "docs" / page).read_text() for page in ("coding/client.md", "operating/operate.md")
+    )
     return re.findall(r"^```python\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)
 
 

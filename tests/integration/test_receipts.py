@@ -87,7 +87,7 @@ async def test_a_replica_that_signs_badly_does_not_keep_others_from_proving(tmp_
 
 
 async def test_the_example_of_the_documentation_runs_as_printed(tmp_path):
-    document = (Path(__file__).parents[2] / "docs" / "receipts.md").read_text()
+    document = (Path(__file__).parents[2] / "docs" / "coding" / "receipts.md").read_text()
     (tmp_path / "example.py").write_text(document.split("```python\n")[1].split("```")[0])
     (tmp_path / "mycluster").mkdir()
     make_cluster(tmp_path / "mycluster", durability="memory")

@@ -70,8 +70,8 @@ def test_a_seed_prints_its_composition_for_replay():
 
 
 def test_the_documentation_lists_each_behaviour_with_what_must_hold():
-    """docs/behaviours.md; `python -m bft.sim.measure` prints its table."""
-    text = (Path(__file__).parents[2] / "docs" / "behaviours.md").read_text()
+    """docs/reference/behaviours.md; `python -m bft.sim.measure` prints its table."""
+    text = (Path(__file__).parents[2] / "docs" / "reference" / "behaviours.md").read_text()
     rows = [line for line in text.splitlines() if line.startswith("| `") and line.count(" | ") == 5]
     assert len(rows) == len(CATALOGUE)
     for row, entry in zip(rows, CATALOGUE, strict=True):

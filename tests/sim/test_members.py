@@ -8,7 +8,7 @@ from bft.governance.admin_commands import AdminCommands
 from bft.governance.pending_commands import PER_MEMBER_MAX, PendingCommands
 from bft.governance.policy import Policy
 from bft.governance.revocations import Revocations
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 from bft.sim import governance_checker
 from bft.sim.members import HOSTILE
 from bft.sim.options import SimOptions
@@ -73,7 +73,7 @@ def _revoked_by_any_ca(self, authority, serial):
 
 def _one_capacity_for_all(self, new, *, time_ns):
     if sum(proposal.is_open(time_ns) for proposal in self) >= 3:
-        raise OperationRefused("too_many_proposals", "")
+        raise ApplicationError("too_many_proposals", "")
     _ADD(self, new, time_ns=time_ns)
 
 

@@ -1,4 +1,4 @@
-"""Bugs that others shipped, each as a scenario; docs/track-record.md says where each was found.
+"""Bugs that others shipped, each as a scenario; docs/internals/track-record.md says where each was found.
 
 `tests/mutants/track_record.py` names the mutant that has each bug: `make track-record` puts it into a copy of the code
 and demands that the scenario fails.

@@ -1,4 +1,4 @@
-"""A ledger of payments between the members of a cluster; docs/ledger.md runs the ledger.
+"""A ledger of payments between the members of a cluster; docs/coding/ledger.md runs the ledger.
 
 An operation is a line of text, and any client may send any bytes:
 
@@ -12,7 +12,7 @@ Each change of an account is an event with the topic `MEMBER/`.
 
 import re
 
-from bft.service import Context, OperationRefused, ReadContext, StateMachine
+from bft.service import ApplicationError, Context, ReadContext, StateMachine
 
 OPERATION_BYTES_MAX = 200
 
@@ -38,7 +38,7 @@ class Ledger(StateMachine):
                 ctx.require("payer" if member == _own_member(ctx) else "auditor")
                 return b"%d" % _balance(ctx, member)
             case _:
-                raise OperationRefused("bad_operation", "the ledger knows open, issue, pay and balance")
+                raise ApplicationError("bad_operation", "the ledger knows open, issue, pay and balance")
 
     def may_subscribe(self, ctx: ReadContext, topic_prefix: bytes) -> bool:
         # The slash keeps the member `north` from the events of `northeast`.
@@ -50,7 +50,7 @@ def _open(ctx: Context) -> bytes:
     ctx.require("payer")
     key = _own_member(ctx) + b"/balance"
     if ctx.store.get(key) is not None:
-        raise OperationRefused("exists", "your member has an account already")
+        raise ApplicationError("exists", "your member has an account already")
     ctx.store.put(key, b"0")
     return b"opened"
 
@@ -61,7 +61,7 @@ def _pay(ctx: Context, payee: bytes, amount: int, reference: bytes) -> bytes:
     payer = _own_member(ctx)
     paid = b"%s/paid/%s" % (payer, reference)
     if ctx.store.get(paid) is not None:  # so a payer may safely try again after a timeout
-        raise OperationRefused("paid_already", "your member has made a payment with this reference")
+        raise ApplicationError("paid_already", "your member has made a payment with this reference")
     ctx.store.put(paid, b"")
     _book(ctx, payer, -amount, b"to %s for %s" % (payee, reference))
     _book(ctx, payee, amount, b"from %s for %s" % (payer, reference))  # a refusal here undoes the lines above
@@ -71,7 +71,7 @@ def _pay(ctx: Context, payee: bytes, amount: int, reference: bytes) -> bytes:
 def _book(ctx: Context, member: bytes, amount: int, reason: bytes) -> bytes:
     balance = _balance(ctx, member) + amount
     if balance < 0:
-        raise OperationRefused("no_cover", "the account does not hold as much")
+        raise ApplicationError("no_cover", "the account does not hold as much")
     ctx.store.put(member + b"/balance", b"%d" % balance)
     entry = b"%+d %s" % (amount, reason)
     ctx.emit(member + b"/", entry)
@@ -81,7 +81,7 @@ def _book(ctx: Context, member: bytes, amount: int, reason: bytes) -> bytes:
 def _balance(ctx: ReadContext, member: bytes) -> int:
     balance = ctx.store.get(member + b"/balance")
     if balance is None:
-        raise OperationRefused("no_account", f"{member.decode()} has not opened an account")
+        raise ApplicationError("no_account", f"{member.decode()} has not opened an account")
     return int(balance)
 
 
@@ -93,7 +93,7 @@ def _own_member(ctx: ReadContext) -> bytes:
 def _words(operation: bytes) -> list[bytes]:
     """No word has a slash, so no client can name a key of its choice."""
     if len(operation) > OPERATION_BYTES_MAX or not re.fullmatch(rb"[A-Za-z0-9._ -]*", operation):
-        raise OperationRefused(
+        raise ApplicationError(
             "bad_operation", f"this takes up to {OPERATION_BYTES_MAX} of A-Z a-z 0-9 . _ - and space"
         )
     return operation.split()
@@ -101,5 +101,5 @@ def _words(operation: bytes) -> list[bytes]:
 
 def _amount(word: bytes) -> int:
     if not re.fullmatch(rb"[1-9][0-9]{0,17}", word):
-        raise OperationRefused("bad_amount", "an amount is a positive whole number of at most 18 digits")
+        raise ApplicationError("bad_amount", "an amount is a positive whole number of at most 18 digits")
     return int(word)

@@ -3,7 +3,7 @@
 import pytest
 from ledger import Ledger
 
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 from bft.testing import ServiceHarness, check_determinism
 
 ALICE, BOB, ISSUER, AUDITOR = "north/alice", "south/bob", "east/mint", "west/audit"
@@ -38,7 +38,7 @@ def test_a_payment_moves_money_and_tells_both_members(ledger: ServiceHarness) ->
 
 def test_a_reference_is_paid_once(ledger: ServiceHarness) -> None:
     ledger.call(b"pay south 30 invoice-17", client=ALICE)
-    with pytest.raises(OperationRefused, match="paid_already"):
+    with pytest.raises(ApplicationError, match="paid_already"):
         ledger.call(b"pay south 30 invoice-17", client=ALICE)
 
 
@@ -56,7 +56,7 @@ def test_a_reference_is_paid_once(ledger: ServiceHarness) -> None:
     ],
 )
 def test_a_refused_operation_leaves_no_trace(ledger: ServiceHarness, client: str, operation: bytes, code: str) -> None:
-    with pytest.raises(OperationRefused, match=code):
+    with pytest.raises(ApplicationError, match=code):
         ledger.call(operation, client=client)
     assert balances(ledger) == [100, 0]
     assert entries(ledger, b"", AUDITOR) == [b"+100 issued"]
@@ -64,7 +64,7 @@ def test_a_refused_operation_leaves_no_trace(ledger: ServiceHarness, client: str
 
 @pytest.mark.parametrize("topic_prefix", [b"", b"north/", b"south"])
 def test_a_payer_sees_no_events_of_other_members(ledger: ServiceHarness, topic_prefix: bytes) -> None:
-    with pytest.raises(OperationRefused, match="permission_denied"):
+    with pytest.raises(ApplicationError, match="permission_denied"):
         ledger.subscribe(topic_prefix, client=BOB)
 
 

@@ -362,7 +362,7 @@ def test_a_senseless_behaviour_is_one_line_before_anything_is_started(bft, clust
 
 
 def test_a_running_replica_gets_no_behaviour_and_the_way_to_stop_it_is_told(bft, cluster, monkeypatch):
-    """docs/behaviours.md starts the same cluster with one behaviour after the other."""
+    """docs/reference/behaviours.md starts the same cluster with one behaviour after the other."""
     monkeypatch.setattr(launcher, "find", lambda _: launcher.ReplicaProcess(1, 0))
     result = bft("cluster", "up", cluster, "--behaviour", "0=silent")
     assert_one_line(result, ExitCode.ENVIRONMENT, f"`bft cluster down {cluster} --replica 0`")

@@ -46,7 +46,7 @@ def test_the_identity_comes_from_the_environment_too(bft, cluster, monkeypatch):
 
 
 def test_a_client_that_names_no_identity_is_told_which_one_it_has(bft, cluster):
-    """docs/deploy.md copies clients/alice alone to the client's machine."""
+    """docs/operating/deploy.md copies clients/alice alone to the client's machine."""
     (cluster / "clients" / "default").rename(cluster / "clients" / "alice")
     result = bft("kv", "get", "x", "--cluster", cluster)
     assert_one_line(result.err)

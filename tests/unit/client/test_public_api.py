@@ -30,7 +30,7 @@ def test_importing_another_part_of_bft_does_not_import_the_client():
 
 
 def test_the_documentation_lists_exactly_the_public_names():
-    table = (ROOT / "docs" / "client.md").read_text().partition("gives these names:")[2].split("\n## ")[0]
+    table = (ROOT / "docs" / "coding" / "client.md").read_text().partition("gives these names:")[2].split("\n## ")[0]
     assert sorted(re.findall(r"`(\w+)`", table)) == sorted(PUBLIC)
 
 

@@ -1,4 +1,4 @@
-"""docs/protocol.md says what the code does.
+"""docs/reference/protocol.md says what the code does.
 
 `python tests/unit/codec/test_codec_document.py` prints the example anew.
 """
@@ -16,7 +16,7 @@ from bft.protocol.parameters import Parameters
 from bft_crypto.keys import PrivateKey
 from bft_crypto.signatures import Domain
 
-DOCUMENT = Path(__file__).parents[3] / "docs" / "protocol.md"
+DOCUMENT = Path(__file__).parents[3] / "docs" / "reference" / "protocol.md"
 
 
 def worked_example():

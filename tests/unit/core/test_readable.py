@@ -1,4 +1,4 @@
-"""When a replica may answer a read: the answers never go back, not even over a crash (docs/reads.md)."""
+"""When a replica may answer a read: the answers never go back, not even over a crash (docs/concepts/reads.md)."""
 
 import pytest
 

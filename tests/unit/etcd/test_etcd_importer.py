@@ -14,7 +14,6 @@ from bft import kv
 from bft.client import Result
 from bft.errors import ApplicationError, BftError, ExitCode
 from bft.etcd import importer
-from bft.service import OperationRefused
 from bft.testing import ServiceHarness
 
 REVISION = 500
@@ -125,7 +124,7 @@ def test_a_lease_belongs_to_the_holder_and_not_to_the_name_that_imports():
     move.run()
     move.store.grant("gateway", "any")
     move.store.call(kv.encode_lease_keep_alive(7), client="gateway")
-    with pytest.raises(OperationRefused, match="belongs to another name"):
+    with pytest.raises(ApplicationError, match="belongs to another name"):
         move.store.call(kv.encode_lease_keep_alive(7), client="admin")
 
 
@@ -140,7 +139,7 @@ def test_after_a_compaction_of_etcd_the_store_refuses_clients_until_another_impo
     move.interfere = lambda _, asked: refusal(400, 11, "compacted") if asked.get("limit", 0) > 2 else None
     with pytest.raises(BftError, match=r"etcd has compacted .* run the import again"):
         move.run()
-    with pytest.raises(OperationRefused, match="being imported"):
+    with pytest.raises(ApplicationError, match="being imported"):
         move.stored()
     move.entries, move.interfere = {b"other": kv.Entry(b"", 2, 2, 1)}, lambda *_: None
     move.run()

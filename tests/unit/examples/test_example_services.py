@@ -1,17 +1,17 @@
-"""The worked examples of docs/own-services.md do what that page says."""
+"""The worked examples of docs/coding/own-services.md do what that page says."""
 
 import pytest
 from counter import Counter
 from locks import Guarded, Locks
 
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 from bft.testing import ServiceHarness, check_determinism
 from bft.testing.harness import SECOND
 
 
 def refusal(harness: ServiceHarness, operation: bytes, *, client: str = "alice") -> str:
     """The code of the error that the operation gets."""
-    with pytest.raises(OperationRefused) as caught:
+    with pytest.raises(ApplicationError) as caught:
         harness.call(operation, client=client)
     return caught.value.code
 

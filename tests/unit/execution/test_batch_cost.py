@@ -10,7 +10,7 @@ from bft.execution.replicated_state import ReplicatedState
 from bft.protocol.messages import Authenticated, Batch, Request
 from bft.protocol.parameters import Parameters
 from bft.scheduling.cost import SMALL, declared
-from bft.service import Context, OperationRefused, StateMachine
+from bft.service import ApplicationError, Context, StateMachine
 from bft.service.results import Ok, decode_result
 from bft.sim.symbolic import SymbolicAdmission, symbolic_name
 from tests.unit.core.requests import SESSION, operation, register
@@ -27,7 +27,7 @@ class Worker(StateMachine):
         if operation == b"work":
             ctx.store.charge(4 * SMALL)
         elif operation == b"work and catch":
-            with suppress(OperationRefused):
+            with suppress(ApplicationError):
                 ctx.store.charge(4 * SMALL)
         elif operation == b"long result":
             return bytes(SMALL + 1)

@@ -6,7 +6,7 @@ import pytest
 
 import bft
 from bft.execution.replicated_state import ReplicatedState, restored_state
-from bft.service import Context, OperationRefused
+from bft.service import ApplicationError, Context
 from bft.service.events import DATA_BYTES_MAX, TOPIC_BYTES_MAX, EventPage, Subscription, decode_answer
 from bft.service.results import Error, Ok, decode_result
 from bft.testing import ServiceHarness
@@ -56,7 +56,7 @@ def test_each_event_has_a_revision_that_no_other_event_or_operation_has():
 )
 def test_the_events_of_an_operation_that_fails_are_rolled_back(operation):
     harness = ServiceHarness(Emitter())
-    with pytest.raises(OperationRefused):
+    with pytest.raises(ApplicationError):
         harness.call(operation)
     harness.call(b"emit a=next")
     assert harness.subscribe() == [(2, b"a", b"next")]
@@ -131,7 +131,7 @@ def test_a_tenant_that_holds_too_much_is_refused_for_a_while_and_pushes_out_noth
     harness = ServiceHarness(Emitter(TWO_EVENTS))
     harness.call(b"emit a=1", client="south/bob")
     harness.call(b"emit a=2 a=3", client="north/alice")
-    with pytest.raises(OperationRefused, match=r"north/ may hold 1100 bytes.*\ncode: events_full"):
+    with pytest.raises(ApplicationError, match=r"north/ may hold 1100 bytes.*\ncode: events_full"):
         harness.call(b"emit a", client="north/another")
     harness.call(b"emit a=4", client="south/bob")
     assert data(harness) == [b"1", b"2", b"3", b"4"]
@@ -168,14 +168,14 @@ def test_a_timer_emits_when_it_is_due_on_the_account_of_the_tenant_that_it_names
     assert data(harness) == []
     harness.wait(20)
     assert data(harness) == [b"%d" % due_ns]
-    with pytest.raises(OperationRefused, match="events_full"):
+    with pytest.raises(ApplicationError, match="events_full"):
         harness.call(b"emit a a")
 
 
 def test_by_default_no_client_may_subscribe_once_access_control_is_enabled():
     harness = ServiceHarness(Emitter())
     harness.grant("alice", "root")
-    with pytest.raises(OperationRefused, match=r"the service does not let alice subscribe.*\ncode: permission_denied"):
+    with pytest.raises(ApplicationError, match=r"the service does not let alice subscribe.*\ncode: permission_denied"):
         harness.subscribe()
 
 

@@ -16,7 +16,7 @@ import pytest
 from bft.errors import StorageFailure
 from bft.execution.replicated_state import RESULT_BYTES_MAX, ReplicatedState
 from bft.kv import KeyValue, encode_put
-from bft.service import Context, OperationRefused, ReadContext, StateMachine
+from bft.service import ApplicationError, Context, ReadContext, StateMachine
 from bft.service.results import Error, Ok, decode_result, encode_error, encode_ok
 from bft.state.blocks import StateDamage
 from bft.state.keyspace import KEY_BYTES_MAX, VALUE_BYTES_MAX
@@ -158,14 +158,14 @@ def test_bytes_that_are_no_result_do_not_decode(encoded):
 
 def test_an_application_error_reaches_the_client(bench):
     def refuse(ctx):
-        raise OperationRefused("broke", "no money")
+        raise ApplicationError("broke", "no money")
 
     assert bench.run(refuse) == Error("broke", "no money")
 
 
 def test_a_message_that_has_no_utf8_form_still_reaches_the_client(bench):
     def refuse(ctx):
-        raise OperationRefused("odd", "\ud800" * 300)
+        raise ApplicationError("odd", "\ud800" * 300)
 
     result = bench.run(refuse)
     assert isinstance(result, Error)
@@ -176,7 +176,7 @@ def test_a_message_that_has_no_utf8_form_still_reaches_the_client(bench):
 def test_an_error_code_is_short_printable_ascii(bench, code):
     bugs: list[BaseException] = []
     bench.state.on_bug = bugs.append
-    assert bench.run(raising(OperationRefused(code))) == INTERNAL
+    assert bench.run(raising(ApplicationError(code))) == INTERNAL
     assert "error code" in str(bugs[0])
 
 
@@ -250,7 +250,7 @@ def test_a_failure_of_the_disk_becomes_no_result_even_if_the_service_raises_some
     def refuse(*_):
         with contextlib.suppress(StorageFailure):
             state._store.blocks.read(b"a block")
-        raise OperationRefused("not_found")
+        raise ApplicationError("not_found")
 
     state = with_method("apply", refuse)
     state.keep_blocks_in(cast("Any", SimpleNamespace(get=raising(StorageFailure()))))
@@ -285,7 +285,7 @@ def test_a_result_that_is_too_large_rolls_back(bench):
     assert bench.ask(lambda ctx: b"%d" % (ctx.store.get(b"k") is None)) == Ok(b"1")
 
 
-@pytest.mark.parametrize("error", [OperationRefused("no"), ZeroDivisionError()])
+@pytest.mark.parametrize("error", [ApplicationError("no"), ZeroDivisionError()])
 def test_a_raising_operation_leaves_every_value_as_it_was(bench, error):
     for i in range(20):
         bench.put(b"key-%d" % i, b"old")
@@ -384,7 +384,7 @@ def test_a_range_within_an_operation_that_fails_leaves_no_trace(bench):
         ctx.store.delete(b"a")
         ctx.store.put(b"c", b"2")
         list(ctx.store.range())
-        raise OperationRefused("no")
+        raise ApplicationError("no")
 
     bench.run(fail)
     bench.put(b"c", b"3")

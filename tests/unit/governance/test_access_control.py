@@ -1,4 +1,4 @@
-"""Rights are refused or granted as docs/rights.md says, alike at every replica, on every way to the data.
+"""Rights are refused or granted as docs/operating/rights.md says, alike at every replica, on every way to the data.
 
 Each request is executed by a replica that was there from the beginning, and by one that got its state from that one.
 """

@@ -19,7 +19,7 @@ from bft.ops.descriptions import describe_command, effects
 from bft.ops.founding import default_policy
 from bft.proofs.changes import Change
 from bft.protocol.messages import RequestKind
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 from bft.service.grants import ACCESSES
 from bft.service.results import Ok
 from tests.unit.governance.consortium import FOUR, Cluster, card, code, founded, offer
@@ -106,7 +106,7 @@ def test_a_change_fits_only_the_revision_that_its_approvers_saw(cluster):
 def test_all_rules_together_are_bounded():
     rules = [("permit", "r", "read", b"%04d" % number + bytes(4000), None) for number in range(300)]
     Policy([("role", "r"), *rules[:250]])
-    with pytest.raises(OperationRefused, match="1 MiB in all"):
+    with pytest.raises(ApplicationError, match="1 MiB in all"):
         Policy([("role", "r"), *rules])
 
 
@@ -127,7 +127,7 @@ def test_all_rules_together_are_bounded():
     ids=lambda rule: str(rule)[:50],
 )
 def test_no_change_has_a_rule_that_makes_no_sense(rule):
-    with pytest.raises(OperationRefused, check=lambda error: error.code == "bad_policy"):
+    with pytest.raises(ApplicationError, check=lambda error: error.code == "bad_policy"):
         PolicyChange.decode(PolicyChange(0, (), (rule,)).encode())
 
 
@@ -235,7 +235,7 @@ def test_no_two_rules_read_alike_and_all_read_as_visible_ascii():
     ids=["another order", "twice", "true", "a longer form"],
 )
 def test_a_change_of_the_policy_has_one_encoding(command):
-    with pytest.raises(OperationRefused, match="no change of the policy"):
+    with pytest.raises(ApplicationError, match="no change of the policy"):
         PolicyChange.decode(command)
 
 

@@ -1,4 +1,4 @@
-"""The objects that `bft cluster kubernetes` prints; docs/deploy.md says how far the objects were tested."""
+"""The objects that `bft cluster kubernetes` prints; docs/operating/deploy.md says how far the objects were tested."""
 
 import re
 import subprocess

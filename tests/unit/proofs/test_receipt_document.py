@@ -1,4 +1,4 @@
-"""The example in docs/receipts.md is the file that the code writes."""
+"""The example in docs/coding/receipts.md is the file that the code writes."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ from bft.service.results import Ok, encode_ok
 from tests.unit.client.world import signed_request
 from tests.unit.proofs.receipts import CLUSTER, receipt_of
 
-DOCUMENT = (Path(__file__).parents[3] / "docs" / "receipts.md").read_text()
+DOCUMENT = (Path(__file__).parents[3] / "docs" / "coding" / "receipts.md").read_text()
 
 
 def example() -> bytes:

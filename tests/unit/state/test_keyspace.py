@@ -2,7 +2,7 @@
 
 import pytest
 
-from bft.service import OperationRefused
+from bft.service import ApplicationError
 from bft.state.keyspace import KEY_BYTES_MAX, VALUE_BYTES_MAX, KeySpace
 from bft.state.store import Store
 from tests.unit.state.trees import LONG, content_of, copy_of, key, operate
@@ -136,7 +136,7 @@ def test_nothing_is_written_outside_an_operation(space):
 
 @pytest.mark.parametrize(("key_bytes", "value_bytes"), [(0, 0), (KEY_BYTES_MAX + 1, 0), (1, VALUE_BYTES_MAX + 1)])
 def test_a_key_or_value_outside_the_limits_is_refused(space, key_bytes, value_bytes):
-    with pytest.raises(OperationRefused, match=r"a (key|value) is"):
+    with pytest.raises(ApplicationError, match=r"a (key|value) is"):
         space.put(bytes(key_bytes), bytes(value_bytes))
 
 
@@ -156,7 +156,7 @@ def test_an_operation_is_refused_at_the_call_that_exceeds_the_work(space):
     space.get(b"b")
     space.work_max = 2 * space.work
     space.get(b"b")
-    with pytest.raises(OperationRefused, match="too much"):
+    with pytest.raises(ApplicationError, match="too much"):
         space.get(b"b")
 
 

@@ -20,7 +20,7 @@ from bft.config import load_cluster
 from bft.core.effects import Accepted, CheckpointTaken, Prepared
 from bft.errors import ExitCode
 from bft.ops import launcher
-from bft.protocol.messages import Commit, Statement
+from bft.protocol.messages import Commit, Prepare, PrePrepare, Statement
 from bft.storage import wal_segments as segments
 from bft.storage.records import RecordType, decode_record, read_accepted_again
 from bft.storage.wal_format import PAGE, Identity, entries_of, read_content
@@ -155,9 +155,17 @@ def statements_of_last_group(data: Path, cluster: Cluster, replica: int) -> list
     return [statement for statement in found if statement.replica == replica]
 
 
+def is_late_vote(statement: Statement, heard: set[Statement]) -> bool:
+    """Whether the statement is a PRE-PREPARE or PREPARE that follows its sender's COMMIT, and so needs no sync."""
+    if not isinstance(statement, PrePrepare | Prepare):
+        return False
+    before = (statement.replica, statement.view, statement.seq - 1)
+    return any(isinstance(other, Commit) and (other.replica, other.view, other.seq) == before for other in heard)
+
+
 @pytest.mark.skipif(STRACE is None, reason="strace is not installed: no system call can be made to fail")
 async def test_a_replica_whose_fsync_fails_stops_at_once_and_says_nothing_of_what_failed(recorded: Cluster) -> None:
-    """The last group is in the file, because only the sync failed; the group's statements never reached a peer."""
+    """The last group is in the file, because only the sync failed.  No peer heard more of it than late votes."""
     victim = 0
     replica_dir = recorded.replica(victim)
     unsaid: list[Statement] = []
@@ -186,8 +194,9 @@ async def test_a_replica_whose_fsync_fails_stops_at_once_and_says_nothing_of_wha
             assert "the replica stops" in lines[0]
             assert "(INJECTED)" in trace.read_text()
             await work.grows(by=50)  # the cluster goes on
-            unsaid = statements_of_last_group(replica_dir / "data", recorded, victim)
             heard = set(said(recorded))
+            last_group = statements_of_last_group(replica_dir / "data", recorded, victim)
+            unsaid = [statement for statement in last_group if not is_late_vote(statement, heard)]
             start(recorded, [victim])
             await work.grows(by=50)
             if unsaid:

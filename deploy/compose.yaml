@@ -14,7 +14,7 @@ x-replica: &replica
   restart: unless-stopped
   stop_grace_period: 20s
   cpus: 1.0
-  mem_limit: 6g  # with the page cache: docs/concepts/durability.md
+  mem_limit: 6g  # with the page cache: docs/operating/disks.md
   pids_limit: 256
   read_only: true
   cap_drop: [ALL]

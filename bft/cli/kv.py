@@ -327,7 +327,7 @@ def cas(
 def compact(revision: int, *, as_json: bool, **where: Any) -> None:
     """Give up the history before REVISION; reads at an earlier revision then fail.
 
-    Unless you may write all keys, only the clients with your name lose the history. The cluster also removes old
+    Unless you may write all keys, only the clients of your tenant lose the history. The cluster also removes old
     history by itself.
     """
     with operation_result(where, lambda client: client.compact(revision)):

@@ -1,7 +1,7 @@
 """The audit trail, in the replicated state: each admin command that changed something, with time and issuer.
 
 Records are numbered, and each record has the hash of the previous record.  So the newest record vouches for all earlier
-records: a changed record, or a gap in the middle, is always detected.  docs/coding/receipts.md has the format.
+records: a changed record, or a gap in the middle, is always detected.  docs/reference/files.md has the format.
 """
 
 from __future__ import annotations

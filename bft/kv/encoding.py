@@ -1,4 +1,4 @@
-"""Encodes operations of the key-value service and decodes the results, for clients.  Tables: docs/coding/key-value.md.
+"""Encodes operations of the key-value service and decodes results, as docs/reference/key-value-encoding.md says.
 
 Every encoder raises TypeError for a `str` in place of bytes, and ValueError for an argument out of bounds.  Every
 decoder raises ValueError for bytes that are not the result in question.

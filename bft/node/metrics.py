@@ -65,7 +65,7 @@ class StatusCollector(Collector):
         yield GaugeMetricFamily("bft_store_bytes", "Size of the service's data", value=store["bytes"])
         yield GaugeMetricFamily("bft_store_bytes_max", "Size limit of the service's data", value=store["bytes_max"])
         used = GaugeMetricFamily(
-            "bft_quota_used", "Bytes or keys under a prefix, or leases of a name", labels=["scope", "unit"]
+            "bft_quota_used", "Usage of a quota, or of a limit of a tenant", labels=["scope", "unit"]
         )
         limit = GaugeMetricFamily("bft_quota_max", "Limit of the quota", labels=["scope", "unit"])
         for quota in status["quotas"]:

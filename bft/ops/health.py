@@ -143,7 +143,7 @@ def _obstacle(reachable: Sequence[Observation], in_view: Sequence[Observation], 
         if len(lost := _with_amnesia(reachable)) > quorums.f:
             return (
                 f"makes no progress, and none will come by itself: replicas {_listed(lost)} say that they lost their "
-                f"disks, {quorums.f} may; docs/concepts/durability.md has the ways out (More than f disks are lost)"
+                f"disks, {quorums.f} may; docs/operating/troubleshooting.md has the ways out"
             )
         return (
             f"makes no progress now: {len(in_view)} of {quorums.n} replicas work in one view, {quorums.quorum} are "

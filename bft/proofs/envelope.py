@@ -1,6 +1,6 @@
 """The common envelope of files that prove something offline: receipts, state proofs and evidence.
 
-A file is the canonical MessagePack array [magic, format version, content, checksum].  docs/coding/receipts.md has the
+A file is the canonical MessagePack array [magic, format version, content, checksum].  docs/reference/files.md has the
 format byte by byte.
 """
 

@@ -5,7 +5,7 @@ An *epoch-change proof* convinces any verifier that knows the epoch's keys: a qu
 the state there holds the change, and the threshold of the members signed the change.  So cluster.toml and the proofs
 since then lead to the present members.
 
-    proof     [checkpoints, nodes]: as in a state proof (docs/coding/receipts.md), from the root to the record
+    proof     [checkpoints, nodes]: as in a state proof (docs/reference/files.md), from the root to the record
     record    u64 sequence number of the checkpoint, then the proposal with its approvals (`PendingCommand.encode`),
               whose command is a `bft.proofs.changes.Change`
 """

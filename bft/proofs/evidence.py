@@ -1,6 +1,6 @@
 """Evidence in a file: two conflicting statements of one replica, and the epoch-change proofs that lead to its key.
 
-docs/coding/receipts.md has the file format.
+docs/reference/files.md has the file format.
 """
 
 from dataclasses import dataclass

@@ -2,7 +2,7 @@
 
 A receipt has the client's signed request and the signed batch results of f+1 replicas, each with the Merkle path from
 the request's outcome to the signed root, and the epoch-change proofs that lead to those replicas.
-docs/coding/receipts.md has the file format.
+docs/reference/files.md has the file format.
 """
 
 from collections.abc import Iterable

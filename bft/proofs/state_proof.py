@@ -2,7 +2,7 @@
 
 A proof has the checkpoint's certificate and two proofs under the certified root (`bft.state.merkle_proof`): of the key,
 and of the agreed time, which tells the value's age.  If the value refers to another record of the service, as an entry
-with a long value does, there is a third proof, of that record.  docs/coding/receipts.md has the file format.
+with a long value does, there is a third proof, of that record.  docs/reference/files.md has the file format.
 """
 
 from collections.abc import Callable

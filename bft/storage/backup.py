@@ -2,7 +2,7 @@
 
     header   "bft-back", u32 format version, u32 length of the proof, the proof
     proof    MessagePack [cluster, epoch, epoch-change proofs, certificate]: the first three as in a receipt
-             (docs/coding/receipts.md), the certificate as the body of the frame STABLE-CHECKPOINT.  The proof is empty
+             (docs/reference/files.md), the certificate as the body of the frame STABLE-CHECKPOINT.  The proof is empty
              in the genesis file of a restored cluster, whose root cluster.toml names
     blocks   each with u32 length, in the order of `Snapshot.export`
     end      u32 0xFFFFFFFF, u32 CRC of all preceding bytes

@@ -1,4 +1,4 @@
-r"""The format of the WAL's files: a header page, then groups on separate pages (docs/concepts/durability.md, Files).
+r"""The format of the WAL's files: a header page, then groups on separate pages (docs/reference/files.md, WAL).
 
     header   "bft-log\0", u32 CRC of the rest, u32 length of the header, u32 format version, u32 replica, u32 kind
              (1 segment, 2 base), u64 number, u64 salt, u64 extent, cluster

@@ -2,7 +2,7 @@
 
 A replica answers only after executing every batch that it had prepared.  So any quorum of answers has one from a state
 that shows all completed writes.  The newest state of the least advanced quorum is the *floor*, and an answer counts
-only from the floor on.  docs/concepts/reads.md has the proof.
+only from the floor on.  docs/internals/fast-reads.md has the proof.
 """
 
 from collections.abc import Sequence

@@ -126,7 +126,7 @@ def test_a_senseless_command_line_is_one_line_and_exit_code_2(bft, arguments):
 def test_every_exit_code_is_explained_in_the_help_and_in_the_documentation(bft):
     text = bft("--help").out
     assert all(f"  {code.value}  " in text for code in ExitCode)
-    page = (Path(__file__).parents[3] / "docs" / "operating" / "deploy.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "reference" / "exit-codes.md").read_text()
     assert all(f"\n| {code.value} | " in page for code in ExitCode)
 
 

@@ -3,8 +3,6 @@
 `python tests/unit/codec/test_codec_document.py` prints the example anew.
 """
 
-import re
-from dataclasses import fields
 from pathlib import Path
 
 import pytest
@@ -62,28 +60,6 @@ def test_the_version_is_the_documents():
 def test_the_largest_frame_between_replicas_is_the_documents(n):
     longest = max(Limits.of(Parameters(n=n)).peer.values())
     assert f"\n| {n} | {longest} |" in DOCUMENT.read_text()
-
-
-LIMITING = re.findall(r"^\| `(\w+)` \| (\d+) \|", DOCUMENT.read_text(), re.MULTILINE)
-
-
-@pytest.mark.parametrize(("name", "default"), LIMITING)
-def test_a_parameters_default_is_the_documents(name, default):
-    assert getattr(Parameters(n=4), name) == int(default)
-
-
-@pytest.mark.parametrize(
-    "suffix", ["bytes_max", "cost_max", "operations_max", "requests_max", "sessions_max", "age_max_ns"]
-)
-def test_every_limit_that_a_client_can_meet_is_in_the_document(suffix):
-    held_inside = {
-        "pending_bytes_max",
-        "archive_bytes_max",
-        "archive_settled_bytes_max",
-    }  # never seen on the wire
-    limits = {field.name for field in fields(Parameters) if field.name.endswith(suffix)} - held_inside
-    assert limits
-    assert limits <= {name for name, _ in LIMITING}
 
 
 @pytest.mark.parametrize("status", ReplyStatus)

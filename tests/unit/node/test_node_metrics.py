@@ -39,14 +39,22 @@ def test_only_a_tenant_that_waits_longer_than_the_request_timeout_has_a_series()
     assert registry.get_sample_value("bft_overdue_wait_seconds", {"tenant": "bob"}) is None
 
 
-@pytest.mark.parametrize("file", ["alerts.yml", "grafana.json"])
-def test_alerts_and_dashboard_ask_for_metrics_that_exist(file):
+def all_names() -> set[str]:
     some = {name: {"any": 1} for name in (*metrics._BY_LABEL, "queues", "phase_us")}
     registry = exported(**some, waits_ms={"alice": 3000}, peers=[{"id": 1, "connected": True, "dropped_frames": 0}])
-    told = {sample.name for family in registry.collect() for sample in family.samples}
+    return {sample.name for family in registry.collect() for sample in family.samples}
+
+
+def test_the_reference_lists_exactly_the_metrics_that_exist():
+    page = (MONITORING.parents[1] / "docs" / "reference" / "metrics.md").read_text()
+    assert set(re.findall(r"^\| `(bft_\w+)` \|", page, re.MULTILINE)) == all_names()
+
+
+@pytest.mark.parametrize("file", ["alerts.yml", "grafana.json"])
+def test_alerts_and_dashboard_ask_for_metrics_that_exist(file):
     asked = set(re.findall(r"\bbft_\w+", (MONITORING / file).read_text()))
     assert asked
-    assert asked <= told
+    assert asked <= all_names()
 
 
 def test_an_alert_sees_the_first_rejection_because_the_count_began_at_zero():

@@ -1,4 +1,4 @@
-"""The example in docs/coding/receipts.md is the file that the code writes."""
+"""The example in docs/reference/files.md is the file that the code writes."""
 
 from pathlib import Path
 
@@ -9,11 +9,11 @@ from bft.service.results import Ok, encode_ok
 from tests.unit.client.world import signed_request
 from tests.unit.proofs.receipts import CLUSTER, receipt_of
 
-DOCUMENT = (Path(__file__).parents[3] / "docs" / "coding" / "receipts.md").read_text()
+DOCUMENT = (Path(__file__).parents[3] / "docs" / "reference" / "files.md").read_text()
 
 
 def example() -> bytes:
-    """The bytes of the last block, without its remarks."""
+    """The bytes of the only block, without its remarks."""
     block = DOCUMENT.rsplit("```\n", 2)[1]
     return bytes.fromhex("".join(line.split("#")[0] for line in block.splitlines()))
 

@@ -148,7 +148,7 @@ class EtcdSystem(_EtcdApiSystem):
         key.save(self.directory / "peer.key")
         (self.directory / "peer.crt").write_bytes(authority.issue_replica(key.public, ["127.0.0.1"]))
         for name, hosts in (("server", ["127.0.0.1"]), ("client", [])):
-            private, certificate = authority.issue_etcd(name, hosts, days=1)
+            private, certificate = authority.issue_gateway(name, hosts, days=1)
             (self.directory / f"{name}.key").write_bytes(private)
             (self.directory / f"{name}.crt").write_bytes(certificate)
         (self.directory / "port").write_text(str(base))

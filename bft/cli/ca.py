@@ -71,7 +71,7 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
 
 @ca.command(
     cls=AfterDirectory,
-    epilog=examples("bft ca etcd mycluster gateway --host 10.0.0.5", "bft ca etcd mycluster kube-apiserver"),
+    epilog=examples("bft ca gateway mycluster gateway --host 10.0.0.5", "bft ca gateway mycluster kube-apiserver"),
 )
 @cluster_directory
 @click.argument("name")
@@ -80,10 +80,10 @@ def issue(directory: Path, name: str, admin: bool, days: int, out: Path | None, 
 )
 @click.option("--days", type=click.IntRange(1, 825), default=90, show_default=True, help="Days of validity.")
 @click.option("--out", type=PATH, default=Path(), help="Directory for NAME.crt and NAME.key. Default: the current.")
-def etcd(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Path) -> None:
-    """Make a key and a certificate for an etcd gateway that other machines reach, or for a gateway's client.
+def gateway(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Path) -> None:
+    """Make a key and a certificate for a gateway that other machines reach, or for a gateway's client.
 
-    The replicas do not accept such certificates. A gateway lets in only the clients that `bft etcd --admit` names:
+    The replicas do not accept such certificates. `bft etcd` and `bft http` let in only the clients that --admit names:
     to revoke a client's certificate, restart the gateway without that file.
     """
     from bft.ops.certificates import CertificateRegistry
@@ -94,7 +94,7 @@ def etcd(directory: Path, name: str, hosts: tuple[str, ...], days: int, out: Pat
         raise click.UsageError(f'"{name}" can be no name: use 1 to 64 of A-Z a-z 0-9 . _ -')
     with CertificateRegistry.open(directory) as registry:
         try:
-            key, certificate = registry.authority.issue_etcd(name, hosts, days=days)
+            key, certificate = registry.authority.issue_gateway(name, hosts, days=days)
         except ValueError as error:
             raise click.UsageError(str(error)) from error
     replace(out / f"{name}.key", key, mode=0o600)

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from bft.cli.calls import F, as_bytes, as_line, client_options, field, operation_options, operation_result
+from bft.cli.calls import F, as_bytes, as_line, client_options, operation_options, operation_result
 from bft.cli.options import OperandCommand
 from bft.cli.output import examples, print_json
+from bft.ops.escaping import field
 
 if TYPE_CHECKING:
     from bft.client import Consistency

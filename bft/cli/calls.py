@@ -1,6 +1,5 @@
 """Shared by the commands that call a cluster: common options, the connection, and the printing of bytes."""
 
-import base64
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,7 +10,7 @@ import click
 from bft.cli.hints import CLUSTER_VARIABLE, current_hints
 from bft.cli.options import PATH, Real, check_output_path
 from bft.errors import BftError
-from bft.ops.escaping import plain
+from bft.ops.escaping import field, plain
 
 if TYPE_CHECKING:
     from bft.client import Entry
@@ -177,14 +176,6 @@ def as_text(value: bytes) -> str:
 def as_line(value: bytes) -> str:
     """Bytes as part of a line, escaped so that no byte can control a terminal."""
     return plain(as_text(value))
-
-
-def field(name: str, value: bytes) -> dict[str, str]:
-    """Bytes in JSON: as text if valid UTF-8, otherwise in base64."""
-    try:
-        return {name: value.decode()}
-    except UnicodeDecodeError:
-        return {f"{name}_base64": base64.b64encode(value).decode()}
 
 
 def entry_document(key: bytes, entry: "Entry") -> dict[str, Any]:

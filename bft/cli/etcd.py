@@ -3,24 +3,20 @@
 import re
 import signal
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
-from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from bft.cli.calls import as_administrator, as_client
+from bft.cli.gateways import UNIX, admission_options, credentials_for, needing_extra
 from bft.cli.options import PATH, Real, cluster_directory
 from bft.cli.output import examples
 from bft.config import Address
-from bft.errors import EnvironmentFailure
 
 if TYPE_CHECKING:
     from bft.etcd.importer import Imported
 
-_UNIX: Final = "unix:"
 _PROGRESS_S: Final = 2.0  # between two lines
 _IMPORT_EXIT_CODES: Final = """\b
 Exit codes:
@@ -32,21 +28,6 @@ Exit codes:
   130  interrupted
 
 """
-
-
-class _Listen(click.ParamType[str]):
-    """host:port, or unix:PATH."""
-
-    name = "ADDRESS"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        text = str(value)
-        if text.startswith(_UNIX) and len(text) > len(_UNIX):
-            return text
-        try:
-            return str(Address.parse(text))
-        except ValueError as error:
-            self.fail(f"{error}, or as unix:PATH", param, ctx)
 
 
 class _Url(click.ParamType[str]):
@@ -84,23 +65,7 @@ class _GatewayCommand(click.Command):
     ),
 )
 @cluster_directory
-@click.option(
-    "--listen",
-    type=_Listen(),
-    default="127.0.0.1:2379",
-    show_default=True,
-    help="Address for etcd clients: host:port, or unix:PATH.",
-)
-@click.option("--certificate", metavar="FILE", type=PATH, help="Serve with TLS; `bft ca etcd` makes this file.")
-@click.option("--key", metavar="FILE", type=PATH, help="The certificate's key.")
-@click.option(
-    "--admit",
-    "admitted",
-    metavar="FILE",
-    type=PATH,
-    multiple=True,
-    help="The certificate of a client that may connect with TLS. Repeat for each client.",
-)
+@admission_options("127.0.0.1:2379")
 @click.option("--advertise", type=_Url(), help="Where clients reach this gateway. Default: the address of --listen.")
 @click.option(
     "--member",
@@ -127,32 +92,17 @@ def etcd(
     replicas agree. Any number of gateways may work side by side. docs/coding/etcd.md lists the differences from etcd.
 
     A program that reaches the address has the rights of the gateway's identity. So an address that other machines
-    reach needs a certificate, and then each client needs a certificate too, which you name with --admit; `bft ca etcd`
-    makes both kinds.
+    reach needs a certificate, and then each client needs a certificate too, which you name with --admit;
+    `bft ca gateway` makes both kinds.
 
     To take over the keys and leases of a running etcd, see `bft etcd import --help`.
     """
-    if (certificate is None) != (key is None):
-        raise click.UsageError("--certificate and --key belong together")
-    if certificate is None and not _is_local(listen):
-        raise click.UsageError(
-            f"other machines may reach {listen}: give --certificate and --key, which `bft ca etcd` makes"
-        )
-    if certificate is not None and not admitted:
-        raise click.UsageError("no client could connect: give --admit with the certificate of each client")
-    if certificate is None and admitted:
-        raise click.UsageError("--admit needs TLS: give --certificate and --key")
-    with _needing_extra():
-        from bft.etcd.credentials import Credentials
+    credentials = credentials_for(directory, listen, certificate, key, admitted, http2=True)
+    with needing_extra("etcd"):
         from bft.etcd.run import run
     import uvloop
 
-    from bft.proofs.epochs import load_epochs
-
-    credentials = None
-    if certificate and key:
-        credentials = Credentials(certificate, key, admitted, load_epochs(directory).current.authorities)
-    scheme = "" if listen.startswith(_UNIX) else "http://" if credentials is None else "https://"
+    scheme = "" if listen.startswith(UNIX) else "http://" if credentials is None else "https://"
     uvloop.run(
         run(
             directory,
@@ -214,7 +164,7 @@ def import_(
         raise click.UsageError("--cacert and --cert need an --endpoint that begins with https://")
     if not re.fullmatch(r"(?=.{1,64}\Z)([a-z][a-z0-9-]*/)?[A-Za-z0-9._-]+", holder):
         raise click.UsageError(f'"{holder}" is no name: give --holder the name in the certificate of the gateway')
-    with _needing_extra():
+    with needing_extra("etcd"):
         from bft.etcd import importer
     import asyncio
 
@@ -262,21 +212,3 @@ def _report(imported: "Imported") -> None:
             "changes and restart etcd's clients",
             err=True,
         )
-
-
-@contextmanager
-def _needing_extra() -> Iterator[None]:
-    try:
-        yield
-    except ModuleNotFoundError as error:
-        raise EnvironmentFailure(f"{error.name} is not installed: run `pip install '.[etcd]'` in the clone") from error
-
-
-def _is_local(listen: str) -> bool:
-    if listen.startswith(_UNIX):
-        return True
-    host = Address.parse(listen).host
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

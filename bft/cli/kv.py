@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from bft.cli.calls import as_bytes, as_line, client_options, entry_document, field, operation_options, operation_result
+from bft.cli.calls import as_bytes, as_line, client_options, entry_document, operation_options, operation_result
 from bft.cli.options import PATH, OperandCommand, Real, check_output_path
 from bft.cli.output import Group, examples, print_json, print_table
 from bft.errors import ApplicationError, ExitCode
+from bft.ops.escaping import field
 
 if TYPE_CHECKING:
     import asyncio

@@ -24,6 +24,7 @@ _COMMANDS: Final = {
     "call": ("bft.cli.call", "call", "Have a service of your own execute an operation."),
     "query": ("bft.cli.call", "query", "Have a service of your own answer a read."),
     "subscribe": ("bft.cli.call", "subscribe", "Print the events of a service of your own."),
+    "http": ("bft.cli.http", "http", "Offer any service over HTTP, for programs in other languages."),
     "backup": ("bft.cli.backup", "backup", "Save the certified state to a file, or verify a backup."),
     "restore": ("bft.cli.backup", "restore", "Make a new cluster that begins with a backup."),
     "ca": ("bft.cli.ca", "ca", "Show, issue, renew and revoke your member's certificates."),
@@ -116,7 +117,7 @@ def _showing_client_log() -> Iterator[None]:
 
     log, notices = logging.getLogger("bft.client"), Notices()
     log.setLevel(logging.INFO)
-    log.propagate = False  # `bft etcd` gives the root logger a handler, which would print each line again
+    log.propagate = False  # a gateway gives the root logger a handler, which would print each line again
     log.addHandler(notices)
     try:
         yield

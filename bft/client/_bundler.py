@@ -64,7 +64,7 @@ class Bundler:
         The next bundles are smaller, so that the same calls are not sent again and again.
         """
         if calls:
-            self._next_operations_max = max(_OPERATIONS_MIN, executed)
+            self._next_operations_max = min(max(_OPERATIONS_MIN, executed), self._operations_max)
         for call in reversed(calls):
             self._queue.appendleft(call)
             self.earliest_deadline = min(self.earliest_deadline, call.deadline)

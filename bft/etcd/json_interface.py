@@ -21,6 +21,7 @@ from bft.etcd.errors import TOO_LARGE, Refused, Status
 from bft.etcd.exchange import Exchange
 from bft.etcd.monitoring import JSON, TEXT, Monitoring, Page, json_page, json_text
 from bft.etcd.routes import BidiStream, Route, ServerStream
+from bft.gateways.admission import Admission
 
 BODY_BYTES_MAX: Final = 4 << 20  # base64 makes a request longer by a third
 _PREFIXES: Final = ("/v3/", "/v3beta/")
@@ -39,19 +40,20 @@ _HTTP_STATUS: Final = {
 class JsonInterface:
     """Serves each route at the route's JSON paths, and the pages for monitoring."""
 
-    def __init__(self, routes: Iterable[Route], calls: Calls, monitoring: Monitoring) -> None:
+    def __init__(self, routes: Iterable[Route], calls: Calls, monitoring: Monitoring, admission: Admission) -> None:
         self._routes = {
             prefix + path: route for route in routes for path in route.json_paths.split() for prefix in _PREFIXES
         }
         self._calls = calls
         self._pages = monitoring.pages
+        self._admission = admission
 
     async def serve(self, exchange: Exchange) -> None:
         """Serve one request."""
         path, _, query = exchange.target.partition("?")
         route, page = self._routes.get(path), self._pages.get(path)
-        if _is_from_web_page(exchange):
-            await exchange.respond(HTTPStatus.FORBIDDEN, TEXT, b"web pages cannot use this store\n")
+        if refusal := self._admission.refusal(exchange.headers):
+            await exchange.respond(HTTPStatus.FORBIDDEN, TEXT, f"{refusal}\n".encode())
         elif page is not None and exchange.method == "GET":
             await exchange.respond(*await page(parse_qs(query)))
         elif route is None or exchange.method != "POST":
@@ -65,7 +67,7 @@ class JsonInterface:
     def takes_websocket(self, exchange: Exchange) -> bool:
         """Whether the request may become a WebSocket."""
         route = self._routes.get(exchange.target.partition("?")[0])
-        return isinstance(route, BidiStream) and not _is_from_web_page(exchange)
+        return isinstance(route, BidiStream) and self._admission.refusal(exchange.headers) is None
 
     async def serve_websocket(
         self, exchange: Exchange, messages: AsyncIterator[bytes], write: Callable[[str], Awaitable[None]]
@@ -143,11 +145,6 @@ class _Body:
         for request in self._requests:
             return request
         raise StopAsyncIteration
-
-
-def _is_from_web_page(exchange: Exchange) -> bool:
-    """Such a request is refused. Otherwise any page that is opened on the machine could use the store."""
-    return b"origin" in exchange.headers
 
 
 def _needs_leader(exchange: Exchange) -> bool:

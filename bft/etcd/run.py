@@ -1,18 +1,16 @@
 """Runs a gateway until a signal arrives."""
 
-import asyncio
-import logging
-import signal
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from bft.client import connect
 from bft.config import load_cluster
-from bft.etcd.credentials import Credentials
 from bft.etcd.gateway import Gateway
 from bft.etcd.maintenance import MaintenanceService
 from bft.etcd.port import listening
 from bft.etcd.routes import routes_of
+from bft.gateways.credentials import Credentials
+from bft.gateways.process import begin
 
 
 async def run(
@@ -30,14 +28,9 @@ async def run(
     Clients reach this gateway at `url`, and the other gateways at `members`.
     Raises BftError when the cluster does not answer, EnvironmentFailure when the address cannot be bound.
     """
-    logging.basicConfig(format="%(message)s")
     name = load_cluster(directory).cluster
     async with connect(directory, identity=identity) as cluster:
-        stop = asyncio.Event()
-        for number in (signal.SIGINT, signal.SIGTERM):  # until here a signal ends the process at once
-            asyncio.get_running_loop().add_signal_handler(number, stop.set)
-        if credentials is not None:
-            credentials.authorities = lambda: cluster.cluster.authorities
+        stop = begin(cluster, credentials)
         gateway = Gateway(cluster, name=name, address=url)
         maintenance = MaintenanceService(gateway, members)
         async with listening(routes_of(gateway, maintenance), maintenance, address, credentials):

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from bft.client import Client, Consistency, KeyValueClient, NoReceipt, ProofCheck, Read, Result, Stored
+from bft.proofs.receipt import Receipt
 
 LATE_REPLIES_S: Final = 2.0  # time for more replies, if some had bad signatures
 _PAUSE_S: Final = 0.05
@@ -44,12 +45,17 @@ class RecordingClient(KeyValueClient):
 
 
 async def save_receipt(result: Result, path: Path) -> None:
-    """Save a result's receipt; waits a little for late replies.  Raises NoReceipt or OSError."""
+    """Save a result's receipt.  Raises NoReceipt or OSError."""
+    (await receipt_of(result)).save(path)
+
+
+async def receipt_of(result: Result) -> Receipt:
+    """A result's receipt; waits a little for late replies.  Raises NoReceipt."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + LATE_REPLIES_S
     while True:
         try:
-            return result.receipt.save(path)
+            return result.receipt
         except NoReceipt as error:
             if loop.time() >= deadline:
                 raise NoReceipt(f"the operation was executed, but cannot be proven: {error}") from error

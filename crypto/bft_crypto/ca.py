@@ -105,8 +105,8 @@ class CertificateAuthority:
         self.keep(pem, serial)
         return pem
 
-    def issue_etcd(self, name: str, hosts: Sequence[str], *, days: int) -> tuple[bytes, bytes]:
-        """Key and certificate as PEM for etcd's interface: a server's at `hosts`, or without hosts a client's.
+    def issue_gateway(self, name: str, hosts: Sequence[str], *, days: int) -> tuple[bytes, bytes]:
+        """Key and certificate as PEM for a gateway's port: a server's at `hosts`, or without hosts a client's.
 
         Many gRPC libraries know no Ed25519, so the key is a P-256 key.  Replicas refuse such a certificate, and no copy
         is kept, because nothing checks such a certificate for revocation.
@@ -115,7 +115,7 @@ class CertificateAuthority:
         usages = (ExtendedKeyUsageOID.SERVER_AUTH,) if hosts else _CLIENT_ONLY
         names = [host_name(host) for host in dict.fromkeys(hosts)]
         serial = x509.random_serial_number()
-        pem = self._issue(_name(name, unit="etcd"), serial, key.public_key(), names, usages, days)
+        pem = self._issue(_name(name, unit="gateway"), serial, key.public_key(), names, usages, days)
         return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), pem
 
     def keep(self, pem: bytes, serial: int) -> None:

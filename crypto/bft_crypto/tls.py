@@ -45,17 +45,17 @@ def client_context(*, certificate: Path, key: Path) -> ssl.SSLContext:
     return context
 
 
-def etcd_server_context(*, certificate: Path, key: Path, authorities: Iterable[Authority]) -> ssl.SSLContext:
-    """Context of an etcd gateway's port: clients must hold a certificate of one of the `authorities`.
+def gateway_context(*, certificate: Path, key: Path, authorities: Iterable[Authority], http2: bool) -> ssl.SSLContext:
+    """Context of a gateway's port: clients must hold a certificate of one of the `authorities`.
 
-    etcd's clients are not ours, so the context takes TLS 1.2, as etcd does, and OpenSSL's own list of groups.
+    A gateway's clients are not ours, so the context takes TLS 1.2, as etcd does, and OpenSSL's own list of groups.
     Raises InvalidKey, InvalidCertificate or OSError.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
     context.num_tickets = 0
-    context.set_alpn_protocols(["h2", "http/1.1"])
+    context.set_alpn_protocols(["h2", "http/1.1"] if http2 else ["http/1.1"])
     return _listening(context, certificate, key, authorities)
 
 

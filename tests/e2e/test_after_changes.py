@@ -59,13 +59,13 @@ LINES: Final = (
 )
 # `query`, `subscribe` and all of `kv` connect as `kv put` does; the tests below run the other commands, or the fixture.
 ELSEWHERE: Final = (
-    *("kv", "query", "subscribe", "etcd", "bench run", "member rotate"),
+    *("kv", "query", "subscribe", "etcd", "http", "bench run", "member rotate"),
     *("cluster dashboard", "cluster up", "cluster restart"),
 )
 WITH_A_REPLICA: Final = ("cluster down", "cluster logs", "replica repair")
 ASK_NO_REPLICA: Final = (
     *("cluster init", "cluster found", "cluster kubernetes", "member init", "member join", "member passphrase"),
-    *("ca issue", "ca renew", "ca etcd", "evidence audit", "evidence verify", "receipt page", "replica run"),
+    *("ca issue", "ca renew", "ca gateway", "evidence audit", "evidence verify", "receipt page", "replica run"),
     *("bench", "sim"),
 )
 

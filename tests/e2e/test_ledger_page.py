@@ -1,4 +1,4 @@
-"""A reader follows docs/coding/ledger.md word by word."""
+"""A reader follows docs/coding/ledger.md word by word, and docs/coding/http.md before stopping the cluster."""
 
 import contextlib
 import os
@@ -16,15 +16,19 @@ from tests.unit.proofs.vectors import Vector
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 
 
-def test_the_page_of_the_ledger_does_what_it_says_and_the_browser_accepts_the_receipt(tmp_path, monkeypatch):
+def test_the_pages_of_the_ledger_do_what_they_say_and_the_browser_accepts_the_receipts(tmp_path, monkeypatch):
     copy = Path(shutil.copytree(ROOT / "docs" / "examples" / "payments", tmp_path / "payments"))
     monkeypatch.setitem(ENVIRONMENT, "PATH", f"{Path(sys.executable).parent}{os.pathsep}{ENVIRONMENT['PATH']}")
     with contextlib.closing(Transcript(ROOT / "docs" / "coding" / "ledger.md", tmp_path)) as page:
-        for heading in page.sections:
+        *running, stopping = page.sections
+        gateway = page.sections_of(ROOT / "docs" / "coding" / "http.md")
+        page.sections |= gateway
+        for heading in (*running, *gateway, stopping):
             page.follow(heading)
     if shutil.which("node") is None:
         pytest.skip("node is not installed, and stands for the browser")
-    receipt, cluster = (copy / "invoice-17.receipt").read_bytes(), (copy / "south" / "cluster.toml").read_bytes()
-    (verdict,) = by_page([Vector(receipt, cluster, None, None, ())])
-    assert verdict.facts is not None
-    assert "north paid south 30 for invoice-17" in verdict.text
+    cluster = (copy / "south" / "cluster.toml").read_bytes()
+    for reference, amount in (("invoice-17", 30), ("invoice-19", 7)):
+        (verdict,) = by_page([Vector((copy / f"{reference}.receipt").read_bytes(), cluster, None, None, ())])
+        assert verdict.facts is not None
+        assert f"north paid south {amount} for {reference}" in verdict.text

@@ -1,7 +1,8 @@
 """Follows a page on which several parties type commands, each party in a directory of its own.
 
 In a block, `north$ COMMAND` is typed by north.  The following lines must be among the output, and `...` in a line
-stands for any text.  A command that is shown to wait for approvals runs until the end of its block.  A block of TOML
+stands for any text.  A command that is shown to wait for approvals runs until the end of its block.  A command that
+ends with `&` runs until `kill %1`, which stops the oldest such command, and then all must end well.  A block of TOML
 that begins with `# PATH` is that file.  Only the ports differ from the page.
 """
 
@@ -12,6 +13,7 @@ import re
 import shlex
 import subprocess
 import sys
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 from unittest import mock
@@ -33,15 +35,19 @@ class Typed(NamedTuple):
 
 class Transcript:
     def __init__(self, page: Path, root: Path) -> None:
-        base = free_base_port(10)
-        text = re.sub(r"\b710(\d)\b", lambda port: str(base + int(port[1])), page.read_text())
-        self.sections = dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", text, re.MULTILINE | re.DOTALL))
+        self._base_port = free_base_port(10)
+        self.sections = self.sections_of(page)
         self.root = root
         self.public = root / "public"
         self.public.mkdir()
         self.typed: list[Typed] = []
         self.travelled: set[bytes] = set()  # every version of every file that was ever in `public`
         self._waiting: list[subprocess.Popen[str]] = []
+        self._jobs: list[subprocess.Popen[str]] = []
+
+    def sections_of(self, page: Path) -> dict[str, str]:
+        text = re.sub(r"\b710(\d)\b", lambda port: str(self._base_port + int(port[1])), page.read_text())
+        return dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", text, re.MULTILINE | re.DOTALL))
 
     def follow(self, heading: str) -> None:
         for language, block in re.findall(r"^```(\w*)\n(.*?)^```$", self.sections[heading], re.MULTILINE | re.DOTALL):
@@ -69,18 +75,19 @@ class Transcript:
             assert self._waiting.pop().returncode == 0, output
 
     def close(self) -> None:
-        for process in self._waiting:
+        for process in (*self._waiting, *self._jobs):
             process.kill()
             process.communicate()
         launcher.stop([*self.root.glob("*/*/replica-*")], grace_s=2.0)
 
     def _type(self, command: str, shown: str) -> tuple[int, str]:
+        if command.endswith(" &"):
+            return 0, self._start_job(command.removesuffix(" &"), shown)
+        if command == "kill %1":
+            return self._end_jobs()
         if command.startswith("bft ") and ">" not in command and _WAITS not in shown:
             return _in_this_process(command, "y\n" * shown.count(_CONFIRMED))
-        script = re.sub(r"\bbft ", f"{shlex.quote(sys.executable)} -m bft.cli.main ", command, count=1)
-        process = subprocess.Popen(
-            ["bash", "-c", script], env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-        )
+        process = _in_a_shell(command)
         self._waiting.append(process)
         assert process.stdout is not None
         output = ""
@@ -90,6 +97,25 @@ class Transcript:
                 return 0, output
         self._waiting.pop().communicate()
         return process.returncode, output
+
+    def _start_job(self, command: str, shown: str) -> str:
+        """Returns as many lines of the output as the page shows."""
+        self._jobs.append(process := _in_a_shell(f"exec {command}"))
+        assert process.stdout is not None
+        return "".join(islice(process.stdout, shown.count("\n")))
+
+    def _end_jobs(self) -> tuple[int, str]:
+        self._jobs[0].terminate()
+        output = "".join(process.communicate()[0] for process in self._jobs)
+        ended, self._jobs = self._jobs, []
+        return any(process.returncode for process in ended), output
+
+
+def _in_a_shell(command: str) -> subprocess.Popen[str]:
+    script = re.sub(r"\bbft ", f"{shlex.quote(sys.executable)} -m bft.cli.main ", command, count=1)
+    return subprocess.Popen(
+        ["bash", "-c", script], env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    )
 
 
 def _in_this_process(command: str, answers: str) -> tuple[int, str]:

@@ -1,4 +1,4 @@
-"""`bft etcd` serves no client without authentication on an address that other machines reach.
+"""A gateway serves no client without authentication on an address that other machines reach.
 
 `bft etcd import` ends with one line that says what to do next.
 """
@@ -20,10 +20,11 @@ from bft_crypto import ca
 from tests.unit.etcd.served import served
 
 
+@pytest.mark.parametrize("command", ["etcd", "http"])
 @pytest.mark.parametrize("address", ["0.0.0.0:2379", "[::]:2379", "10.0.0.5:2379", "example.org:2379"])
-def test_an_address_that_others_reach_needs_a_certificate(tmp_path: Path, capsys, address: str) -> None:
-    assert main.run(["etcd", str(tmp_path), "--listen", address]) == ExitCode.USAGE
-    assert f"`bft ca etcd {tmp_path}` makes" in capsys.readouterr().err
+def test_an_address_that_others_reach_needs_a_certificate(tmp_path: Path, capsys, command: str, address: str) -> None:
+    assert main.run([command, str(tmp_path), "--listen", address]) == ExitCode.USAGE
+    assert f"`bft ca gateway {tmp_path}` makes" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -43,7 +44,8 @@ def test_a_certificate_that_is_none_is_named_before_anything_is_served(tmp_path:
     cluster = tmp_path / "c"
     assert main.run(["cluster", "init", str(cluster)]) == ExitCode.OK
     assert (
-        main.run(["ca", "etcd", str(cluster), "gateway", "--host", "10.0.0.5", "--out", str(tmp_path)]) == ExitCode.OK
+        main.run(["ca", "gateway", str(cluster), "gateway", "--host", "10.0.0.5", "--out", str(tmp_path)])
+        == ExitCode.OK
     )
     certificate, key = tmp_path / "gateway.crt", tmp_path / "gateway.key"
     certificate.write_text("nothing")
@@ -60,10 +62,10 @@ def test_clients_are_let_in_while_the_member_has_two_cas(tmp_path: Path, monkeyp
     config = load_cluster(cluster)
     owner = replace(config.members[0], authorities=(old.public, new.public)[::order])
     (cluster / "cluster.toml").write_text(replace(config, members=(owner,)).dump())
-    for path, pem in zip((key, certificate), new.issue_etcd("gateway", ["127.0.0.1"], days=1), strict=True):
+    for path, pem in zip((key, certificate), new.issue_gateway("gateway", ["127.0.0.1"], days=1), strict=True):
         path.touch(mode=0o600)
         path.write_bytes(pem)
-    alice = new.issue_etcd("alice", [], days=1)
+    alice = new.issue_gateway("alice", [], days=1)
     (tmp_path / "alice.crt").write_bytes(alice[1])
     answers = []
 

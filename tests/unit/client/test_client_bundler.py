@@ -35,6 +35,13 @@ def test_after_a_bundle_that_was_too_much_work_the_next_ones_begin_small():
     assert [call for bundle in bundles for call in bundle] == calls[30:]
 
 
+def test_calls_that_are_put_back_keep_to_the_number_allowed():
+    """A receipt shows the whole bundle, so a client may allow one operation to keep the other operations secret."""
+    bundler, calls = bundler_of(1, 1, operations_max=1)
+    bundler.put_back(bundler.take(), executed=1)
+    assert bundler.take() == calls[:1]
+
+
 def test_a_call_larger_than_a_bundle_goes_alone():
     bundler, calls = bundler_of(1, 5000, 1)
     assert [bundler.take() for _ in calls] == [[call] for call in calls]

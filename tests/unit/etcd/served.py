@@ -9,11 +9,11 @@ import ngh2
 import pytest
 
 from bft.config import Address
-from bft.etcd.credentials import Credentials
 from bft.etcd.gateway import Gateway
 from bft.etcd.maintenance import MaintenanceService
 from bft.etcd.port import listening
 from bft.etcd.routes import Route, routes_of
+from bft.gateways.credentials import Credentials
 from bft.ops.ports import free_base_port
 from tests.unit.etcd.cluster import HarnessCluster, gateway_on
 

@@ -12,9 +12,9 @@ import pytest
 from bft.config import Address
 from bft.errors import ConfigurationError
 from bft.etcd import messages as m
-from bft.etcd import port
 from bft.etcd.http2 import STREAM_WINDOW_BYTES
 from bft.etcd.routes import BidiStream
+from bft.gateways import admission
 from bft_crypto.ca import CertificateAuthority
 from tests.unit.etcd.served import framed, http2_client, served
 from tests.unit.etcd.test_etcd_port import credentials_for, written
@@ -22,17 +22,17 @@ from tests.unit.etcd.test_etcd_port import credentials_for, written
 
 async def test_a_socket_from_systemd_that_other_machines_reach_needs_tls(monkeypatch):
     with socket.socket() as kept:  # bound to no address, which stands for all addresses
-        monkeypatch.setattr(port, "_activated_socket", lambda: kept)
+        monkeypatch.setattr(admission, "_activated_socket", lambda: kept)
         with pytest.raises(ConfigurationError, match="other machines may reach"):
             async with served():
                 pass
 
 
 async def test_silent_strangers_hold_few_handshakes_and_make_room_for_another_address(tmp_path: Path, monkeypatch):
-    monkeypatch.setattr(port, "HANDSHAKES_MAX", 3)
-    monkeypatch.setattr(port, "HANDSHAKE_TIMEOUT_S", 600)
+    monkeypatch.setattr(admission, "HANDSHAKES_MAX", 3)
+    monkeypatch.setattr(admission, "HANDSHAKE_TIMEOUT_S", 600)
     ca = CertificateAuthority.create(tmp_path, "test")
-    alice = ca.issue_etcd("alice", [], days=1)
+    alice = ca.issue_gateway("alice", [], days=1)
     context = ssl.create_default_context(cadata=ca.pem.decode())
     context.load_cert_chain(*written(tmp_path, "alice", alice))
     async with served(credentials=credentials_for(tmp_path, ca, alice[1])) as address, asyncio.timeout(20):

@@ -71,8 +71,9 @@ async def test_a_field_that_nobody_knows_is_ignored(http):
     assert status == 200
 
 
-async def test_a_web_page_cannot_use_the_store(http):
-    status, _ = await post(http, "/v3/kv/range", {"key": "YQ=="}, Origin="http://example.com")
+@pytest.mark.parametrize("header", [{"Origin": "http://example.com"}, {"Host": "example.com"}])
+async def test_a_web_page_cannot_use_the_store(http, header):
+    status, _ = await post(http, "/v3/kv/range", {"key": "YQ=="}, **header)
     assert status == 403
 
 

@@ -11,10 +11,10 @@ import pytest
 from bft import kv
 from bft.etcd import calls
 from bft.etcd import messages as m
-from bft.etcd.credentials import Credentials
 from bft.etcd.errors import Refused, Status
 from bft.etcd.maintenance import MaintenanceService
 from bft.etcd.routes import Unary
+from bft.gateways.credentials import Credentials
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.keys import PrivateKey
 from tests.unit.etcd.cluster import HarnessCluster, gateway_on
@@ -112,18 +112,18 @@ def written(folder: Path, name: str, pems: tuple[bytes, bytes]) -> tuple[Path, P
     return certificate, key
 
 
-def credentials_for(folder: Path, ca: CertificateAuthority, *admitted: bytes) -> Credentials:
-    certificate, key = written(folder, "gateway", ca.issue_etcd("gateway", ["127.0.0.1"], days=1))
+def credentials_for(folder: Path, ca: CertificateAuthority, *admitted: bytes, http2: bool = True) -> Credentials:
+    certificate, key = written(folder, "gateway", ca.issue_gateway("gateway", ["127.0.0.1"], days=1))
     files = [folder / f"admitted-{number}.crt" for number in range(len(admitted))]
     for file, pem in zip(files, admitted, strict=True):
         file.write_bytes(pem)
-    return Credentials(certificate, key, files, [ca.public])
+    return Credentials(certificate, key, files, [ca.public], http2=http2)
 
 
 async def test_with_tls_only_the_holders_of_admitted_certificates_of_the_ca_are_served(tmp_path: Path):
     ca = CertificateAuthority.create(tmp_path, "test")
-    alice = ca.issue_etcd("alice", [], days=1)
-    foreign = CertificateAuthority.create(tmp_path / "other", "test").issue_etcd("alice", [], days=1)
+    alice = ca.issue_gateway("alice", [], days=1)
+    foreign = CertificateAuthority.create(tmp_path / "other", "test").issue_gateway("alice", [], days=1)
     async with served(credentials=credentials_for(tmp_path, ca, alice[1], foreign[1])) as address:
 
         async def outcome(key, certificate):
@@ -138,7 +138,7 @@ async def test_with_tls_only_the_holders_of_admitted_certificates_of_the_ca_are_
         assert await outcome(*alice) is None
         assert await outcome(None, None) is grpc.StatusCode.UNAVAILABLE
         assert await outcome(*foreign) is grpc.StatusCode.UNAVAILABLE
-        assert await outcome(*ca.issue_etcd("alice", [], days=1)) is grpc.StatusCode.UNAVAILABLE  # a stolen CA key
+        assert await outcome(*ca.issue_gateway("alice", [], days=1)) is grpc.StatusCode.UNAVAILABLE  # a stolen CA key
         replica = PrivateKey.generate()  # a faulty replica must not use the store as a client
         certificate = ca.issue_replica(replica.public, ["localhost"])
         assert await outcome(replica.to_pem(), certificate) is grpc.StatusCode.UNAVAILABLE
@@ -147,7 +147,7 @@ async def test_with_tls_only_the_holders_of_admitted_certificates_of_the_ca_are_
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 async def test_with_tls_json_is_served_to_admitted_clients_alone(tmp_path: Path, caplog, version):
     ca = CertificateAuthority.create(tmp_path, "test")
-    alice, bob = (ca.issue_etcd(name, [], days=1) for name in ("alice", "bob"))
+    alice, bob = (ca.issue_gateway(name, [], days=1) for name in ("alice", "bob"))
     async with served(credentials=credentials_for(tmp_path, ca, alice[1])) as address:
 
         async def etcd_version(pems):

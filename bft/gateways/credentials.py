@@ -1,4 +1,4 @@
-"""The TLS credentials with which the gateway serves other machines."""
+"""The TLS credentials with which a gateway serves other machines."""
 
 import logging
 import ssl
@@ -33,11 +33,12 @@ class Credentials:
     """
 
     def __init__(
-        self, certificate: Path, key: Path, admitted: Iterable[Path], authorities: Sequence[Authority]
+        self, certificate: Path, key: Path, admitted: Iterable[Path], authorities: Sequence[Authority], *, http2: bool
     ) -> None:
-        """Raises ConfigurationError and OSError."""
+        """`http2`: whether the gateway speaks HTTP/2 besides HTTP/1.1.  Raises ConfigurationError and OSError."""
         self._certificate = certificate
         self._key = key
+        self._http2 = http2
         self._trusted = authorities
         self.authorities: Callable[[], Sequence[Authority]] = lambda: authorities  # of the present epoch
         warn = partial(_log.warning, "the gateway keeps the certificate that it has: %s")
@@ -65,8 +66,8 @@ class Credentials:
 
     def _load(self) -> _Own:
         try:
-            context = tls.etcd_server_context(
-                certificate=self._certificate, key=self._key, authorities=self.authorities()
+            context = tls.gateway_context(
+                certificate=self._certificate, key=self._key, authorities=self.authorities(), http2=self._http2
             )
         except (InvalidCertificate, InvalidKey) as error:
             raise ConfigurationError(str(error)) from error
@@ -77,7 +78,7 @@ class Credentials:
 
 
 def _expired(path: Path, not_after: datetime) -> str:
-    return f"{path} expired at {not_after:%Y-%m-%d %H:%M:%S} UTC: `bft ca etcd` makes a new certificate"
+    return f"{path} expired at {not_after:%Y-%m-%d %H:%M:%S} UTC: `bft ca gateway` makes a new certificate"
 
 
 def _read_admitted(path: Path) -> bytes:

@@ -1,0 +1,106 @@
+"""Shared by `bft etcd` and `bft http`: the options that say where a gateway listens, and which clients it admits."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from bft.cli.calls import F
+from bft.cli.options import PATH
+from bft.config import Address
+from bft.errors import EnvironmentFailure
+
+if TYPE_CHECKING:
+    from bft.gateways.credentials import Credentials
+
+UNIX: Final = "unix:"
+
+
+class _Listen(click.ParamType[str]):
+    """host:port, or unix:PATH."""
+
+    name = "ADDRESS"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        text = str(value)
+        if text.startswith(UNIX) and len(text) > len(UNIX):
+            return text
+        try:
+            return str(Address.parse(text))
+        except ValueError as error:
+            self.fail(f"{error}, or as unix:PATH", param, ctx)
+
+
+def admission_options(default: str) -> Callable[[F], F]:
+    """Add --listen with this default, --certificate, --key and --admit."""
+    options = (
+        click.option(
+            "--listen",
+            type=_Listen(),
+            default=default,
+            show_default=True,
+            help="Address for the gateway's clients: host:port, or unix:PATH.",
+        ),
+        click.option("--certificate", metavar="FILE", type=PATH, help="Serve with TLS: a file of `bft ca gateway`."),
+        click.option("--key", metavar="FILE", type=PATH, help="The certificate's key."),
+        click.option(
+            "--admit",
+            "admitted",
+            metavar="FILE",
+            type=PATH,
+            multiple=True,
+            help="The certificate of a client that may connect with TLS. Repeat for each client.",
+        ),
+    )
+
+    def add(command: F) -> F:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return add
+
+
+def credentials_for(
+    directory: Path, listen: str, certificate: Path | None, key: Path | None, admitted: tuple[Path, ...], *, http2: bool
+) -> "Credentials | None":
+    """The credentials that the options name. Raises UsageError if strangers could connect, or if no client could."""
+    if (certificate is None) != (key is None):
+        raise click.UsageError("--certificate and --key belong together")
+    if certificate is None and not _is_local(listen):
+        raise click.UsageError(
+            f"other machines may reach {listen}: give --certificate and --key, which `bft ca gateway` makes"
+        )
+    if certificate is not None and not admitted:
+        raise click.UsageError("no client could connect: give --admit with the certificate of each client")
+    if certificate is None and admitted:
+        raise click.UsageError("--admit needs TLS: give --certificate and --key")
+    if certificate is None or key is None:
+        return None
+    from bft.gateways.credentials import Credentials
+    from bft.proofs.epochs import load_epochs
+
+    return Credentials(certificate, key, admitted, load_epochs(directory).current.authorities, http2=http2)
+
+
+@contextmanager
+def needing_extra(extra: str) -> Iterator[None]:
+    """Turn a failed import into the advice to install the extra."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        advice = f"run `pip install '.[{extra}]'` in the clone"
+        raise EnvironmentFailure(f"{error.name} is not installed: {advice}") from error
+
+
+def _is_local(listen: str) -> bool:
+    if listen.startswith(UNIX):
+        return True
+    host = Address.parse(listen).host
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -1,0 +1,175 @@
+"""Which connections and requests a gateway serves. A program that is served has the rights of the gateway's identity.
+
+Without credentials a gateway serves the programs of its machine, and with credentials the holders of the admitted
+certificates.  A gateway never serves a web page.
+"""
+
+import asyncio
+import logging
+import os
+import socket
+from collections.abc import Callable, Mapping
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any, Final, cast
+from urllib.parse import urlsplit
+
+from bft.config import Address
+from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.gateways.credentials import Credentials
+from bft.net.acceptor import Acceptor
+from bft.net.connection import HANDSHAKE_TIMEOUT_S
+from bft.net.tcp import is_expired, listen, no_delay
+
+HANDSHAKES_MAX: Final = 512  # of TLS at a time: half of the descriptors that a process may have by default
+_LISTEN_FDS_START: Final = 3  # the number of the first socket that systemd passes on
+_UNIX: Final = "unix:"
+_log: Final = logging.getLogger(__name__)
+
+
+class Admission:
+    """The port of a gateway, at host:port or unix:PATH."""
+
+    def __init__(self, address: str, credentials: Credentials | None) -> None:
+        self._address = address
+        self._credentials = credentials
+        self._is_plain_tcp = True
+
+    async def listen(self, accept: Callable[[], asyncio.Protocol]) -> Callable[[], object]:
+        """Give each admitted connection to a protocol from `accept`; returns the function that stops accepting.
+
+        Raises EnvironmentFailure if binding fails, and ConfigurationError if systemd's socket needs TLS.
+        """
+        address, credentials, loop = self._address, self._credentials, asyncio.get_running_loop()
+        options: dict[str, Any] = {"backlog": socket.SOMAXCONN}
+        kept = _activated_socket()
+        is_tcp = not address.startswith(_UNIX) if kept is None else kept.family != socket.AF_UNIX
+        self._is_plain_tcp = is_tcp and credentials is None
+        try:
+            if credentials is not None:
+                sock = kept or (listen(Address.parse(address)) if is_tcp else _bind_unix(address.removeprefix(_UNIX)))
+                return _accept_strangers(sock, accept, credentials)
+            if kept is not None:
+                if is_tcp:
+                    _require_loopback(kept)
+                server = await loop.create_server(accept, sock=kept, **options)
+            elif is_tcp:
+                place = Address.parse(address)
+                server = await loop.create_server(accept, place.host, place.port, **options)
+            else:
+                server = await loop.create_unix_server(accept, address.removeprefix(_UNIX), **options)
+        except OSError as error:
+            raise EnvironmentFailure(f"{address}: cannot listen there: choose another --listen") from error
+        return server.close
+
+    def refusal(self, headers: Mapping[bytes, bytes]) -> str | None:
+        """Why a request with these headers, named in lower case, may come from a web page; otherwise None.
+
+        Any page that is opened on the machine can make the browser send requests to the gateway.  A browser marks such
+        a request, except for a GET to the page's own host name.  The page's author can point that name at a loopback
+        address (DNS rebinding), but cannot make a browser trust the gateway's certificate or open a unix socket.
+        """
+        if b"origin" in headers or headers.get(b"sec-fetch-site", b"none") != b"none":
+            return "web pages cannot use this gateway"
+        if self._is_plain_tcp and not _needs_no_name_server(headers.get(b"host", b"localhost")):
+            return "web pages cannot use this gateway, so the header Host has to be localhost or an IP address"
+        return None
+
+
+def _needs_no_name_server(host: bytes) -> bool:
+    try:
+        name = urlsplit(f"//{host.decode()}").hostname or ""
+        if name != "localhost":
+            ip_address(name)
+    except ValueError:
+        return False
+    return True
+
+
+def _bind_unix(path: str) -> socket.socket:
+    """A socket at `path`, in place of a socket that an earlier gateway left there.  Raises OSError."""
+    if Path(path).is_socket():
+        Path(path).unlink()
+    sock = socket.socket(socket.AF_UNIX)
+    try:
+        sock.bind(path)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+def _accept_strangers(
+    listening: socket.socket, accept: Callable[[], asyncio.Protocol], credentials: Credentials
+) -> Callable[[], object]:
+    """Accept with TLS: asyncio's own server would begin any number of handshakes, and keep one certificate."""
+    loop = asyncio.get_running_loop()
+
+    async def shake_hands(sock: socket.socket, host: str) -> None:
+        try:
+            no_delay(sock)
+            await loop.connect_accepted_socket(
+                lambda: _Stranger(accept, credentials),
+                sock,
+                ssl=credentials.context(),
+                ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
+            )
+        except Exception as error:  # noqa: BLE001 (no stranger may end the accepting)
+            sock.close()
+            if is_expired(error):
+                _log.warning(
+                    "refused a client at %r whose certificate has expired: `bft ca gateway` makes another", host
+                )
+
+    listening.setblocking(False)
+    listening.listen(socket.SOMAXCONN)
+    # A single address may have all handshakes, because all clients may come through one load balancer.
+    acceptor = Acceptor(shake_hands, half_open_max=HANDSHAKES_MAX, per_address_max=HANDSHAKES_MAX)
+    accepting = loop.create_task(acceptor.serve(listening))
+    accepting.add_done_callback(lambda _: listening.close())
+    return accepting.cancel
+
+
+def _require_loopback(kept: socket.socket) -> None:
+    """The command checks only --listen, which has no effect on a socket from systemd."""
+    host, port = kept.getsockname()[:2]
+    if not ip_address(host).is_loopback:
+        kept.close()
+        raise ConfigurationError(
+            f"other machines may reach systemd's socket {Address(host, port)}: give --certificate, --key and --admit, "
+            "or a loopback address in ListenStream"
+        )
+
+
+def _activated_socket() -> socket.socket | None:
+    """The socket that systemd keeps open for the gateway, if any, so that clients wait while gateways are replaced.
+
+    sd_listen_fds(3)
+    """
+    is_ours = os.environ.get("LISTEN_PID") == str(os.getpid()) and os.environ.get("LISTEN_FDS") == "1"
+    return socket.socket(fileno=_LISTEN_FDS_START) if is_ours else None
+
+
+class _Stranger(asyncio.Protocol):
+    """A connection after the TLS handshake. No byte of a client that is not admitted is looked at."""
+
+    def __init__(self, accept: Callable[[], asyncio.Protocol], credentials: Credentials) -> None:
+        self._accept = accept
+        self._credentials = credentials
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        if _is_admitted(transport, self._credentials):
+            protocol = self._accept()
+            transport.set_protocol(protocol)
+            protocol.connection_made(transport)
+        else:
+            cast("asyncio.Transport", transport).abort()
+
+
+def _is_admitted(transport: asyncio.BaseTransport, credentials: Credentials) -> bool:
+    tls = transport.get_extra_info("ssl_object")
+    if credentials.admits(tls.getpeercert(binary_form=True)):
+        return True
+    name = dict(part[0] for part in tls.getpeercert()["subject"]).get("commonName")
+    _log.warning("refused a client with a certificate for %r: to let the client in, give --admit with that file", name)
+    return False

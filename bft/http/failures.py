@@ -1,0 +1,66 @@
+"""The errors that an HTTP caller gets. The status alone tells whether the operation executed.
+
+4xx and 503: the operation had no effect.  504: the operation may have executed.  502: the operation executed.
+"""
+
+import math
+from http import HTTPStatus
+from typing import Final
+
+from aiohttp import web
+
+from bft.client import ClientClosed, NoReceipt, NotAuthorised, ResultLost
+from bft.errors import ApplicationError, BftError, Compacted, NoQuorum, Overloaded, Timeout
+from bft.service.grants import DENIED
+
+_EXECUTED: Final = {HTTPStatus.GATEWAY_TIMEOUT: "maybe", HTTPStatus.BAD_GATEWAY: "yes"}
+
+
+class Failure(Exception):
+    """A request that is answered with an error."""
+
+    def __init__(self, status: HTTPStatus, code: str, message: str, **more: int) -> None:
+        super().__init__(message)
+        self.status = status
+        self.document = {"code": code, "message": message, "executed": _EXECUTED.get(status, "no"), **more}
+
+    def response(self) -> web.Response:
+        response = web.json_response(self.document, status=self.status)
+        if "retry_after" in self.document:
+            response.headers["Retry-After"] = str(self.document["retry_after"])
+        return response
+
+
+def bad_request(message: str) -> Failure:
+    """The caller's mistake; the message says what to send instead."""
+    return Failure(HTTPStatus.BAD_REQUEST, "bad_request", message)
+
+
+def unavailable(message: str) -> Failure:
+    """The operation was not sent to the cluster."""
+    return Failure(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", message)
+
+
+def unknown_outcome(message: str) -> Failure:
+    """The operation may have executed, or may execute later."""
+    return Failure(HTTPStatus.GATEWAY_TIMEOUT, "unknown_outcome", message)
+
+
+def failure_of(error: BftError) -> Failure:
+    """The failure for an error of the SDK. The outcome is unknown unless the error proves otherwise."""
+    text = str(error)
+    match error:
+        case ApplicationError(code=code, message=message):
+            return Failure(HTTPStatus.FORBIDDEN if code == DENIED else HTTPStatus.UNPROCESSABLE_ENTITY, code, message)
+        case Compacted():
+            return Failure(HTTPStatus.GONE, "compacted", text, revision=error.revision)
+        case Overloaded():
+            return Failure(HTTPStatus.SERVICE_UNAVAILABLE, "overloaded", text, retry_after=math.ceil(error.retry_after))
+        case NoQuorum() | Timeout(ambiguous=False) | NotAuthorised(ambiguous=False) | ClientClosed(ambiguous=False):
+            return unavailable(text)
+        case ResultLost():
+            return Failure(HTTPStatus.BAD_GATEWAY, "result_lost", text)
+        case NoReceipt():
+            return Failure(HTTPStatus.BAD_GATEWAY, "no_receipt", text)
+        case _:
+            return unknown_outcome(text)

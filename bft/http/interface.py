@@ -1,0 +1,248 @@
+"""Answers HTTP requests with calls of the SDK. Operations and results are the bodies, as they are."""
+
+import asyncio
+import json
+from base64 import b64encode
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager, suppress
+from http import HTTPStatus
+from typing import Final, cast
+from urllib.parse import parse_qsl
+
+from aiohttp import web
+from aiohttp.http import HttpProcessingError
+
+from bft.client import Client, Read, Result
+from bft.errors import BftError, Overloaded
+from bft.gateways.admission import Admission
+from bft.gateways.process import GRACE_S
+from bft.http.failures import Failure, bad_request, failure_of, unavailable, unknown_outcome
+from bft.ops.escaping import field
+from bft.ops.receipts import receipt_of
+from bft.service.events import TOPIC_BYTES_MAX, ServiceEvent
+
+REQUESTS_MAX: Final = 512  # in progress, from the headers until the caller has taken the response
+BODY_S: Final = 30.0  # for a caller to send the operation
+OPENING_S: Final = 1.0  # a subscription without events waits so long for a refusal, which then has a status
+HEARTBEAT_S: Final = 15.0
+LAST_EVENT_S: Final = 1.0  # for a subscriber to take the error that ends the subscription
+_READY_S: Final = 3.0
+_REVISION_MAX: Final = (1 << 64) - 1
+_STOPS: Final = "the gateway stops"
+_BYTES: Final = "application/octet-stream"
+
+_Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+
+class HttpInterface:
+    """Serves the paths of docs/coding/http.md. A handler is cancelled when the handler's caller disconnects."""
+
+    def __init__(self, client: Client, proving: Client, admission: Admission) -> None:
+        """The results of the client `proving` have receipts."""
+        self._client = client
+        self._proving = proving
+        self._admission = admission
+        self._requests = 0
+        self._graces: dict[asyncio.Timeout, float] = {}  # the work in progress, and its seconds after `stop`
+        self._is_stopping = False
+
+    def application(self) -> web.Application:
+        @web.middleware
+        async def serve(request: web.Request, handler: _Handler) -> web.StreamResponse:
+            return await self._serve(request, handler)
+
+        made = web.Application(middlewares=[serve], client_max_size=self._client.cluster.parameters.request_bytes_max)
+        made.router.add_post("/call", self._call)
+        made.router.add_post("/query", self._query)
+        made.router.add_get("/subscribe", self._subscribe, allow_head=False)
+        made.router.add_get("/livez", self._livez)
+        made.router.add_get("/readyz", self._readyz)
+        return made
+
+    def stop(self) -> None:
+        """End the subscriptions now, and the operations in flight after the grace period. Begin nothing more."""
+        self._is_stopping = True
+        for scope, grace_s in self._graces.items():
+            scope.reschedule(asyncio.get_running_loop().time() + grace_s)
+
+    @asynccontextmanager
+    async def _until_stopped(self, grace_s: float, failure: Failure) -> AsyncIterator[None]:
+        """Cancel the block `grace_s` after `stop`, and raise `failure`."""
+        if self._is_stopping:
+            raise unavailable(_STOPS)
+        try:
+            async with asyncio.timeout(None) as scope:
+                self._graces[scope] = grace_s
+                try:
+                    yield
+                finally:
+                    del self._graces[scope]
+        except TimeoutError:
+            raise failure from None
+
+    # --- every request
+
+    async def _serve(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
+        if refusal := self._admission.refusal({name.lower(): value for name, value in request.raw_headers}):
+            return Failure(HTTPStatus.FORBIDDEN, "web_page", refusal).response()
+        if self._requests >= REQUESTS_MAX:
+            return failure_of(Overloaded(f"the gateway serves {REQUESTS_MAX} requests: try again later")).response()
+        self._requests += 1
+        try:
+            response = await _response(request, handler)
+            with suppress(ConnectionError):  # here, so that a response that the caller does not read counts
+                await response.prepare(request)
+                await response.write_eof()
+            return response
+        finally:
+            self._requests -= 1
+
+    async def _livez(self, _: web.Request) -> web.Response:
+        """The cluster is not asked, because a restart of the gateway would not bring a lost cluster back."""
+        return web.Response(text="ok\n")
+
+    async def _readyz(self, _: web.Request) -> web.Response:
+        await self._next_revision(_READY_S)
+        return web.Response(text="ok\n")
+
+    async def _next_revision(self, timeout: float | None) -> int:
+        try:
+            return await self._client.next_revision(timeout=timeout)
+        except BftError as error:  # the request changes nothing, so the outcome does not matter
+            raise unavailable(f"the cluster does not answer: {error}") from error
+
+    # --- operations
+
+    async def _call(self, request: web.Request) -> web.Response:
+        return await self._execute(request, self._client.call)
+
+    async def _query(self, request: web.Request) -> web.Response:
+        return await self._execute(request, self._client.query)
+
+    async def _execute(self, request: web.Request, send: Callable[[bytes], Awaitable[Result | Read]]) -> web.Response:
+        form = _parameters(request, "receipt").get("receipt")
+        if form not in {None, "file", "json"}:
+            raise bad_request("write receipt=file or receipt=json")
+        async with self._until_stopped(0, unavailable(_STOPS)):
+            operation = await _body(request)
+        async with self._until_stopped(GRACE_S, unknown_outcome(f"{_STOPS}; the operation may have executed")):
+            try:  # only an ordered operation has a receipt, so a query with a receipt is a call
+                result = await (send if form is None else self._proving.call)(operation)
+            except ValueError as error:
+                raise Failure(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", str(error)) from error
+        headers = {"Bft-Seq": str(result.seq)}
+        if form is None:
+            return web.Response(body=result.value, content_type=_BYTES, headers=headers)
+        receipt = (await receipt_of(cast("Result", result))).encode()
+        if form == "file":
+            return web.Response(body=receipt, content_type=_BYTES, headers=headers)
+        encoded = {"result_base64": b64encode(result.value).decode(), "receipt_base64": b64encode(receipt).decode()}
+        return web.json_response({**encoded, "seq": result.seq}, headers=headers)
+
+    # --- events
+
+    async def _subscribe(self, request: web.Request) -> web.StreamResponse:
+        prefix, since = _subscription(request)
+        stream = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
+        try:
+            async with self._until_stopped(0, unavailable(_STOPS)):
+                since = since or await self._next_revision(None)
+                async with aclosing(_frames(self._client.subscribe(prefix, since=since))) as frames:
+                    async for frame in frames:
+                        if not stream.prepared:
+                            await stream.prepare(request)
+                            await stream.write(b"id: %d\n\n" % (since - 1))  # for a resumption before the first event
+                        await stream.write(frame)  # waits for a slow subscriber, whose events wait at the replicas
+        except ConnectionError:
+            pass
+        except (BftError, Failure) as error:
+            if not stream.prepared:
+                raise
+            failure = error if isinstance(error, Failure) else failure_of(error)
+            with suppress(ConnectionError, TimeoutError):
+                async with asyncio.timeout(LAST_EVENT_S):
+                    await stream.write_eof(f"event: error\ndata: {json.dumps(failure.document)}\n\n".encode())
+                return stream
+            if request.transport is not None:  # a subscriber that does not read must not hold up a shutdown
+                request.transport.abort()
+        return stream
+
+
+async def _response(request: web.Request, handler: _Handler) -> web.StreamResponse:
+    """The handler's response, or the response for the handler's error."""
+    try:
+        return await handler(request)
+    except Failure as failure:
+        return failure.response()
+    except BftError as error:
+        return failure_of(error).response()
+    except web.HTTPNotFound:
+        paths = "use POST /call, POST /query, GET /subscribe, GET /livez or GET /readyz"
+        return Failure(HTTPStatus.NOT_FOUND, "not_found", paths).response()
+    except web.HTTPMethodNotAllowed as error:
+        allowed = error.headers["Allow"]
+        response = Failure(HTTPStatus.METHOD_NOT_ALLOWED, "bad_method", f"this path takes {allowed}").response()
+        response.headers["Allow"] = allowed
+        return response
+
+
+def _parameters(request: web.Request, *known: str) -> dict[str, str]:
+    """The URL's parameters. A misspelt parameter is refused: otherwise an operation might execute without a receipt."""
+    pairs = parse_qsl(request.raw_path.partition("?")[2], keep_blank_values=True, errors="surrogateescape")
+    parameters = dict(pairs)
+    if len(parameters) < len(pairs) or parameters.keys() - known:
+        raise bad_request(f"this path takes no parameter but {' and '.join(known)}, and none twice")
+    return parameters
+
+
+async def _body(request: web.Request) -> bytes:
+    if "Content-Encoding" in request.headers:
+        raise bad_request("send the operation as it is, without Content-Encoding")
+    try:
+        async with asyncio.timeout(BODY_S):
+            return await request.read()
+    except TimeoutError:
+        raise Failure(HTTPStatus.REQUEST_TIMEOUT, "too_slow", f"send the body within {BODY_S:g} seconds") from None
+    except web.HTTPRequestEntityTooLarge:
+        text = f"an operation has to be smaller than {request.client_max_size} bytes"
+        raise Failure(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too_large", text) from None
+    except (web.RequestPayloadError, HttpProcessingError):
+        raise bad_request("the body is not valid HTTP") from None
+
+
+def _subscription(request: web.Request) -> tuple[bytes, int | None]:
+    """The prefix and the first revision. A client that reconnects repeats the URL, so Last-Event-ID comes first."""
+    parameters = _parameters(request, "prefix", "since")
+    prefix = parameters.get("prefix", "").encode(errors="surrogateescape")
+    if len(prefix) > TOPIC_BYTES_MAX:
+        raise bad_request(f"a prefix has at most {TOPIC_BYTES_MAX} bytes")
+    if last := request.headers.get("Last-Event-ID"):
+        return prefix, _number("Last-Event-ID", last, 0, _REVISION_MAX - 1) + 1
+    return prefix, _number("since", parameters["since"], 1, _REVISION_MAX) if "since" in parameters else None
+
+
+def _number(name: str, text: str, least: int, most: int) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) <= len(str(most)) and least <= int(text) <= most):
+        raise bad_request(f"{name} is a whole number from {least} to {most}")
+    return int(text)
+
+
+async def _frames(events: AsyncGenerator[ServiceEvent, None]) -> AsyncGenerator[bytes, None]:
+    """The events as server-sent events, and a comment whenever there is no event for a while. Closes `events`."""
+    async with aclosing(events):
+        following, wait_s = asyncio.ensure_future(anext(events)), OPENING_S
+        try:
+            while True:
+                await asyncio.wait([following], timeout=wait_s)
+                wait_s = HEARTBEAT_S
+                if not following.done():
+                    yield b": heartbeat\n\n"
+                    continue
+                revision, topic, data = following.result()
+                # JSON has no line breaks, so the data of an event cannot pose as another event.
+                document = json.dumps({"revision": revision, **field("topic", topic), **field("data", data)})
+                yield f"id: {revision}\ndata: {document}\n\n".encode()
+                following = asyncio.ensure_future(anext(events))
+        finally:
+            following.cancel()
+            await asyncio.gather(following, return_exceptions=True)

@@ -1,0 +1,70 @@
+"""Runs a gateway until a signal arrives."""
+
+import logging
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Final, cast
+
+from aiohttp import web
+from aiohttp.http import HttpProcessingError
+
+from bft.client import Client, ClientSettings, connect
+from bft.gateways.admission import Admission
+from bft.gateways.credentials import Credentials
+from bft.gateways.process import GRACE_S, begin
+from bft.http.interface import HttpInterface
+
+# A receipt shows all operations and results of its request, so the operation of another caller must not be in there.
+PROVING: Final = ClientSettings(receipts=True, bundle_operations_max=1)
+
+_log: Final = logging.getLogger(__name__)
+# A request that is not HTTP is the caller's fault, and the caller gets the reason.
+_log.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
+
+
+async def run(
+    directory: Path,
+    address: str,
+    *,
+    identity: str,
+    timeout: float,
+    credentials: Credentials | None,
+    ready: Callable[[], object],
+) -> None:
+    """Serve HTTP at `address` until SIGINT or SIGTERM; `ready` is called when callers may connect.
+
+    Raises BftError when the cluster does not answer, EnvironmentFailure when the address cannot be bound.
+    """
+    async with (
+        connect(directory, identity=identity, timeout=timeout) as client,
+        connect(directory, identity=identity, timeout=timeout, settings=PROVING) as proving,
+    ):
+        stop = begin(client, credentials)
+        async with listening(client, proving, Admission(address, credentials)):
+            ready()
+            await stop.wait()
+
+
+@asynccontextmanager
+async def listening(client: Client, proving: Client, admission: Admission) -> AsyncIterator[None]:
+    """Serve HTTP until the block ends; `proving` has the settings `PROVING`.  Raises as `Admission.listen` does."""
+    interface = HttpInterface(client, proving, admission)
+    runner = web.AppRunner(
+        interface.application(),
+        logger=_log,
+        access_log=None,
+        auto_decompress=False,
+        handler_cancellation=True,
+        shutdown_timeout=GRACE_S,
+    )
+    await runner.setup()
+    try:
+        stop_accepting = await admission.listen(cast("web.Server", runner.server))
+        try:
+            yield
+        finally:
+            stop_accepting()
+            interface.stop()
+    finally:
+        await runner.cleanup()

@@ -1,0 +1,33 @@
+"""The HTTP gateway before real nodes."""
+
+import asyncio
+from base64 import b64decode
+
+import aiohttp
+
+import bft
+from bft.gateways.admission import Admission
+from bft.http.run import PROVING, listening
+from bft.proofs.receipt import Receipt
+from tests.integration.harness import make_cluster, running_cluster
+from tests.integration.test_sdk_nodes import client_of
+
+
+async def test_a_receipt_proves_the_callers_operation_and_shows_no_operation_of_another_caller(tmp_path):
+    make_cluster(tmp_path, durability="memory", service="tests.emitter:Emitter")
+    async with (
+        running_cluster(tmp_path),
+        client_of(tmp_path) as client,
+        bft.connect(tmp_path, identity="test", timeout=60, settings=PROVING) as proving,
+        listening(client, proving, Admission(f"unix:{tmp_path}/s", None)),
+        aiohttp.ClientSession("http://gateway", connector=aiohttp.UnixConnector(f"{tmp_path}/s")) as http,
+    ):
+
+        async def receipt(operation: bytes, form: str) -> bytes:
+            async with http.post("/call", params={"receipt": form}, data=operation) as response:
+                return await response.read() if form == "file" else b64decode((await response.json())["receipt_base64"])
+
+        operations = [b"emit secret=%d" % number for number in range(12)]
+        files = await asyncio.gather(*map(receipt, operations, ["file", "json"] * 6))
+    assert [Receipt.decode(file).verify(tmp_path).operation for file in files] == operations
+    assert [file.count(b"secret") for file in files] == [1] * len(files)

@@ -1,0 +1,372 @@
+"""The HTTP gateway before a client that does what a test says.
+
+A web page can send forms, images, scripts and WebSockets, also to its own host name.  A program can send any bytes,
+too many bytes or too few, read nothing, and disconnect at any moment.
+"""
+
+import asyncio
+import json
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, asynccontextmanager
+from types import SimpleNamespace
+from typing import Any
+
+import aiohttp
+import pytest
+
+import bft
+from bft.config import Address
+from bft.gateways.admission import Admission
+from bft.http import interface
+from bft.http.run import listening
+from bft.ops.ports import free_base_port
+from bft_crypto.ca import CertificateAuthority
+from tests.integration.fake_replicas import until
+from tests.unit.etcd.test_etcd_port import credentials_for, written
+
+BYTES_MAX = 1000
+NEXT_REVISION = 7
+
+
+class FakeClient:
+    """Echoes each operation, and gives a subscriber the events and errors in `events`."""
+
+    cluster = SimpleNamespace(parameters=SimpleNamespace(request_bytes_max=BYTES_MAX))
+
+    def __init__(self) -> None:
+        self.operations: list[bytes] = []
+        self.subscriptions: list[tuple[bytes, int]] = []
+        self.busy = 0  # calls and subscriptions in progress
+        self.error: Exception | None = None
+        self.events: asyncio.Queue[bft.ServiceEvent | Exception] = asyncio.Queue()
+        self.answers = asyncio.Event()
+        self.answers.set()
+
+    async def call(self, operation: bytes) -> bft.Result:
+        self.operations.append(operation)
+        self.busy += 1
+        try:
+            await self.answers.wait()
+        finally:
+            self.busy -= 1
+        if self.error:
+            raise self.error
+        return bft.Result(operation, 5)
+
+    async def query(self, operation: bytes) -> bft.Read:
+        return bft.Read(b"read " + operation, 4, "linearizable")
+
+    async def next_revision(self, *, timeout: float | None) -> int:
+        if self.error:
+            raise self.error
+        return NEXT_REVISION
+
+    async def subscribe(self, prefix: bytes, *, since: int) -> AsyncIterator[bft.ServiceEvent]:
+        self.subscriptions.append((prefix, since))
+        self.busy += 1
+        try:
+            while not isinstance(event := await self.events.get(), Exception):
+                yield event
+            raise event
+        finally:
+            self.busy -= 1
+
+
+def _abort(writer: asyncio.StreamWriter) -> None:
+    writer.transport.abort()
+
+
+class Gateway:
+    """A gateway's port, and connections that send exactly what a test says."""
+
+    def __init__(self) -> None:
+        self.client = FakeClient()
+        self.address = Address("127.0.0.1", free_base_port(1))
+        self.connections = ExitStack()
+
+    def serving(self, credentials=None, address: str | None = None):
+        client: Any = self.client
+        return listening(client, client, Admission(address or str(self.address), credentials))
+
+    async def send(self, head: str, body: bytes = b"", **options):
+        reader, writer = await asyncio.open_connection(self.address.host, self.address.port, **options)
+        self.connections.callback(_abort, writer)
+        line, _, headers = head.partition("\n")
+        lines = [f"{line} HTTP/1.1", "Host: localhost", *headers.splitlines(), "", ""]
+        writer.write("\r\n".join(lines).encode() + body)
+        return reader, writer
+
+    @asynccontextmanager
+    async def open(self, line: str, body: bytes = b"", headers=None) -> AsyncIterator[aiohttp.ClientResponse]:
+        method, path = line.split()
+        async with aiohttp.request(method, f"http://{self.address}{path}", data=body, headers=headers) as response:
+            yield response
+
+    async def ask(self, line: str, body: bytes = b"", headers=None) -> tuple[int, Any]:
+        async with self.open(line, body, headers) as response:
+            is_json = response.content_type == "application/json"
+            return response.status, await (response.json() if is_json else response.read())
+
+
+@pytest.fixture
+async def idle(caplog) -> AsyncIterator[Gateway]:
+    """A gateway that does not serve yet. No test may leave a call, a task or a traceback behind."""
+    made, before = Gateway(), asyncio.all_tasks() - {asyncio.current_task()}
+    with made.connections:
+        yield made
+    await until(lambda: asyncio.all_tasks() <= before | {asyncio.current_task()})
+    assert made.client.busy == 0
+    assert not [record for record in caplog.get_records("call") if record.exc_info]
+
+
+@pytest.fixture
+async def gateway(idle: Gateway) -> AsyncIterator[Gateway]:
+    async with idle.serving():
+        with idle.connections:
+            yield idle
+
+
+async def frame(response: aiohttp.ClientResponse) -> str:
+    """The next frame that is no heartbeat."""
+    while (text := (await response.content.readuntil(b"\n\n")).decode()).startswith(":"):
+        pass
+    return text.strip()
+
+
+# --- operations
+
+
+async def test_the_body_is_the_operation_and_the_response_is_the_result_whatever_the_bytes(gateway):
+    async with gateway.open("POST /call", b"\xff\0\r\n", {"Content-Type": "application/json"}) as response:
+        assert (await response.read(), response.headers["Bft-Seq"]) == (b"\xff\0\r\n", "5")
+        assert response.content_type == "application/octet-stream"
+    assert await gateway.ask("POST /query", b"x") == (200, b"read x")
+
+
+@pytest.mark.parametrize(
+    ("error", "status", "code", "executed"),
+    [
+        (bft.ApplicationError("no_cover", "why"), 422, "no_cover", "no"),
+        (bft.ApplicationError("permission_denied", "why"), 403, "permission_denied", "no"),
+        (ValueError("why"), 413, "too_large", "no"),
+        (bft.Overloaded("why"), 503, "overloaded", "no"),
+        (bft.NoQuorum("why"), 503, "unavailable", "no"),
+        (bft.Timeout("why", ambiguous=False), 503, "unavailable", "no"),
+        (bft.NotAuthorised("why"), 503, "unavailable", "no"),
+        (bft.Timeout("why", ambiguous=True), 504, "unknown_outcome", "maybe"),
+        (bft.NotAuthorised("why", ambiguous=True), 504, "unknown_outcome", "maybe"),
+        (bft.ClientClosed("why", ambiguous=True), 504, "unknown_outcome", "maybe"),
+        (bft.SessionLost("why"), 504, "unknown_outcome", "maybe"),
+        (bft.ResultLost("why"), 502, "result_lost", "yes"),
+    ],
+)
+async def test_an_error_says_whether_the_operation_executed(gateway, error, status, code, executed):
+    gateway.client.error = error
+    told, document = await gateway.ask("POST /call")
+    assert (told, document["code"], document["message"], document["executed"]) == (status, code, "why", executed)
+
+
+async def test_an_operation_without_enough_signatures_for_a_receipt_is_known_to_have_executed(gateway, monkeypatch):
+    monkeypatch.setattr("bft.ops.receipts.LATE_REPLIES_S", 0)
+    status, document = await gateway.ask("POST /call?receipt=file")
+    assert (status, document["code"], document["executed"]) == (502, "no_receipt", "yes")
+
+
+async def test_a_gateway_without_a_cluster_is_alive_but_not_ready(gateway):
+    assert await gateway.ask("GET /readyz") == (200, b"ok\n")
+    gateway.client.error = bft.Timeout("why", ambiguous=True)
+    assert [(await gateway.ask(f"GET {path}"))[0] for path in ("/livez", "/readyz", "/subscribe")] == [200, 503, 503]
+
+
+# --- bad input
+
+
+async def test_a_bad_request_gets_the_reason_and_reaches_no_replica(gateway):
+    for line, body, headers, status, advice in [
+        ("GET /", b"", {}, 404, "POST /call"),
+        ("GET /call", b"", {}, 405, "POST"),
+        ("POST /subscribe", b"", {}, 405, "GET"),
+        ("POST /call?reciept=file", b"", {}, 400, "but receipt"),
+        ("POST /call?receipt", b"", {}, 400, "receipt=file"),
+        ("POST /call?receipt=file&receipt=json", b"", {}, 400, "twice"),
+        ("POST /call", bytes(BYTES_MAX + 1), {}, 413, str(BYTES_MAX)),
+        ("POST /call", b"x", {"Content-Encoding": "gzip"}, 400, "without Content-Encoding"),
+        (f"GET /subscribe?prefix={'x' * 257}", b"", {}, 400, "256 bytes"),
+        *[(f"GET /subscribe?since={n}", b"", {}, 400, "whole number") for n in ("", 0, -1, "²", 1 << 64, "9" * 5000)],
+        ("GET /subscribe", b"", {"Last-Event-ID": "x"}, 400, "Last-Event-ID"),
+    ]:
+        told, document = await gateway.ask(line, body, headers)
+        assert (told, document["executed"]) == (status, "no"), line
+        assert advice in document["message"]
+    assert gateway.client.operations == gateway.client.subscriptions == []
+
+
+async def test_bytes_that_are_not_http_are_refused(gateway):
+    reader, _ = await gateway.send("POST /call\nContent-Length: many")
+    assert b" 400 " in await reader.readline()
+
+
+async def test_a_part_of_an_operation_is_never_executed(gateway, monkeypatch):
+    """`pay south 10` is a part of `pay south 100`."""
+    head = "POST /call\nContent-Length: 13\nExpect: 100-continue"
+    reader, writer = await gateway.send(head, b"pay south 10")
+    await reader.readuntil(b"\r\n\r\n")
+    writer.write_eof()
+    assert await reader.read() == b""
+    monkeypatch.setattr(interface, "BODY_S", 0.01)
+    reader, _ = await gateway.send("POST /call\nContent-Length: 13", b"pay south 10")
+    assert b" 408 " in await reader.readline()
+    assert gateway.client.operations == []
+
+
+# --- admission
+
+
+async def test_a_web_page_can_neither_call_nor_read_events(gateway):
+    for line, headers in [
+        ("POST /call", {"Origin": "https://example.com"}),  # a form
+        ("POST /call", {"Origin": "null"}),
+        ("OPTIONS /call", {"Origin": "http://localhost:3000"}),
+        ("GET /subscribe", {"Sec-Fetch-Site": "cross-site"}),  # an image or a script
+        ("GET /subscribe", {"Sec-Fetch-Site": "same-site"}),
+        *[("GET /subscribe", {"Host": host}) for host in ("example.com:80", "localhost.example", "127.0.0.1.a", "[")],
+    ]:
+        status, document = await gateway.ask(line, b"", headers)
+        assert (status, document["code"]) == (403, "web_page"), headers
+    assert gateway.client.operations == gateway.client.subscriptions == []
+
+
+async def test_a_program_may_name_the_gateway_as_localhost_or_by_address(gateway):
+    for host in ("localhost", "LOCALHOST:1", "127.0.0.1:1", "[::1]:1"):
+        assert await gateway.ask("POST /call", b"x", {"Host": host, "Sec-Fetch-Mode": "cors"}) == (200, b"x")
+
+
+async def test_a_unix_socket_serves_under_any_host_name(idle, tmp_path):
+    connector = aiohttp.UnixConnector(f"{tmp_path}/s")
+    async with (
+        idle.serving(address=f"unix:{tmp_path}/s"),
+        aiohttp.ClientSession(connector=connector) as http,
+        http.post("http://gateway/call", data=b"x") as response,
+    ):
+        assert await response.read() == b"x"
+
+
+async def test_with_tls_only_an_admitted_client_is_served_and_is_not_offered_http2(idle, tmp_path):
+    ca = CertificateAuthority.create(tmp_path, "test")
+    alice, bob = (ca.issue_gateway(name, [], days=1) for name in ("alice", "bob"))
+
+    async def call(pems) -> bytes:
+        context = ssl.create_default_context(cadata=ca.pem.decode())
+        context.set_alpn_protocols(["h2", "http/1.1"])
+        context.load_cert_chain(*written(tmp_path, "client", pems))
+        try:
+            reader, writer = await idle.send("POST /call\nContent-Length: 1", b"x", ssl=context)
+            line: bytes = await reader.readline()
+        except OSError:
+            return b""
+        assert not line or writer.get_extra_info("ssl_object").selected_alpn_protocol() == "http/1.1"
+        return line
+
+    async with idle.serving(credentials_for(tmp_path, ca, alice[1], http2=False)):
+        assert await call(bob) == b""
+        assert b" 200 " in await call(alice)
+    assert idle.client.operations == [b"x"]
+
+
+async def test_requests_are_bounded_and_a_caller_that_disconnects_makes_room(gateway, monkeypatch):
+    monkeypatch.setattr(interface, "REQUESTS_MAX", 2)
+    gateway.client.answers.clear()
+    callers = [await gateway.send(head) for head in ("POST /call", "GET /subscribe")]
+    await until(lambda: gateway.client.busy == 2)
+    async with gateway.open("POST /call", b"third") as response:
+        assert (response.status, response.headers["Retry-After"]) == (503, "1")
+    for _, writer in callers:
+        writer.close()
+    await until(lambda: gateway.client.busy == 0)
+    assert await gateway.ask("GET /livez") == (200, b"ok\n")
+    assert gateway.client.operations == [b""]
+
+
+# --- events
+
+
+async def test_events_come_with_ids_and_no_data_can_pose_as_another_event(gateway):
+    gateway.client.events.put_nowait(bft.ServiceEvent(9, b"\xff+", b"a\n\nid: 99\r"))
+    async with gateway.open("GET /subscribe?prefix=%FF%2B") as response:
+        assert response.content_type == "text/event-stream"
+        assert await frame(response) == f"id: {NEXT_REVISION - 1}"
+        identifier, data = (await frame(response)).splitlines()
+    assert identifier == "id: 9"
+    assert json.loads(data.removeprefix("data: ")) == {"revision": 9, "topic_base64": "/ys=", "data": "a\n\nid: 99\r"}
+    assert gateway.client.subscriptions == [(b"\xff+", NEXT_REVISION)]
+
+
+@pytest.mark.parametrize(("last", "since"), [("", 3), ("0", 1), ("41", 42)])
+async def test_a_subscriber_resumes_after_the_last_event_id_whatever_the_url_says(gateway, last, since):
+    await gateway.send(f"GET /subscribe?since=3\nLast-Event-ID: {last}")
+    await until(lambda: gateway.client.busy == 1)
+    assert gateway.client.subscriptions == [(b"", since)]
+
+
+async def test_a_quiet_subscription_has_heartbeats_and_ends_with_an_error_as_an_event(gateway, monkeypatch):
+    monkeypatch.setattr(interface, "OPENING_S", 0.001)
+    monkeypatch.setattr(interface, "HEARTBEAT_S", 0.001)
+    async with gateway.open("GET /subscribe") as response:
+        await frame(response)
+        assert [await response.content.readuntil(b"\n\n") for _ in range(3)] == [b": heartbeat\n\n"] * 3
+        gateway.client.events.put_nowait(bft.ApplicationError("permission_denied"))
+        assert (await frame(response)).startswith('event: error\ndata: {"code": "permission_denied"')
+        assert await response.content.read() == b""
+
+
+async def test_a_subscription_that_is_refused_at_once_has_a_status(gateway, monkeypatch):
+    monkeypatch.setattr(interface, "OPENING_S", 600)
+    gateway.client.events.put_nowait(bft.Compacted(17))
+    status, document = await gateway.ask("GET /subscribe?since=1")
+    assert (status, document["code"], document["revision"]) == (410, "compacted", 17)
+
+
+async def test_a_subscriber_that_does_not_read_takes_few_events_and_holds_up_no_shutdown(idle, monkeypatch):
+    monkeypatch.setattr(interface, "LAST_EVENT_S", 0.001)
+    monkeypatch.setattr("bft.http.run.GRACE_S", 600)
+    event, events = bft.ServiceEvent(1, b"", b"x" * (64 << 10)), idle.client.events
+    for _ in range(2000):
+        events.put_nowait(event)
+    async with idle.serving():
+        await idle.send("GET /subscribe")
+        await until(lambda: idle.client.busy == 1)
+        left = None
+        while left != (left := events.qsize()):  # until the gateway takes no more
+            await idle.ask("GET /livez")
+    assert events.qsize() > 1000  # the kernel's buffers hold some
+
+
+# --- shutdown
+
+
+async def test_at_the_end_a_subscription_is_told_and_a_call_is_finished(idle):
+    idle.client.answers.clear()
+
+    async def subscribe() -> bytes:
+        reader, _ = await idle.send("GET /subscribe")
+        told: bytes = await reader.read()
+        idle.client.answers.set()
+        return told
+
+    async with idle.serving():
+        both = asyncio.gather(subscribe(), idle.ask("POST /call", b"x"))
+        await until(lambda: idle.client.busy == 2)
+    told, answer = await both
+    assert b"the gateway stops" in told
+    assert answer == (200, b"x")
+
+
+async def test_a_call_that_outlasts_the_grace_period_may_have_executed(idle, monkeypatch):
+    monkeypatch.setattr(interface, "GRACE_S", 0.001)
+    idle.client.answers.clear()
+    async with idle.serving():
+        calling = asyncio.create_task(idle.ask("POST /call"))
+        await until(lambda: idle.client.busy == 1)
+    status, document = await calling
+    assert (status, document["executed"]) == (504, "maybe")

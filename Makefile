@@ -25,7 +25,7 @@ PIP := $(PY) -m pip --quiet --disable-pip-version-check --no-input
 READY := .venv/.ready
 LOCK := deploy/requirements-dev.lock
 
-.PHONY: help setup demo test test-install test-pythons check format sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec bench lock clean
+.PHONY: help setup demo test test-install test-pythons check format golden sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -56,6 +56,9 @@ check: $(READY) ## Formatting, lint, types, import contracts, and that the mutan
 format: $(READY) ## Format the code and apply the safe lint fixes
 	@$(BIN)/ruff check --quiet --fix-only .
 	@$(BIN)/ruff format --quiet .
+
+golden: $(READY) ## Record the golden files that this version lacks; ARGS=--overwrite records all anew, before the version's release only
+	@$(PY) -m tests.golden.record $(ARGS)
 
 sim: $(READY) ## Run SEEDS=200 seeds of the simulator; SIM_ARGS='-n 4 --budget 600' as for bft sim
 	@$(BIN)/bft sim --seeds $(SEEDS) $(SIM_ARGS)

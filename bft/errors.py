@@ -211,3 +211,11 @@ class VerificationFailed(BftError):
     """A receipt, a proof or a piece of evidence failed verification."""
 
     exit_code = ExitCode.VERIFICATION
+
+
+class OtherFormat(VerificationFailed):
+    """A proof or a backup has a format version that this code does not read: no verdict on the content."""
+
+    def __init__(self, origin: object, found: int, readable: int) -> None:
+        advice = "install a newer bft" if found > readable else "use the bft that wrote the file"
+        super().__init__(f"{origin} has format version {found}, and this bft reads {readable}: {advice}")

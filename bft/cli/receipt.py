@@ -9,7 +9,7 @@ import click
 
 from bft.cli.options import PATH, offline
 from bft.cli.output import Group, examples, warn_of_retired
-from bft.errors import VerificationFailed
+from bft.errors import OtherFormat, VerificationFailed
 from bft.service.loader import KEY_VALUE
 
 if TYPE_CHECKING:
@@ -53,6 +53,8 @@ def verify(file: Path, cluster: Path, as_json: bool) -> None:
             _show_stored(StateProof.load(file).verify(epochs), config.service, as_json=as_json)
             return
         verified = Receipt.load(file).verify(epochs)
+    except OtherFormat:
+        raise
     except VerificationFailed as error:
         raise VerificationFailed(f"{file} proves nothing: {error}") from error
     warn_of_retired(verified.retired)

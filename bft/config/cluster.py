@@ -143,13 +143,7 @@ class ClusterConfig:
         if not path.exists():
             raise EnvironmentFailure(f"{path}: no such file; `bft cluster init` or `bft cluster found` makes it")
         content = read_file(path)
-        values = parse_toml(content, path)
-        if "ca" in values:  # every file of the older formats has this key
-            raise ConfigurationError(
-                f"{path}: the cluster has an older format and stays as it is: run the bft that made the cluster, or "
-                "make a new cluster with `bft cluster init`"
-            )
-        table = Table(values, str(path), _KEYS)
+        table = Table(parse_toml(content, path), str(path), _KEYS)
         cluster = table.text("cluster")
         if not is_name(cluster):
             raise table.fail("cluster", "must be 1 to 64 of A-Z a-z 0-9 . _ -")

@@ -4,10 +4,12 @@ import tomllib
 from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from bft.config.addresses import Address
-from bft.errors import ConfigurationError, EnvironmentFailure
+from bft.errors import ConfigurationError, EnvironmentFailure, OtherFormat
+
+FORMAT_VERSION: Final = 1  # of every TOML file; a file of a later format says so by the key `format`
 
 
 def read_file(path: Path) -> bytes:
@@ -26,9 +28,12 @@ def read_toml(path: Path) -> dict[str, Any]:
 def parse_toml(content: bytes, path: Path) -> dict[str, Any]:
     """As `read_toml`, for bytes that were read from `path`."""
     try:
-        return tomllib.loads(content.decode())
+        values = tomllib.loads(content.decode())
     except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ConfigurationError(f"{path}: not valid TOML: {' '.join(str(error).split())}") from error
+    if (found := Table(values, str(path), values).integer("format", FORMAT_VERSION, least=1)) != FORMAT_VERSION:
+        raise ConfigurationError(str(OtherFormat(path, found, FORMAT_VERSION)))
+    return {key: value for key, value in values.items() if key != "format"}
 
 
 class Table:

@@ -11,7 +11,7 @@ from bft.codec.auth import Authenticator
 from bft.config import load_replica
 from bft.core.evidence import proofs_in
 from bft.core.quorum import Quorums
-from bft.errors import ConfigurationError, NoQuorum, VerificationFailed
+from bft.errors import ConfigurationError, NoQuorum, OtherFormat, VerificationFailed
 from bft.ops.directory import ClusterDirectory
 from bft.ops.launcher import replica_environment
 from bft.ops.observation import Observation, check_certificate, observe
@@ -85,6 +85,8 @@ def verify_file(file: Path, epochs: Epochs) -> ProvenFault:
     """What the evidence in a file proves. Raises VerificationFailed."""
     try:
         return EvidenceFile.load(file).verify(epochs)
+    except OtherFormat:
+        raise
     except VerificationFailed as error:
         raise VerificationFailed(f"{file} proves nothing: {error}") from error
 

@@ -1,18 +1,19 @@
 """The common envelope of files that prove something offline: receipts, state proofs and evidence.
 
 A file is the canonical MessagePack array [magic, format version, content, checksum].  docs/reference/files.md has the
-format byte by byte.
+format byte by byte.  Every later format also begins with a short array, the magic and a version below 128.
 """
 
 import os
 import secrets
+from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from typing import Any, ClassVar, Final, NamedTuple, Self, TypeVar
 
 from bft.codec import Limits, MessageType, decode_payload
 from bft.codec.wire import blob, digest, natural, text
-from bft.errors import InvalidMessage, VerificationFailed
+from bft.errors import InvalidMessage, OtherFormat, VerificationFailed
 from bft.messagepack import array_length, pack, unpack_flat
 from bft.protocol.messages import SignedMessage
 from bft_crypto.digests import tagged
@@ -30,7 +31,7 @@ _EPOCH_PROOFS_MAX: Final = 1 << 16
 class Kind:
     """One kind of file."""
 
-    name: str  # for people
+    name: str  # for people, as in "not a receipt"
     magic: str
     checksum_tag: bytes
 
@@ -43,19 +44,67 @@ class Kind:
         """Return the file's bytes."""
         return pack((self.magic, FORMAT_VERSION, content, tagged(self.checksum_tag, content)))
 
-    def unwrap(self, data: bytes) -> bytes:
-        """Return the content, which proves nothing yet.  Raises InvalidMessage."""
+    def begins(self, data: bytes) -> bool:
+        """Whether the bytes begin like a file of this kind, in any format version."""
+        return data.startswith(pack(self.magic), 1)
+
+    def unwrap(self, data: bytes, origin: object) -> bytes:
+        """Return the content, which proves nothing yet.  Raises InvalidMessage, or OtherFormat about `origin`."""
+        at = 1 + len(pack(self.magic))  # the version comes first, because another format may have any other shape
+        if self.begins(data) and len(data) > at and data[at] < 128 and data[at] != FORMAT_VERSION:
+            raise OtherFormat(origin, data[at], FORMAT_VERSION)
         if len(data) > FILE_BYTES_MAX:
             raise InvalidMessage(f"it has more than {FILE_BYTES_MAX} bytes")
-        magic, version, content, checksum = flat_items(data, self.name, at_least=4, at_most=4)
+        magic, version, content, checksum = flat_items(data, "the file", at_least=4, at_most=4)
         if magic != self.magic:
             raise InvalidMessage(f"it does not begin with {self.magic}")
         if natural(version, "format version") != FORMAT_VERSION:
-            raise InvalidMessage(f"format version {version}, and this program reads {FORMAT_VERSION}")
+            raise InvalidMessage(f"{version} is no format version")
         blob(content, "content", FILE_BYTES_MAX)
         if digest(checksum, "checksum") != tagged(self.checksum_tag, content):
             raise InvalidMessage("its bytes were damaged or changed")
         return bytes(content)
+
+
+class ProofFile(ABC):
+    """A claim that is kept in a file, and has one encoding."""
+
+    __slots__ = ()
+    _KIND: ClassVar[Kind]
+
+    @classmethod
+    def load(cls, path: str | Path) -> Self:
+        """Read a file that `save` wrote.  Raises VerificationFailed or OSError."""
+        return cls._decode(cls._KIND.read(path), path)
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self:
+        """Read the bytes that `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
+        return cls._decode(data, "the file")
+
+    def encode(self) -> bytes:
+        """The file's bytes."""
+        return self._KIND.wrap(pack(self._fields()))
+
+    def save(self, path: str | Path) -> None:
+        """Write the file, whole and durable or not at all; replaces an existing file.  Raises OSError."""
+        save_whole(path, self.encode())
+
+    @classmethod
+    def _decode(cls, data: bytes, origin: object) -> Self:
+        try:
+            return cls._decode_content(cls._KIND.unwrap(data, origin))
+        except InvalidMessage as error:
+            raise VerificationFailed(f"not {cls._KIND.name}: {error}") from error
+
+    @classmethod
+    @abstractmethod
+    def _decode_content(cls, content: bytes) -> Self:
+        """Read the array of `_fields`.  Raises InvalidMessage."""
+
+    @abstractmethod
+    def _fields(self) -> tuple[object, ...]:
+        """The items of the content."""
 
 
 class Provenance(NamedTuple):

@@ -19,7 +19,7 @@ from bft.codec import Limits, MessageType
 from bft.codec.wire import blob
 from bft.config import ClusterConfig, ReplicaConfig, load_cluster, read_file
 from bft.config.cluster import FILE_NAME
-from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage, VerificationFailed
+from bft.errors import ConfigurationError, EnvironmentFailure, InvalidMessage, OtherFormat, VerificationFailed
 from bft.governance.reconfiguration import SEQ
 from bft.messagepack import pack
 from bft.proofs.certified_state import (
@@ -43,7 +43,7 @@ SUFFIX: Final = ".epochs"  # in place of that of cluster.toml
 PROOFS_SENT_MAX: Final = 16  # at once; the receiver asks for more
 PROOF_BYTES_MAX: Final = 1 << 16
 _PROOFS_MAX: Final = 1 << 16
-_KIND: Final = Kind("list of epochs", "bft-epochs", b"bft-epochs-v1")
+_KIND: Final = Kind("a list of epochs", "bft-epochs", b"bft-epochs-v1")
 _RECORD: Final = SystemRecord.NEXT_EPOCH.tree_key()
 
 
@@ -147,7 +147,7 @@ class Epochs:
         """
         first = cls((config,))
         try:
-            proofs = blobs(_KIND.unwrap(_KIND.read(store)), "proofs", at_least=0, at_most=_PROOFS_MAX)
+            proofs = blobs(_KIND.unwrap(_KIND.read(store), store), "proofs", at_least=0, at_most=_PROOFS_MAX)
         except FileNotFoundError:
             return first
         except InvalidMessage as error:
@@ -187,6 +187,8 @@ def in_present_epoch(config: ReplicaConfig) -> ReplicaConfig:
 def _known(config: ClusterConfig, store: Path) -> Epochs:
     try:
         return Epochs.load(config, store)
+    except OtherFormat as error:
+        raise ConfigurationError(str(error)) from error
     except VerificationFailed as error:
         raise ConfigurationError(f"{error}: remove {store}, and the present replicas are found again") from error
     except OSError as error:

@@ -5,7 +5,7 @@ docs/reference/files.md has the file format.
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Self
 
 from bft.codec import Limits, MessageType, encode_body
 from bft.codec.auth import Authenticator
@@ -14,12 +14,9 @@ from bft.config import ClusterConfig
 from bft.core.evidence import proves
 from bft.core.quorum import Quorums
 from bft.errors import InvalidMessage, VerificationFailed
-from bft.messagepack import pack
-from bft.proofs.envelope import FILE_BYTES_MAX, Kind, Provenance, flat_items, save_whole
+from bft.proofs.envelope import FILE_BYTES_MAX, Kind, ProofFile, Provenance, flat_items
 from bft.proofs.epochs import Epochs, keys_of
 from bft.protocol.messages import Evidence, ReplicaId
-
-_KIND: Final = Kind("evidence", "bft-evidence", b"bft-evidence-file-v1")
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,11 +32,13 @@ class ProvenFault:
 
 
 @dataclass(frozen=True, slots=True)
-class EvidenceFile:
+class EvidenceFile(ProofFile):
     """An accusation that can be verified offline.  Trust no field before `verify` returns."""
 
     provenance: Provenance
     body: bytes  # of an EVIDENCE frame
+
+    _KIND = Kind("evidence", "bft-evidence", b"bft-evidence-file-v1")
 
     @classmethod
     def of(cls, provenance: Provenance, evidence: Evidence) -> Self:
@@ -47,26 +46,12 @@ class EvidenceFile:
         return cls(provenance, encode_body(evidence)[1])
 
     @classmethod
-    def load(cls, path: str | Path) -> Self:
-        """Read a file that `save` wrote.  Raises VerificationFailed or OSError."""
-        return cls.decode(_KIND.read(path))
+    def _decode_content(cls, content: bytes) -> Self:
+        *provenance, body = flat_items(content, "content", at_least=4, at_most=4)
+        return cls(Provenance.decode(*provenance), blob(body, "statements", FILE_BYTES_MAX))
 
-    @classmethod
-    def decode(cls, data: bytes) -> Self:
-        """Read the bytes that `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
-        try:
-            *provenance, body = flat_items(_KIND.unwrap(data), "content", at_least=4, at_most=4)
-            return cls(Provenance.decode(*provenance), blob(body, "statements", FILE_BYTES_MAX))
-        except InvalidMessage as error:
-            raise VerificationFailed(f"not evidence: {error}") from error
-
-    def encode(self) -> bytes:
-        """The file's bytes."""
-        return _KIND.wrap(pack((*self.provenance.fields(), self.body)))
-
-    def save(self, path: str | Path) -> None:
-        """Write the file, whole and durable or not at all; replaces an existing file.  Raises OSError."""
-        save_whole(path, self.encode())
+    def _fields(self) -> tuple[object, ...]:
+        return *self.provenance.fields(), self.body
 
     def verify(self, cluster: ClusterConfig | Epochs | str | Path) -> ProvenFault:
         """Verify the evidence with the public keys in ``cluster`` (a cluster.toml, or the directory).

@@ -21,10 +21,10 @@ from bft.proofs.envelope import (
     FILE_BYTES_MAX,
     SIGNATURE_BYTES,
     Kind,
+    ProofFile,
     Provenance,
     blobs,
     flat_items,
-    save_whole,
     statement_in,
 )
 from bft.proofs.epochs import Epochs, keys_of
@@ -49,7 +49,6 @@ from bft_crypto.signatures import verify
 
 _RESULTS_MAX: Final = 1 << 16
 _VOUCHERS_MAX: Final = 1 << 12
-_KIND: Final = Kind("receipt", "bft-receipt", b"bft-receipt-v1")
 
 # The part of a reply beside the outcome: the signed root, and the outcome's index, count and path under the root.
 SignedPath: TypeAlias = tuple[Authenticated[BatchResult], int, int, bytes]
@@ -100,7 +99,7 @@ class Verified:
 
 
 @dataclass(frozen=True, slots=True)
-class Receipt:
+class Receipt(ProofFile):
     """A claim that can be verified offline.  Trust no field before `verify` returns."""
 
     provenance: Provenance
@@ -115,18 +114,7 @@ class Receipt:
 
     # --- from and to bytes
 
-    @classmethod
-    def load(cls, path: str | Path) -> Self:
-        """Read a file that `save` wrote.  Raises VerificationFailed or OSError."""
-        return cls.decode(_KIND.read(path))
-
-    @classmethod
-    def decode(cls, data: bytes) -> Self:
-        """Read the bytes that `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
-        try:
-            return cls._decode_content(_KIND.unwrap(data))
-        except InvalidMessage as error:
-            raise VerificationFailed(f"not a receipt: {error}") from error
+    _KIND = Kind("a receipt", "bft-receipt", b"bft-receipt-v1")
 
     @classmethod
     def _decode_content(cls, content: bytes) -> Self:
@@ -146,27 +134,10 @@ class Receipt:
             tuple([_decode_voucher(raw) for raw in vouched]),
         )
 
-    def encode(self) -> bytes:
-        """The file's bytes; one receipt has one encoding."""
+    def _fields(self) -> tuple[object, ...]:
         vouchers = tuple([pack((v.payload, v.signature, v.sides, v.path)) for v in self.vouchers])
-        content = pack(
-            (
-                *self.provenance.fields(),
-                self.request,
-                self.signature,
-                self.position,
-                self.name,
-                self.seq,
-                self.time_ns,
-                pack(self.results),
-                pack(vouchers),
-            )
-        )
-        return _KIND.wrap(content)
-
-    def save(self, path: str | Path) -> None:
-        """Write the receipt to a file, whole and durable or not at all; replaces an existing file.  Raises OSError."""
-        save_whole(path, self.encode())
+        claim = self.request, self.signature, self.position, self.name, self.seq, self.time_ns, pack(self.results)
+        return *self.provenance.fields(), *claim, pack(vouchers)
 
     # --- proof
 

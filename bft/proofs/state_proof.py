@@ -23,7 +23,7 @@ from bft.proofs.certified_state import (
     signed_checkpoints,
     verify_certificate,
 )
-from bft.proofs.envelope import FILE_BYTES_MAX, Kind, Provenance, flat_items, save_whole
+from bft.proofs.envelope import FILE_BYTES_MAX, Kind, ProofFile, Provenance, flat_items
 from bft.proofs.epochs import Epochs, keys_of
 from bft.protocol.messages import CheckpointCertificate, ReplicaId, Seq
 from bft.state.merkle_proof import prove
@@ -33,8 +33,7 @@ from bft.state.system_records import SystemRecord
 
 _TIME_BYTES: Final = 8
 _CLOCK: Final = SystemRecord.WALL_CLOCK.tree_key()  # the time of the last batch
-_KIND: Final = Kind("proof", "bft-proof", b"bft-proof-v1")
-_BEGINNING: Final = _KIND.wrap(b"")[: 1 + 1 + len(_KIND.magic)]  # one byte each for array and text, then the text
+_KIND: Final = Kind("a proof", "bft-proof", b"bft-proof-v1")
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +59,7 @@ class ProvenState:
 
 
 @dataclass(frozen=True, slots=True)
-class StateProof:
+class StateProof(ProofFile):
     """A claim that can be verified offline.  Trust no field before `verify` returns."""
 
     provenance: Provenance
@@ -98,42 +97,28 @@ class StateProof:
 
     # --- from and to bytes
 
-    @classmethod
-    def load(cls, path: str | Path) -> Self:
-        """Read a file that `save` wrote.  Raises VerificationFailed or OSError."""
-        return cls.decode(_KIND.read(path))
+    _KIND = _KIND
 
     @classmethod
-    def decode(cls, data: bytes) -> Self:
-        """Read the bytes that `encode` returned.  Raises VerificationFailed, whatever the bytes are."""
-        try:
-            content = _KIND.unwrap(data)
-            fields = flat_items(content, "content", at_least=7, at_most=9)
-            cluster, epoch, proofs, key, checkpoints, nodes, clock, *referred = fields
-            if referred and (len(referred) != 2 or not referred[0]):
-                raise InvalidMessage("the referred record lacks its key or its proof")
-            return cls(
-                Provenance.decode(cluster, epoch, proofs),
-                blob(key, "key", FILE_BYTES_MAX),
-                decode_checkpoints(checkpoints),
-                decode_nodes(nodes),
-                decode_nodes(clock),
-                blob(referred[0], "referred key", FILE_BYTES_MAX) if referred else b"",
-                decode_nodes(referred[1]) if referred else (),
-            )
-        except InvalidMessage as error:
-            raise VerificationFailed(f"not a proof: {error}") from error
+    def _decode_content(cls, content: bytes) -> Self:
+        fields = flat_items(content, "content", at_least=7, at_most=9)
+        cluster, epoch, proofs, key, checkpoints, nodes, clock, *referred = fields
+        if referred and (len(referred) != 2 or not referred[0]):
+            raise InvalidMessage("the referred record lacks its key or its proof")
+        return cls(
+            Provenance.decode(cluster, epoch, proofs),
+            blob(key, "key", FILE_BYTES_MAX),
+            decode_checkpoints(checkpoints),
+            decode_nodes(nodes),
+            decode_nodes(clock),
+            blob(referred[0], "referred key", FILE_BYTES_MAX) if referred else b"",
+            decode_nodes(referred[1]) if referred else (),
+        )
 
-    def encode(self) -> bytes:
-        """The file's bytes; one proof has one encoding."""
+    def _fields(self) -> tuple[object, ...]:
         checkpoints = encode_checkpoints(self.checkpoints)
         referred = (self.referred_key, pack(self.referred_nodes)) if self.referred_key else ()
-        fields = *self.provenance.fields(), self.key, checkpoints, pack(self.nodes), pack(self.clock), *referred
-        return _KIND.wrap(pack(fields))
-
-    def save(self, path: str | Path) -> None:
-        """Write the proof to a file, whole and durable or not at all; replaces an existing file.  Raises OSError."""
-        save_whole(path, self.encode())
+        return *self.provenance.fields(), self.key, checkpoints, pack(self.nodes), pack(self.clock), *referred
 
     # --- proof
 
@@ -175,4 +160,4 @@ class StateProof:
 def is_state_proof(path: Path) -> bool:
     """Whether a file begins like one that `StateProof.save` wrote.  Raises OSError."""
     with path.open("rb") as file:
-        return file.read(len(_BEGINNING)) == _BEGINNING
+        return _KIND.begins(file.read(len(_KIND.wrap(b""))))

@@ -25,7 +25,7 @@ from bft.codec.auth import Authenticator
 from bft.codec.wire import blob
 from bft.config import ClusterConfig
 from bft.core.quorum import Quorums
-from bft.errors import DataDirectoryError, EnvironmentFailure, InvalidMessage, VerificationFailed
+from bft.errors import DataDirectoryError, EnvironmentFailure, InvalidMessage, OtherFormat, VerificationFailed
 from bft.messagepack import pack
 from bft.proofs.envelope import Provenance, flat_items
 from bft.proofs.epochs import Epochs, keys_of
@@ -34,7 +34,6 @@ from bft.state.blocks import Blocks
 from bft.state.nodes import GENERATION_BYTES, decode_node
 from bft.state.snapshot import Snapshot, named_blocks
 from bft.storage.files import sync_directory
-from bft.storage.wal_format import other_format
 
 FORMAT_VERSION: Final = 5
 _MAGIC: Final = b"bft-back"
@@ -187,7 +186,7 @@ class _Reader:
         if magic != _MAGIC:
             raise VerificationFailed(f"{path}: not a backup")
         if version != FORMAT_VERSION:
-            raise VerificationFailed(other_format(path, version, FORMAT_VERSION))
+            raise OtherFormat(path, version, FORMAT_VERSION)
         self.proof = self._take(length)
 
     def blocks(self) -> Iterator[bytes]:

@@ -92,9 +92,10 @@ def test_no_member_has_the_ca_of_another(home, cluster):
         load_cluster(home)
 
 
-def test_a_cluster_of_the_older_format_is_called_so_and_not_a_matter_of_one_key(home):
-    replace_in(home / "cluster.toml", "service =", 'ca = "ca.crt"\nservice =')
-    with pytest.raises(ConfigurationError, match="older format"):
+@pytest.mark.parametrize("name", ["cluster.toml", "replica.toml"])
+def test_a_file_of_a_newer_format_is_called_so_and_not_a_matter_of_one_key(home, name):
+    (home / name).write_text("format = 2\nnovelty = true\n" + (home / name).read_text())
+    with pytest.raises(ConfigurationError, match=f"{name} has format version 2, and this bft reads 1: install a newer"):
         load_replica(home)
 
 

@@ -295,7 +295,7 @@ def test_fields_of_any_kind_are_refused_with_a_reason(fields, results, vouchers)
 def test_a_file_of_another_format_version_says_so():
     content = msgpack.unpackb(receipt_of().encode())[2]
     newer = pack(("bft-receipt", 3, content, tagged(b"bft-receipt-v1", content)))
-    with pytest.raises(VerificationFailed, match="format version 3, and this program reads 2"):
+    with pytest.raises(VerificationFailed, match="format version 3, and this bft reads 2: install a newer bft"):
         Receipt.decode(newer)
 
 

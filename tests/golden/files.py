@@ -1,0 +1,27 @@
+"""Where the golden files are: a folder for each release, with the files that are new or different in that release."""
+
+from pathlib import Path
+
+import bft
+from bft_crypto.digests import sha256
+from bft_crypto.keys import PrivateKey
+
+GOLDEN = Path(__file__).parent
+PRESENT = GOLDEN / bft.__version__.rpartition(".")[0]
+RELEASES = sorted(GOLDEN.glob("[0-9]*"), key=lambda path: tuple(map(int, path.name.split("."))))
+
+
+def formats_in(release: Path) -> dict[str, Path]:
+    """The files of the release by the names of their examples."""
+    folder = release / "formats"
+    return {path.relative_to(folder).as_posix(): path for path in sorted(folder.rglob("*")) if path.is_file()}
+
+
+def newest(releases: list[Path]) -> dict[str, Path]:
+    """For each example, the file of the last release that has one."""
+    return {name: path for release in releases for name, path in formats_in(release).items()}
+
+
+def key_of(label: str) -> PrivateKey:
+    """Every private key is derived, so that the repository holds none."""
+    return PrivateKey(sha256(f"golden {label}".encode()))

@@ -1,0 +1,44 @@
+"""`make golden`: record the golden files that the present version lacks.  Only `--overwrite` replaces a file."""
+
+import argparse
+import shutil
+import sys
+
+from tests.golden import clusters, history
+from tests.golden.examples import examples
+from tests.golden.files import GOLDEN, PRESENT, RELEASES, newest
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument(
+        "--overwrite", action="store_true", help=f"record all anew: only until {PRESENT.name} is released"
+    )
+    if parser.parse_args().overwrite:
+        shutil.rmtree(PRESENT, ignore_errors=True)
+    if not history.CERTIFICATES.exists():
+        history.make_certificates()
+
+    recorded, code = newest(RELEASES), 0
+    for name, example in examples().items():
+        path = PRESENT / "formats" / name
+        if name in recorded and recorded[name].read_bytes() == example.written:
+            continue
+        if path.exists():
+            advice = (
+                f"raise bft's version or, if {PRESENT.name} is not released yet, run `make golden ARGS=--overwrite`"
+            )
+            sys.stderr.write(f"{path.relative_to(GOLDEN)} differs and stays as it is: {advice}\n")
+            code = 1
+        else:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(example.written)
+    PRESENT.mkdir(exist_ok=True)
+    for name, record in (("key-value", clusters.record_key_value), ("own-service", clusters.record_own_service)):
+        if not (archive := PRESENT / f"{name}.tar.xz").exists():
+            record(archive)
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,82 @@
+"""Today's replica processes go on with the directories that each released version left behind."""
+
+import os
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from bft import ApplicationError, kv, sync
+from bft.ops.backup import restore_alone, verify_backup
+from bft.ops.founding import Terms
+from bft.ops.ports import free_base_port
+from bft.ops.provisioning import MemberPlan
+from bft.proofs.epochs import load_epochs
+from tests.e2e.harness import Cluster, stop
+from tests.golden.clusters import LEASE, finding_service_in, unpack
+from tests.golden.files import GOLDEN, RELEASES
+
+WAIT_S = 100
+
+
+@pytest.fixture(params=RELEASES, ids=lambda release: release.name)
+def release(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
+    """Afterwards, stops the clusters below `tmp_path`."""
+    yield request.param
+    for directory in tmp_path.iterdir():
+        stop(Cluster(directory))
+
+
+@pytest.mark.e2e
+def test_a_killed_cluster_of_a_release_has_all_its_data_and_goes_on(release: Path, tmp_path: Path) -> None:
+    cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
+    cluster.up("--timeout", str(WAIT_S))
+    with sync.connect(cluster.directory, timeout=WAIT_S) as client:
+        held = {key: entry.value for key, entry in client.range(b"order/", b"order0").items}
+        assert held == {b"order/1": b"before the checkpoint", b"order/2": b"in the WAL", b"order/leased": b"held"}
+        with pytest.raises(ApplicationError) as refused:
+            client.put(b"outside the policy", b"")
+        assert refused.value.code == "permission_denied"
+        client.put(b"order/3", b"today")
+        client.call(kv.encode_lease_revoke(LEASE))
+        assert [key for key, _ in client.range(b"order/", b"order0").items] == [b"order/1", b"order/2", b"order/3"]
+
+
+def test_a_receipt_of_a_release_verifies(release: Path, tmp_path: Path) -> None:
+    cluster = unpack(release / "key-value.tar.xz", tmp_path / "old")
+    said = cluster.bft("receipt", "verify", cluster.directory / "put.receipt", "--cluster", cluster.directory)
+    assert "put 'order/1' 'before the checkpoint'" in said
+
+
+@pytest.mark.e2e
+def test_a_backup_of_a_release_restores(release: Path, tmp_path: Path) -> None:
+    old, new = unpack(release / "key-value.tar.xz", tmp_path / "old"), Cluster(tmp_path / "new", 1)
+    backup, _ = verify_backup(old.directory / "state.backup", load_epochs(old.directory))
+    restore_alone(backup, new.directory, MemberPlan(replicas=1, base_port=free_base_port(1)), Terms())
+    new.up("--timeout", str(WAIT_S))
+    with sync.connect(new.directory, timeout=WAIT_S) as client:
+        client.put(b"order/3", b"today")
+        held = {key: entry.value for key, entry in client.range(b"order/", b"order0").items}
+    assert held == {b"order/1": b"before the checkpoint", b"order/3": b"today", b"order/leased": b"held"}
+
+
+@pytest.mark.e2e
+def test_an_own_service_of_a_release_goes_on_under_another_python(release: Path, tmp_path: Path) -> None:
+    """The replica starts only if the replay gives the very state that the release noted at the planned stop."""
+    cluster = unpack(release / "own-service.tar.xz", tmp_path / "old")
+    record = cluster.replica(0) / "data" / "runtime"
+    record.write_bytes(record.read_bytes().replace(b"CPython", b"Another"))
+    with patch.dict(os.environ, finding_service_in(cluster.directory)):
+        cluster.up("--timeout", str(WAIT_S))
+    at = "--timeout", str(WAIT_S), "--cluster", cluster.directory
+    assert cluster.bft("call", "8", *at) == "50"
+    events = cluster.bft("subscribe", "--since", "1", "--count", "3", *at)
+    assert [line.split("\t")[2] for line in events.splitlines()] == ["40", "42", "50"]
+
+
+def test_no_archive_holds_a_private_key() -> None:
+    for archive in GOLDEN.rglob("*.tar.xz"):
+        with tarfile.open(archive) as file:
+            assert [each.name for each in file if (held := file.extractfile(each)) and b"PRIVATE" in held.read()] == []

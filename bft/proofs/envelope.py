@@ -9,7 +9,7 @@ import secrets
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, ClassVar, Final, NamedTuple, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from bft.codec import Limits, MessageType, decode_payload
 from bft.codec.wire import blob, digest, natural, text
@@ -46,11 +46,11 @@ class Kind:
 
     def begins(self, data: bytes) -> bool:
         """Whether the bytes begin like a file of this kind, in any format version."""
-        return data.startswith(pack(self.magic), 1)
+        return data.startswith(pack((self.magic,))[1:], 1)  # the array's length may differ
 
     def unwrap(self, data: bytes, origin: object) -> bytes:
         """Return the content, which proves nothing yet.  Raises InvalidMessage, or OtherFormat about `origin`."""
-        at = 1 + len(pack(self.magic))  # the version comes first, because another format may have any other shape
+        at = len(pack((self.magic,)))  # the version comes first, because another format may have any other shape
         if self.begins(data) and len(data) > at and data[at] < 128 and data[at] != FORMAT_VERSION:
             raise OtherFormat(origin, data[at], FORMAT_VERSION)
         if len(data) > FILE_BYTES_MAX:
@@ -70,12 +70,11 @@ class ProofFile(ABC):
     """A claim that is kept in a file, and has one encoding."""
 
     __slots__ = ()
-    _KIND: ClassVar[Kind]
 
     @classmethod
     def load(cls, path: str | Path) -> Self:
         """Read a file that `save` wrote.  Raises VerificationFailed or OSError."""
-        return cls._decode(cls._KIND.read(path), path)
+        return cls._decode(cls._kind().read(path), path)
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
@@ -84,7 +83,7 @@ class ProofFile(ABC):
 
     def encode(self) -> bytes:
         """The file's bytes."""
-        return self._KIND.wrap(pack(self._fields()))
+        return self._kind().wrap(pack(self._fields()))
 
     def save(self, path: str | Path) -> None:
         """Write the file, whole and durable or not at all; replaces an existing file.  Raises OSError."""
@@ -93,9 +92,13 @@ class ProofFile(ABC):
     @classmethod
     def _decode(cls, data: bytes, origin: object) -> Self:
         try:
-            return cls._decode_content(cls._KIND.unwrap(data, origin))
+            return cls._decode_content(cls._kind().unwrap(data, origin))
         except InvalidMessage as error:
-            raise VerificationFailed(f"not {cls._KIND.name}: {error}") from error
+            raise VerificationFailed(f"not {cls._kind().name}: {error}") from error
+
+    @staticmethod
+    @abstractmethod
+    def _kind() -> Kind: ...
 
     @classmethod
     @abstractmethod

@@ -5,7 +5,7 @@ docs/reference/files.md has the file format.
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from bft.codec import Limits, MessageType, encode_body
 from bft.codec.auth import Authenticator
@@ -17,6 +17,8 @@ from bft.errors import InvalidMessage, VerificationFailed
 from bft.proofs.envelope import FILE_BYTES_MAX, Kind, ProofFile, Provenance, flat_items
 from bft.proofs.epochs import Epochs, keys_of
 from bft.protocol.messages import Evidence, ReplicaId
+
+_KIND: Final = Kind("evidence", "bft-evidence", b"bft-evidence-file-v1")
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,12 +40,14 @@ class EvidenceFile(ProofFile):
     provenance: Provenance
     body: bytes  # of an EVIDENCE frame
 
-    _KIND = Kind("evidence", "bft-evidence", b"bft-evidence-file-v1")
-
     @classmethod
     def of(cls, provenance: Provenance, evidence: Evidence) -> Self:
         """Make the file for evidence that was signed in the epoch of `provenance`."""
         return cls(provenance, encode_body(evidence)[1])
+
+    @staticmethod
+    def _kind() -> Kind:
+        return _KIND
 
     @classmethod
     def _decode_content(cls, content: bytes) -> Self:

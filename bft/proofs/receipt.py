@@ -49,6 +49,7 @@ from bft_crypto.signatures import verify
 
 _RESULTS_MAX: Final = 1 << 16
 _VOUCHERS_MAX: Final = 1 << 12
+_KIND: Final = Kind("a receipt", "bft-receipt", b"bft-receipt-v1")
 
 # The part of a reply beside the outcome: the signed root, and the outcome's index, count and path under the root.
 SignedPath: TypeAlias = tuple[Authenticated[BatchResult], int, int, bytes]
@@ -114,7 +115,9 @@ class Receipt(ProofFile):
 
     # --- from and to bytes
 
-    _KIND = Kind("a receipt", "bft-receipt", b"bft-receipt-v1")
+    @staticmethod
+    def _kind() -> Kind:
+        return _KIND
 
     @classmethod
     def _decode_content(cls, content: bytes) -> Self:

@@ -97,7 +97,9 @@ class StateProof(ProofFile):
 
     # --- from and to bytes
 
-    _KIND = _KIND
+    @staticmethod
+    def _kind() -> Kind:
+        return _KIND
 
     @classmethod
     def _decode_content(cls, content: bytes) -> Self:

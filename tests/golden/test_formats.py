@@ -18,6 +18,8 @@ from bft.state.system_records import SystemRecord
 from bft.storage.records import RecordType
 from tests.golden.examples import examples
 from tests.golden.files import GOLDEN, RELEASES, formats_in, newest
+from tests.unit.proofs.test_verifier_page import by_page, needs_node
+from tests.unit.proofs.vectors import Vector
 
 RECORDED = newest(RELEASES)
 ADVICE = (
@@ -79,8 +81,7 @@ def test_every_type_has_a_golden_file(kinds, name: str) -> None:
 
 def test_every_kind_of_proof_has_a_golden_file() -> None:
     modules = [import_module(each.name) for each in pkgutil.iter_modules(proofs.__path__, "bft.proofs.")]
-    values = [value for module in modules for value in vars(module).values()]
-    kinds = {kind for value in values if isinstance(kind := getattr(value, "_KIND", value), Kind)}
+    kinds = {value for module in modules for value in vars(module).values() if isinstance(value, Kind)}
     assert len(kinds) >= 4
     missing = {kind.magic for kind in kinds if not any(kind.begins(path.read_bytes()) for path in RECORDED.values())}
     assert not missing, "add an example to tests/golden/examples.py, and run `make golden`"
@@ -111,3 +112,16 @@ def test_a_file_of_a_newer_format_is_called_so_whatever_follows_the_version(name
     assert re.fullmatch(
         r"\S+/newer has format version 99, and this bft reads \d: install a newer bft", str(caught.value)
     )
+
+
+@needs_node
+def test_the_page_verifies_the_proofs_of_every_release_and_gives_no_verdict_by_a_newer_cluster_file() -> None:
+    cluster = RECORDED["config/cluster.toml"].read_bytes()
+    paths = [path for release in RELEASES for path in release.glob("formats/proofs/*")]
+    paths = [
+        path for path in paths if path.name not in ("cluster.epochs", "audit-trail")
+    ]  # the page reads neither alone
+    vectors = [Vector(path.read_bytes(), cluster, None, None, ()) for path in paths]
+    *verdicts, newer = by_page([*vectors, vectors[0]._replace(cluster=b"format = 2\n" + cluster)])
+    assert [verdict.text for verdict in verdicts if verdict.facts is None] == []
+    assert re.match(r"(?s)No verdict.*cluster.toml has format version 2", newer.text)

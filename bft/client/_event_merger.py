@@ -55,10 +55,13 @@ class EventMerger(Generic[T]):
         if since == self.position:
             self._compacted[replica] = oldest
         if self._is_being_compacted:
-            # Ask all replicas again, until f+1 still know the next change or enough replicas report the compaction.
-            for other, claims in enumerate(self._claims):
-                claims.clear()
-                self._next[other] = self.position
+            self.forget_answers()
+
+    def forget_answers(self) -> None:
+        """Have all replicas asked again, until f+1 name the next change or enough replicas say why they do not."""
+        for replica, claims in enumerate(self._claims):
+            claims.clear()
+            self._next[replica] = self.position
 
     @property
     def _is_being_compacted(self) -> bool:

@@ -17,7 +17,7 @@ from bft.service.results import Error, Ok, decode_result
 WAIT_S: Final = 5.0  # a replica that has no news answers after this time
 OVERDUE_S: Final = WAIT_S + 5.0  # a replica that has not answered by then is asked again
 PAUSE_S: Final = 1.0  # until a replica that answered with an error is asked again
-POLL_PAUSE_S: Final = 0.05  # until a replica is asked again that answered at once and had no news
+POLL_PAUSE_S: Final = 0.05  # at most, until a replica is asked again whose answer brought no news
 _CHECK_S: Final = 1.0  # how often a waiting stream looks for overdue answers
 _ANSWER_BYTES_MAX: Final = 4 << 20
 _TOO_MANY: Final = "too_many_watches"
@@ -39,6 +39,8 @@ class WatchStream(Generic[T]):
         self._merger: EventMerger[T] = EventMerger(quorums, since)
         self._asked: list[tuple[int, int] | None] = [None] * quorums.n  # nonce and revision of each open question
         self._again_at = [0.0] * quorums.n  # not to be asked before, in the loop's time
+        self._paused: set[ReplicaId] = set()  # not to be asked until the timer has fired
+        self._pause_timer: asyncio.TimerHandle | None = None
         self._errors: dict[ReplicaId, Error] = {}
         self._failure: BftError | None = None
         self._changes: list[T] = []
@@ -76,12 +78,14 @@ class WatchStream(Generic[T]):
         self._merger = EventMerger(quorums, self._merger.position)
         self._asked = [None] * quorums.n
         self._again_at = [0.0] * quorums.n
+        self._paused.clear()
         self._errors.clear()
 
     def on_connected(self, replica: ReplicaId) -> None:
         """Ask again on a new connection, because the query on the old connection is lost."""
         self._asked[replica] = None
         self._again_at[replica] = 0.0
+        self._paused.discard(replica)
         self._ask(replica, asyncio.get_running_loop().time())
 
     def on_answer(self, replica: ReplicaId, answer: WatchAnswer) -> None:
@@ -89,20 +93,31 @@ class WatchStream(Generic[T]):
         if asked is None or asked[0] != answer.nonce:
             return
         self._asked[replica] = None
-        now = asyncio.get_running_loop().time()
         before, position = len(self._changes), self.position
-        self._again_at[replica] = now + POLL_PAUSE_S
         try:
             self._take(replica, asked[1], answer.result)
-            if len(self._changes) > before or not self._merger.wants(replica):
-                self._again_at[replica] = 0.0
-            if len(self._changes) == before and self.position > position:
-                # The replicas page through changes that the feed leaves out: ask for the next page without a pause.
-                self._again_at = [0.0 if at <= now + POLL_PAUSE_S else at for at in self._again_at]
         except ValueError:
-            self._again_at[replica] = now + PAUSE_S
+            self._again_at[replica] = asyncio.get_running_loop().time() + PAUSE_S
+        else:
+            self._again_at[replica] = 0.0
+            if len(self._changes) == before and self.position > position:
+                self._paused.clear()  # the replicas page through changes that the feed leaves out
+            elif len(self._changes) == before and self._merger.wants(replica):
+                self._pause(replica)
         if self._changes or self._errors or self._merger.compacted is not None:
             self._news.set()
+        if not self._changes:
+            self._ask_all()
+
+    def _pause(self, replica: ReplicaId) -> None:
+        """Ask the replica a little later, so that a replica that answers at once cannot keep the client busy."""
+        self._paused.add(replica)
+        if self._pause_timer is None:
+            self._pause_timer = asyncio.get_running_loop().call_later(POLL_PAUSE_S, self._on_pause_timeout)
+
+    def _on_pause_timeout(self) -> None:
+        self._pause_timer = None
+        self._paused.clear()
         if not self._changes:
             self._ask_all()
 
@@ -113,6 +128,8 @@ class WatchStream(Generic[T]):
         decoded = decode_result(result)
         if not isinstance(decoded, Ok):
             self._errors[replica] = decoded
+            if self._refusals(decoded) >= self._quorums.weak:
+                self._merger.forget_answers()
             raise NoEvents(decoded.code)
         self._errors.pop(replica, None)
         page = self._feed.decode(decoded.value)
@@ -131,9 +148,14 @@ class WatchStream(Generic[T]):
         # A replica that is full does no harm while f+1 other replicas hold the watch.
         if sum(error.code == _TOO_MANY for error in errors) >= self._quorums.n - self._quorums.f:
             raise Overloaded("the replicas hold as many watches as they can: try again later")
+        # f+1 refusals prove nothing: f liars may repeat the refusal of a replica that has not executed a grant yet.
         for error in errors:
-            if error.code != _TOO_MANY and errors.count(error) >= self._quorums.weak:
+            if self._refusals(error) >= self._quorums.quorum:
                 raise ApplicationError(error.code, error.message)
+
+    def _refusals(self, error: Error) -> int:
+        """How many replicas refuse the question with this error."""
+        return 0 if error.code == _TOO_MANY else list(self._errors.values()).count(error)
 
     def _ask_all(self) -> None:
         now = asyncio.get_running_loop().time()
@@ -141,7 +163,8 @@ class WatchStream(Generic[T]):
             self._ask(replica, now)
 
     def _ask(self, replica: ReplicaId, now: float) -> None:
-        if not self._merger.wants(replica) or now < self._again_at[replica] or not self._hub.connections.is_up(replica):
+        is_due = now >= self._again_at[replica] and replica not in self._paused
+        if not (is_due and self._merger.wants(replica) and self._hub.connections.is_up(replica)):
             return
         since = self._merger.ask(replica)
         nonce = next(self._hub.nonces)
@@ -155,6 +178,8 @@ class WatchStream(Generic[T]):
 
     def end(self) -> None:
         """Cancel the watch at the replicas."""
+        if self._pause_timer is not None:
+            self._pause_timer.cancel()
         for replica, asked in enumerate(self._asked):
             if asked is not None:
                 self._send(replica, asked[1], nonce=0, wait_ms=0)

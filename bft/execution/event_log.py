@@ -14,7 +14,15 @@ from typing import Final
 
 from bft.messagepack import pack_strict, typed_reader
 from bft.service import DENIED, ApplicationError, Context, Poll, ReadContext, StateMachine
-from bft.service.events import DATA_BYTES_MAX, TOPIC_BYTES_MAX, EventPage, ServiceEvent, Subscription, encode_answer
+from bft.service.events import (
+    DATA_BYTES_MAX,
+    PAGE_EVENTS_MAX,
+    TOPIC_BYTES_MAX,
+    EventPage,
+    ServiceEvent,
+    Subscription,
+    encode_answer,
+)
 from bft.service.grants import shown
 from bft.state.keyspace import KeySpace
 
@@ -29,7 +37,7 @@ _TENANT_BYTES_MAX: Final = 256
 _OVERHEAD_BYTES: Final = 512  # that an event counts in addition to its record, as a key of the store does
 _EVENT_WORK: Final = 8192  # to write the event and the tenant's sum, and to remove the event later; bytes add to that
 _SLACK_NS: Final = 5 * 10**9  # events go in groups, so that an idle cluster does not order a batch for each event
-_STEP_BYTES: Final = 256 << 10  # as events count: so much is read for one answer, or removed in one batch
+_STEP_BYTES: Final = PAGE_EVENTS_MAX * _OVERHEAD_BYTES  # as events count: read for one answer, or removed in one batch
 
 _read_record: Final = typed_reader(tuple[int, str, bytes, bytes])
 

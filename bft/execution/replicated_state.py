@@ -224,7 +224,7 @@ class ReplicatedState:
             # Otherwise the answer would depend on queries, which replicas do not share.
             self._store.application.work = 0
             try:
-                self._due_ns = self._service.due_ns(self._read_view)
+                self._due_ns = _checked_time(self._service.due_ns(self._read_view))
             except BaseException as bug:
                 self._raise_unless_deterministic(bug)
                 self.on_bug(bug)
@@ -712,6 +712,12 @@ def _free_work(operation: bytes) -> int:
 
 def _digest(value: bytes | None) -> bytes | None:
     return None if value is None else sha256(value).digest()
+
+
+def _checked_time(due_ns: int | None) -> int | None:
+    if due_ns is not None and type(due_ns) is not int:
+        raise TypeError("`due_ns` returns an int or None")
+    return due_ns
 
 
 def _checked(value: bytes) -> bytes:

@@ -84,10 +84,10 @@ class Answers:
             )
         elif isinstance(query, Watch):
             if self._core.readable:
-                self.watches.take(connection, query, self._core.last_executed)
+                self.watches.take(connection, query, self._core.last_executed, self._core.last_prepared)
                 self._clients.flush()  # nothing else may be waiting, and then no `serve` follows
             else:
-                self.watches.hold(connection, query)
+                self.watches.hold(connection, query, self._core.last_prepared)
         elif not self._core.readable:
             pass  # the client asks other replicas
         else:

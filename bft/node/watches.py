@@ -18,8 +18,8 @@ from bft.net.clients import ClientPort, name_at, tenant_at
 from bft.net.connection import Connection
 from bft.protocol.messages import Seq
 from bft.scheduling.fair_share import FairShare
-from bft.service import Poll
-from bft.service.results import encode_error
+from bft.service import DENIED, Poll
+from bft.service.results import encode_error, has_code
 
 WAIT_MAX_S: Final = 30.0
 WATCHES_MAX: Final = 4096
@@ -39,6 +39,7 @@ class _Waiting:
     watch: Watch  # with the operation of the next poll
     deadline: float  # of the event loop's clock
     asked_at: Seq  # the last executed batch at the latest poll
+    prepared: Seq  # the last prepared batch when the watch came
 
 
 class Watches:
@@ -68,25 +69,25 @@ class Watches:
         first = next(iter(self.waiting.values()), None)
         return first is not None and first.asked_at != executed
 
-    def take(self, connection: Connection, watch: Watch, executed: Seq) -> None:
-        """Answer the watch now, or keep the watch waiting."""
+    def take(self, connection: Connection, watch: Watch, executed: Seq, prepared: Seq) -> None:
+        """Answer the watch now, or keep the watch waiting; `prepared` is the replica's last prepared batch."""
         self._forget(connection, watch.watch)
-        answer, later = self._ask(connection, watch)
+        answer, later = self._poll(connection, watch, may_deny=executed >= prepared)
         if later is None or watch.wait_ms == 0:
             self._answer(connection, watch.nonce, executed, answer)
         elif not connection.is_open:
             return
         elif self._make_capacity(connection, executed):
-            self._keep(connection, replace(watch, operation=later), executed)
+            self._keep(connection, replace(watch, operation=later), executed, prepared)
         else:
             self.refused += 1
             self._answer(connection, watch.nonce, executed, _TOO_MANY)
 
-    def hold(self, connection: Connection, watch: Watch) -> None:
+    def hold(self, connection: Connection, watch: Watch, prepared: Seq) -> None:
         """Keep the watch waiting until the state is readable again, as after a start."""
         self._forget(connection, watch.watch)
         if watch.wait_ms and connection.is_open and self._may_wait(connection) and len(self.waiting) < WATCHES_MAX:
-            self._keep(connection, watch, _NEVER)
+            self._keep(connection, watch, _NEVER, prepared)
             self.waiting.move_to_end((connection, watch.watch), last=False)
 
     def serve(self, executed: Seq) -> None:
@@ -124,11 +125,16 @@ class Watches:
         if self._sweep is not None:
             self._sweep.cancel()
 
-    def _keep(self, connection: Connection, watch: Watch, asked_at: Seq) -> None:
+    def _poll(self, connection: Connection, watch: Watch, *, may_deny: bool) -> Poll:
+        """A denial waits for the prepared batches: a call that gave the client the right may have returned already."""
+        poll = self._ask(connection, watch)
+        return Poll(poll.answer, watch.operation) if not may_deny and has_code(poll.answer, DENIED) else poll
+
+    def _keep(self, connection: Connection, watch: Watch, asked_at: Seq, prepared: Seq) -> None:
         """Let the watch wait; `serve` will poll the watch's operation."""
         wait_s = min(watch.wait_ms / 1000, WAIT_MAX_S)
         deadline = asyncio.get_running_loop().time() + wait_s
-        self.waiting[connection, watch.watch] = _Waiting(watch, deadline, asked_at)
+        self.waiting[connection, watch.watch] = _Waiting(watch, deadline, asked_at, prepared)
         self._of_connection.setdefault(connection, set()).add(watch.watch)
         self._of_tenant.setdefault(tenant_at(connection), Counter())[name_at(connection)] += 1
         self._arm()
@@ -137,7 +143,7 @@ class Watches:
         connection, watch = key
         waiting = self.waiting[key]
         cpu_ns = time.thread_time_ns()
-        answer, later = self._ask(connection, waiting.watch)
+        answer, later = self._poll(connection, waiting.watch, may_deny=executed >= waiting.prepared)
         took_ns = time.thread_time_ns() - cpu_ns
         self._shares.charge(tenant_at(connection), took_ns, now_ns=time.monotonic_ns(), asked=False)
         if later is None or is_last:

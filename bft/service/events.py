@@ -1,13 +1,16 @@
 """The events that a service emits: their limits, and the encoding of a subscriber's question and of the answer."""
 
 import struct
-from typing import Final, NamedTuple, Protocol
+from typing import Annotated, Final, NamedTuple, Protocol
+
+from msgspec import Meta
 
 from bft.errors import ApplicationError
 from bft.messagepack import pack, typed_reader
 
 TOPIC_BYTES_MAX: Final = 256
 DATA_BYTES_MAX: Final = 64 << 10
+PAGE_EVENTS_MAX: Final = 512  # otherwise a liar's answer could take ten times its length in a client's memory
 _REVISIONS: Final = struct.Struct(">QQ")
 
 
@@ -59,7 +62,7 @@ class Subscription(NamedTuple):
 class EventPage(NamedTuple):
     """All events that a `Subscription` asks for, up to revision `next` but not including that revision."""
 
-    events: tuple[ServiceEvent, ...]
+    events: Annotated[tuple[ServiceEvent, ...], Meta(max_length=PAGE_EVENTS_MAX)]
     next: int
 
 

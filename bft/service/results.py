@@ -58,6 +58,11 @@ def decode_result(encoded: bytes) -> Ok | Error:
     raise ValueError("not an encoded result")
 
 
+def has_code(encoded: bytes, code: str) -> bool:
+    """Return whether the encoded result is a refusal with this code."""
+    return encoded[:1] == _ERROR and _unpacked(encoded[1:])[0] == code
+
+
 def abridge(encoded: bytes) -> bytes:
     """Return a short result as it is, and the digest of a large result."""
     return encoded if len(encoded) <= SHORT_RESULT_BYTES_MAX else _DIGEST + sha256(encoded).digest()

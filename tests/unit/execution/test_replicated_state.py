@@ -240,6 +240,13 @@ def test_a_panic_in_any_method_of_a_service_stays_there(method):
     CALLS[method](with_method(method, raising(Panic())))
 
 
+def test_a_due_time_that_is_no_number_is_a_bug_of_the_service_and_stops_no_replica():
+    state, bugs = with_method("due_ns", lambda _: b"soon"), list[BaseException]()
+    state.on_bug = bugs.append
+    write(state)
+    assert (state.due_ns, type(bugs[0])) == (None, TypeError)
+
+
 @pytest.mark.parametrize("method", CALLS)
 def test_damage_passes_through_any_method_of_a_service(method):
     with pytest.raises(StateDamage):

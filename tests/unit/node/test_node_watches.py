@@ -12,8 +12,8 @@ from bft.node import watches as module
 from bft.node.watches import Watches
 from bft.protocol.parameters import Parameters
 from bft.scheduling.fair_share import FairShare
-from bft.service import Poll
-from bft.service.results import Error, decode_result
+from bft.service import DENIED, Poll
+from bft.service.results import Error, decode_result, encode_error
 
 
 def connection(client: str = "c") -> Any:
@@ -47,7 +47,7 @@ class World:
         return Poll(b"\0" + operation, None if operation in self.news else operation)
 
     def take(self, to: Any, watch: int, *, nonce: int = 0, wait_ms: int = 9000, operation: bytes = b"x") -> None:
-        self.watches.take(to, Watch(watch, nonce, wait_ms, operation), 1)
+        self.watches.take(to, Watch(watch, nonce, wait_ms, operation), 1, 1)
 
     def nonces(self) -> list[int]:
         return [answer.nonce for _, answer in self.sent]
@@ -76,6 +76,18 @@ async def test_news_answer_at_once_and_others_when_there_are_some(world):
     assert len(world.watches) == 0
 
 
+async def test_a_denial_waits_until_the_batches_that_were_prepared_are_executed(world):
+    denial = encode_error(DENIED, "not yet")
+    watches = Watches(world, lambda *_: Poll(denial), world.woken.set, world.shares)
+    watches.take(connection(), Watch(1, 1, 9000, b"x"), 1, 1)
+    watches.take(connection(), Watch(1, 2, 9000, b"x"), 1, 3)
+    watches.serve(2)
+    assert world.nonces() == [1]
+    watches.serve(3)
+    watches.close()
+    assert [(answer.seq, answer.result) for _, answer in world.sent] == [(1, denial), (3, denial)]
+
+
 async def test_the_next_watch_of_a_number_takes_the_place_of_the_earlier_and_without_patience_ends_it(world):
     a = connection()
     world.take(a, 1, nonce=1)
@@ -88,7 +100,7 @@ async def test_the_next_watch_of_a_number_takes_the_place_of_the_earlier_and_wit
 async def test_a_watch_on_an_unreadable_state_is_answered_once_the_state_is_readable(world):
     a, early = connection(), Watch(2, 2, 9000, b"early")
     world.take(a, 1, nonce=1, operation=b"waits")
-    world.watches.hold(a, early)
+    world.watches.hold(a, early, 1)
     assert world.asked == [b"waits"]
     world.news = {b"early"}
     assert world.watches.is_behind(1)  # though nothing was executed since the other was asked
@@ -99,10 +111,10 @@ async def test_a_watch_on_an_unreadable_state_is_answered_once_the_state_is_read
 async def test_a_watch_on_an_unreadable_state_counts_towards_the_limit_until_ended(world, monkeypatch):
     monkeypatch.setattr(module, "WATCHES_PER_CONNECTION_MAX", 1)
     a = connection()
-    world.watches.hold(a, Watch(1, 1, 9000, b"x"))
-    world.watches.hold(a, Watch(2, 2, 9000, b"x"))
+    world.watches.hold(a, Watch(1, 1, 9000, b"x"), 1)
+    world.watches.hold(a, Watch(2, 2, 9000, b"x"), 1)
     assert len(world.watches) == 1
-    world.watches.hold(a, Watch(1, 0, 0, b"x"))
+    world.watches.hold(a, Watch(1, 0, 0, b"x"), 1)
     assert len(world.watches) == 0
     assert world.sent == []  # a replica with an unreadable state sends nothing
 
@@ -111,13 +123,13 @@ async def test_while_the_state_may_not_be_read_no_watch_gives_its_place_to_anoth
     monkeypatch.setattr(module, "WATCHES_MAX", 3)
     greedy = connection("greedy")
     for number in range(3):
-        world.watches.hold(greedy, Watch(number, number, 9000, b"x"))
-    world.watches.hold(connection("modest"), Watch(1, 9, 9000, b"x"))
+        world.watches.hold(greedy, Watch(number, number, 9000, b"x"), 1)
+    world.watches.hold(connection("modest"), Watch(1, 9, 9000, b"x"), 1)
     assert (world.sent, len(world.watches)) == ([], 3)
 
 
 async def test_a_cluster_that_begins_with_a_state_tells_of_it_before_anything_is_executed(world):
-    world.watches.hold(connection(), Watch(1, 1, 9000, b"restored"))
+    world.watches.hold(connection(), Watch(1, 1, 9000, b"restored"), 1)
     world.news = {b"restored"}
     assert world.watches.is_behind(0)
     world.watches.serve(0)

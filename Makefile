@@ -24,8 +24,9 @@ PY := $(BIN)/python
 PIP := $(PY) -m pip --quiet --disable-pip-version-check --no-input
 READY := .venv/.ready
 LOCK := deploy/requirements-dev.lock
+DOCS_BIN := .venv-docs/bin
 
-.PHONY: help setup demo test test-install test-pythons check format golden sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec bench lock clean
+.PHONY: help setup demo docs test test-install test-pythons check format golden sim crash soak kubernetes attacks mutants mutants-sim track-record twins spec bench lock clean
 
 help: ## Show this list
 	@echo 'make TARGET, where TARGET is one of'
@@ -39,7 +40,12 @@ demo: $(READY) ## Four replica processes survive an equivocating primary (under 
 test: $(READY) ## Run the tests, without clusters of processes and long campaigns; ARGS=tests/unit for a part, ARGS='-m "not slow"' as CI does
 	@$(PY) -m pytest -q -n auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder $(or $(ARGS),-m "not slow and not e2e and not campaign")
 
-test-install: $(READY) ## Install the wheel into a fresh environment, and run the README's first commands there
+docs: .venv-docs/.deps ## Build the manual into a site with search, in build/docs
+	@rm -rf build/docs
+	@PYTHONPATH=.:crypto:bench $(DOCS_BIN)/python -m sphinx --quiet --fail-on-warning docs build/docs
+	@echo 'docs: open build/docs/index.html'
+
+test-install: $(READY) ## Install the wheel into a fresh environment, and run the first commands of docs/start.md there
 	@$(PY) -m pytest -q tests/e2e/test_install.py
 
 test-pythons: $(OTHER)/.deps ## Execute the recorded history under OTHER_PYTHON=3.14: every result and root must be the same (needs micromamba)
@@ -94,13 +100,13 @@ bench: $(READY) ## Measure this machine beside etcd, as one table in Markdown (<
 	@$(BIN)/bft bench suite $(ARGS)
 
 lock: $(READY) ## Pin the newest allowed dependencies again, with hashes (needs pip-tools)
-	@for extra in "-dev --extra=dev --extra=bench --extra=etcd --extra=http --extra=tracing" " --constraint=$(LOCK)"; do \
+	@for extra in "-dev --extra=dev --extra=bench --extra=etcd --extra=http --extra=tracing" " --constraint=$(LOCK)" "-docs --extra=docs --constraint=$(LOCK)"; do \
 	  CUSTOM_COMPILE_COMMAND='make lock' pip-compile --quiet --upgrade --strip-extras --generate-hashes --allow-unsafe \
 	    --build-deps-for=editable --no-emit-index-url --no-emit-trusted-host --no-emit-find-links \
 	    $${extra#* } --output-file=deploy/requirements$${extra%% *}.lock pyproject.toml; done
 
 clean: ## Remove .venv, caches and build products
-	@rm -rf .venv .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis build dist
+	@rm -rf .venv .venv-docs .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis build dist
 	@find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 %/bin/kube-apiserver:
@@ -118,10 +124,10 @@ $(OTHER)/.deps: deploy/requirements.lock | $(OTHER)/bin/python
 	@touch $@
 
 # Made once: another Python on top of an existing .venv would break it.  `make clean` lets you choose again.
-$(BIN)/pip:
+$(BIN)/pip $(DOCS_BIN)/pip:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2> /dev/null || \
 	  { echo 'Python 3.11 or newer is needed: install it, or name it with make PYTHON=/path/to/python3.11' >&2; exit 1; }
-	@$(PYTHON) -m venv .venv
+	@$(PYTHON) -m venv $(@:/bin/pip=)
 
 .venv/.deps: $(LOCK) | $(BIN)/pip
 	@echo 'setting up .venv (once, about a minute)'
@@ -130,4 +136,9 @@ $(BIN)/pip:
 
 $(READY): .venv/.deps pyproject.toml
 	@$(PIP) install --no-deps --no-build-isolation --editable .
+	@touch $@
+
+# An environment of its own, so that no other target waits for Sphinx.
+.venv-docs/.deps: deploy/requirements-docs.lock | $(DOCS_BIN)/pip
+	@$(DOCS_BIN)/python -m pip --quiet --disable-pip-version-check --no-input install --no-compile --require-hashes --requirement $<
 	@touch $@

@@ -1,11 +1,13 @@
 """A PBFT replicated state machine service, with an SDK.
 
-async with bft.connect("demo") as client:
-        await client.put(b"greeting", b"hello")
+`connect` gives a `Client`::
 
-`bft.client.__all__` is the only list of the names that `bft` offers.  Importing `bft` is light: the client is imported
-when a public name is first used.  `__init__.pyi` has the types.
+    async with bft.connect("demo") as client:
+        await client.put(b"greeting", b"hello")
 """
+
+# `bft.client.__all__` is the only list of the names that `bft` offers.  Importing `bft` is light: the client is
+# imported when a public name is first used.  `__init__.pyi` has the types.
 
 from importlib import import_module
 from typing import Final

@@ -50,7 +50,7 @@ def rejection_reason(error: Exception) -> str:
 class BftError(Exception):
     """Base of everything that the SDK and the command line raise on purpose; the text is one line for a person."""
 
-    exit_code: ExitCode = ExitCode.FAILED
+    exit_code: ExitCode = ExitCode.FAILED  #: of the `bft` command
 
     @classmethod
     def of_file(cls, path: object, error: OSError) -> Self:
@@ -204,7 +204,7 @@ class SessionLost(BftError):
     The client opens a new session automatically; only the caller can decide whether to submit the operations again.
     """
 
-    ambiguous = True  # as a Timeout's
+    ambiguous = True  #: the operations in flight may have executed
 
 
 class VerificationFailed(BftError):

@@ -1,6 +1,8 @@
 """The SDK for code without an event loop: `bft.sync.connect`, the blocking form of `bft.connect`.
 
-with bft.sync.connect("demo") as client:
+Example::
+
+    with bft.sync.connect("demo") as client:
         client.put(b"greeting", b"hello")
 
 Each client runs on a dedicated thread.  Many threads may use a client at once.
@@ -61,7 +63,7 @@ def _blocking(
 
 
 class SyncClient:
-    """Every method calls the `Client` method of the same name and waits for the result."""
+    """Has every method of `bft.Client` under the same name; each call waits for the result."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -122,13 +124,13 @@ class SyncClient:
         return self._run(self._status())
 
     def lease(self, ttl: float = 10) -> AbstractContextManager[Lease]:
-        """As `Client.lease`. The block is not cancelled: call ``check`` before each step that needs the lease."""
+        """As `bft.Client.lease`. The block is not cancelled: call ``check`` before each step that needs the lease."""
         return self._entered(self._client.lease(ttl))
 
     def lock(
         self, name: bytes, *, value: bytes = b"", ttl: float = 10, wait: float | None = None
     ) -> AbstractContextManager[Lock]:
-        """As `Client.lock`. The block is not cancelled: call ``check`` before each step that needs the lock."""
+        """As `bft.Client.lock`. The block is not cancelled: call ``check`` before each step that needs the lock."""
         return self._entered(self._client.lock(name, value=value, ttl=ttl, wait=wait))
 
     def scan(
@@ -141,6 +143,7 @@ class SyncClient:
         revision: int = 0,
         timeout: float | None = None,
     ) -> Iterator[tuple[bytes, Entry]]:
+        """As `bft.Client.scan`; a step may wait for the next page."""
         return self._iterate(
             self._client.scan(start, end, prefix=prefix, limit=limit, revision=revision, timeout=timeout)
         )
@@ -156,13 +159,13 @@ class SyncClient:
         previous: bool = False,
         progress: bool = False,
     ) -> Iterator[Change]:
-        """As `Client.watch`; each step waits for the next change."""
+        """As `bft.Client.watch`; each step waits for the next change."""
         return self._iterate(
             self._client.watch(prefix, key=key, start=start, end=end, since=since, previous=previous, progress=progress)
         )
 
     def subscribe(self, topic_prefix: bytes = b"", *, since: int | None = None) -> Iterator[ServiceEvent]:
-        """As `Client.subscribe`; each step waits for the next event."""
+        """As `bft.Client.subscribe`; each step waits for the next event."""
         return self._iterate(self._client.subscribe(topic_prefix, since=since))
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:

@@ -52,7 +52,7 @@ _OPTIONS: Final = (
         type=click.IntRange(4, 16),
         default=4,
         show_default=True,
-        help="How many, all on this machine.",
+        help="Number of replicas, all on this machine.",
     ),
     click.option("--cluster", metavar="DIR", type=PATH, help="Measure a cluster that runs already, on any machines."),
     click.option("--clients", type=click.IntRange(1, 12), default=4, show_default=True, help="How many sessions."),

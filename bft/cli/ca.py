@@ -44,7 +44,7 @@ def show(directory: Path, as_json: bool) -> None:
 )
 @cluster_directory
 @click.argument("name")
-@click.option("--admin", is_flag=True, help="The client may also see the status, and carry proposals.")
+@click.option("--admin", is_flag=True, help="The client may also see the status, and send proposals and approvals.")
 @click.option("--days", type=click.IntRange(1, 3650), default=825, show_default=True, help="Days of validity.")
 @click.option("--out", type=PATH, help="Directory to make. Default: DIR/clients/NAME.")
 @click.option("--public-key", metavar="PEM", type=PATH, help="Certify an existing key; writes only DIR/NAME.crt.")

@@ -360,10 +360,16 @@ def dashboard(directory: Path, listen: str, port: int | None, identity: str | No
     )
 )
 @cluster_directory
-@click.option("--replicas", "-n", type=REPLICAS, help="Add or remove replicas until the cluster has so many.")
+@click.option("--replicas", "-n", type=REPLICAS, help="Add or remove replicas until the cluster has this number.")
 @click.option("--replace", "replaced", metavar="ID", type=click.IntRange(0), help="Replace this replica by a new one.")
 @click.option("--move", "moved", metavar="ID", type=click.IntRange(0), help="Give this replica another address.")
-@click.option("--remove", "removed", metavar="ID", type=click.IntRange(0), help="The last replica gets this one's id.")
+@click.option(
+    "--remove",
+    "removed",
+    metavar="ID",
+    type=click.IntRange(0),
+    help="Remove this replica; the last replica gets its id.",
+)
 @click.option("--cancel", is_flag=True, help="Give up the new replica that an interrupted command waited for.")
 @click.option("--host", "hosts", multiple=True, help="Host of each new replica. Default: your first replica's.")
 @click.option("--base-port", "-p", type=click.IntRange(1, 65_000), help="First port of the new replicas.")

@@ -343,7 +343,7 @@ def compact(revision: int, *, as_json: bool, **where: Any) -> None:
 )
 @operation_options
 def status(*, as_json: bool, **where: Any) -> None:
-    """Print the store's revision, the oldest revision that the history has whole, the keys and their size, and alarms.
+    """Print the store's revision, the oldest revision with a complete history, the keys and their size, and alarms.
 
     The size is in bytes as the store's limit counts them. While an alarm is set, the store refuses puts and new leases.
     """

@@ -129,7 +129,7 @@ def admit(card: Path, **options: Any) -> None:
 @anyway_option
 @proposal_options
 def remove(**options: Any) -> None:
-    """Propose that MEMBER leaves, with its replicas and clients. The member's keys in the store stay."""
+    """Propose that MEMBER leaves, with its replicas and clients. The member's data stays in the store."""
     _propose(**options)
 
 

@@ -44,7 +44,9 @@ def connect(
 ) -> "Client":
     """A client of the cluster at ``path`` (a cluster directory or a cluster.toml), to be opened with ``async with``.
 
-    async with bft.connect("demo") as client:
+    Example::
+
+        async with bft.connect("demo") as client:
             await client.put(b"greeting", b"hello")
 
     ``identity`` is a name in the cluster's ``clients`` directory, or a directory with client.crt and client.key.
@@ -119,7 +121,7 @@ class Client(KeyValueClient):
     # --- calls
 
     async def call(self, operation: bytes, *, timeout: float | None = None) -> Result:
-        """Submit one operation of the cluster's service; return the result that f+1 replicas agree on.
+        """Submit one operation of the cluster's service; return the result that at least f+1 replicas agree on.
 
         >>> from bft import kv
         >>> result = await client.call(kv.encode_put(b"greeting", b"hello"))

@@ -32,7 +32,7 @@ class ProvenEntry(NamedTuple):
     entry: Entry | None
     seq: int
     age_s: float
-    proof: StateProof  # `proof.save(path)` for `bft receipt verify`
+    proof: StateProof  #: `proof.save(path)` for `bft receipt verify`
 
 
 def entry_of(stored: ProvenState) -> Entry | None:

@@ -12,15 +12,15 @@ WATCHES_PER_CONNECTION_MAX: Final = 128  # a replica holds no more
 class ClientSettings:
     """Limits and timeouts of a client; times in seconds. Raises ValueError for values that cannot work."""
 
-    timeout_s: float = 30.0  # for opening the client, and the default for calls
-    calls_max: int = 8_192  # calls in flight; further calls wait
-    bundles_max: int = 4  # requests in flight; further calls gather for the next request
-    bundle_operations_max: int = 256
-    bundle_bytes_max: int = 256 << 10
+    timeout_s: float = 30.0  #: for opening the client, and the default for calls
+    calls_max: int = 8_192  #: calls in flight; further calls wait
+    bundles_max: int = 4  #: requests in flight; further calls gather for the next request
+    bundle_operations_max: int = 256  #: operations that share one signed request
+    bundle_bytes_max: int = 256 << 10  #: bytes of the operations that share one signed request
     retry: RetryPolicy = field(default_factory=RetryPolicy)
-    receipts: bool = False  # results carry receipts, for which each call waits one message delay longer
-    tracing: bool = True  # spans of the calls, if OpenTelemetry's API is installed
-    watches_max: int = WATCHES_PER_CONNECTION_MAX  # watches open at the same time
+    receipts: bool = False  #: results carry receipts, for which each call waits one message delay longer
+    tracing: bool = True  #: spans of the calls, if OpenTelemetry's API is installed
+    watches_max: int = WATCHES_PER_CONNECTION_MAX  #: watches open at the same time
 
     def __post_init__(self) -> None:
         if not self.timeout_s > 0:

@@ -17,15 +17,15 @@ from bft.protocol.messages import ReplicaId
 
 ANSWER_S: Final = 1.0  # after that the next replica is asked; likewise for a connection that does not come up
 
-ProofCheck = Callable[[ProvenState], object]  # raises VerificationFailed if a true proof lacks what the caller needs
+ProofCheck = Callable[[ProvenState], object]  #: raises VerificationFailed if a true proof lacks what the caller needs
 
 
 class Stored(NamedTuple):
     """A verified proof of the value stored under a key at a stable checkpoint."""
 
     proven: ProvenState
-    proof: StateProof  # for third parties
-    age_s: float  # of the checkpoint, by this machine's clock
+    proof: StateProof  #: for third parties
+    age_s: float  #: of the checkpoint, by this machine's clock
 
 
 class StaleReader:

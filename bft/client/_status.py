@@ -10,7 +10,7 @@ class ReplicaStatus:
     id: int
     address: str
     connected: bool
-    last_error: str  # why the replica is not connected; empty while connected
+    last_error: str  #: why the replica is not connected; empty while connected
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,13 +18,13 @@ class ClientStatus:
     """The state of a client, and the client's knowledge of the cluster."""
 
     cluster: str
-    client: str  # name in the client's certificate
-    session: int | None  # None: no session is open
-    view: int  # the highest that f+1 replicas report
+    client: str  #: name in the client's certificate
+    session: int | None  #: None: no session is open
+    view: int  #: the highest that f+1 replicas report
     primary: int
-    queued: int  # calls that wait to be sent
-    in_flight: int  # requests sent and not yet answered
-    round_trip_s: float | None  # smoothed
-    fast_reads: int  # reads that were served without ordering
-    fast_read_fallbacks: int  # reads that were ordered instead, because the replicas did not agree in time
+    queued: int  #: calls that wait to be sent
+    in_flight: int  #: requests sent and not yet answered
+    round_trip_s: float | None  #: smoothed
+    fast_reads: int  #: reads that were served without ordering
+    fast_read_fallbacks: int  #: reads that were ordered instead, because the replicas did not agree in time
     replicas: tuple[ReplicaStatus, ...]

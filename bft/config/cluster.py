@@ -92,17 +92,17 @@ class ClusterConfig:
     """The configuration that all replicas and clients of a cluster share."""
 
     cluster: str
-    epoch: int  # 0 in cluster.toml; each change of members begins the next epoch (`bft.proofs.epochs`)
-    service: str  # "package.module:Class"
-    members: tuple[Member, ...]  # by name
-    replicas: tuple[ReplicaEntry, ...]  # by id: 0, 1, 2, ...
+    epoch: int  #: 0 in cluster.toml; each change of members begins the next epoch (`bft.proofs.epochs`)
+    service: str  #: "package.module:Class"
+    members: tuple[Member, ...]  #: by name
+    replicas: tuple[ReplicaEntry, ...]  #: by id: 0, 1, 2, ...
     parameters: Parameters
     service_options: Mapping[str, Option] = field(default_factory=dict, hash=False)
-    threshold: int = 1  # so many members approve an admin command
-    versions: Versions = FIRST  # of execution, that the cluster begins with
-    policy: Policy = field(default_factory=Policy)  # that the cluster begins with, unless restored
-    genesis_root: bytes | None = None  # of the restored state that the cluster begins with; None: of nothing
-    fingerprint: str = field(default="", compare=False)  # of the bytes of cluster.toml, as `sha256sum` begins
+    threshold: int = 1  #: so many members approve an admin command
+    versions: Versions = FIRST  #: of execution, that the cluster begins with
+    policy: Policy = field(default_factory=Policy)  #: that the cluster begins with, unless restored
+    genesis_root: bytes | None = None  #: of the restored state that the cluster begins with; None: of nothing
+    fingerprint: str = field(default="", compare=False)  #: of the bytes of cluster.toml, as `sha256sum` begins
 
     @property
     def domain(self) -> Domain:

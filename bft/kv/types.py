@@ -103,7 +103,7 @@ class EventKind(IntEnum):
 
     PUT = 0
     DELETE = 1
-    EXPIRE = 2  # the key's ttl or lease ended
+    EXPIRE = 2  #: the key's ttl or lease ended
 
 
 # --- results ----------------------------------------------------------------------------------------------------------
@@ -120,8 +120,8 @@ class Entry(_Result, frozen=True):
     mod_revision: int
     create_revision: int
     version: int
-    expires_ns: int | None = None  # time of the service's clock at which the key expires; None: never
-    lease: int = 0  # the key's lease; 0: none
+    expires_ns: int | None = None  #: time of the service's clock at which the key expires; None: never
+    lease: int = 0  #: the key's lease; 0: none
 
 
 class DeleteResult(_Result, frozen=True):
@@ -151,10 +151,10 @@ class RangeResult(_Result, frozen=True):
 
     items: tuple[tuple[bytes, Entry], ...]
     next: bytes | None
-    revision: int  # the store's, also if the range is of an older revision
+    revision: int  #: the store's, also if the range is of an older revision
     position: int
-    count: int | None = None  # of all keys of the range, whatever the limit; None: not asked for
-    uncounted: int = 0  # unless 0, `count` still lacks the count of the same range at this position
+    count: int | None = None  #: of all keys of the range, whatever the limit; None: not asked for
+    uncounted: int = 0  #: unless 0, `count` still lacks the count of the same range at this position
 
     @property
     def more(self) -> bool:
@@ -244,8 +244,8 @@ class Event(_Result, frozen=True):
     revision: int
     kind: EventKind
     key: bytes
-    entry: Entry | None  # the written entry; None except for a PUT
-    previous: Entry | None = None  # the key's previous entry, if asked for and not too large: see `encode_events`
+    entry: Entry | None  #: the written entry; None except for a PUT
+    previous: Entry | None = None  #: the key's previous entry, if asked for and not very large
 
 
 class Events(_Result, frozen=True):
@@ -258,17 +258,16 @@ class Events(_Result, frozen=True):
 class StoreStatus(_Result, frozen=True):
     """The store's revisions, size and alarms."""
 
-    revision: int  # of the last write; 1: there was none
-    oldest: int  # the first revision from which on all events of the keys in question are known and not compacted
-    compacted: int  # the revision of the last compaction that holds for this client; 0: there was none
-    expiring: int  # keys with a ttl, and leases
+    revision: int  #: of the last write; 1: there was none
+    oldest: int  #: the first revision from which on all events of the keys in question are known and not compacted
+    compacted: int  #: the revision of the last compaction that holds for this client; 0: there was none
+    expiring: int  #: keys with a ttl, and leases
     keys: int
-    size: int  # of the keys and their values, in bytes as the store's limit counts them
-    is_full: bool  # the store has refused a write, and has no more space than it had then
-    alarms: tuple[int, ...]  # the numbers of the alarms that are set; while any is, the store refuses to grow
-    readable: (
-        tuple[bytes, bytes | None] | None
-    )  # the longest range around the keys in question that the client may read
+    size: int  #: of the keys and their values, in bytes as the store's limit counts them
+    is_full: bool  #: the store has refused a write, and has no more space than it had then
+    alarms: tuple[int, ...]  #: the numbers of the alarms that are set; while any is, the store refuses to grow
+    #: The longest range around the keys in question that the client may read.
+    readable: tuple[bytes, bytes | None] | None
 
 
 # --- the parts of a transaction ---------------------------------------------------------------------------------------
@@ -292,34 +291,41 @@ class Compare:
     target: Target
     relation: Relation
     operand: bytes | int | None
-    end: bytes | None = b""  # see `up_to`; empty: the condition is about the single key
+    end: bytes | None = b""  #: see `up_to`; empty: the condition is about the single key
 
     @classmethod
     def exists(cls, key: bytes) -> Self:
+        """The key exists."""
         return cls(key, Target.VERSION, Relation.GREATER, 0)
 
     @classmethod
     def absent(cls, key: bytes) -> Self:
+        """The key does not exist."""
         return cls(key, Target.VERSION, Relation.EQUAL, 0)
 
     @classmethod
     def value(cls, key: bytes, relation: str, operand: bytes | None) -> Self:
+        """The key's value has this relation to `operand`."""
         return cls(key, Target.VALUE, _relation(relation), operand)
 
     @classmethod
     def version(cls, key: bytes, relation: str, operand: int) -> Self:
+        """The number of writes since the key was created has this relation to `operand`."""
         return cls(key, Target.VERSION, _relation(relation), operand)
 
     @classmethod
     def create_revision(cls, key: bytes, relation: str, operand: int) -> Self:
+        """The revision that created the key has this relation to `operand`."""
         return cls(key, Target.CREATE_REVISION, _relation(relation), operand)
 
     @classmethod
     def mod_revision(cls, key: bytes, relation: str, operand: int) -> Self:
+        """The revision that last wrote the key has this relation to `operand`."""
         return cls(key, Target.MOD_REVISION, _relation(relation), operand)
 
     @classmethod
     def lease(cls, key: bytes, relation: str, operand: int) -> Self:
+        """The number of the key's lease has this relation to `operand`."""
         return cls(key, Target.LEASE, _relation(relation), operand)
 
     def up_to(self, end: bytes | None) -> Self:
@@ -393,7 +399,7 @@ class Range:
     revision: int = 0
     position: int = 0
     count: bool = False
-    keys_only: bool = False  # the entries have empty values
+    keys_only: bool = False  #: the entries have empty values
 
 
 @dataclass(frozen=True, slots=True)
@@ -405,4 +411,4 @@ class Txn:
     otherwise: "tuple[TxnOperation, ...] | list[TxnOperation]" = ()
 
 
-TxnOperation = Put | Get | Delete | DeleteRange | Range | Txn
+TxnOperation = Put | Get | Delete | DeleteRange | Range | Txn  #: anything that a transaction can execute

@@ -37,7 +37,7 @@ class SavedBackup(NamedTuple):
     cluster: str
     seq: int
     root: bytes
-    size: int  # of the file, in bytes
+    size: int  #: of the file, in bytes
 
 
 def take_backup(

@@ -1,12 +1,14 @@
 """A member's directory: where each file is, and which replicas are on this machine.
 
-DIR/cluster.toml              public; the same bytes everywhere
-DIR/cluster.epochs            public; the epoch-change proofs that this machine has seen
-DIR/NAME.card, ca.crt         public; the card that the member began with, and the member's CA for etcd's clients
-DIR/administrator.key         signs the member's cards, proposals and approvals; stays on this machine
-DIR/ca/                       the member's CA with its key; stays on this machine
-DIR/clients/NAME/             client.crt, client.key of one client
-DIR/replica-N/                everything that one replica needs, and nothing more
+The files are::
+
+    DIR/cluster.toml              public; the same bytes everywhere
+    DIR/cluster.epochs            public; the epoch-change proofs that this machine has seen
+    DIR/NAME.card, ca.crt         public; the card that the member began with, and the member's CA for etcd's clients
+    DIR/administrator.key         signs the member's cards, proposals and approvals; stays on this machine
+    DIR/ca/                       the member's CA with its key; stays on this machine
+    DIR/clients/NAME/             client.crt, client.key of one client
+    DIR/replica-N/                everything that one replica needs, and nothing more
 """
 
 from contextlib import suppress
@@ -62,8 +64,8 @@ class ClusterDirectory:
     """A member's directory, with the cluster's configuration."""
 
     directory: Path
-    config: ClusterConfig  # of the current epoch, as far as the local files show
-    administrator: Path | None = None  # the identity that asks remote replicas; None: the first administrator's here
+    config: ClusterConfig  #: of the current epoch, as far as the local files show
+    administrator: Path | None = None  #: the identity that asks remote replicas; None: the first administrator's here
 
     @classmethod
     def open(cls, directory: Path) -> "ClusterDirectory":

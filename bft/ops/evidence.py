@@ -31,7 +31,7 @@ class VerifiedEvidence(NamedTuple):
     evidence: Evidence
     provenance: Provenance
     held_by: list[int]
-    recorded_at: int | None = None  # the batch that put the replica's guilt on record
+    recorded_at: int | None = None  #: the batch that put the replica's guilt on record
 
     def save(self, directory: Path) -> Path:
         """Write the evidence to a file in `directory`, and return the file."""

@@ -59,12 +59,12 @@ class Genesis:
 class Terms:
     """Everything that the founders agree on, beside their cards."""
 
-    name: str | None = None  # None: the directory's for one member, "consortium" for several
+    name: str | None = None  #: None: the directory's for one member, "consortium" for several
     service: str = KEY_VALUE
-    threshold: int | None = None  # None: more than half of the members
-    policy: Policy | None = None  # None: see `default_policy`
-    genesis: Genesis | None = None  # has a policy of its own
-    anyway: bool = False  # found the cluster despite `risks`
+    threshold: int | None = None  #: None: more than half of the members
+    policy: Policy | None = None  #: None: see `default_policy`
+    genesis: Genesis | None = None  #: has a policy of its own
+    anyway: bool = False  #: found the cluster despite `risks`
 
 
 def create_cluster(directory: Path, plan: MemberPlan, terms: Terms) -> ClusterConfig:

@@ -24,10 +24,10 @@ _MANY_REJECTIONS: Final = 100  # a second; every view change causes a few
 class Verdict:
     """The condition of a cluster."""
 
-    progress: bool  # the cluster can execute requests
-    tolerates: int  # how many more replicas may fail before progress stops
-    summary: str  # one line
-    findings: tuple[str, ...]  # every problem that was found
+    progress: bool  #: the cluster can execute requests
+    tolerates: int  #: how many more replicas may fail before progress stops
+    summary: str  #: one line
+    findings: tuple[str, ...]  #: every problem that was found
     overdue: Overdue | None
 
 

@@ -136,9 +136,9 @@ def _answers(address: Address, launch: launcher.Launch) -> bool:
 class Shutdown(NamedTuple):
     """The result of `shut_down`."""
 
-    stopped: dict[int, bool]  # for each replica that ran: whether SIGKILL was needed
-    still_running: list[str]  # a line for each replica that answers but was not started by `bring_up`
-    outsiders: list[str]  # the stopped replicas that are no part of the cluster, by the names of their directories
+    stopped: dict[int, bool]  #: for each replica that ran: whether SIGKILL was needed
+    still_running: list[str]  #: a line for each replica that answers but was not started by `bring_up`
+    outsiders: list[str]  #: the stopped replicas that are no part of the cluster, by the names of their directories
 
 
 def shut_down(cluster: ClusterDirectory, replica: int | None = None, *, grace_s: float = 10.0) -> Shutdown:

@@ -36,11 +36,11 @@ class MemberPlan:
     name: str = OWNER
     replicas: int = 4
     base_port: int = 7100
-    hosts: Sequence[str] = ("127.0.0.1",)  # the replicas' advertised hosts: a single host for all, or a host each
-    listen: str | None = None  # None: on the host that is advertised
+    hosts: Sequence[str] = ("127.0.0.1",)  #: the replicas' advertised hosts: a single host for all, or a host each
+    listen: str | None = None  #: None: on the host that is advertised
     listen_admin: str = "127.0.0.1"
-    protection: Protection = field(default_factory=Protection)  # of the CA's and the administrator's key
-    keep: Path | None = None  # an earlier directory of the member, whose CA, administrator's key and clients stay
+    protection: Protection = field(default_factory=Protection)  #: of the CA's and the administrator's key
+    keep: Path | None = None  #: an earlier directory of the member, whose CA, administrator's key and clients stay
 
 
 def create_member(directory: Path, plan: MemberPlan) -> tuple[Card, Path]:

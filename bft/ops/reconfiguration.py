@@ -57,9 +57,9 @@ _JOINING: Final = "joining.toml"  # the replica that this member is adding, whos
 class Site(NamedTuple):
     """The place of a new replica."""
 
-    host: str | None = None  # None: where the member's first replica is
-    base_port: int | None = None  # None: that replica's.  If taken: the next port above the other replicas
-    listen: str | None = None  # None: on the host
+    host: str | None = None  #: None: where the member's first replica is
+    base_port: int | None = None  #: None: that replica's.  If taken: the next port above the other replicas
+    listen: str | None = None  #: None: on the host
 
 
 class _Joining(NamedTuple):

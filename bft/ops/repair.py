@@ -17,7 +17,7 @@ class RepairResult(NamedTuple):
     """The findings of a repair, and the action taken."""
 
     findings: list[repair.Finding]
-    aside: Path | None  # where the old data is kept
+    aside: Path | None  #: where the old data is kept
     conclusion: str
 
 

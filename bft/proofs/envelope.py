@@ -115,7 +115,7 @@ class Provenance(NamedTuple):
 
     cluster: str
     epoch: int
-    proofs: tuple[bytes, ...] = ()  # consecutive epoch-change proofs, of which the last leads to `epoch`
+    proofs: tuple[bytes, ...] = ()  #: consecutive epoch-change proofs, of which the last leads to `epoch`
 
     @classmethod
     def decode(cls, cluster: object, epoch: object, proofs: object) -> Self:

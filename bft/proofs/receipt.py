@@ -76,20 +76,20 @@ class Verified:
     """The content of a verified receipt."""
 
     cluster: str
-    fingerprint: str  # of the cluster.toml that verified the file
+    fingerprint: str  #: of the cluster.toml that verified the file
     epoch: int
     client: ClientKey
-    name: str  # of the client, as certified when the session was opened
+    name: str  #: of the client, as certified when the session was opened
     session: SessionId
-    number: int  # of the request in the session
-    position: int  # of the operation in the request
+    number: int  #: of the request in the session
+    position: int  #: of the operation in the request
     operation: bytes
     result: Ok | Error
-    seq: Seq  # of the batch that executed the request
-    time_ns: int  # of that batch, by the primary's wall clock, ns since 1970
-    signers: tuple[ReplicaId, ...]  # ascending, at least f+1
-    members: tuple[str, ...]  # for each signer, the member that runs the replica
-    retired: tuple[ReplicaId, ...]  # the signers whose keys are known to be replaced or removed since
+    seq: Seq  #: of the batch that executed the request
+    time_ns: int  #: of that batch, by the primary's wall clock, ns since 1970
+    signers: tuple[ReplicaId, ...]  #: ascending, at least f+1
+    members: tuple[str, ...]  #: for each signer, the member that runs the replica
+    retired: tuple[ReplicaId, ...]  #: the signers whose keys are known to be replaced or removed since
 
     def __str__(self) -> str:
         said = self.result.value if isinstance(self.result, Ok) else f"error {self.result.code}"
@@ -104,14 +104,14 @@ class Receipt(ProofFile):
     """A claim that can be verified offline.  Trust no field before `verify` returns."""
 
     provenance: Provenance
-    request: bytes  # payload of the REQUEST, exactly as signed by the client
-    signature: bytes  # the client's
-    position: int  # of the operation in the request
+    request: bytes  #: payload of the REQUEST, exactly as signed by the client
+    signature: bytes  #: the client's
+    position: int  #: of the operation in the request
     name: str
     seq: Seq
     time_ns: int
-    results: tuple[bytes, ...]  # of the request's operations, as reported by the replicas
-    vouchers: tuple[Voucher, ...]  # ascending by replica
+    results: tuple[bytes, ...]  #: of the request's operations, as reported by the replicas
+    vouchers: tuple[Voucher, ...]  #: ascending by replica
 
     # --- from and to bytes
 

@@ -41,16 +41,18 @@ class ProvenState:
     """The content of a verified proof."""
 
     cluster: str
-    fingerprint: str  # of the cluster.toml that verified the file
+    fingerprint: str  #: of the cluster.toml that verified the file
     epoch: int
-    key: bytes  # the service's own key
-    value: bytes | None  # None: nothing was stored
-    seq: Seq  # the stable checkpoint
-    time_ns: int  # of the checkpoint's last batch, by the primary's wall clock, ns since 1970
-    signers: tuple[ReplicaId, ...]  # ascending, a quorum
-    members: tuple[str, ...]  # for each signer, the member that runs the replica
-    retired: tuple[ReplicaId, ...]  # the signers whose keys are known to be replaced or removed since
-    referred: tuple[bytes, bytes] | None = None  # key and value of the record that the replica says the value refers to
+    key: bytes  #: the service's own key
+    value: bytes | None  #: None: nothing was stored
+    seq: Seq  #: the stable checkpoint
+    time_ns: int  #: of the checkpoint's last batch, by the primary's wall clock, ns since 1970
+    signers: tuple[ReplicaId, ...]  #: ascending, a quorum
+    members: tuple[str, ...]  #: for each signer, the member that runs the replica
+    retired: tuple[ReplicaId, ...]  #: the signers whose keys are known to be replaced or removed since
+    referred: tuple[bytes, bytes] | None = (
+        None  #: key and value of the record that the replica says the value refers to
+    )
 
     def __str__(self) -> str:
         held = "nothing" if self.value is None else repr(self.value)
@@ -65,9 +67,9 @@ class StateProof(ProofFile):
     provenance: Provenance
     key: bytes
     checkpoints: SignedCheckpoints
-    nodes: tuple[bytes, ...]  # prove the key's value, or its absence
-    clock: tuple[bytes, ...]  # prove the agreed time
-    referred_key: bytes = b""  # empty: the value refers to no other record
+    nodes: tuple[bytes, ...]  #: prove the key's value, or its absence
+    clock: tuple[bytes, ...]  #: prove the agreed time
+    referred_key: bytes = b""  #: empty: the value refers to no other record
     referred_nodes: tuple[bytes, ...] = ()
 
     @classmethod

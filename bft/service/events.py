@@ -17,7 +17,7 @@ _REVISIONS: Final = struct.Struct(">QQ")
 class ServiceEvent(NamedTuple):
     """An event that a service emitted.  To resume after the event, subscribe since ``revision + 1``."""
 
-    revision: int  # of this event alone
+    revision: int  #: of this event alone
     topic: bytes
     data: bytes
 

@@ -7,11 +7,11 @@ from typing import Final, Literal, TypeAlias
 
 from bft.errors import ApplicationError
 
-ROOT: Final = "root"  # the role that may do everything, and alone may change rights
-DENIED: Final = "permission_denied"
+ROOT: Final = "root"  #: the built-in role that has every right and every other role
+DENIED: Final = "permission_denied"  #: the code of the error with which a missing right is refused
 _SHOWN_BYTES_MAX: Final = 64
 
-Access: TypeAlias = Literal["read", "write"]
+Access: TypeAlias = Literal["read", "write"]  #: the kinds of access to a key
 Range: TypeAlias = tuple[bytes, bytes | None]  # start <= key < end; None: to the last key
 ACCESSES: Final[dict[str, tuple[Access, ...]]] = {
     "read": ("read",),

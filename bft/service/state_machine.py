@@ -16,7 +16,7 @@ from bft.service.grants import Grants
 from bft_crypto.names import tenant_of
 
 NO_QUERIES: Final = "no_queries"
-OPERATION_WORK_MAX: Final = 32 << 20  # of one operation or query; see `ReadStore`
+OPERATION_WORK_MAX: Final = 32 << 20  #: the most work of one operation or query; see `ReadStore`
 STORE_BYTES_MAX: Final = 2 << 30  # of a service's data, unless cluster.toml or an administrator says otherwise
 
 
@@ -80,18 +80,18 @@ class ReadContext(Struct, frozen=True, kw_only=True):
     """Everything that a query may depend on: the client, and store, seq and time after the last ordered operation."""
 
     store: ReadStore
-    # The agreed clock, a service's only clock: increases with every batch, and advances as time passes at correct
-    # replicas.  The clock measures durations and is no calendar, because outages of the cluster do not count.
+    #: The agreed clock, a service's only clock: increases with every batch, and advances as time passes at correct
+    #: replicas.  The clock measures durations and is no calendar, because outages of the cluster do not count.
     time_ns: int
-    seq: int  # of the batch, so shared by several operations; a restored cluster counts anew
-    # In a cluster that was restored from a backup: revisions that the old cluster may have given out after the
-    # backup.  A client may remember such a revision, which never existed in the restored cluster.
+    seq: int  #: of the batch, so shared by several operations; a restored cluster counts anew
+    #: In a cluster that was restored from a backup: revisions that the old cluster may have given out after the
+    #: backup.  A client may remember such a revision, which never existed in the restored cluster.
     lost_revisions: range
-    client: bytes  # raw 32-byte Ed25519 public key
-    client_name: str  # as the client's certificate says
-    grants: Grants | None  # on keys; None while access control is disabled, when every client may use every key
-    is_full: bool  # the store has refused a write with `no_space`, and has no more space than it had then
-    version: int  # of the service's rules, in force at every replica: see `StateMachine.version`
+    client: bytes  #: raw 32-byte Ed25519 public key
+    client_name: str  #: as the client's certificate says
+    grants: Grants | None  #: on keys; None while access control is disabled, when every client may use every key
+    is_full: bool  #: the store has refused a write with `no_space`, and has no more space than it had then
+    version: int  #: of the service's rules, in force at every replica: see `StateMachine.version`
 
     @property
     def tenant(self) -> str:
@@ -116,9 +116,9 @@ class Context(ReadContext, frozen=True, kw_only=True):
     """Everything that an ordered operation may depend on besides the operation's bytes.  Valid during `apply` only."""
 
     store: ReadWriteStore
-    revision: int  # of this operation and its first event: from 1, ascending in the agreed order, never reused
-    emit: Emit  # `emit(topic, data)`: an event for subscribers, which is rolled back with the operation
-    grants_of: Callable[[str], Grants | None]  # as `grants`, of any certified name: `on_due` has no client
+    revision: int  #: of this operation and its first event: from 1, ascending in the agreed order, never reused
+    emit: Emit  #: `emit(topic, data)`: an event for subscribers, which is rolled back with the operation
+    grants_of: Callable[[str], Grants | None]  #: as `grants`, of any certified name: `on_due` has no client
 
 
 class Poll(NamedTuple):

@@ -64,7 +64,9 @@ def check_determinism(
     roles: Sequence[str] = (),
     pythons: Sequence[str | Path] = (),
 ) -> bytes:
-    """The state's Merkle root after ``operations``, if the root and every result are the same under all `CONDITIONS`.
+    """The state's Merkle root after ``operations``, if the root and every result are the same under all conditions.
+
+    The conditions differ in the hash seed, the time zone, and restarts of the service between operations.
 
     Each condition runs in a separate process and empty directory.  ``service`` is a class that can be imported, or the
     name "package.module:Class".  The clients have the given ``roles``.  Each of ``pythons`` is one more condition: the

@@ -1,4 +1,4 @@
-"""The wheel, installed into a fresh environment, does what the README's first commands say: `make test-install`."""
+"""In a fresh environment, the wheel does what the first commands of docs/start.md say: `make test-install`."""
 
 import os
 import re
@@ -14,7 +14,7 @@ from tests.e2e.harness import ROOT
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(600)]
 
-README = (ROOT / "README.md").read_text()
+START = (ROOT / "docs" / "start.md").read_text()
 PIP = ("-m", "pip", "--quiet", "--disable-pip-version-check", "--no-input")
 
 
@@ -39,8 +39,8 @@ def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def first_commands() -> str:
-    """The README's tour up to the killed primary, as one shell script."""
-    tour = README[README.index("## Five minutes") : README.index("Now kill the primary")]
+    """The page up to the killed primary, as one shell script."""
+    tour = START[START.index("## Start a cluster") : START.index("## Kill the primary")]
     blocks = re.findall(r"^```(\w*)\n(.*?)^```$", tour, re.MULTILINE | re.DOTALL)
     script = "".join(f"python - <<'END'\n{code}END\n" if language else code for language, code in blocks)
     return script.replace("cluster init mycluster", f"cluster init mycluster --base-port {free_base_port(4)}")
@@ -57,7 +57,7 @@ def test_the_installed_command_writes_the_verifier_page(installed: Path, tmp_pat
     assert (tmp_path / "page.html").read_bytes() == (ROOT / "bft" / "proofs" / "verify.html").read_bytes()
 
 
-def test_the_first_commands_of_the_readme_work_beside_a_users_own_modules(installed: Path, tmp_path: Path) -> None:
+def test_the_first_commands_of_the_manual_work_beside_a_users_own_modules(installed: Path, tmp_path: Path) -> None:
     for name in ("bench", "crypto", "deploy"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('a module of the user was imported')\n")
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}

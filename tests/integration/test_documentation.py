@@ -1,4 +1,4 @@
-"""The examples of README.md and of the SDK's docstrings run against a real cluster, exactly as printed."""
+"""The examples of the manual and of the SDK's docstrings run against a real cluster, exactly as printed."""
 
 import ast
 import asyncio
@@ -24,13 +24,13 @@ from tests.integration.harness import add_client, make_cluster
 from tests.integration.test_sdk_nodes import cluster_on_a_thread
 
 ROOT = Path(__file__).parents[2]
-README = (ROOT / "README.md").read_text()
+START = (ROOT / "docs" / "start.md").read_text()
 
 
 @pytest.fixture(scope="module")
 def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """A directory in which `mycluster` is a running cluster, as the README leaves its reader."""
-    directory = tmp_path_factory.mktemp("readme")
+    """A directory in which `mycluster` is a running cluster, as docs/start.md leaves its reader."""
+    directory = tmp_path_factory.mktemp("start")
     made = directory / "mycluster"
     made.mkdir()
     make_cluster(made, durability="memory", checkpoint_interval=4, window=8)  # so that there is something to prove
@@ -48,14 +48,12 @@ async def write(cluster: Path) -> None:
 
 
 def snippets() -> list[str]:
-    pages = README + "".join(
-        (ROOT / "docs" / page).read_text() for page in ("coding/client.md", "operating/operate.md")
-    )
+    pages = START + "".join((ROOT / "docs" / page).read_text() for page in ("coding/client.md", "operating/operate.md"))
     return re.findall(r"^```python\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)
 
 
 @pytest.mark.parametrize("snippet", snippets(), ids=range(len(snippets())))
-def test_a_snippet_of_the_readme_runs_as_it_is_printed_and_prints_what_it_says(home, snippet):
+def test_a_snippet_of_the_manual_runs_as_it_is_printed_and_prints_what_it_says(home, snippet):
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     command = [sys.executable, "-c", snippet]
     ran = subprocess.run(command, cwd=home, env=environment, capture_output=True, text=True, timeout=100, check=False)
@@ -63,15 +61,15 @@ def test_a_snippet_of_the_readme_runs_as_it_is_printed_and_prints_what_it_says(h
     assert ran.stdout.splitlines() == re.findall(r"  # prints (.*)$", snippet, re.MULTILINE)
 
 
-def test_the_readme_has_snippets_that_say_what_they_print():
+def test_the_manual_has_snippets_that_say_what_they_print():
     assert sum("# prints" in snippet for snippet in snippets()) >= 2
 
 
-@pytest.mark.parametrize("line", re.findall(r"^bft kv [^\n|]*--cluster mycluster\b", README, re.MULTILINE))
-def test_a_kv_command_of_the_readme_is_one_that_there_is(home, line):
-    """Reading without an answer ends with 1: the order of the README's lines is not kept here."""
+@pytest.mark.parametrize("line", re.findall(r"^bft kv [^\n|]*--cluster mycluster\b", START, re.MULTILINE))
+def test_a_kv_command_of_the_first_page_is_one_that_there_is(home, line):
+    """Reading without an answer ends with 1: the order of the page's lines is not kept here."""
     if shutil.which("bash") is None:
-        pytest.skip("the README's lines are for a shell")
+        pytest.skip("the page's lines are for a shell")
     script = f'bft() {{ {sys.executable} -m bft.cli.main "$@"; }}; number=0; {line}'
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     ran = subprocess.run(

@@ -24,8 +24,6 @@ def name_of(page: Path) -> str:
 
 
 every_page = pytest.mark.parametrize("page", PAGES, ids=name_of)
-# A changelog also names the commands that were removed.
-every_current_page = pytest.mark.parametrize("page", [page for page in PAGES if page.stem != "CHANGELOG"], ids=name_of)
 
 
 @cache
@@ -100,6 +98,11 @@ def test_every_link_leads_to_a_file_and_a_heading(page):
     assert [f"{file}#{anchor}" for file, anchor in links(page) if not resolves(file, anchor)] == []
 
 
+def test_no_page_links_to_a_page_that_the_site_does_not_have():
+    outside = [page for page in PAGES[1:] for file, _ in links(page) if file.suffix == ".md" and file not in PAGES[1:]]
+    assert outside == []
+
+
 def test_the_index_lists_every_page():
     index = DOCS / "index.md"
     assert set(DOCS.rglob("*.md")) - {index} - {file for file, _ in links(index)} == set()
@@ -118,7 +121,7 @@ def test_every_page_that_the_code_or_another_page_names_exists():
     assert missing == []
 
 
-@every_current_page
+@every_page
 @pytest.mark.usefixtures("only_parsing")
 def test_every_printed_command_has_only_subcommands_and_options_that_exist(page):
     printed = [arguments for line in code(page) for arguments in invocations("bft", line)]
@@ -132,7 +135,7 @@ def test_a_wrong_word_in_a_command_is_noticed(line):
     assert "No such" in str(complaint(arguments))
 
 
-@every_current_page
+@every_page
 def test_every_printed_target_of_make_exists(page):
     targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     printed = {word for line in code(page) for words in invocations("make", line) for word in words}

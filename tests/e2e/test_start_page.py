@@ -1,4 +1,4 @@
-"""The README's attacks, run in the README's order, have the effects that the README describes."""
+"""The attacks of docs/start.md, run in the page's order, have the effects that the page describes."""
 
 import re
 import subprocess
@@ -11,15 +11,15 @@ from tests.e2e.harness import ENVIRONMENT, Cluster
 
 pytestmark = pytest.mark.e2e
 
-README = (Path(__file__).parents[2] / "README.md").read_text()
+START = (Path(__file__).parents[2] / "docs" / "start.md").read_text()
 
 
 @pytest.mark.timeout(240)
-def test_in_the_readme_a_killed_primary_is_replaced_and_a_lying_one_is_convicted(
+def test_on_the_first_page_a_killed_primary_is_replaced_and_a_lying_one_is_convicted(
     running: Cluster, tmp_path: Path
 ) -> None:
     killed, lying = (
-        next(block for block in re.findall(r"^```\n(.*?)^```$", README, re.MULTILINE | re.DOTALL) if word in block)
+        next(block for block in re.findall(r"^```\n(.*?)^```$", START, re.MULTILINE | re.DOTALL) if word in block)
         for word in ("kill -9", "equivocate_split")
     )
     script = f'set -e; bft() {{ {sys.executable} -m bft.cli.main "$@"; }}\n{killed}\n{lying}'

@@ -255,7 +255,7 @@ MUTANTS = (
         "an idle replica sends no STATUS",
         _REPLICA,
         "        self._context.broadcast(self._status())\n",
-        "        if self._pending:\n            self._context.broadcast(self._status())\n",
+        "        if self._pending.pool:\n            self._context.broadcast(self._status())\n",
     ),
     Mutant(
         "a lagging replica catches up by batches only",

@@ -14,12 +14,14 @@ from tests.paper.stage import Stage
 pytestmark = pytest.mark.sim
 
 SILENT_AFTER_1500_MS = "after(1500ms, silent)"
+ALL_CONNECTED = ((0, 1, 2, 3),)  # at first, because a replica that never heard its peers signs nothing
 
 
 def test_a_view_change_that_was_sent_once_and_lost_is_completed_all_the_same():
     """Only replica 0 can talk with the others: nobody else sees a quorum of VIEW-CHANGEs until the links mend."""
-    hub = ((4 * SECOND, ((0, 1), (0, 2), (0, 3))),)
-    run = scenario(rounds=hub, fault_phase_ns=4 * SECOND, think_ns=30 * MS)
+    hub = (500 * MS, ALL_CONNECTED), (4 * SECOND, ((0, 1), (0, 2), (0, 3)))
+    run = scenario(rounds=hub, fault_phase_ns=4500 * MS, think_ns=200 * MS, liveness_bound_ns=30 * SECOND)
+    assert run.view_changes > 0
     assert run.accepted == 36
 
 
@@ -29,7 +31,7 @@ def test_a_new_view_begins_at_the_highest_checkpoint_of_all_its_view_changes():
         seed=8,
         byzantine=((0, SILENT_AFTER_1500_MS),),
         byzantine_clients=("few_backups:reach=1",),  # so that 3 waits for something
-        rounds=((1500 * MS, ((0, 1, 2), (3,))),),
+        rounds=((100 * MS, ALL_CONNECTED), (1400 * MS, ((0, 1, 2), (3,)))),
         fault_phase_ns=3 * SECOND,
         requests=40,
         think_ns=40 * MS,
@@ -44,16 +46,17 @@ def test_no_request_timer_fires_while_a_view_change_is_under_way():
         delay_ns=100 * MS,
         request_timeout_ns=2 * SECOND,
         view_change_timeout_ns=5 * SECOND,
-        events_max=20_000,  # a timer that fires again and again ends the run soon
+        liveness_bound_ns=10 * SECOND,  # a timer that fires again and again ends the run soon
     )
     assert run.view == 1
     assert run.view_changes == 3  # each correct replica left one view
 
 
 def test_a_replica_that_missed_everything_catches_up_in_an_idle_cluster():
-    """All requests are done before replica 3 can be reached."""
-    away = ((5 * SECOND, ((0, 1, 2), (3,))),)
-    run = scenario(rounds=away, fault_phase_ns=5 * SECOND, think_ns=30 * MS)
+    """All requests are done before replica 3 can be reached again."""
+    away = (100 * MS, ALL_CONNECTED), (5 * SECOND, ((0, 1, 2), (3,)))
+    run = scenario(rounds=away, fault_phase_ns=5100 * MS, think_ns=30 * MS, liveness_bound_ns=30 * SECOND)
+    assert run.done_ns < 5100 * MS
     assert run.accepted == 36
 
 

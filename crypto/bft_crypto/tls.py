@@ -62,7 +62,8 @@ def gateway_context(*, certificate: Path, key: Path, authorities: Iterable[Autho
 def trust(context: ssl.SSLContext, authorities: Iterable[Authority]) -> None:
     """Let a listening context take the certificates of these `authorities` too."""
     for authority in authorities:
-        # As PEM: with DER, Python 3.11.7 raises an error that an earlier, unrelated call left in OpenSSL's queue.
+        # As PEM: with DER, Python 3.11.7 raises an error that an earlier, unrelated call left in OpenSSL's queue:
+        # findings/python-cadata-stale-error.sh.
         context.load_verify_locations(cadata=ssl.DER_cert_to_PEM_cert(authority.der))
 
 

@@ -17,7 +17,7 @@ import pytest
 from bft_crypto.ca import CertificateAuthority
 from bft_crypto.certificates import Certificate, InvalidCertificate, Role, Subject, verify_issued
 from bft_crypto.keys import InvalidKey, PrivateKey
-from bft_crypto.tls import client_context, peer_certificate, server_context
+from bft_crypto.tls import client_context, peer_certificate, server_context, trust
 
 X25519, X25519MLKEM768 = 0x001D, 0x11EC  # the numbers of these groups in TLS
 KEY_SHARE = 51  # the number of this extension
@@ -272,3 +272,12 @@ class TestFiles:
         (tmp_path / "k").write_bytes(pem)
         with pytest.raises(InvalidCertificate):
             make(**(files.of("client") | {"key": tmp_path / "k"}))
+
+
+def test_an_error_that_an_unrelated_call_left_in_openssl_does_not_fail_the_loading_of_a_ca(files):
+    """findings/python-cadata-stale-error.sh"""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    with pytest.raises(ValueError, match="unknown object"):
+        ssl.Purpose.fromname("no such purpose")
+    trust(context, [files.authority.public])
+    assert context.cert_store_stats()["x509_ca"] == 1

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bft.config import ReplicaEntry, read_file
+from bft.config.replica import FIRST_START
 from bft.core.quorum import Quorums
 from bft.errors import ConfigurationError
 from bft.proofs.epochs import KNOWN_EPOCHS, Epochs
@@ -26,11 +27,23 @@ _FILES: Final = ("cluster.toml", "replica.crt", "replica.key", "replica.toml")
 _LABEL: Final = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")
 _RESOURCES: Final = {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"memory": "6Gi"}}
 _USER: Final = 10001  # as in deploy/Dockerfile
-# Only the owner may read a key, and a Secret's files belong to root.  A replica without a WAL is marked as starting for
-# the first time.  If the old volume was lost instead, the peers report the replica's earlier votes.
+_FIRST_START_WAIT_S: Final = 600
+# Only the owner may read a key, and a Secret's files belong to root.
+#
+# A new volume looks like the replacement of a lost volume, and whatever the objects say is said again at every start.
+# So only an administrator can mark a first start, in the pod's own directory, where the marker ends with the pod.
+# Without the marker the replica starts as an amnesiac, which is always safe (docs/consensus.md, Restart).
 _PREPARE: Final = f"""\
 install -m 600 /secret/* /replica/
-ls /volume/data/base-* > /dev/null 2>&1 || touch /replica/first-start
+if ! ls /volume/data/base-* > /dev/null 2>&1; then
+    echo "the volume has no WAL, and counts as lost in {_FIRST_START_WAIT_S} s; only if this replica has never run:"
+    echo "kubectl exec $(uname -n) --container prepare -- touch /replica/{FIRST_START}"
+    waited=0
+    until [ -e /replica/{FIRST_START} ] || [ $waited -ge {_FIRST_START_WAIT_S} ]; do
+        sleep 1
+        waited=$((waited + 1))
+    done
+fi
 if [ -e /secret/{KNOWN_EPOCHS} ] && [ ! -e /volume/data/{KNOWN_EPOCHS} ]; then
     mkdir -p -m 700 /volume/data
     mv /replica/{KNOWN_EPOCHS} /volume/data/

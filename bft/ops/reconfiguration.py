@@ -221,7 +221,8 @@ class OwnReplicas:
         if path is not None and launch is None:
             self._report(
                 f"move {quote(str(path))} to {offer.peer.host}, and start it there: bft replica run {path.name}\n"
-                f"on Kubernetes, apply what `bft cluster kubernetes {quote(str(self._directory))}` prints instead\n"
+                f"on Kubernetes, apply what `bft cluster kubernetes {quote(str(self._directory))}` prints instead, "
+                "and mark the first start\n"
                 "this command waits until it runs; after an interrupt give it again, or another --host, or --cancel"
             )
         waiting = _Waiting(self._report)

@@ -68,6 +68,7 @@ class Pods:
         (place / "volume").mkdir(exist_ok=True)
         for file, content in secret.items():
             (place / "secret" / file).write_bytes(b64decode(content))
+        (place / "replica" / "first-start").touch()  # `kubectl exec`: every pod here is a new replica's
         (prepare,), (replica,) = pod["initContainers"], pod["containers"]
         *shell, script = prepare["command"]
         subprocess.run([*shell, re.sub(r"/(?=(secret|replica|volume)\b)", f"{place}/", script)], check=True)

@@ -1,6 +1,7 @@
 """The objects that `bft cluster kubernetes` prints; docs/operating/deploy.md says how far the objects were tested."""
 
 import re
+import shutil
 import subprocess
 from base64 import b64decode
 from dataclasses import replace
@@ -9,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from bft.config import Address, load_replica
+from bft.codec import Limits
+from bft.config import Address, Durability, load_replica
 from bft.errors import ConfigurationError
 from bft.ops import kubernetes
 from bft.ops.certificates import CertificateRegistry
@@ -17,8 +19,11 @@ from bft.ops.founding import Terms, create_cluster, found, join, settle
 from bft.ops.provisioning import MemberPlan, create_member, write_replica
 from bft.ops.reconfiguration import _Joining, replica_directories
 from bft.proofs.epochs import load_epochs
+from bft.storage.directory import DataDirectory
+from bft.storage.wal_format import Identity
 
 NAMES = ("bft-0", "bft-1", "bft-2", "bft-3")
+MARK = "touch /replica/first-start"  # as an administrator does with `kubectl exec`
 
 
 def made(directory: Path, *hosts: str) -> Path:
@@ -141,15 +146,16 @@ def test_a_replica_that_is_about_to_join_is_among_them_and_knows_the_way_to_the_
     _Joining(offer, b"", 0, "bft-4").save(cluster)
     (cluster / "replica-4" / "data" / "cluster.epochs").write_bytes(b"the way")
     assert tuple(objects(cluster, "Service")) == (*NAMES, "bft-4")
-    prepare(tmp_path, cluster, "bft-4")
-    prepare(tmp_path, cluster, "bft-4")  # the replica was restarted before being added
+    prepare(tmp_path, cluster, "bft-4", each_second=MARK)
+    prepare(tmp_path, cluster, "bft-4", each_second=MARK)  # the replica was restarted before being added
     assert (tmp_path / "volume" / "data" / "cluster.epochs").read_bytes() == b"the way"
     assert (tmp_path / "replica" / "first-start").exists()
 
 
-def prepare(root: Path, cluster: Path, pod: str = "bft-2") -> None:
-    """Do the work of the init container, below `root`."""
-    script = re.sub(r"/(?=secret|replica|volume)", f"{root}/", kubernetes._PREPARE)
+def prepare(root: Path, cluster: Path, pod: str = "bft-2", *, each_second: str = ":") -> None:
+    """Do the work of a new pod's init container, below `root`.  The command `each_second` replaces `sleep`."""
+    script = re.sub(r"/(?=secret|replica|volume)", f"{root}/", f"sleep() {{ {each_second}; }}\n{kubernetes._PREPARE}")
+    shutil.rmtree(root / "replica", ignore_errors=True)
     for name in ("secret", "replica", "volume"):
         (root / name).mkdir(exist_ok=True)
     for file, content in objects(cluster, "Secret")[pod]["data"].items():
@@ -158,7 +164,7 @@ def prepare(root: Path, cluster: Path, pod: str = "bft-2") -> None:
 
 
 def test_a_pod_finds_its_replicas_directory_complete(cluster, tmp_path):
-    prepare(tmp_path, cluster)
+    prepare(tmp_path, cluster, each_second=MARK)
     config = load_replica(tmp_path / "replica", {"BFT_DATA": str(tmp_path / "volume" / "data")})
     assert config.id == 2
     assert config.key.stat().st_mode & 0o777 == 0o600
@@ -168,8 +174,25 @@ def test_a_pod_finds_its_replicas_directory_complete(cluster, tmp_path):
 def test_a_pod_whose_volume_was_used_is_no_first_start(cluster, tmp_path):
     (tmp_path / "volume" / "data").mkdir(parents=True)
     (tmp_path / "volume" / "data" / "base-0000000001").touch()
-    prepare(tmp_path, cluster)
+    prepare(tmp_path, cluster, each_second=MARK)  # the pod does not wait, so no marker can arrive
     assert not (tmp_path / "replica" / "first-start").exists()
+
+
+async def test_a_replica_whose_volume_is_lost_starts_as_an_amnesiac(cluster, tmp_path):
+    """Every empty volume was a first start: if a liar hid the replica's votes, the replica could vote twice."""
+
+    async def is_amnesiac() -> bool:
+        config = load_replica(tmp_path / "replica", {"BFT_DATA": str(tmp_path / "volume" / "data")})
+        identity, limits = Identity(config.cluster.cluster, config.first_id), Limits.of(config.cluster.parameters)
+        data, recovered = DataDirectory.open(config.data, config.first_start, identity, Durability.OS, limits)
+        await data.close()
+        return recovered.amnesiac
+
+    prepare(tmp_path, cluster, each_second=MARK)
+    assert not await is_amnesiac()
+    shutil.rmtree(tmp_path / "volume")
+    prepare(tmp_path, cluster)
+    assert await is_amnesiac()
 
 
 def test_a_cluster_of_addresses_is_refused_with_what_to_do(tmp_path):

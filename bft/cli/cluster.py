@@ -262,6 +262,9 @@ def kubernetes(directory: Path, **options: Any) -> None:
     Create the cluster with `--host bft-0 --host bft-1 ...`: the hosts become the names of the Services. A member of
     several gives --public, and points its public host at the load balancer. Applying the objects again restarts no
     replica. The output includes a new replica that waits to be added.
+
+    A pod with an empty volume waits ten minutes, and then takes the volume for lost. If the replica has never run,
+    say so meanwhile: `kubectl exec POD --container prepare -- touch /replica/first-start`.
     """
     from bft.cli.output import print_json
     from bft.ops.directory import local_epochs
@@ -329,11 +332,11 @@ def logs(directory: Path, replica: int | None, lines: int, follow: bool) -> None
 )
 @as_observer
 def dashboard(directory: Path, listen: str, port: int | None, identity: str | None) -> None:
-    """Show the cluster in DIR in the browser, live, until Ctrl-C.
+    """Show the cluster in DIR in the browser, live and with the last ten minutes, until Ctrl-C.
 
     While a page is open, the dashboard polls the replicas as `bft cluster status` does, and changes nothing. There is
-    no login: every visitor sees the health of the cluster and the names of waiting tenants, but none of the
-    stored data.
+    no login: every visitor sees the health of the cluster, the names of waiting tenants and who has proposed or
+    approved what kind of change, but none of the stored data.
     """
     import asyncio
 

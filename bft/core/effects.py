@@ -228,6 +228,7 @@ class Executed(Struct, frozen=True, gc=False):
     view: View
     batch: Batch
     operations: int  # executed for the first time, in this batch
+    seen_ns: int  # when the replica first had the batch or one of its requests, monotonic
 
 
 class BecameStable(Struct, frozen=True, gc=False):

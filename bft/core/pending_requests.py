@@ -111,6 +111,11 @@ class PendingRequests:
                 indexes.setdefault(request_id, index)
         send_replies(self._context, executed.outcomes, indexes.values(), view=self._current.view, seq=seq)
 
+    def longest_wait_ns(self, executed: ExecutedBatch) -> int:
+        """Before `on_executed`: how long the oldest of the executed requests has been in the pool; 0 if none is."""
+        waiting = [self.pool.get(request.message.id) for request in executed.requests] if self.pool else []
+        return max([self._context.now_ns - each.arrived_ns for each in waiting if each is not None], default=0)
+
     def on_executed(self, batch: Batch, executed: ExecutedBatch, *, commit_ns: int) -> None:
         """Forget the executed requests, and charge the tenants for the requests' surplus."""
         now_ns = self._context.now_ns

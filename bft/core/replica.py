@@ -434,10 +434,12 @@ class Replica:
         seq = certified.seq
         self._pending.answer(executed, seq)
         self._early_replies.on_executed(certified.batch, executed)
-        self._pending.on_executed(certified.batch, executed, commit_ns=self._ordering.age_ns(seq))
+        age_ns = self._ordering.age_ns(seq)
+        seen_ns = self._context.now_ns - max(age_ns, self._pending.longest_wait_ns(executed))
+        self._pending.on_executed(certified.batch, executed, commit_ns=age_ns)
         self._ordering.on_executed(certified.batch)
         self._slow_primary.on_executed(seq)
-        self._context.note(effects.Executed(seq, certified.view, certified.batch, executed.operations))
+        self._context.note(effects.Executed(seq, certified.view, certified.batch, executed.operations, seen_ns))
         for accused in executed.convicted:
             self._context.note(effects.Convicted(accused, seq))
         if seq % self._context.parameters.checkpoint_interval == 0:

@@ -44,6 +44,7 @@ from bft.node.admission import CertificateAdmission
 from bft.node.allocator import FreeMemory
 from bft.node.answers import Answers
 from bft.node.gate import ClientQuery, Gate, Opened, StateQuestion
+from bft.node.history import History
 from bft.node.identity import OwnIdentity
 from bft.node.observations import Observations
 from bft.node.outgoing import Outgoing, Round
@@ -83,6 +84,7 @@ class EpochHandoff:
     peer_port: socket.socket | None  # both go on listening, so that no connection is refused between the two nodes
     client_port: socket.socket | None
     is_first: bool  # no later epoch had begun when this process asked the peers for the replica's earlier votes
+    history: History
 
     async def close(self) -> None:
         """Release the resources, because no next node follows."""
@@ -229,7 +231,7 @@ class Node:
             lambda: self.data.wal.bytes_written,
         )
         self._scrubber = Scrubber(self._state, self.data.snapshots)
-        self._observations = Observations()
+        self._observations = Observations(History() if handoff is None else handoff.history)
         self._spare_time = SpareTime()
         self._free_memory = FreeMemory()
         self._useless = UselessFrames(self.peers.sources)
@@ -298,6 +300,7 @@ class Node:
             tasks.create_task(self._schedule.serve())
             tasks.create_task(self._snapshots.run())
             tasks.create_task(self._scrubber.run())
+            tasks.create_task(self._observations.history.run(self._status.standing))
             tasks.create_task(self.peers.listener.serve())
             tasks.create_task(self.clients.listener.serve())
             for dialer in self.peers.dialers.values():
@@ -532,7 +535,7 @@ class Node:
             return None
         peer_port, client_port = self.peers.listener.detach(), self.clients.listener.detach()
         is_first = self._is_first_here() or self.core.asked_before(self.core.stable.seq)
-        return EpochHandoff(self._state, self.data, peer_port, client_port, is_first)
+        return EpochHandoff(self._state, self.data, peer_port, client_port, is_first, self._observations.history)
 
     def _is_first_here(self) -> bool:
         """Whether no earlier process of this replica can have signed anything in this epoch."""

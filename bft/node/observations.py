@@ -9,6 +9,7 @@ from bft.core import effects as fx
 from bft.core.effects import Effect
 from bft.errors import DivergedError
 from bft.node.counters import Counters
+from bft.node.history import History
 from bft.node.transfer import TransferProgress
 from bft.protocol.messages import Seq, View
 
@@ -18,7 +19,8 @@ _log = structlog.get_logger()
 class Observations:
     """Of one replica."""
 
-    def __init__(self) -> None:
+    def __init__(self, history: History) -> None:
+        self.history: Final = history
         self.counters: Final = Counters()
         self.transfer: Final = TransferProgress()
 
@@ -26,10 +28,12 @@ class Observations:
         """Raises DivergedError if the state cannot be repaired."""
         counters = self.counters
         match effect:
-            case fx.Executed(batch=batch, operations=operations):
+            case fx.Executed(batch=batch, operations=operations, seen_ns=seen_ns):
                 counters.executed_batches += 1
                 counters.executed_requests += len(batch.requests)
                 counters.executed_operations += operations
+                if batch.requests:
+                    self.history.on_executed(operations, time.monotonic_ns() - seen_ns)
             case fx.Rejected(_, _, reason):
                 counters.rejections[reason] += 1
             case fx.BecameStable(seq, root):

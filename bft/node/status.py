@@ -21,7 +21,8 @@ from bft.node.outgoing import Outgoing
 from bft.node.runtime import Runtime
 from bft.node.scrub import Scrubber
 from bft.node.snapshots import SnapshotWriter
-from bft.protocol.parameters import MS
+from bft.protocol.parameters import MS, SECOND
+from bft.protocol.samples import Standing
 from bft.storage.directory import DataDirectory
 from bft_crypto.digests import sha256
 
@@ -81,6 +82,7 @@ class StatusReport:
             "state_root": core.state_root.hex(),
             "store": {"bytes": state.store_bytes, "bytes_max": state.store_bytes_max},
             "quotas": self._quotas(),
+            "proposals": self._proposals(),
             "transferring": core.transferring,
             "transfer": self.observations.transfer.document(time.monotonic_ns()) if core.transferring else None,
             "repairing": core.repairing,
@@ -129,7 +131,31 @@ class StatusReport:
                 "waiting_ms": log.waiting_ns // MS,
             },
             "wal": {"syncs": log.syncs, "sync_s": round(log.sync_ns / 1e9, 6), "bytes": log.bytes_written},
+            "history": list(self.observations.history.samples),
         }
+
+    def standing(self) -> Standing:
+        """The epoch, the view, the disconnected peers and the accused replicas, for a sample of the history."""
+        return (
+            self.config.cluster.epoch,
+            self.core.view if self.core.active else None,
+            tuple(peer for peer in self.peers.dialers if not self.peers.is_connected(peer)),
+            tuple(evidence.accused for evidence in self.core.evidence),
+        )
+
+    def _proposals(self) -> list[dict[str, Any]]:
+        """The open proposals, without their commands: the admin port has no login, and a policy names keys."""
+        return [
+            {
+                "digest": proposal.digest.hex(),
+                "kind": proposal.kind.name.lower(),
+                "proposer": proposal.proposer,
+                "approvals": list(proposal.approvals),
+                "until": proposal.until_ns // SECOND,
+            }
+            for proposal in self.executor.admin_commands.proposals
+            if proposal.is_open(self.executor.time_ns)
+        ]
 
     def _quotas(self) -> list[dict[str, Any]]:
         """Usage and limit of each quota: bytes and keys under some prefixes, and limits of the service."""

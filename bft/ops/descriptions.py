@@ -18,7 +18,7 @@ from bft.ops.founding import risks
 from bft.proofs.changes import Change
 from bft.service.results import Error, decode_result
 
-_ID_BYTES: Final = 20  # so that no member can make two proposals with the same id
+ID_BYTES: Final = 20  # so that no member can make two proposals with the same id
 _ACCESSES: Final = {"read": "read", "write": "write", "readwrite": "read and write"}
 _INDENT: Final = " " * 13
 
@@ -112,7 +112,7 @@ def effects(change: Change, now: ClusterConfig) -> list[str]:
 
 def identifier(proposal: PendingCommand) -> str:
     """The beginning of the digest, which names a proposal on the command line."""
-    return proposal.digest[:_ID_BYTES].hex()
+    return proposal.digest[:ID_BYTES].hex()
 
 
 def state(proposal: PendingCommand, time_ns: int, cluster: ClusterConfig) -> str:

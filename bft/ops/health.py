@@ -92,7 +92,7 @@ def judge(observations: Sequence[Observation], parameters: Parameters) -> Verdic
     honest = sum(o.id not in convicted for o in in_view)
     at_work = f"{honest} of {quorums.n} replicas work in view {working}, primary {primary}"
     if convicted:
-        at_work += f"; proven faulty: {_listed(sorted(convicted))}"
+        at_work += f"; proven faulty: replica{'s' * (len(convicted) > 1)} {_listed(sorted(convicted))}"
     flaws = []
     if overdue:
         flaws.append("lets requests wait too long")

@@ -7,9 +7,11 @@ import re
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
-from bft.config.members import AUTHORITIES_MAX, MEMBERS_MAX
+from bft.config.members import AUTHORITIES_MAX, MEMBERS_MAX, REPLICAS_MAX
+from bft.governance.pending_commands import PER_MEMBER_MAX
 from bft.governance.versions import Versions
 from bft.ops.escaping import plain
+from bft.protocol.samples import INTERVAL_S, SAMPLES_MAX, Sample
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _NATURAL_END: Final = 1 << 64
@@ -103,6 +105,22 @@ def _by_replica(value: Any) -> dict[int, int]:
     return {int(replica): number for replica, number in _counters(value).items()}
 
 
+def _sample(value: Any) -> Sample:
+    if type(value) is not list:
+        raise ValueError
+    sample = Sample(*[read(field) for read, field in zip(_SAMPLE, value, strict=True)])
+    if sample.time % INTERVAL_S:
+        raise ValueError
+    return sample
+
+
+def _replicas(value: Any) -> tuple[int, ...]:
+    """Not bounded by n, because an earlier epoch may have had more replicas."""
+    if type(value) is not list or len(value) > REPLICAS_MAX:
+        raise ValueError
+    return tuple(map(_natural, value))
+
+
 def _list(read: Reader, *, at_most: int) -> Reader:
     def read_list(value: Any) -> list[Any]:
         if type(value) is not list or len(value) > at_most:
@@ -140,6 +158,14 @@ _ACCUSATION: Final[dict[str, Reader]] = {"accused": _natural, "frame": _whole_te
 _PEER: Final[dict[str, Reader]] = {"id": _natural, "connected": _flag, "error": _text}
 _TRANSFER: Final[dict[str, Reader]] = {"nodes_received": _natural, "bytes_received": _natural, "bytes_per_s": _seconds}
 _QUOTA: Final[dict[str, Reader]] = {"scope": _text, "unit": _text, "used": _natural, "limit": _natural}
+_PROPOSAL: Final[dict[str, Reader]] = {
+    "digest": _text,
+    "kind": _text,
+    "proposer": _text,
+    "approvals": _list(_text, at_most=MEMBERS_MAX),
+    "until": _natural,
+}
+_SAMPLE: Final = (_natural, _seconds, _natural, _natural, _natural, _optional(_natural), _replicas, _replicas)
 _NEEDED: Final = ("view", "primary", "active", "last_executed", "stable_checkpoint", "state_root")
 _STATUS: Final[dict[str, Reader]] = {
     name: _optional(read)
@@ -157,6 +183,7 @@ _STATUS: Final[dict[str, Reader]] = {
         "state_root": _text,
         "store": _object({"bytes": _natural, "bytes_max": _natural}),
         "quotas": _list(_object(_QUOTA), at_most=_QUOTAS_MAX),
+        "proposals": _list(_object(_PROPOSAL), at_most=MEMBERS_MAX * PER_MEMBER_MAX),
         "transferring": _flag,
         "transfer": _object(_TRANSFER),
         "recovery_state": _text,
@@ -172,5 +199,6 @@ _STATUS: Final[dict[str, Reader]] = {
         "waits_ms": _counters,
         "disk": _counters,
         "phase_us": _counters,
+        "history": _list(_sample, at_most=SAMPLES_MAX),
     }.items()
 }

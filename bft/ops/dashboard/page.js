@@ -1,14 +1,22 @@
 // Shows the replicas' reports, once a second.  A report reaches the page as text only, because any replica may lie.
 
 const MINUTE = 60; // seconds
-const SHOWN = 5 * MINUTE;
 const EVENTS = 50;
+const LABEL_WIDTH = 19; // percent of the chart
 const PHASES = ["prepared", "committed", "executed", "replied"];
-let samples = []; // {time, rate, view}, the latest last; far apart when a replica hangs, or the page is not looked at
+const KINDS = { policy: "Change the policy", upgrade: "Upgrade", members: "Change members or replicas" };
 let before = null; // the last answer
 
 const byId = (id) => document.getElementById(id);
 const number = (value) => (value == null ? "–" : Math.round(value).toLocaleString("en"));
+const clock = (date) => date.toLocaleTimeString("en-GB");
+const rounded = (value) => (value < 10 ? String(+value.toFixed(1)) : number(value));
+const duration = (us) => (us < 1e6 ? `${rounded(us / 1e3)} ms` : `${rounded(us / 1e6)} s`);
+
+function size(bytes) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  return `${rounded(bytes / 1024 ** power)} ${["bytes", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
 
 function made(name, attributes = {}, ...inside) {
   const element = document.createElement(name);
@@ -26,18 +34,6 @@ function drawn(name, attributes) {
 /** Fewer than f+1 replicas may all lie. */
 const weak = (now) => Math.floor((now.n - 1) / 3) + 1;
 
-/** The throughput since the last answer: the highest rate that at least f+1 replicas report. */
-function rateOf(now) {
-  const seconds = before === null ? 0 : now.time - before.time;
-  if (seconds <= 0) return null;
-  const counted = now.replicas
-    .map((replica, id) => [replica, before.replicas[id]])
-    .filter(([replica, earlier]) => replica.pid !== null && replica.pid === earlier.pid)
-    .map(([replica, earlier]) => replica.executed_operations - earlier.executed_operations)
-    .sort((a, b) => b - a);
-  return counted.length < weak(now) ? null : Math.max(0, counted[weak(now) - 1]) / seconds;
-}
-
 /** The view that most replicas work in. */
 function viewOf(now) {
   const views = now.replicas.filter((replica) => replica.active).map((replica) => replica.view);
@@ -45,34 +41,104 @@ function viewOf(now) {
   return views.sort((a, b) => votes(b) - votes(a) || b - a)[0] ?? null;
 }
 
-function showChart() {
-  const highest = Math.max(10, ...samples.map((sample) => sample.rate ?? 0));
-  const latest = samples[samples.length - 1].time;
-  const span = Math.max(MINUTE, latest - samples[0].time);
-  const place = (at) => 100 - (100 * (latest - samples[at].time)) / span;
-  const height = (rate) => 98 - (90 * rate) / highest;
-  const parts = [];
-  let run = [];
-  const finish = () => {
-    if (run.length > 1) {
-      const first = run[0].split(",")[0];
-      const last = run[run.length - 1].split(",")[0];
-      parts.push(drawn("polygon", { points: [`${first},100`, ...run, `${last},100`].join(" ") }));
-      parts.push(drawn("polyline", { points: run.join(" ") }));
-    }
-    run = [];
-  };
-  samples.forEach(({ rate }, at) => (rate === null ? finish() : run.push(`${place(at)},${height(rate)}`)));
-  finish();
-  samples.forEach(({ view }, at) => {
-    const earlier = samples[at - 1]?.view ?? null;
-    if (earlier !== null && view !== null && view !== earlier) {
-      parts.push(drawn("line", { x1: place(at), x2: place(at), y1: 0, y2: 100 }));
-    }
+/** The runs of points that a line connects.  A run ends at a missing sample, and where confirmed points end or begin. */
+function runsOf(points, interval) {
+  const runs = [];
+  points.forEach((point, at) => {
+    const earlier = points[at - 1];
+    const follows = earlier?.time === point.time - interval;
+    if (follows && earlier.confirmed === point.confirmed) runs.at(-1).push(point);
+    else runs.push(follows ? [earlier, point] : [point]);
   });
-  byId("chart").replaceChildren(...parts);
+  return runs;
+}
+
+/** The lines of one figure; `place` and `height` give percents of the chart. */
+function linesOf(figure, runs, place, height, { filled = false } = {}) {
+  return runs.flatMap((run) => {
+    const style = run.at(-1).confirmed ? figure : "unconfirmed";
+    const corners = [run[0], ...run].map((point) => `${place(point.time)},${height(point[figure])}`); // one point: a dot
+    const base = [run.at(-1), run[0]].map((point) => `${place(point.time)},100`);
+    const line = drawn("polyline", { class: style, points: corners.join(" ") });
+    return filled ? [drawn("polygon", { class: style, points: [...corners, ...base].join(" ") }), line] : [line];
+  });
+}
+
+/** Each event's label beside the event's line, in the first row with room.  Without room only the list has the event. */
+function labelsOf(events, place) {
+  const ends = [0, 0, 0]; // of the last label in each row
+  return events.flatMap(({ time, severity, text }) => {
+    const x = place(time);
+    const start = x > 100 - LABEL_WIDTH ? x - LABEL_WIDTH : x;
+    const row = ends.findIndex((end) => end <= start);
+    if (row < 0) return [];
+    ends[row] = start + LABEL_WIDTH;
+    const label = made("p", { class: start < x ? `${severity} before` : severity }, text);
+    Object.assign(label.style, { left: `${x}%`, top: `${16 * row}px` });
+    return [label];
+  });
+}
+
+function showCharts({ now, interval_s: interval, points, events }) {
+  const latest = points.at(-1)?.time > now - 2 * interval ? points.at(-1) : null;
+  const end = latest?.time ?? now;
+  const span = Math.max(MINUTE, end - (points[0]?.time ?? end));
+  const place = (time) => 100 - (100 * (end - time)) / span;
+  const marks = () =>
+    events.map(({ time, severity }) => drawn("line", { class: severity, x1: place(time), x2: place(time), y1: 0, y2: 100 }));
+
+  const highest = Math.max(10, ...points.map((point) => point.throughput));
+  const linear = (rate) => 99 - (66 * rate) / highest; // the top third is for the labels
+  const level = (y) => drawn("line", { class: "grid", x1: 0, x2: 100, y1: y, y2: y });
+  const throughput = linesOf("throughput", runsOf(points, interval), place, linear, { filled: true });
+  byId("throughput").replaceChildren(level(linear(highest)), ...throughput, ...marks());
+  byId("marks").replaceChildren(...labelsOf(events, place));
   byId("top").textContent = number(highest);
-  byId("from").textContent = span < 1.5 * MINUTE ? "a minute ago" : `${Math.round(span / MINUTE)} minutes ago`;
+  byId("rate").textContent = number(latest?.throughput);
+
+  const timed = points.filter((point) => point.mean_latency_us > 0 && point.longest_latency_us > 0);
+  const powers = timed.flatMap((point) => [point.mean_latency_us, point.longest_latency_us]).map(Math.log10);
+  const low = Math.floor(powers.length ? Math.min(...powers) : 3);
+  const high = Math.max(low + 1, ...powers);
+  const logarithmic = (us) => 99 - (83 * (Math.log10(us) - low)) / (high - low);
+  const decades = Array.from({ length: Math.floor(high - low) + 1 }, (_, step) => 10 ** (low + step));
+  const latencies = ["longest_latency_us", "mean_latency_us"].flatMap((figure) =>
+    linesOf(figure, runsOf(timed, interval), place, logarithmic),
+  );
+  byId("latency").replaceChildren(...decades.map(logarithmic).map(level), ...latencies, ...marks());
+  const scale = decades.map((us) => {
+    const label = made("span", {}, duration(us));
+    label.style.bottom = `${100 - logarithmic(us)}%`;
+    return label;
+  });
+  byId("scale").replaceChildren(...scale);
+  byId("mean").textContent = latest?.mean_latency_us ? duration(latest.mean_latency_us) : "–";
+
+  byId("from").textContent = span < 2 * MINUTE ? `${Math.round(span)} seconds ago` : `${Math.round(span / MINUTE)} minutes ago`;
+  byId("doubt").textContent = points.every((point) => point.confirmed) ? "" : "grey: unconfirmed, too few replicas reported";
+  const past = events.map(({ time, text }) => made("li", {}, made("time", {}, clock(new Date(1000 * time))), text));
+  byId("past").replaceChildren(...(past.length ? past.reverse() : [made("li", {}, "No events")]));
+}
+
+function showStore(store) {
+  byId("stored").textContent = store === null ? "–" : size(store.bytes);
+  if (store === null) return byId("store").replaceChildren(made("p", {}, "Too few replicas answer"));
+  const percent = (100 * store.bytes) / Math.max(1, store.bytes_max);
+  const used = made("span", { class: "prepared" });
+  used.style.width = `${Math.min(100, percent)}%`;
+  const text = `${rounded(percent)}% of ${size(store.bytes_max)}${store.confirmed ? "" : " (unconfirmed)"}`;
+  byId("store").replaceChildren(made("div", { class: "bar" }, used), made("p", {}, text));
+}
+
+function showProposals({ proposals, threshold }) {
+  const items = (proposals ?? []).map(({ id, kind, proposer, approvals, until }) => {
+    const deadline = new Date(1000 * until).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" });
+    const title = `${KINDS[kind] ?? kind}, proposed by ${proposer}: ${approvals.length} of ${threshold} approvals`;
+    return made("li", { title: id }, made("strong", {}, title), `${id.slice(0, 12)}… · approved by ${approvals.join(", ")} · open until ${deadline}`);
+  });
+  const nothing = proposals === null ? "Too few replicas answer" : "No admin command waits for approval";
+  byId("open").textContent = number(proposals?.length);
+  byId("proposals").replaceChildren(...(items.length ? items : [made("li", {}, nothing)]));
 }
 
 /** The replicas that are proven faulty; the server has verified the proofs. */
@@ -121,9 +187,8 @@ function cardOf(replica, now) {
 }
 
 function tell(text) {
-  const time = new Date().toLocaleTimeString("en-GB");
   const events = byId("events");
-  events.prepend(made("li", {}, made("time", {}, time), text));
+  events.prepend(made("li", {}, made("time", {}, clock(new Date())), text));
   while (events.children.length > EVENTS) events.lastChild.remove();
 }
 
@@ -148,11 +213,9 @@ function show(now) {
   byId("verdict").className = colourOf(now);
   byId("findings").replaceChildren(...now.findings.map((finding) => made("li", {}, finding)));
   byId("replicas").replaceChildren(...now.replicas.map((replica) => cardOf(replica, now)));
-  const rate = rateOf(now);
-  samples = samples.filter(({ time }) => time < now.time && time > now.time - SHOWN);
-  samples.push({ time: now.time, rate, view: viewOf(now) });
-  byId("rate").textContent = rate === null ? "" : number(rate);
-  showChart();
+  showCharts(now.figures);
+  showStore(now.figures.store);
+  showProposals(now.figures);
   tellNews(now);
   before = now;
 }

@@ -11,6 +11,7 @@ from bft.config import Address
 from bft.errors import EnvironmentFailure
 from bft.net.http import Document, HttpServer, Page
 from bft.net.tcp import explain
+from bft.ops.dashboard.figures import Figures
 from bft.ops.directory import ClusterDirectory
 from bft.ops.health import describe
 from bft.ops.observation import Observer
@@ -47,6 +48,7 @@ class _Condition:
 
     def __init__(self, cluster: ClusterDirectory) -> None:
         self._observer = Observer(cluster)
+        self._figures = Figures()
         self._asking = asyncio.Lock()
         self._latest: dict[str, Any] = {"time": float("-inf")}  # monotonic
 
@@ -54,8 +56,9 @@ class _Condition:
         async with self._asking:
             if time.monotonic() - self._latest["time"] > _FRESH_S:
                 observations = await asyncio.to_thread(self._observer.observe)
-                said = describe(self._observer.cluster, observations)
-                self._latest = said | {"time": time.monotonic()}
+                cluster = self._observer.cluster
+                figures = self._figures.update(observations) | {"threshold": cluster.config.threshold}
+                self._latest = describe(cluster, observations) | {"figures": figures, "time": time.monotonic()}
         return self._latest
 
 

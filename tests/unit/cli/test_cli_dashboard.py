@@ -18,7 +18,8 @@ from bft.errors import ExitCode
 from bft.ops import dashboard
 from bft.ops.dashboard import server
 from bft.ops.directory import ClusterDirectory
-from bft.ops.observation import Observer
+from bft.ops.observation import Observation, Observer
+from tests.unit.ops.test_health import down
 
 PARTS = ("page.html", "page.css", "page.js")
 
@@ -53,7 +54,7 @@ def test_the_page_is_served_and_shows_what_the_command_status_says(bft, cluster)
     assert policy.startswith("default-src 'self'")
     assert "page.js" in page
     shown = json.loads(condition)
-    del shown["time"]
+    del shown["time"], shown["figures"]
     assert shown == json.loads(bft("cluster", "status", cluster, "--json").out)
 
 
@@ -79,9 +80,9 @@ def test_the_words_of_replicas_reach_the_page_as_text_only():
 async def test_replicas_are_asked_once_for_all_open_pages(cluster, monkeypatch):
     asked = []
 
-    def observe(observer: Observer) -> list[object]:
+    def observe(observer: Observer) -> list[Observation]:
         asked.append(observer)
-        return []
+        return [down(replica) for replica in range(4)]
 
     monkeypatch.setattr(Observer, "observe", observe)
     monkeypatch.setattr(server, "describe", lambda directory, observations: {"replicas": observations})
@@ -92,7 +93,7 @@ async def test_replicas_are_asked_once_for_all_open_pages(cluster, monkeypatch):
 
 async def test_replicas_are_asked_again_though_the_clock_was_set_back(cluster, monkeypatch):
     """The page showed the state of an hour ago as live."""
-    monkeypatch.setattr(Observer, "observe", lambda _: [])
+    monkeypatch.setattr(Observer, "observe", lambda _: [down(replica) for replica in range(4)])
     monkeypatch.setattr(server, "describe", lambda directory, observations: {"replicas": observations})
     monkeypatch.setattr(server, "_FRESH_S", 0)
     condition = server._Condition(ClusterDirectory.open(cluster))

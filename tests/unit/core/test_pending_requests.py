@@ -314,3 +314,19 @@ def test_a_correct_primary_takes_large_relays_that_follow_one_that_was_sent_late
         pair.at(0, 1, ClientRequest(request_of(tenant, 1, size=size), symbolic_name(key_of(tenant))))
     pair.run(5 * TIMEOUT_NS)
     assert (len(pair.taken), len(pair.refused)) == (5, 0)
+
+
+# --- latency
+
+
+def test_a_batchs_latency_begins_with_its_oldest_request_or_else_with_its_pre_prepare() -> None:
+    stage = Stage(n=4, me=1)
+    stage.order(1, register())
+    began_ns = stage.now.monotonic_ns
+    stage.step(ClientRequest(operation(2), TENANT))
+    stage.wait(10 * MS)
+    batch = Batch(stage.now.wall_ns, (operation(1),))
+    stage.receive(0, stage.proposal(view=0, seq=2, batch=batch))
+    stage.wait(10 * MS)
+    happened = stage._vote(2, batch.digest, 0) + stage.order(3, operation(2))
+    assert [each.seen_ns - began_ns for each in happened if isinstance(each, Executed)] == [10 * MS, 0]

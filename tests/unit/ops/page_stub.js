@@ -42,9 +42,11 @@ globalThis.setTimeout = (again) => {
   if (answers.length) return queueMicrotask(again);
   const shown = Object.entries(elements).map(([id, element]) => [id, element.text]);
   const news = elements.events.children.map((item) => item.children[1]);
-  const points = elements.chart.children.flatMap((part) => (part.attributes.points ?? "").split(" "));
+  const points = elements.throughput.children.flatMap((part) => (part.attributes.points ?? "").split(" "));
+  const lines = elements.throughput.children.filter((part) => part.attributes.points).map((part) => part.attributes.class);
+  const labels = elements.marks.children.map((label) => [label.text, label.style.left, label.style.top]);
   const colour = elements.verdict.className;
-  console.log(JSON.stringify({ ...Object.fromEntries(shown), news, points, colour }));
+  console.log(JSON.stringify({ ...Object.fromEntries(shown), news, points, lines, labels, colour }));
 };
 
 new Function(readFileSync(process.argv[2], "utf8"))();

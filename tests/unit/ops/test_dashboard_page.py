@@ -14,24 +14,27 @@ pytestmark = pytest.mark.skipif(shutil.which("node") is None, reason="node is no
 N = 4
 
 
-def replica(number: int, operations: int) -> dict[str, Any]:
+def replica(number: int) -> dict[str, Any]:
     return {
         "id": number,
-        "pid": 100 + number,
         "reachable": True,
         "view": 0,
         "primary": 0,
         "active": True,
-        "executed_operations": operations,
         "evidence": [],
     }
 
 
-def answer(time: float, *findings: str, operations: int = 0) -> dict[str, Any]:
+def answer(time: float, *findings: str, **figures: Any) -> dict[str, Any]:
     """The content of `cluster.json` at that time."""
-    replicas = [replica(number, operations) for number in range(N)]
+    replicas = [replica(number) for number in range(N)]
     verdict = {"progress": True, "tolerates": 1, "summary": "makes progress", "findings": findings}
-    return {"cluster": "demo", "epoch": 0, "n": N, "time": time, "replicas": replicas} | verdict
+    empty = {"now": time, "interval_s": 2, "points": [], "events": [], "store": None, "proposals": [], "threshold": 3}
+    return {"cluster": "demo", "epoch": 0, "n": N, "replicas": replicas, "figures": empty | figures} | verdict
+
+
+def point(time: int, *, confirmed: bool = True) -> dict[str, Any]:
+    return {"time": time, "confirmed": confirmed, "throughput": 10, "mean_latency_us": 2500, "longest_latency_us": 9000}
 
 
 def shown(answers: list[dict[str, Any]]) -> dict[str, Any]:
@@ -43,13 +46,37 @@ def shown(answers: list[dict[str, Any]]) -> dict[str, Any]:
     return found
 
 
-def test_the_time_under_the_chart_is_right_however_seldom_the_page_asks():
-    """A browser lets a page that nobody looks at ask once a minute, and a replica that hangs takes two seconds."""
-    page = shown([answer(60 * minute, operations=600 * minute) for minute in range(20)])
-    assert page["from"] == "4 minutes ago"
-    assert page["rate"] == "10"
+def test_the_first_answer_draws_the_minutes_before_the_page_was_opened():
+    page = shown([answer(241, points=[point(60 * minute) for minute in range(5)])])
+    assert (page["from"], page["rate"], page["mean"]) == ("4 minutes ago", "10", "2.5 ms")
     places = {float(point.split(",")[0]) for point in page["points"] if point}
     assert places == {0, 25, 50, 75, 100}
+
+
+def test_an_old_point_is_not_shown_as_the_present_throughput_and_latency():
+    page = shown([answer(100, points=[point(50)])])
+    assert (page["rate"], page["mean"]) == ("\N{EN DASH}", "\N{EN DASH}")
+
+
+def test_unconfirmed_points_are_drawn_apart_and_explained():
+    page = shown([answer(7, points=[point(0), point(2), point(4, confirmed=False), point(6, confirmed=False)])])
+    assert list(dict.fromkeys(page["lines"])) == ["throughput", "unconfirmed"]
+    assert "unconfirmed" in page["doubt"]
+
+
+def test_labels_of_events_never_cover_each_other_and_the_list_has_all_events():
+    events = [{"time": 50, "severity": "warn", "text": f"view {view} begins"} for view in range(5)]
+    page = shown([answer(101, points=[point(0), point(100)], events=events)])
+    assert [place for _, *place in page["labels"]] == [["50%", "0px"], ["50%", "16px"], ["50%", "32px"]]
+    assert page["past"].count("begins") == 5
+
+
+def test_the_page_shows_the_stores_size_and_the_open_proposals():
+    store = {"bytes": 512 << 20, "bytes_max": 2 << 30, "confirmed": True}
+    proposal = {"id": "ab" * 20, "kind": "policy", "proposer": "south", "approvals": ["south", "east"], "until": 0}
+    page = shown([answer(0, store=store, proposals=[proposal])])
+    assert (page["stored"], page["store"].strip()) == ("512 MiB", "25% of 2 GiB")
+    assert "Change the policy, proposed by south: 2 of 3 approvals" in page["proposals"]
 
 
 def test_what_goes_on_is_told_once_though_its_numbers_change():

@@ -44,7 +44,7 @@ def test_four_replicas_in_one_view_make_progress():
 
 def test_a_replica_that_is_proven_faulty_does_not_count_as_working():
     verdict = judge([up(0), up(1, accuses=[3]), up(2), up(3)], PARAMETERS)
-    assert verdict.summary.endswith("3 of 4 replicas work in view 0, primary 0; proven faulty: 3")
+    assert verdict.summary.endswith("3 of 4 replicas work in view 0, primary 0; proven faulty: replica 3")
 
 
 def test_a_replica_whose_disk_hangs_is_named_and_does_not_count_as_working():

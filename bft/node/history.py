@@ -1,0 +1,43 @@
+"""A replica's last ten minutes, in memory, so that a dashboard that starts after an incident can show the incident."""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from bft.protocol.parameters import SECOND
+from bft.protocol.samples import INTERVAL_S, SAMPLES_MAX, Sample, Standing
+
+
+class History:
+    """Sums up the executed batches, and makes a sample of each interval."""
+
+    def __init__(self) -> None:
+        self.samples: Final[deque[Sample]] = deque(maxlen=SAMPLES_MAX)  # the latest last
+        self._began_ns = time.monotonic_ns()  # of the current interval, as are the sums
+        self._operations = self._batches = self._sum_ns = self._longest_ns = 0
+
+    def on_executed(self, operations: int, latency_ns: int) -> None:
+        """A batch with requests was executed."""
+        self._operations += operations
+        self._batches += 1
+        self._sum_ns += latency_ns
+        self._longest_ns = max(self._longest_ns, latency_ns)
+
+    async def run(self, standing: Callable[[], Standing]) -> None:
+        """Take samples until cancelled.  Intervals end by the wall clock, so that all replicas end them together."""
+        while True:
+            await asyncio.sleep(INTERVAL_S - time.time() % INTERVAL_S)
+            self.take_sample(standing())
+
+    def take_sample(self, standing: Standing) -> None:
+        """End the current interval.  A replica that was paused has no samples for the pause."""
+        ends, now_ns = round(time.time() / INTERVAL_S) * INTERVAL_S, time.monotonic_ns()
+        if self.samples and self.samples[-1].time == ends:  # the timer was early or late: the interval goes on
+            return
+        throughput = round(self._operations * SECOND / max(1, now_ns - self._began_ns), 1)
+        mean_us = self._sum_ns // max(1, self._batches) // 1000
+        self.samples.append(Sample(ends, throughput, mean_us, self._longest_ns // 1000, *standing))
+        self._began_ns = now_ns
+        self._operations = self._batches = self._sum_ns = self._longest_ns = 0

@@ -1,0 +1,161 @@
+"""Combines the replicas' reports into the dashboard's figures: the last minutes, the store's size, open proposals.
+
+Up to f replicas may say anything.  So a figure is the highest that f+1 replicas report at least, and a fact counts when
+f+1 replicas state the same fact.  Of 2f+1 or more reports, such a figure lies between the figures of two correct
+replicas, and is *confirmed*.  Of fewer reports, the figure may be too low, but not too high.
+"""
+
+import time
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from bft.core.quorum import Quorums
+from bft.ops.descriptions import ID_BYTES
+from bft.ops.observation import Observation
+from bft.protocol.messages import ReplicaId, View
+from bft.protocol.samples import INTERVAL_S, SAMPLES_MAX, Sample
+
+_Number = TypeVar("_Number", int, float)
+_Fact = TypeVar("_Fact", bound=Hashable)
+
+_SHOWN_S: Final = SAMPLES_MAX * INTERVAL_S
+_SETTLING_S: Final = 1  # some replicas were asked just before a younger sample was taken
+_EVENTS_MAX: Final = 50
+
+
+def _believed(reports: Iterable[_Number], f: int) -> _Number:
+    """Of at least f+1 reports."""
+    return sorted(reports, reverse=True)[f]
+
+
+def _agreed(reports: Iterable[Iterable[_Fact]], f: int) -> set[_Fact]:
+    """The facts in f+1 reports; a report that repeats a fact counts once."""
+    votes = Counter(fact for report in reports for fact in set(report))
+    return {fact for fact, count in votes.items() if count > f}
+
+
+@dataclass(frozen=True, slots=True)
+class _Point:
+    """The replicas' samples of one interval, combined.  A fact names the epoch, because numbers count in an epoch."""
+
+    reports: int
+    figures: dict[str, Any]
+    views: set[tuple[int, View]]
+    disconnected: set[tuple[int, ReplicaId]]
+    accused: set[tuple[int, ReplicaId]]
+
+    @classmethod
+    def of(cls, samples: Sequence[Sample], f: int) -> "_Point":
+        figures = {
+            "time": samples[0].time,
+            "confirmed": len(samples) > 2 * f,
+            "throughput": _believed([s.throughput for s in samples], f),
+            "mean_latency_us": _believed([s.mean_latency_us for s in samples], f),
+            "longest_latency_us": _believed([s.longest_latency_us for s in samples], f),
+        }
+        return cls(
+            len(samples),
+            figures,
+            _agreed([[(s.epoch, s.view)] for s in samples if s.view is not None], f),
+            _agreed([[(s.epoch, peer) for peer in s.disconnected] for s in samples], f),
+            _agreed([[(s.epoch, replica) for replica in s.accused] for s in samples], f),
+        )
+
+
+class Figures:
+    """Remembers the last ten minutes, because a replica that restarts or dies takes its samples along."""
+
+    def __init__(self) -> None:
+        self._points: dict[int, _Point] = {}  # by time
+
+    def update(self, observations: Sequence[Observation]) -> dict[str, Any]:
+        """The figures as JSON, given an observation of each replica."""
+        f = Quorums.of(len(observations)).f
+        clocks: list[float] = _reports(observations, "time")
+        now = _believed(clocks, f) if len(clocks) > 2 * f else time.time()
+        reported: dict[int, list[Sample]] = defaultdict(list)
+        for history in _reports(observations, "history"):
+            for at, sample in {sample.time: sample for sample in history}.items():  # each replica counts once
+                reported[at].append(sample)
+        for at, samples in reported.items():
+            known = self._points.get(at)
+            if len(samples) > (f if known is None else max(f, known.reports)):
+                self._points[at] = _Point.of(samples, f)
+        self._points = {at: self._points[at] for at in sorted(self._points) if _SETTLING_S <= now - at <= _SHOWN_S}
+        points = list(self._points.values())
+        return {
+            "now": now,
+            "interval_s": INTERVAL_S,
+            "points": [point.figures for point in points],
+            "events": _events(points)[-_EVENTS_MAX:],
+            "store": _store(_reports(observations, "store"), f),
+            "proposals": _proposals(_reports(observations, "proposals"), f),
+        }
+
+
+def _reports(observations: Sequence[Observation], part: str) -> list[Any]:
+    return [o.get(part) for o in observations if o.get(part) is not None]
+
+
+def _events(points: Sequence[_Point]) -> list[dict[str, Any]]:
+    """The changes from point to point, oldest first.
+
+    A replica counts as disconnected from when f+1 peers say so, until a confirmed point no longer says so.
+    """
+    if not points:
+        return []
+    found = []
+    position, accused, disconnected = max(points[0].views, default=None), points[0].accused, points[0].disconnected
+    for point in points[1:]:
+        news = [("bad", f"replica {replica} proven faulty") for _, replica in sorted(point.accused - accused)]
+        accused = accused | point.accused
+        latest = max(point.views, default=None)
+        if latest is not None and (position is None or latest > position):
+            if position is not None:
+                epoch, view = latest
+                news.append(("warn", f"epoch {epoch} begins" if epoch > position[0] else f"view {view} begins"))
+            position = latest
+        gone = point.disconnected - disconnected
+        back = disconnected - point.disconnected if point.figures["confirmed"] else set()
+        news += [("bad", f"replica {replica} disconnected") for _, replica in sorted(gone)]
+        news += [
+            ("good", f"replica {replica} connected")
+            for epoch, replica in sorted(back)
+            if position is None or epoch >= position[0]  # a later epoch may have removed the replica
+        ]
+        disconnected = (disconnected | gone) - back
+        found += [{"time": point.figures["time"], "severity": severity, "text": text} for severity, text in news]
+    return found
+
+
+def _store(reports: Sequence[dict[str, int]], f: int) -> dict[str, Any] | None:
+    if len(reports) <= f:
+        return None
+    sizes = {name: _believed([report[name] for report in reports], f) for name in ("bytes", "bytes_max")}
+    return sizes | {"confirmed": len(reports) > 2 * f}
+
+
+def _proposals(reports: Sequence[list[dict[str, Any]]], f: int) -> list[dict[str, Any]] | None:
+    """The open proposals that f+1 replicas describe alike, by deadline; None if too few replicas answer."""
+    if len(reports) <= f:
+        return None
+    described = _agreed(
+        [
+            [(p["until"], p["digest"], p["kind"], p["proposer"], tuple(p["approvals"])) for p in each]
+            for each in reports
+        ],
+        f,
+    )
+    latest = {  # while an approval is executed, f+1 replicas may have the approval and f+1 not yet
+        digest: {
+            "id": digest[: 2 * ID_BYTES],
+            "kind": kind,
+            "proposer": proposer,
+            "approvals": approvals,
+            "until": until,
+        }
+        for until, digest, kind, proposer, approvals in sorted(described)
+    }
+    return list(latest.values())

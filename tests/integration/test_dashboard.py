@@ -1,0 +1,39 @@
+"""The dashboard's figures, from the statuses of real replicas."""
+
+import json
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from bft.client import connect
+from bft.client.admin import Admin
+from bft.governance.pending_commands import CommandKind
+from bft.governance.policy import PolicyChange
+from bft.node import Node
+from bft.ops.dashboard.figures import Figures
+from bft.ops.descriptions import identifier
+from bft.ops.replica_status import read_status
+from bft_crypto.keys import PrivateKey
+from tests.integration.harness import home_of, make_cluster, running_cluster
+from tests.integration.test_node import until
+from tests.unit.ops.test_health import up
+
+
+def shown(nodes: Sequence[Node]) -> dict[str, Any]:
+    """The figures of a dashboard that starts now."""
+    statuses = [read_status(json.loads(json.dumps(node.status())), n=len(nodes)) for node in nodes]
+    return Figures().update([up(replica, **status) for replica, status in enumerate(statuses)])
+
+
+async def test_a_dashboard_that_starts_later_shows_earlier_batches_and_the_proposals_that_are_still_open(tmp_path):
+    make_cluster(tmp_path, members=("north", "south"), threshold=2)
+    home, began = home_of(tmp_path, "north"), time.monotonic()
+    key = PrivateKey.load(home / "administrator.key")
+    async with running_cluster(tmp_path) as nodes, connect(home, identity="admin", timeout=60) as client:
+        admin, change = Admin(client), PolicyChange(0, (), (("role", "auditor"),)).encode()
+        proposal = await admin.propose(CommandKind.POLICY, change, key)
+        await until(lambda: [each["id"] for each in shown(nodes)["proposals"]] == [identifier(proposal)])
+        await admin.withdraw(proposal, key)
+        await until(lambda: shown(nodes)["proposals"] == [])
+        await until(lambda: any(point["longest_latency_us"] for point in shown(nodes)["points"]))
+        assert all(point["longest_latency_us"] / 1e6 < time.monotonic() - began for point in shown(nodes)["points"])

@@ -1,0 +1,122 @@
+"""The dashboard's figures, from replicas that may lie, restart or die."""
+
+import json
+import time
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+
+from bft.ops.dashboard.figures import Figures
+from bft.ops.observation import Observation
+from bft.ops.replica_status import read_status
+from bft.protocol.samples import SAMPLES_MAX, Sample
+from tests.unit.ops.test_health import down, up
+
+NOW = 1001
+PROPOSAL = {"digest": "ab" * 32, "kind": "policy", "proposer": "south", "approvals": ["south"], "until": 5000}
+
+
+@pytest.fixture(autouse=True)
+def _clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "time", lambda: NOW)
+
+
+def sample(at: int, size: int = 100, **changes: Any) -> Sample:
+    return Sample(at, size, size, size, 0, 0, (), ())._replace(**changes)
+
+
+def telling(replica: int, history: Iterable[Sample] = (), **parts: Any) -> Observation:
+    return up(replica, **{"time": NOW, "history": list(history)} | parts)
+
+
+def events(observations: list[Observation]) -> list[tuple[int, str]]:
+    return [(event["time"], event["text"]) for event in Figures().update(observations)["events"]]
+
+
+@pytest.mark.parametrize(("f", "dead"), [(1, 0), (1, 1), (2, 0), (2, 2)])
+@pytest.mark.parametrize("lie", [0, 1 << 32])
+def test_f_liars_move_no_figure_outside_the_range_of_the_correct_replicas(f, dead, lie):
+    def reporting(replica: int, size: int, *, repeats: int = 1) -> Observation:
+        return telling(replica, [sample(1000, size)] * repeats, store={"bytes": size, "bytes_max": size})
+
+    n = 3 * f + 1
+    liars = [reporting(replica, lie, repeats=n) for replica in range(f)]
+    correct = [reporting(replica, 100 + replica) for replica in range(f, n - dead)]
+    shown = Figures().update([*liars, *correct, *map(down, range(n - dead, n))])
+    (point,), store = shown["points"], shown["store"]
+    figures = [point["throughput"], point["mean_latency_us"], point["longest_latency_us"]]
+    assert all(100 + f <= figure < 100 + n - dead for figure in (*figures, store["bytes"], store["bytes_max"]))
+    assert point["confirmed"]
+    assert store["confirmed"]
+
+
+@pytest.mark.parametrize("clock", [0, 1 << 32])
+def test_a_liar_adds_no_point_event_or_proposal_and_its_clock_hides_none(clock):
+    correct = [telling(replica, [sample(998), sample(1000)], proposals=[]) for replica in range(4)]
+    lies = [sample(at, view=at, epoch=at, disconnected=(1, 1), accused=(2, 2)) for at in range(800, 1200, 2)]
+    liar = telling(3, lies, time=clock, proposals=[PROPOSAL] * 2)
+    assert Figures().update([*correct[:3], liar]) == Figures().update(correct)
+
+
+def test_the_reports_of_two_survivors_are_shown_as_unconfirmed():
+    shown = Figures().update([telling(0, [sample(1000)]), telling(1, [sample(1000, 1 << 32)]), down(2), down(3)])
+    assert [(point["throughput"], point["confirmed"]) for point in shown["points"]] == [(100, False)]
+
+
+def test_a_running_dashboard_keeps_the_points_of_dead_replicas_for_ten_minutes(monkeypatch):
+    figures, dead = Figures(), [down(replica) for replica in range(4)]
+    before = figures.update([telling(replica, [sample(1000)]) for replica in range(4)])["points"]
+    assert figures.update([telling(0, [sample(1000)]), telling(1, [sample(1000, 0)]), *dead[2:]])["points"] == before
+    assert figures.update(dead)["points"] == before != []
+    monkeypatch.setattr(time, "time", lambda: NOW + 600)
+    assert figures.update(dead)["points"] == []
+
+
+def test_the_events_before_the_dashboard_began_are_told_once_though_the_faulty_replica_denies_them():
+    history = [
+        sample(980),
+        sample(982, view=None, accused=(0,)),
+        sample(984, view=1, accused=(0,)),
+        sample(986, view=1, accused=(0,), disconnected=(3,)),
+        sample(988, view=1, accused=(0,), disconnected=(3,)),
+        sample(990, view=1, accused=(0,)),
+        sample(992, epoch=1),
+    ]
+    denial = telling(0, [sample(each.time) for each in history])
+    assert events([denial, telling(1, history), telling(2, history), telling(3)]) == [
+        (982, "replica 0 proven faulty"),
+        (984, "view 1 begins"),
+        (986, "replica 3 disconnected"),
+        (990, "replica 3 connected"),
+        (992, "epoch 1 begins"),
+    ]
+
+
+def test_a_dead_replica_that_was_removed_is_not_called_connected():
+    history = [sample(998, disconnected=(4,)), sample(1000, epoch=1)]
+    assert events([telling(replica, history) for replica in range(4)]) == [(1000, "epoch 1 begins")]
+
+
+def test_a_proposal_is_shown_once_while_half_of_the_replicas_have_a_new_approval():
+    approved = PROPOSAL | {"approvals": ["south", "east"]}
+    observations = [telling(replica, proposals=[approved if replica % 2 else PROPOSAL]) for replica in range(4)]
+    (shown,) = Figures().update(observations)["proposals"]
+    assert (shown["id"], shown["approvals"]) == ("ab" * 20, ("south", "east"))
+
+
+@pytest.mark.parametrize(
+    "history",
+    [
+        [sample(1000)] * (SAMPLES_MAX + 1),
+        [sample(1001)],
+        [sample(1000)[:-1]],
+        [sample(1000, throughput=float("nan"))],
+        [sample(1000, accused=("<b>",))],
+        [7],
+    ],
+    ids=["too long", "between two intervals", "a field is missing", "no number", "text for a replica", "no sample"],
+)
+def test_a_malformed_history_is_refused(history):
+    with pytest.raises(ValueError, match="history makes no sense"):
+        read_status(json.loads(json.dumps(telling(0, history).status)), n=4)

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import Cluster, make, stop
+from tests.e2e.harness import Cluster, make, make_patient, stop
 
 
 @pytest.fixture
@@ -25,6 +25,7 @@ def running(cluster: Cluster) -> Cluster:
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A running cluster for tests that do no harm."""
     cluster = make(tmp_path_factory.mktemp("shared") / "c")
+    make_patient(cluster)
     cluster.up()
     yield cluster
     stop(cluster)

@@ -18,6 +18,7 @@ from bft.client import Client
 from bft.errors import BftError
 from bft.ops import launcher
 from bft.ops.ports import free_base_port
+from bft.protocol.parameters import SECOND
 
 _WAIT_MAX_S = 240
 ROOT = Path(__file__).parents[2]
@@ -25,7 +26,7 @@ ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT)}
 ENVIRONMENT.pop("BFT_CLUSTER", None)
 CONCURRENCY = 8
 
-_WAITING = re.compile(r"(?m)^trying to reach cluster .*\n")  # said or not, as the machine is busy
+WAITING = re.compile(r"(?m)^trying to reach cluster .*\n")  # said or not, as the machine is busy
 
 
 @dataclass(frozen=True)
@@ -43,7 +44,7 @@ class Cluster:
         with redirected() as printed:
             ended = main.run([str(argument) for argument in arguments])
         assert ended == code, f"{arguments} ended with {ended}\n{printed()}"
-        return _WAITING.sub("", printed())
+        return WAITING.sub("", printed())
 
     def up(self, *arguments: str) -> str:
         return self.bft("cluster", "up", self.directory, *arguments)
@@ -68,6 +69,19 @@ def make(directory: Path) -> Cluster:
     cluster = Cluster(directory)
     cluster.bft("cluster", "init", cluster.directory, "--replicas", "4", "--base-port", str(free_base_port(7)))
     return cluster
+
+
+def set_protocol(cluster: Cluster, **parameters: int) -> None:
+    """Give a cluster that has not run yet other parameters of the protocol."""
+    lines = "".join(f"{name} = {value}\n" for name, value in parameters.items())
+    for directory in (cluster.directory, *map(cluster.replica, range(cluster.n))):
+        path = directory / "cluster.toml"
+        path.write_text(f"{path.read_text()}\n[protocol]\n{lines}")
+
+
+def make_patient(cluster: Cluster) -> None:
+    """For a test that expects view 0 and is not about timeouts: a stalled machine deposes no primary."""
+    set_protocol(cluster, request_timeout_ns=20 * SECOND)
 
 
 def stop(cluster: Cluster) -> None:

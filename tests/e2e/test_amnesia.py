@@ -8,7 +8,7 @@ import pytest
 from bft.config.replica import FIRST_START
 from bft.errors import ExitCode
 from bft.ops import launcher
-from tests.e2e.harness import Cluster, kill, wait_until
+from tests.e2e.harness import Cluster, kill, set_protocol, wait_until
 
 pytestmark = pytest.mark.e2e
 WINDOW = 16
@@ -17,10 +17,7 @@ WINDOW = 16
 @pytest.fixture
 def quick(cluster: Cluster) -> Cluster:
     """A running cluster with a small window, so that little traffic moves the watermarks."""
-    for config_dir in (cluster.directory, *(cluster.replica(replica) for replica in range(4))):
-        for config in config_dir.glob("cluster.toml"):
-            text = config.read_text()
-            config.write_text(text + f"\n[protocol]\ncheckpoint_interval = {WINDOW // 2}\nwindow = {WINDOW}\n")
+    set_protocol(cluster, checkpoint_interval=WINDOW // 2, window=WINDOW)
     cluster.up()
     return cluster
 
@@ -50,7 +47,6 @@ def its_vote_is_needed(cluster: Cluster, replica: int, *, without: int) -> None:
     put(cluster, f"with {replica} and without {without}")
 
 
-@pytest.mark.timeout(300)
 def test_a_replica_whose_directory_was_deleted_follows_and_then_votes_again(quick: Cluster) -> None:
     put(quick, *"abc")
     kill(quick, 3)
@@ -64,13 +60,14 @@ def test_a_replica_whose_directory_was_deleted_follows_and_then_votes_again(quic
     assert quick.bft("kv", "get", "a", "--cluster", quick.directory) == "value"
 
 
-@pytest.mark.timeout(300)
 def test_a_replica_whose_directory_is_an_older_copy_notices_and_votes_again(quick: Cluster, tmp_path: Path) -> None:
     put(quick, *"abc")
     quick.bft("cluster", "down", quick.directory)
     shutil.copytree(data_of(quick, 3), tmp_path / "copy")
     quick.up()
-    put(quick, *"defgh")
+    quick.bft("cluster", "down", quick.directory, "--replica", "2")  # peers keep no vote that comes after the quorum
+    put(quick, *"de")
+    quick.up("--replica", "2")
     kill(quick, 3)
     shutil.rmtree(data_of(quick, 3))
     shutil.copytree(tmp_path / "copy", data_of(quick, 3))
@@ -81,7 +78,6 @@ def test_a_replica_whose_directory_is_an_older_copy_notices_and_votes_again(quic
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_a_replica_that_is_deployed_a_second_time_notices_and_votes_again(quick: Cluster) -> None:
     """The files of `cluster init`, copied again after a loss, look like a replica that never ran."""
     its_vote_is_needed(quick, 3, without=2)  # peers do not keep a vote that comes after the quorum
@@ -95,7 +91,6 @@ def test_a_replica_that_is_deployed_a_second_time_notices_and_votes_again(quick:
     its_vote_is_needed(quick, 3, without=1)
 
 
-@pytest.mark.timeout(300)
 def test_a_recovering_replica_is_reported_as_such(quick: Cluster) -> None:
     """With a second replica down recovery cannot pass H: `bft cluster status` and `bft doctor` give the reason."""
     put(quick, "a")

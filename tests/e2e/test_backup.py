@@ -13,7 +13,7 @@ from bft.ops import launcher
 from bft.ops.ports import free_base_port
 from bft.state.blocks import Blocks
 from bft.storage.backup import verify
-from tests.e2e.harness import Cluster, make, stop
+from tests.e2e.harness import Cluster, make, set_protocol, stop
 
 pytestmark = pytest.mark.e2e
 
@@ -22,9 +22,7 @@ pytestmark = pytest.mark.e2e
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Shared by all tests: a backup does not change the cluster."""
     cluster = make(tmp_path_factory.mktemp("source") / "c")
-    for config_dir in (cluster.directory, *(cluster.replica(i) for i in range(4))):
-        path = config_dir / "cluster.toml"
-        path.write_text(path.read_text() + "\n[protocol]\ncheckpoint_interval = 4\nwindow = 8\n")
+    set_protocol(cluster, checkpoint_interval=4, window=8)
     cluster.up()
     for number in range(10):
         cluster.bft("kv", "put", f"k{number}", f"v{number}", "--cluster", cluster.directory)

@@ -46,7 +46,6 @@ async def _writes_go_on(cluster: Cluster) -> None:
     assert seen.done.items() <= held.items()
 
 
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize(
     ("behaviour", "convicted"), [*QUICK, *(pytest.param(*case, marks=pytest.mark.slow) for case in LONG)]
 )

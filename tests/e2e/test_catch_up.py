@@ -14,7 +14,7 @@ import bft
 from bft.client import ClientSettings
 from bft.config import load_cluster
 from bft.ops import launcher
-from tests.e2e.harness import Cluster, kill, load, wait_until
+from tests.e2e.harness import Cluster, kill, load, set_protocol, wait_until
 from tests.unit.storage.test_snapshot import flip_last_byte_of
 
 pytestmark = pytest.mark.e2e
@@ -29,7 +29,7 @@ BUNDLES = ClientSettings(bundles_max=64, bundle_operations_max=64)
 
 def status(cluster: Cluster, replica: int) -> dict[str, Any]:
     config = load_cluster(cluster.directory)
-    with urllib.request.urlopen(f"http://{config.replicas[replica].admin}/status", timeout=5) as response:
+    with urllib.request.urlopen(f"http://{config.replicas[replica].admin}/status", timeout=60) as response:
         found: dict[str, Any] = json.loads(response.read())
     return found
 
@@ -40,15 +40,11 @@ def caught_up(cluster: Cluster, replica: int) -> bool:
 
 
 def configure(cluster: Cluster, **protocol: int) -> None:
-    settings = {"checkpoint_interval": 16, "window": 32, "archive_batches_max": 32} | protocol
-    lines = "".join(f"{name} = {value}\n" for name, value in settings.items())
-    for config_dir in (cluster.directory, *(cluster.replica(i) for i in range(4))):
-        path = config_dir / "cluster.toml"
-        path.write_text(path.read_text() + f"\n[protocol]\n{lines}")
+    set_protocol(cluster, checkpoint_interval=16, window=32, archive_batches_max=32, **protocol)
 
 
 def log_of(cluster: Cluster, replica: int) -> list[dict[str, Any]]:
-    lines = (cluster.replica(replica) / launcher.LOG_FILE).read_text().splitlines()
+    lines = (cluster.replica(replica) / launcher.LOG_FILE).read_text().split("\n")[:-1]  # whole lines only
     return [json.loads(line) for line in lines if line.startswith("{")]
 
 
@@ -172,16 +168,16 @@ async def test_a_replica_whose_state_is_damaged_on_disk_heals_without_an_operato
     cluster.up()
     async with bft.connect(cluster.directory) as client:
         await client.put(b"key", b"to be damaged" + LONG)
-        async with load(client) as seen:
-            await seen.grows(by=300)
-        await asyncio.to_thread(wait_until, lambda: status(cluster, 3)["snapshot_seq"] > 0)
+        async with load(client):  # past the batches that the WAL would replay
+            await asyncio.to_thread(wait_until, lambda: status(cluster, 3)["snapshot_seq"] >= 32)
         os.kill(cluster.pid(3), signal.SIGKILL if how == "a read meets it" else signal.SIGSEGV)
         await asyncio.to_thread(wait_until, lambda: launcher.find(cluster.replica(3)) is None)
         flip_last_byte_of(cluster.replica(3) / "data", b"to be damaged")
         cluster.up("--replica", "3")
         pid = cluster.pid(3)
-        await client.get(b"key")
-        await asyncio.to_thread(wait_until, lambda: "state repaired" in [line["event"] for line in log_of(cluster, 3)])
+        while "state repaired" not in [line["event"] for line in log_of(cluster, 3)]:
+            await client.get(b"key")  # more than once, because a replica that catches up may skip a read
+            await asyncio.sleep(0.5)
         await asyncio.to_thread(wait_until, lambda: caught_up(cluster, 3))
     assert cluster.pid(3) == pid
 

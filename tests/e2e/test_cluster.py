@@ -24,7 +24,7 @@ from bft.errors import ExitCode
 from bft.ops import launcher
 from bft_crypto import tls
 from bft_crypto.certificates import Certificate, Role
-from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, kill, load, read_back, wait_until
+from tests.e2e.harness import ENVIRONMENT, ROOT, Cluster, kill, load, make_patient, read_back, wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -37,6 +37,7 @@ GARBAGE = b"\x00\x00\x00\x10%c\x20" % PROTOCOL_VERSION + b"\xc1" * 14
 
 def test_a_cluster_goes_up_serves_and_goes_down(cluster: Cluster) -> None:
     where = ("--cluster", cluster.directory)
+    make_patient(cluster)
     assert "makes progress" in cluster.up()
     assert cluster.bft("kv", "put", "greeting", "hello", *where).startswith("revision")
     assert cluster.bft("kv", "get", "greeting", *where) == "hello"
@@ -175,8 +176,8 @@ async def test_a_killed_replica_costs_no_client_an_error(running: Cluster, victi
             await work.grows(by=400)
         held = await read_back(client)
     assert {key: held.get(key) for key in work.done} == work.done
+    await asyncio.to_thread(wait_until, lambda: running.status()["progress"])
     status = running.status()
-    assert status["progress"]
     assert not status["replicas"][victim]["reachable"]
     assert {replica["primary"] != victim for replica in status["replicas"] if replica["reachable"]} == {True}
 
@@ -216,9 +217,7 @@ def test_garbage_without_tls_is_counted_and_harms_nobody(shared: Cluster) -> Non
             with socket.create_connection((address.host, address.port)) as connection:
                 connection.sendall(garbage)
                 until_closed(connection)
-    refused = shared.status()["replicas"][0]["refused_connections"]
-    assert refused["peer"]["TLS handshake"] >= 3
-    assert refused["client"]["TLS handshake"] >= 3
+    wait_until(lambda: min(refused_handshakes(shared, "peer"), refused_handshakes(shared, "client")) >= 3)
     serves(shared)
 
 
@@ -235,7 +234,7 @@ def test_a_bad_frame_of_a_certified_client_is_counted_and_harms_nobody(shared: C
     ):
         connection.sendall(hello + frame)
         until_closed(connection)
-    assert counted(shared.status()["replicas"][0], "client")
+    wait_until(lambda: counted(shared.status()["replicas"][0], "client"))
     serves(shared)
 
 
@@ -253,7 +252,7 @@ def test_a_bad_frame_of_a_certified_replica_is_counted_and_harms_nobody(shared: 
     ):
         connection.sendall(hello + frame)
         until_closed(connection)
-    assert counted(shared.status()["replicas"][0], "peer")
+    wait_until(lambda: counted(shared.status()["replicas"][0], "peer"))
     serves(shared)
 
 
@@ -275,7 +274,7 @@ def test_the_client_of_another_ca_is_told_in_one_line_and_harms_nobody(shared: C
         context.wrap_socket(plain) as connection,
     ):
         assert connection.recv(1) == b""
-    assert shared.status()["replicas"][0]["refused_connections"]["client"]["TLS handshake"] >= 1
+    wait_until(lambda: refused_handshakes(shared, "client") >= 1)
     serves(shared)
 
 
@@ -285,7 +284,7 @@ def test_the_client_of_another_ca_is_told_in_one_line_and_harms_nobody(shared: C
 def test_the_demo_holds_and_leaves_nothing(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "deploy.demo", "--seconds", "2"]
     environment = ENVIRONMENT | {"TMPDIR": str(tmp_path)}
-    done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment, timeout=110)
+    done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "verdict" in done.stdout
     assert list(tmp_path.iterdir()) == []
@@ -300,6 +299,10 @@ def until_closed(connection: socket.socket) -> None:
     with contextlib.suppress(ConnectionError, ssl.SSLError):
         while connection.recv(4096):
             pass
+
+
+def refused_handshakes(cluster: Cluster, port: str) -> int:
+    return int(cluster.status()["replicas"][0]["refused_connections"][port].get("TLS handshake", 0))
 
 
 def counted(replica: dict[str, dict[str, int]], port: str) -> bool:

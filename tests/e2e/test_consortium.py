@@ -132,7 +132,6 @@ def test_the_members_make_every_change_while_a_client_works_and_then_restore_tog
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_a_client_that_was_revoked_during_the_change_of_a_ca_stays_revoked_when_the_command_is_repeated(
     tmp_path: Path,
 ) -> None:

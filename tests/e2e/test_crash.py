@@ -96,7 +96,6 @@ async def crash_again_and_again(cluster: Cluster, rounds: int, seed: int) -> Non
     sys.stderr.write(f"{len(work.done)} writes acknowledged, {len(statements_made)} statements received\n")
 
 
-@pytest.mark.timeout(240)
 async def test_no_acknowledged_write_is_lost_and_no_vote_contradicted_by_kills_at_random_moments(recorded):
     await crash_again_and_again(recorded, rounds=3, seed=1)
 

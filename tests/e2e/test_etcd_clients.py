@@ -159,7 +159,6 @@ def values(watch: Popen[str], count: int) -> list[str]:
 
 
 @needs_etcdctl
-@pytest.mark.timeout(300)
 @pytest.mark.slow
 def test_a_watch_misses_and_repeats_nothing_while_gateway_and_primary_are_replaced(running: Cluster) -> None:
     stop = Event()

@@ -99,7 +99,6 @@ async def grows(history: list[Call], *, by: int) -> None:
     await until(lambda: len(history) >= wanted)
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.slow
 async def test_a_history_with_range_compares_and_leases_through_two_gateways_is_linearizable(cluster: Cluster) -> None:
     prepare(cluster)

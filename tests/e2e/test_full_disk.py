@@ -39,7 +39,6 @@ async def put_until_refused(client: Client, value: bytes) -> int:
     pytest.fail("a disk of 60 MB took 54 MB of values")
 
 
-@pytest.mark.timeout(300)
 async def test_full_disks_refuse_large_values_while_reads_and_deletes_go_on_also_after_a_restart(
     small: Cluster,
 ) -> None:

@@ -179,7 +179,6 @@ async def assert_linearizable(cluster: Cluster, behaviour: str, *, rounds: int, 
     return {entry["accused"] for entry in listed}
 
 
-@pytest.mark.timeout(300)
 async def test_a_history_through_crashes_and_an_equivocating_primary_is_linearizable(cluster: Cluster) -> None:
     assert await assert_linearizable(cluster, "equivocate_split", rounds=4, seed=1) == {LIAR}
 
@@ -329,7 +328,6 @@ async def assert_errors_are_true(cluster: Cluster, behaviour: str, *, rounds: in
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 async def test_a_call_that_is_told_that_it_was_not_executed_never_is(cluster: Cluster) -> None:
     await assert_errors_are_true(cluster, "equivocate_split", rounds=4, seed=1)
 

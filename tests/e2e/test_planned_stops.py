@@ -9,7 +9,7 @@ import pytest
 from bft.client import connect
 from bft.errors import ExitCode
 from bft.ops import launcher
-from tests.e2e.harness import Cluster, Load, load, read_back, wait_until
+from tests.e2e.harness import Cluster, Load, load, make_patient, read_back, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]  # many replicas start, while 64 workers use CPU time
 
@@ -54,17 +54,19 @@ def pids(cluster: Cluster) -> list[int]:
     return [cluster.pid(replica) for replica in range(4)]
 
 
-async def test_a_rolling_restart_reaches_all_replicas_the_primary_last_and_costs_no_call(running: Cluster) -> None:
-    before = pids(running)
-    async with connect(running.directory, timeout=60.0) as client:
+async def test_a_rolling_restart_reaches_all_replicas_the_primary_last_and_costs_no_call(cluster: Cluster) -> None:
+    make_patient(cluster)
+    cluster.up()
+    before = pids(cluster)
+    async with connect(cluster.directory, timeout=60.0) as client:
         async with load(client, concurrency=CONCURRENCY) as work:
             await work.grows(by=500)
-            told = await asyncio.to_thread(running.bft, "cluster", "restart", running.directory)
+            told = await asyncio.to_thread(cluster.bft, "cluster", "restart", cluster.directory)
             await work.grows(by=500)
         held = await read_back(client)
     assert {key: held.get(key) for key in work.done} == work.done
     assert [line.split()[1] for line in told.splitlines()] == ["1", "1", "2", "2", "3", "3", "0", "0"]
-    assert not set(before) & set(pids(running))
+    assert not set(before) & set(pids(cluster))
 
 
 @pytest.mark.slow

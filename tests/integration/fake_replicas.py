@@ -26,8 +26,8 @@ from tests.integration.harness import replica_identity
 SESSION = 77
 
 
-async def until(condition: Callable[[], bool], seconds: float = 20) -> None:
-    async with asyncio.timeout(seconds):
+async def until(condition: Callable[[], bool]) -> None:
+    async with asyncio.timeout(100):
         while not condition():  # noqa: ASYNC110 (the condition is not ours to signal)
             await asyncio.sleep(0.01)
 

@@ -1,6 +1,7 @@
 """A cluster's files, its nodes in this process over real TLS, and a client made of nothing but sockets."""
 
 import asyncio
+import re
 import ssl
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -10,6 +11,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
+import pytest
+
+from bft import NoQuorum, Timeout
 from bft.client import connect
 from bft.client.admin import Admin
 from bft.client.identity import ClientIdentity, load_identity
@@ -26,7 +30,7 @@ from bft.node import Node
 from bft.node.identity import OwnIdentity
 from bft.ops.ports import free_base_port
 from bft.protocol.messages import Outcome, Refusal, Reply, ReplyStatus, Request, RequestKind
-from bft.protocol.parameters import Parameters
+from bft.protocol.parameters import SECOND, Parameters
 from bft.service.results import Ok, decode_result
 from bft.storage.directory import begin
 from bft_crypto.ca import CertificateAuthority
@@ -35,6 +39,8 @@ from bft_crypto.keys import PrivateKey
 from bft_crypto.names import OWNER, prefix_of
 
 KEY_VALUE = "bft.kv:KeyValue"
+# For a test that expects view 0 and is not about timeouts: a stalled machine deposes no primary.
+PATIENT: dict[str, Any] = {"request_timeout_ns": 60 * SECOND}
 
 
 def make_cluster(
@@ -195,6 +201,16 @@ async def until_all_executed(nodes: Sequence[Node]) -> None:
     seq = max(node.core.last_prepared for node in nodes)
     while any(node.core.last_executed < seq for node in nodes):  # noqa: ASYNC110 (the core signals nothing)
         await asyncio.sleep(0.01)
+
+
+async def assert_no_quorum(directory: Path, reason: str, identity: str | Path = "test") -> None:
+    """A client gives up opening with this reason.  On a slow machine the client needs more time to learn the reason."""
+    for timeout in (0.3, 3, 30):
+        with pytest.raises((NoQuorum, Timeout)) as caught:
+            await connect(directory, identity=identity, timeout=timeout).__aenter__()
+        if caught.type is NoQuorum and re.search(reason, str(caught.value)):
+            return
+    pytest.fail(f"the client never said {reason!r}")
 
 
 class RawClient:

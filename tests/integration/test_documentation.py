@@ -20,7 +20,7 @@ from bft.client import Client
 from bft.client.admin import Admin
 from bft.governance.pending_commands import CommandKind, PendingCommand
 from bft_crypto.keys import PrivateKey
-from tests.integration.harness import add_client, make_cluster
+from tests.integration.harness import PATIENT, add_client, make_cluster
 from tests.integration.test_sdk_nodes import cluster_on_a_thread
 
 ROOT = Path(__file__).parents[2]
@@ -33,7 +33,7 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     directory = tmp_path_factory.mktemp("start")
     made = directory / "mycluster"
     made.mkdir()
-    make_cluster(made, durability="memory", checkpoint_interval=4, window=8)  # so that there is something to prove
+    make_cluster(made, durability="memory", checkpoint_interval=4, window=8, **PATIENT)  # checkpoints to prove
     add_client(made, "default")
     with cluster_on_a_thread(made):
         asyncio.run(write(made))

@@ -9,9 +9,8 @@ from bft.etcd.gateway import Gateway
 from bft.etcd.kv import KVService
 from bft.etcd.messages import RangeRequest
 from bft.protocol.messages import Authenticated, Commit
-from bft.protocol.parameters import SECOND
 from tests.integration.fake_replicas import until
-from tests.integration.harness import make_cluster, replica_config, running, until_all_executed
+from tests.integration.harness import PATIENT, make_cluster, replica_config, running, until_all_executed
 
 
 class Commits:
@@ -29,7 +28,7 @@ def is_commit(effect: fx.Effect) -> bool:
 
 
 async def test_a_read_after_an_early_reply_sees_the_write_that_no_replica_has_executed(tmp_path):
-    make_cluster(tmp_path, durability="memory", request_timeout_ns=60 * SECOND)
+    make_cluster(tmp_path, durability="memory", **PATIENT)
     commits = Commits()
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(running(replica_config(tmp_path, i), commits)) for i in range(4)]

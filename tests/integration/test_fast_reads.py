@@ -54,7 +54,8 @@ class MakesUp(ReplicatedState):
         return encode_ok(msgpack.packb([[], None, 1, 1, None, 0]))
 
 
-async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path):
+async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path, monkeypatch):
+    monkeypatch.setattr("bft.client._fast_reads.TIMEOUT_S", 60)
     make_cluster(tmp_path, durability="memory")
     connecting = bft.connect(tmp_path, identity="test", timeout=60, settings=bft.ClientSettings(receipts=True))
     async with running_cluster(tmp_path) as nodes, connecting as client:
@@ -75,7 +76,8 @@ async def test_a_fast_read_orders_nothing_and_says_what_it_was(tmp_path):
         assert (status.fast_reads, status.fast_read_fallbacks) == (1, 0)
 
 
-async def test_many_reads_of_large_and_small_values_beside_a_liar_get_their_own_results(tmp_path):
+async def test_many_reads_of_large_and_small_values_beside_a_liar_get_their_own_results(tmp_path, monkeypatch):
+    monkeypatch.setattr("bft.client._fast_reads.TIMEOUT_S", 60)
     make_cluster(tmp_path, durability="memory")
     values = {b"%d" % number: bytes([number]) * size for number, size in enumerate([1, 2000, 700_000, 700_000, 50])}
     async with AsyncExitStack() as stack:
@@ -131,7 +133,7 @@ class FastCaller:
         return bft.Result(read.value, read.seq)
 
 
-async def history_of(directory, liar: type[ReplicatedState], *, seconds_max: float = 50) -> tuple[list[Operation], int]:
+async def history_of(directory, liar: type[ReplicatedState]) -> tuple[list[Operation], int]:
     """The history of five clients that mix fast reads and writes; replica 3 is the liar, and 1 restarts."""
     names = ["test", *(f"c{number}" for number in range(1, 5))]
     for name in names[1:]:
@@ -167,12 +169,12 @@ async def history_of(directory, liar: type[ReplicatedState], *, seconds_max: flo
         ]
         callers = [FastCaller(client) for client in clients]
         users = [asyncio.ensure_future(use(*user)) for user in zip(names, callers, strict=True)]
-        await until(lambda: done >= 150, seconds_max)
+        await until(lambda: done >= 150)
         await laggard.aclose()
         await asyncio.sleep(0.3)
         async with running(replica_config(directory, 1)):
             before = done
-            await until(lambda: done >= before + 150, seconds_max)
+            await until(lambda: done >= before + 150)
             stop = True
             await asyncio.gather(*users)
         return recorder.history, sum(caller.fast for caller in callers)
@@ -216,7 +218,7 @@ async def test_how_far_the_store_is_never_misses_a_completed_write_and_is_not_or
         async with asyncio.TaskGroup() as users:
             for number in range(12):
                 users.create_task(use(clients[number % 3], number))
-            await until(lambda: asked >= 50, 50)
+            await until(lambda: asked >= 50)
             await laggard.aclose()
             await stack.enter_async_context(running(replica_config(tmp_path, 1)))
         assert sum(client.status().fast_reads for client in clients) > 0

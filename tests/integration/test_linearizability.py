@@ -53,13 +53,13 @@ async def test_a_history_of_concurrent_clients_through_a_view_change_is_lineariz
             await stack.enter_async_context(running(replica_config(tmp_path, replica)))
         clients = [await others.enter_async_context(bft.connect(tmp_path, identity=name, timeout=60)) for name in names]
         users = [asyncio.ensure_future(use(*user)) for user in zip(names, clients, strict=True)]
-        await until(lambda: done >= 150, 50)
+        await until(lambda: done >= 150)
         await primary.aclose()
         before = done
-        await until(lambda: done >= before + 150, 50)
+        await until(lambda: done >= before + 150)
         stop = True
         await asyncio.gather(*users)
-        assert all(client.status().view >= 1 for client in clients)
+        await until(lambda: all(client.status().view >= 1 for client in clients))  # early replies tell no view
 
     for verdict in (check(recorder.history), check_by_witness(recorder.history)):
         assert verdict, str(verdict)

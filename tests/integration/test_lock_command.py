@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.harness import WAITING
 from tests.integration.harness import add_client, make_cluster
 from tests.integration.test_sdk_nodes import cluster_on_a_thread
 
@@ -38,7 +39,7 @@ def code_of(cluster: Path, *arguments: str) -> int:
 
 def ends(process: int) -> bool:
     """Whether the process, which is not a child of the test, is gone soon."""
-    for _ in range(100):
+    for _ in range(600):
         try:
             if Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] == "Z":
                 return True
@@ -52,7 +53,7 @@ def test_the_command_runs_with_a_token_and_its_exit_code_is_that_of_the_whole(cl
     with cluster_on_a_thread(cluster):
         with start(cluster, "lock", "l", "--", "sh", "-c", 'echo "$BFT_LOCK_TOKEN"; exit 3') as locked:
             told, errors = locked.communicate(timeout=60)
-        assert (locked.returncode, errors) == (3, "")
+        assert (locked.returncode, WAITING.sub("", errors)) == (3, "")
         assert int(told) > 0
         assert code_of(cluster, "holder", "l") == 1
 

@@ -26,8 +26,8 @@ from bft.proofs.epochs import Epochs, make_epoch_proof
 from bft.protocol.messages import Checkpoint, StableCheckpoint
 from bft.storage.directory import LOST
 from bft_crypto.keys import PrivateKey
-from tests.integration.harness import Filtered, decide, make_cluster, replica_config, running
-from tests.integration.test_node import until
+from tests.integration.fake_replicas import until
+from tests.integration.harness import Filtered, decide, make_cluster, replica_config, running, until_all_executed
 from tests.unit.storage.test_snapshot import before_each_commit
 
 
@@ -138,6 +138,7 @@ async def test_replicas_take_their_data_into_the_next_epoch_and_clients_know_of_
                 nodes.append(await stack.enter_async_context(running(config, epochs=over.epochs, handoff=over.handoff)))
             assert not any(node.core.recovery_state for node in nodes)
             result = await client.call(encode_put(b"after", b"2"))
+            await until_all_executed(nodes)
             executed = nodes[0].core.last_executed
     proven = result.receipt.verify(load_cluster(tmp_path))  # which knows only the first epoch
     assert (proven.epoch, proven.name) == (1, "test")

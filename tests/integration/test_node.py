@@ -21,7 +21,9 @@ from bft.node import Node
 from bft.protocol.messages import Batch, FetchBatches, PrePrepare, Proposal
 from bft.storage.directory import DataDirectory, Recovered
 from bft_crypto.keys import PrivateKey
+from tests.integration.fake_replicas import until
 from tests.integration.harness import (
+    PATIENT,
     RawClient,
     add_client,
     make_cluster,
@@ -31,12 +33,6 @@ from tests.integration.harness import (
 )
 
 TIMEOUT_S = 30
-
-
-async def until(condition, seconds: float = TIMEOUT_S) -> None:
-    async with asyncio.timeout(seconds):
-        while not condition():  # noqa: ASYNC110 (the condition is not ours to signal)
-            await asyncio.sleep(0.01)
 
 
 def value_of(result: bytes) -> bytes | None:
@@ -50,14 +46,14 @@ def silent(effects: list[Effect], _: Instant) -> list[Effect]:
 
 
 async def test_what_was_put_is_read_and_all_replicas_reach_one_state(tmp_path):
-    cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8)
+    cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, **PATIENT)
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         await client.register()
         for number in range(20):
             await client.call(encode_put(b"key", b"%d" % number), encode_put(b"k%d" % number, b""))
         assert value_of((await client.call(encode_get(b"key")))[0]) == b"19"
         await until(lambda: len({(n.core.last_executed, n.core.stable.seq, n.core.state_root) for n in nodes}) == 1)
-        assert nodes[0].core.stable.seq == 20
+        await until(lambda: nodes[0].core.stable.seq == 20)
         assert nodes[0].counters.executed_operations == nodes[3].counters.executed_operations == 42
 
 
@@ -141,7 +137,7 @@ async def test_a_cluster_that_stopped_goes_on_where_it_was(tmp_path, interval):
 
 
 async def test_a_primary_that_is_about_to_stop_saves_its_state(tmp_path):
-    cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, pipeline_depth=1)
+    cluster = make_cluster(tmp_path, checkpoint_interval=4, window=8, pipeline_depth=1, **PATIENT)
     async with running_cluster(tmp_path) as nodes, RawClient(tmp_path, cluster) as client:
         await client.register()
         for number in range(5):
@@ -198,7 +194,7 @@ async def test_a_flood_of_queries_that_take_long_delays_nobody(tmp_path):
             time.sleep(0.01)
             return super().query(operation, client=client, client_name=client_name)
 
-    cluster = make_cluster(tmp_path, n=1)
+    cluster = make_cluster(tmp_path, n=1, durability="memory")
     add_client(tmp_path, "flood")
     async with (
         running(replica_config(tmp_path, 0), make_state=Slow) as node,

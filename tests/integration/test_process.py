@@ -5,7 +5,6 @@ import json
 import signal
 import subprocess
 import sys
-import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -18,7 +17,7 @@ from bft.codec import PROTOCOL_VERSION
 from bft.config import ClusterConfig
 from bft.errors import ExitCode
 from bft.kv import encode_put
-from tests.integration.harness import RawClient, make_cluster
+from tests.integration.harness import PATIENT, RawClient, make_cluster
 
 REPOSITORY = Path(__file__).parents[2]
 TIMEOUT_S = 30
@@ -30,7 +29,7 @@ def launch(directory: Path, replica: int) -> subprocess.Popen[str]:
 
 
 def get(cluster: ClusterConfig, replica: int, path: str) -> str:
-    with urllib.request.urlopen(f"http://{cluster.replicas[replica].admin}{path}", timeout=5) as response:
+    with urllib.request.urlopen(f"http://{cluster.replicas[replica].admin}{path}", timeout=TIMEOUT_S) as response:
         text: str = response.read().decode()
         return text
 
@@ -49,7 +48,7 @@ async def until_connected(cluster: ClusterConfig, replicas: list[int]) -> None:
                     found = await status(cluster, replica)
                     if all(peer["connected"] for peer in found["peers"] if peer["id"] in replicas):
                         break
-                except (urllib.error.URLError, ConnectionError):
+                except OSError:
                     pass
                 await asyncio.sleep(0.05)
 
@@ -169,7 +168,7 @@ async def test_nothing_acknowledged_is_lost_when_all_replicas_are_killed_at_once
 
 @pytest.mark.e2e
 async def test_garbage_on_every_port_leaves_the_cluster_unharmed(tmp_path):
-    cluster = make_cluster(tmp_path)
+    cluster = make_cluster(tmp_path, **PATIENT)
     async with cluster_of_processes(tmp_path, cluster), RawClient(tmp_path, cluster) as client:
         await client.register()
         for replica in cluster.replicas:

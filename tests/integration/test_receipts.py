@@ -150,7 +150,7 @@ async def test_the_command_line_says_when_what_it_did_cannot_be_proven(tmp_path,
         assert await cli("kv", *commands, *where, "--receipt", tmp_path / "r") == ExitCode.VERIFICATION
     captured = capfd.readouterr()
     printed = "revision" if commands[0] == "put" else "v"
-    assert any(line.startswith(printed) for line in captured.out.splitlines())  # replicas in this process log, too
+    assert captured.out.startswith(printed)
     assert "executed, but cannot be proven" in captured.err
     assert captured.err.count("\n") == 1
     assert not (tmp_path / "r").exists()

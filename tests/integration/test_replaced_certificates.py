@@ -108,6 +108,7 @@ async def test_a_wrong_file_is_reported_once_and_harms_not_even_new_connections(
     async with running_cluster(tmp_path, 1) as (node,), busy_client(tmp_path) as client:
         session = client.status().session
         WRONG[wrong](tmp_path)
+        await until(lambda: any(record.name == "bft.client" for record in caplog.records))
         await asyncio.sleep(5 * POLL_S)
         node.clients.close()
         await client.get(b"key", consistency="ordered")

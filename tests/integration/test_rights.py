@@ -1,7 +1,6 @@
 """Companies that share a running cluster write their own keys only, whatever way they try."""
 
 import asyncio
-import re
 import tomllib
 
 import pytest
@@ -63,10 +62,11 @@ async def test_companies_write_their_own_keys_and_see_what_they_may(tmp_path, ca
         await apply(tmp_path, POLICY + QUOTA)
         with pytest.raises(bft.ApplicationError, match="the quota of 'north/' is 1 keys, and this would make it 2"):
             await north.put(b"north/more", b"")
+        await until_all_executed(nodes)
         assert nodes[0].status()["quotas"][1] == {"scope": "north/", "unit": "keys", "used": 1, "limit": 1}
         await look_at_the_audit_trail(tmp_path, capfd)
         assert await asyncio.to_thread(main.run, ["policy", "show", "--cluster", str(tmp_path)]) == ExitCode.OK
-        shown = re.sub(r"(?m)^\d{4}-.*", "", capfd.readouterr().out)  # without the replicas' log lines
+        shown = capfd.readouterr().out
         assert tomllib.loads(shown) == tomllib.loads(POLICY + QUOTA + NEW_ROLE)
 
 

@@ -7,7 +7,7 @@ import bft
 from bft.client import ClientSettings
 from bft.core.events import ClientRequest
 from bft.protocol.messages import RequestKind
-from tests.integration.harness import make_cluster, replica_config, running
+from tests.integration.harness import PATIENT, make_cluster, replica_config, running
 
 
 def reorder(node, swapped: list[tuple[int, int]]) -> None:
@@ -30,7 +30,7 @@ def reorder(node, swapped: list[tuple[int, int]]) -> None:
 
 
 async def test_bundles_in_flight_that_the_primary_reorders_execute_once_each(tmp_path):
-    make_cluster(tmp_path, durability="memory")
+    make_cluster(tmp_path, durability="memory", **PATIENT)
     settings = ClientSettings(bundles_max=4, bundle_operations_max=1)
     swapped: list[tuple[int, int]] = []
     async with AsyncExitStack() as stack:

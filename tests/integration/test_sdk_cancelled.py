@@ -67,7 +67,7 @@ async def test_ten_thousand_calls_cancelled_at_random_leave_the_session_whole(tm
         del status
         assert [len(connections) for connections in replicas.connections] == [1, 1, 1, 1]
         assert open_files() == files
-        assert not held_by_clients() - held  # of no kind more
+        await until(lambda: held_by_clients() <= held)  # of no kind more
     await asyncio.sleep(0)
     assert only_this_task_is_left()
 

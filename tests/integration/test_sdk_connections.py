@@ -23,8 +23,10 @@ from tests.integration.fake_replicas import (
     silent,
     until,
 )
-from tests.integration.harness import give_new_key, make_cluster, make_member, replica_identity
+from tests.integration.harness import assert_no_quorum, give_new_key, make_cluster, make_member, replica_identity
 from tests.integration.rude_server import rude_server
+
+LATE_RETRY = RetryPolicy(first_s=20, ceiling_s=20)  # later than any stall of the machine ends
 
 
 @pytest.fixture
@@ -50,8 +52,7 @@ async def test_one_faulty_replica_changes_no_result(tmp_path, cluster, behaviour
         assert client.status().session == SESSION
 
 
-async def test_a_client_that_opens_promptly_logs_nothing(tmp_path, cluster, caplog, monkeypatch):
-    monkeypatch.setattr("bft.client._cluster_connection._SLOW_OPEN_S", 3600)  # however busy this machine is
+async def test_a_client_that_opens_promptly_logs_nothing(tmp_path, cluster, caplog):
     caplog.set_level(logging.INFO, "bft.client")
     async with FakeReplicas(tmp_path, cluster), client_of(tmp_path):
         assert not caplog.messages
@@ -81,7 +82,7 @@ async def test_concurrent_calls_travel_in_few_bundles_and_a_lone_one_by_itself(t
 
 
 async def test_in_the_normal_case_the_primary_is_sent_the_request_once_and_nobody_twice(tmp_path, cluster):
-    async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
+    async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path, retry=LATE_RETRY) as client:
         await until(lambda: all(replica.connected for replica in client.status().replicas))
         before = list(replicas.received)
         await client.call(b"a")
@@ -94,7 +95,7 @@ async def test_in_the_normal_case_the_primary_is_sent_the_request_once_and_nobod
 async def test_a_faulty_backup_is_not_waited_for(tmp_path, cluster, behaviour):
     """Nothing was sent twice: the client believed f+1 correct replicas before it lost patience with the other."""
     answers = [behaviour(replica) if replica == 3 else honest(replica) for replica in range(4)]
-    async with FakeReplicas(tmp_path, cluster, answers) as replicas, client_of(tmp_path) as client:
+    async with FakeReplicas(tmp_path, cluster, answers) as replicas, client_of(tmp_path, retry=LATE_RETRY) as client:
         await until(lambda: all(replica.connected for replica in client.status().replicas))
         before = list(replicas.received)
         for number in range(20):
@@ -162,8 +163,7 @@ async def test_a_client_started_before_the_replicas_waits_for_them(tmp_path, clu
 
 
 async def test_a_client_that_reaches_nobody_says_whom_and_why(tmp_path, cluster):
-    with pytest.raises(bft.NoQuorum, match=r"0 of 4 .*needs 2.*replicas 0, 1, 2, 3: "):
-        await client_of(tmp_path, timeout=0.3).__aenter__()
+    await assert_no_quorum(tmp_path, r"0 of 4 .*needs 2.*replicas 0, 1, 2, 3: ")
     assert only_this_task_is_left()
 
 
@@ -260,8 +260,8 @@ def test_an_identity_that_does_not_exist_is_named(tmp_path, cluster):
 async def test_a_client_of_an_unknown_ca_is_told_the_likely_reason_why_it_gets_no_session(tmp_path, cluster):
     make_member(tmp_path, "west")
     async with FakeReplicas(tmp_path, cluster) as replicas:
-        with pytest.raises(bft.NoQuorum, match="no CA of a member west issued the certificate of west/test"):
-            await bft.connect(tmp_path, identity=tmp_path / "west" / "clients" / "test", timeout=0.3).__aenter__()
+        identity = tmp_path / "west" / "clients" / "test"
+        await assert_no_quorum(tmp_path, "no CA of a member west issued the certificate of west/test", identity)
         assert replicas.received == [0] * 4
 
 
@@ -281,10 +281,10 @@ async def test_a_replica_that_hangs_up_as_soon_as_the_connection_is_open_is_dial
     hung_up = set()
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
         end = asyncio.get_running_loop().time() + 2
-        while asyncio.get_running_loop().time() < end:
+        while asyncio.get_running_loop().time() < end or len(hung_up) < 2:
             for connection in tuple(replicas.connections[3]):
                 connection.close()
                 hung_up.add(connection)
             await asyncio.sleep(0.005)
         assert (await client.call(b"a")).value == b"a"
-    assert 2 <= len(hung_up) <= 8
+    assert len(hung_up) <= 8

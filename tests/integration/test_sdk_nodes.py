@@ -19,7 +19,16 @@ from bft.core import effects as fx
 from bft.core.pending_requests import PendingRequests
 from bft.net import clients
 from tests.integration.fake_replicas import until
-from tests.integration.harness import EffectsFilter, add_client, make_cluster, replica_config, running, running_cluster
+from tests.integration.harness import (
+    PATIENT,
+    EffectsFilter,
+    add_client,
+    assert_no_quorum,
+    make_cluster,
+    replica_config,
+    running,
+    running_cluster,
+)
 
 QUICK: dict[str, Any] = {"request_timeout_ns": 500_000_000, "view_change_timeout_ns": 500_000_000}
 
@@ -85,10 +94,10 @@ async def test_two_sessions_of_one_identity_and_one_of_another_do_not_disturb_ea
 async def test_an_identity_with_too_many_connections_is_told_so_and_gets_in_when_one_ends(tmp_path, monkeypatch):
     monkeypatch.setattr(clients, "CONNECTIONS_PER_CLIENT_MAX", 1)
     make_cluster(tmp_path, durability="memory")
-    async with running_cluster(tmp_path):
+    async with running_cluster(tmp_path) as nodes:
         async with client_of(tmp_path):
-            with pytest.raises(bft.NoQuorum, match=r"of 4 .*: this identity has as many conn"):
-                await bft.connect(tmp_path, identity="test", timeout=1).__aenter__()
+            await until(lambda: all(len(node.clients) == 1 for node in nodes))
+            await assert_no_quorum(tmp_path, r"of 4 .*: this identity has as many conn")
             next_one = asyncio.ensure_future(client_of(tmp_path).__aenter__())
             await asyncio.sleep(0.1)
         await (await next_one).close()
@@ -114,7 +123,7 @@ async def test_each_compare_and_swap_of_many_callers_wins_once(tmp_path):
 
 @pytest.mark.parametrize("victim", [0, 2], ids=["primary", "backup"])
 async def test_a_replica_that_dies_under_load_causes_no_error(tmp_path, victim):
-    make_cluster(tmp_path, durability="memory", **QUICK)
+    make_cluster(tmp_path, durability="memory", **(QUICK if victim == 0 else PATIENT))
     async with AsyncExitStack() as others, AsyncExitStack() as doomed:
         for replica in range(4):
             stack = doomed if replica == victim else others
@@ -132,15 +141,16 @@ async def test_a_replica_that_dies_under_load_causes_no_error(tmp_path, victim):
                 number += 1
 
         writers = [asyncio.ensure_future(write(caller)) for caller in range(8)]
-        await asyncio.sleep(0.2)
+        await until(lambda: len(written) >= 20)
         await doomed.aclose()
         before = len(written)
-        await until(lambda: len(written) >= before + 50, 50)
+        await until(lambda: len(written) >= before + 50)
         stop = True
         await asyncio.gather(*writers)
         entries = await asyncio.gather(*(client.get(key) for key in written))
         assert [entry.value if entry else None for entry in entries] == list(written.values())
-        assert client.status().primary == (1 if victim == 0 else 0)
+        await until(lambda: (client.status().view > 0) is (victim == 0))  # early replies tell no view
+        assert client.status().primary != victim
 
 
 async def test_a_silent_primary_is_replaced_and_the_client_finds_the_new_one(tmp_path):
@@ -195,12 +205,12 @@ async def test_a_session_survives_the_restart_of_every_replica(tmp_path):
 
 async def test_a_stale_read_needs_one_replica_and_everything_else_waits_for_a_quorum(tmp_path):
     make_cluster(tmp_path, checkpoint_interval=4, window=8)
-    async with running_cluster(tmp_path), client_of(tmp_path) as client:
+    async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         for _ in range(5):
             await client.put(b"a", b"1")
+        await until(lambda: nodes[2].status()["snapshot_seq"] >= 4)
     async with running(replica_config(tmp_path, 2)):  # the only survivor of an outage
-        with pytest.raises(bft.NoQuorum, match="connected to 1 of 4 replicas, needs 2"):
-            await bft.connect(tmp_path, identity="test", timeout=1).__aenter__()
+        await assert_no_quorum(tmp_path, "connected to 1 of 4 replicas, needs 2")
         async with bft.connect(tmp_path, identity="test", session=False) as client:
             entry = await client.get(b"a", consistency="stale")
             assert entry is not None

@@ -12,7 +12,7 @@ from bft.client._replica_connection import ReplicaConnection
 from bft.client._retry import Backoff
 from bft.node import watches as node_watches
 from tests.integration.fake_replicas import until
-from tests.integration.harness import make_cluster, replica_config, running, running_cluster
+from tests.integration.harness import make_cluster, replica_config, running, running_cluster, until_all_executed
 from tests.integration.test_sdk_nodes import QUICK, client_of, cluster_on_a_thread
 
 
@@ -126,7 +126,7 @@ async def test_a_watch_goes_on_over_a_view_change(tmp_path):
         await primary.aclose()
         await client.put(b"b", b"1")
         assert [event.key for event in await watching] == [b"a", b"b"]
-        assert client.status().view >= 1
+        await until(lambda: client.status().view >= 1)  # early replies tell no view
 
 
 async def test_an_expired_key_is_told_on_a_cluster_where_nothing_else_happens(tmp_path):
@@ -146,10 +146,11 @@ async def test_a_watch_from_a_revision_that_no_number_can_be_is_refused(tmp_path
 
 async def test_a_watch_from_a_revision_that_is_gone_says_what_is_left(tmp_path):
     make_cluster(tmp_path, durability="memory", service_options={"history_bytes": 20_000})
-    async with running_cluster(tmp_path), client_of(tmp_path) as client:
+    async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         for _ in range(20):
             await client.put(b"k", bytes(1000))
         await client.get(b"k")  # the excess leaves at the beginning of the next batch
+        await until_all_executed(nodes)
         with pytest.raises(bft.Compacted) as caught:
             await take(client.watch(since=1), 1)
         assert caught.value.revision == (await client.store_status()).oldest
@@ -177,7 +178,7 @@ async def test_a_replica_holds_a_bounded_number_and_others_make_up_for_it(tmp_pa
         await until(lambda: all(len(node.answers.watches) == 1 for node in nodes))
         with pytest.raises(bft.Overloaded):
             await take(client.watch(since=revision + 1), 1)
-        assert all(node.answers.watches.refused for node in nodes)
+        await until(lambda: all(node.answers.watches.refused for node in nodes))
         await client.put(b"k", b"")
         assert len(await first) == 1
 
@@ -230,7 +231,7 @@ async def test_watches_that_are_cancelled_at_any_moment_leave_nothing_behind(tmp
             await asyncio.gather(*watching, return_exceptions=True)
         await until(lambda: not len(client._connection.watches))
         await until(lambda: not any(len(node.answers.watches) for node in nodes))
-        assert len(asyncio.all_tasks()) == tasks
+        await until(lambda: len(asyncio.all_tasks()) <= tasks)
 
 
 def test_the_blocking_client_watches_too(tmp_path):

@@ -11,17 +11,12 @@ from bft.node import Node, scrub
 from bft.state.blocks import StateDamage
 from bft.state.store import application_key
 from bft.storage.snapshot import report_damage
+from tests.integration.fake_replicas import until
 from tests.integration.harness import RawClient, make_cluster, replica_config, running, running_cluster
 from tests.unit.storage.test_snapshot import flip_last_byte_of
 
 TIMEOUT_S = 30
 INTERVAL = 4
-
-
-async def until(condition) -> None:
-    async with asyncio.timeout(TIMEOUT_S):
-        while not condition():  # noqa: ASYNC110 (the condition is not ours to signal)
-            await asyncio.sleep(0.01)
 
 
 def agree(nodes: list[Node]) -> bool:

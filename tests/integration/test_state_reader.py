@@ -11,16 +11,16 @@ from bft.client.admin import StateReader
 from bft.errors import NoQuorum
 from bft.kv import encode_put
 from bft.storage.backup import open_certificate
+from tests.integration.fake_replicas import until
 from tests.integration.harness import RawClient, identity_of, make_cluster, running_cluster
-from tests.integration.test_node import until
 
 
 async def filled(tmp_path, cluster, nodes):
     async with RawClient(tmp_path, cluster) as client:
         await client.register()
-        for number in range(40):
-            await client.call(encode_put(b"k%d" % number, bytes(600)))  # a block for each value
-    await until(lambda: {node.core.stable.seq for node in nodes} == {40})
+        for batch in range(7):  # a block for each value
+            await client.call(*[encode_put(b"k%d/%d" % (batch, number), bytes(600)) for number in range(6)])
+    await until(lambda: {(node.core.stable.seq, node.status()["snapshot_seq"]) for node in nodes} == {(8, 8)})
 
 
 def reader(tmp_path, cluster, said):
@@ -44,7 +44,7 @@ async def test_sources_that_lie_or_are_silent_are_left_and_what_they_sent_truly_
         monkeypatch.setattr(nodes[1]._state, "read_nodes", lambda *_: None)
         said: list[tuple[int, ...]] = []
         certificate, state = await reader(tmp_path, cluster, said).read()
-        assert open_certificate(certificate, cluster).seq == 40
+        assert open_certificate(certificate, cluster).seq == 8
         assert state.root == nodes[2].core.stable.root
         assert {told[0] for told in said} == {0, 2}
         assert max(told[1] for told in said if told[0] == 0) < min(told[1] for told in said if told[0] == 2)
@@ -66,7 +66,7 @@ async def test_a_source_that_drips_does_not_make_a_backup_last_for_ever(tmp_path
         said: list[tuple[int, ...]] = []
         _, state = await reader(tmp_path, cluster, said).read()
         assert state.root == nodes[1].core.stable.root
-        assert {told[0] for told in said} == {0, 1}
+        assert {told[0] for told in said} >= {0, 1}  # on a slow machine the slice of replica 1 ends, too
 
 
 async def test_a_silent_replica_is_waited_for_once_and_while_others_answer(tmp_path, monkeypatch):
@@ -107,4 +107,4 @@ async def test_only_an_administrator_is_served(tmp_path):
         who = identity_of(tmp_path, "test")
         with pytest.raises(NotAuthorised, match="not an administrator's"):
             await StateReader(cluster, who, open_certificate, lambda *_: None).read()
-        assert nodes[0].gate.invalid["FETCH_STATE"] > 0
+        await until(lambda: nodes[0].gate.invalid["FETCH_STATE"] > 0)

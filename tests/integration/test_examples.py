@@ -38,11 +38,11 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     async with AsyncExitStack() as stack:
         clients = []
         configs = []
-        for name in ("home", "away"):
+        for name, n in (("home", 4), ("away", 1)):  # only the home cluster gives receipts
             directory = tmp_path / name
             directory.mkdir()
-            configs.append(make_cluster(directory, name=name, service="two_phase_commit:Ledger", durability="os"))
-            await stack.enter_async_context(running_cluster(directory))
+            configs.append(make_cluster(directory, n, name=name, service="two_phase_commit:Ledger", durability="os"))
+            await stack.enter_async_context(running_cluster(directory, n))
             settings = bft.ClientSettings(receipts=True)
             clients.append(await stack.enter_async_context(bft.connect(directory, identity="test", settings=settings)))
         world = World(clients[0], clients[1], configs[0])

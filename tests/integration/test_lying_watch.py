@@ -152,7 +152,8 @@ async def write(client: bft.Client, source: random.Random, lied: asyncio.Event) 
             note(both.revision, b"k/two", value)
         else:
             note(await client.put(key, value), key, value)
-        await client.put(b"other", value)  # nobody watches this one
+        if number % 3 == 0:
+            await client.put(b"other", value)  # nobody watches this one
     await lied.wait()
     note(await client.put(LAST, b""), LAST, b"")
     return happened

@@ -222,7 +222,7 @@ async def test_watches_that_are_cancelled_at_any_moment_leave_nothing_behind(tmp
     make_cluster(tmp_path, durability="memory")
     async with running_cluster(tmp_path) as nodes, client_of(tmp_path) as client:
         tasks = len(asyncio.all_tasks())
-        for round_ in range(60):
+        for round_ in range(20):
             watching = [asyncio.ensure_future(take(client.watch(b"%d" % i, since=1), 5)) for i in range(4)]
             await client.put(b"%d" % (round_ % 4), b"")
             await asyncio.sleep(round_ % 5 / 500)

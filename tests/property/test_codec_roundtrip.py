@@ -4,7 +4,7 @@ from typing import Any
 
 import msgpack
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bft.codec import (
@@ -73,6 +73,8 @@ from bft_crypto.certificates import Role
 N = 4
 LIMITS = Limits.of(Parameters(n=N, checkpoint_interval=2, window=4, pipeline_depth=2))
 EVERY_FRAME = {**LIMITS.peer, **LIMITS.client, **LIMITS.sdk}
+# Drawing a message takes far longer than decoding one, so a test of damage tries each message many times.
+FEW_MESSAGES = settings(max_examples=settings().max_examples // 5)
 
 edges = st.sampled_from([0, 1, 127, 128, 255, 256, 2**16 - 1, 2**16, 2**32 - 1, 2**32, 2**64 - 1])
 numbers = edges | st.integers(0, 2**64 - 1)
@@ -240,27 +242,29 @@ def test_a_payload_is_read_back_as_it_was_written(name, data):
 
 
 @pytest.mark.parametrize("name", FRAMES)
+@FEW_MESSAGES
 @given(data=st.data())
 def test_a_changed_body_is_refused_or_has_a_meaning_of_its_own(name, data):
     """Nothing but InvalidMessage is raised, and two bodies never mean the same: canonical form."""
     message = data.draw(FRAMES[name])
     kind, body = encode_body(message)
-    changed = data.draw(mutations(body))
-    try:
-        decoded = decode_body(kind, changed, LIMITS)
-    except InvalidMessage:
-        return
-    assert encode_body(decoded.unverified) == (kind, changed)
-    assert (decoded.unverified == message) == (changed == body)
+    for changed in data.draw(some(mutations(body), least=5, most=5)):
+        try:
+            decoded = decode_body(kind, changed, LIMITS)
+        except InvalidMessage:
+            continue
+        assert encode_body(decoded.unverified) == (kind, changed)
+        assert (decoded.unverified == message) == (changed == body)
 
 
 @pytest.mark.parametrize("name", FRAMES)
+@FEW_MESSAGES
 @given(data=st.data())
 def test_a_truncated_or_extended_body_is_refused(name, data):
     kind, body = encode_body(data.draw(FRAMES[name]))
-    end = data.draw(st.integers(0, len(body) - 1))
+    ends = range(len(body) - 1, -1, -1 - len(body) // 50)
     extra = data.draw(st.binary(min_size=1, max_size=8))
-    for wrong in (body[:end], body + extra):
+    for wrong in (*[body[:end] for end in ends], body + extra):
         with pytest.raises(InvalidMessage):
             decode_body(kind, wrong, LIMITS)
 

@@ -42,6 +42,7 @@ def test_a_recovering_primary_of_an_idle_cluster_rejoins():
     Simulation(replace(drawn, lost_disks=2, byzantine=(), requests=15)).run()
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize(
     ("seed", "families"),
     [
@@ -55,6 +56,7 @@ def test_a_copy_of_a_recovering_replicas_disk_is_noticed(seed, families):
     Simulation(SimOptions.draw(seed, 4, families)).run()
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize(
     ("seed", "families"),
     [(703293, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK)), (706450, (Family.DUPLICATE, Family.ROLLBACK))],
@@ -64,6 +66,7 @@ def test_a_recovering_primary_rejoins_also_while_another_replica_is_alone_in_a_v
     Simulation(SimOptions.draw(seed, 4, families)).run()
 
 
+@pytest.mark.campaign
 def test_statements_that_a_second_rollback_restores_are_durable_again():
     """Found by seed 806151: the copy held a CHECKPOINT that the first rollback had lost; the checker did not know."""
     Simulation(SimOptions.draw(806151, 4, (Family.PARTITION, Family.PAUSE, Family.ROLLBACK))).run()
@@ -76,6 +79,7 @@ def test_amnesiac_and_faulty_replicas_together_are_at_most_f():
     assert SimOptions(seed=1, n=7, crash_stop=(1,)).spare == 1
 
 
+@pytest.mark.campaign
 def test_a_replica_was_shown_nothing_if_the_telling_answer_was_lost_and_its_sender_restarted():
     """Replica 0 answers the same question twice, and no longer knows the lost VIEW-CHANGE the second time."""
     Simulation(SimOptions.draw(910, 4)).run()

@@ -8,6 +8,7 @@ from bft.sim.accountability import AccountabilityChecker
 from bft.sim.options import SimOptions
 from bft.sim.scheduler import MS, SECOND
 from bft.sim.simulation import Simulation, scenario
+from tests.seeds import some_of
 
 pytestmark = pytest.mark.sim
 
@@ -62,7 +63,7 @@ def broken(*, n, colluders, behaviour, groups, seed=0, **settings):
     return world.checker.forked_at, [proof.accused for proof in proofs_in(logs)]
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", some_of(5))
 @pytest.mark.parametrize("first", [0, 1, 2, 3])
 def test_f_plus_1_of_four_fork_the_others_and_an_audit_names_exactly_them(seed, first):
     """An equivocating primary and a backup that votes for both batches, between two partitioned correct replicas."""

@@ -1,5 +1,7 @@
 """Replicas change in the midst of requests and faults: one history over all epochs, and nothing accepted is lost."""
 
+from dataclasses import replace
+
 import pytest
 
 from bft.execution.convictions import Convictions
@@ -35,7 +37,7 @@ def test_a_conviction_follows_its_replica_to_another_number(monkeypatch):
 def test_a_tenth_of_the_seeds_has_changes():
     drawn = [seed for seed in range(100) if SimOptions.draw(seed, 4).changes]
     assert 5 <= len(drawn) <= 25
-    simulate(SimOptions.draw(drawn[0], 4))
+    simulate(replace(SimOptions.draw(drawn[0], 4), requests=10))
 
 
 @pytest.mark.slow

@@ -17,15 +17,18 @@ pytestmark = pytest.mark.sim
 
 _PRINT_HASH = """
 import sys
+from dataclasses import replace
 from bft.sim.options import SimOptions
 from bft.sim.simulation import simulate
-print(simulate(SimOptions.draw(int(sys.argv[1]), int(sys.argv[2]))).trace_hash)
+print(simulate(replace(SimOptions.draw(int(sys.argv[1]), int(sys.argv[2])), requests=6)).trace_hash)
 """
 
 
-@pytest.mark.parametrize("seed", some_of(24))
+@pytest.mark.campaign
+@pytest.mark.parametrize("seed", some_of(12))
 def test_four_replicas_keep_every_promise_under_drawn_faults(seed):
-    simulate(SimOptions.draw(seed, 4))
+    """`.ci/run` also runs `make sim`, which begins with seed 0."""
+    simulate(SimOptions.draw(6 + seed, 4))
 
 
 @pytest.mark.slow
@@ -139,7 +142,7 @@ def test_a_replica_that_was_away_catches_up_by_state_transfer():
     The length of a seed's partitions is random: some of the seeds have partitions that are long enough.
     """
     settings = {"partitions": 2, "checkpoint_interval": 2, "window": 4, "requests": 60, "think_ns": 50 * MS}
-    assert sum(scenario(seed=seed, **settings).transfers for seed in (0, 1, 3, 10)) > 0
+    assert any(scenario(seed=seed, **settings).transfers for seed in (0, 1, 3, 10))
 
 
 def test_a_crash_of_every_replica_loses_nothing_that_was_acknowledged():

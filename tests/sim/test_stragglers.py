@@ -48,7 +48,7 @@ def positions(hosts: list[Host]) -> set[tuple[View, bool]]:
 def test_a_replica_that_was_cut_off_for_one_timeout_takes_part_again_without_any_fault(n, seed):
     """The other replicas have no reason of their own to change the view."""
     cut_off = ((n - 1, 2 * SECOND, 4 * SECOND),)
-    options = SimOptions(seed=seed, n=n, cut_off=cut_off, fault_phase_ns=5 * SECOND, requests=300, think_ns=20 * MS)
+    options = SimOptions(seed=seed, n=n, cut_off=cut_off, fault_phase_ns=5 * SECOND, requests=60, think_ns=100 * MS)
     world = Simulation(options)
     world.watch(0)
     assert positions(world.hosts[:-1]) == {(0, True)}

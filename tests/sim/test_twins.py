@@ -7,6 +7,7 @@ from bft.sim.run_twins import main, options_of
 from bft.sim.scheduler import MS
 from bft.sim.simulation import scenario, simulate
 from bft.sim.twins import LONG_NS, SHORT_NS, enumerate_scenarios, partitions, sample
+from tests.seeds import some_of
 
 pytestmark = pytest.mark.sim
 
@@ -37,6 +38,7 @@ def test_a_sample_covers_every_twin_and_length():
     assert {length for one in chosen for length, _ in one.rounds} == {SHORT_NS, LONG_NS}
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("part", range(4))
 def test_no_partition_of_twins_in_one_round_forks_or_stops_the_others(part):
     for chosen in _ONE_ROUND[part::12]:
@@ -67,7 +69,8 @@ def test_seeds_draw_twins_with_rounds_that_fill_the_fault_phase():
     assert all(sum(length for length, _ in options.rounds) == options.fault_phase_ns for options in drawn)
 
 
-@pytest.mark.parametrize("number", range(3))
+@pytest.mark.campaign
+@pytest.mark.parametrize("number", some_of(3))
 def test_drawn_twins_stop_nothing(number):
     seeds = [seed for seed in range(80) if SimOptions.draw(seed, 4, tuple(Family)).twins]
     simulate(SimOptions.draw(seeds[number], 4))

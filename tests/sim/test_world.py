@@ -186,5 +186,5 @@ def test_a_message_that_waits_at_a_host_says_since_when(monkeypatch):
         consume(self, event)
 
     monkeypatch.setattr(Replica, "_consume", measured)
-    simulate(SimOptions.draw(5, 4))
+    simulate(SimOptions(seed=5, pauses=4))
     assert max(waited_ns) > SECOND

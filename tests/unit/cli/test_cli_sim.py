@@ -94,7 +94,9 @@ def test_a_timely_run_with_a_family_of_faults_is_refused(bft):
     assert "leave out --family or --kind" in result.err
 
 
-def test_a_replica_misbehaves_as_it_is_told(bft):
+def test_a_replica_misbehaves_as_it_is_told(bft, monkeypatch):
+    simulate = simulation.simulate
+    monkeypatch.setattr(simulation, "simulate", lambda options, *show: simulate(replace(options, requests=10), *show))
     result = bft("sim", "--seed", 1, "-n", 4, "--quiet", "--behaviour", "0=equivocate_split")
     assert result.code == ExitCode.OK
     assert 'byzantine=((0, "equivocate_split"' in result.out

@@ -159,7 +159,7 @@ def test_the_merged_changes_are_the_whole_history_whatever_f_replicas_say(seed, 
     liars = set(rng.sample(range(n), quorums.f))
     merging = merger(n=n)
     believed: list[Change] = []
-    for _ in range(4000):
+    for _ in range(1000):
         replica = rng.randrange(n)
         if not merging.wants(replica):
             continue

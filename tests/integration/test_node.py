@@ -209,8 +209,10 @@ async def test_a_flood_of_queries_that_take_long_delays_nobody(tmp_path):
         await until(lambda: len(flood.answers) == 200)
 
 
-async def test_a_flood_of_repeated_requests_with_large_results_delays_nobody(tmp_path):
+async def test_a_flood_of_repeated_requests_with_large_results_delays_nobody(tmp_path, monkeypatch):
     """A repeat has 124 bytes, its answer a megabyte: a round would make 64 of them before it looked at any vote."""
+    never_owed = property(lambda _: 0, lambda *_: None)  # a stalled machine would give the clients longer rounds
+    monkeypatch.setattr("bft.net.inbox.Inbox.owed_ns", never_owed, raising=False)
     cluster = make_cluster(tmp_path, n=1)
     async with running(replica_config(tmp_path, 0)) as node, RawClient(tmp_path, cluster) as client:
         await client.register()

@@ -26,7 +26,7 @@ from tests.integration.harness import replica_identity
 SESSION = 77
 
 
-async def until(condition: Callable[[], bool]) -> None:
+async def until(condition: Callable[[], object]) -> None:
     async with asyncio.timeout(100):
         while not condition():  # noqa: ASYNC110 (the condition is not ours to signal)
             await asyncio.sleep(0.01)

@@ -14,8 +14,8 @@ from bft.ops.dashboard.figures import Figures
 from bft.ops.descriptions import identifier
 from bft.ops.replica_status import read_status
 from bft_crypto.keys import PrivateKey
+from tests.integration.fake_replicas import until
 from tests.integration.harness import home_of, make_cluster, running_cluster
-from tests.integration.test_node import until
 from tests.unit.ops.test_health import up
 
 

@@ -278,7 +278,7 @@ async def test_a_replica_that_resets_every_connection_after_its_handshake_does_n
 
 async def test_a_replica_that_hangs_up_as_soon_as_the_connection_is_open_is_dialled_less_and_less(tmp_path, cluster):
     """Each time costs the client a handshake, and all that is under way is sent again."""
-    hung_up = set()
+    hung_up: set[object] = set()
     async with FakeReplicas(tmp_path, cluster) as replicas, client_of(tmp_path) as client:
         end = asyncio.get_running_loop().time() + 2
         while asyncio.get_running_loop().time() < end or len(hung_up) < 2:
